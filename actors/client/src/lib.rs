@@ -14,6 +14,7 @@ pub mod policy;
 pub(crate) mod read;
 pub mod self_test;
 pub mod snapshots;
+pub mod state;
 mod ticketed_objects;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

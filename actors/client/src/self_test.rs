@@ -4,21 +4,19 @@
 //! Windows and macOS, they stay off until the self-test has shown that those guards work there. So does
 //! `restore --delete`.
 
-use actors_net::small_file;
 use env::Disk;
 use protocol::{failure::Failure, system::System};
 
-/// Holds the name of the machine that passed, because a data directory can be copied to another.
-const FILE: &str = "self-test";
+use crate::state;
 
 /// Records the result of a self-test. A failure revokes an earlier pass.
 pub fn record(disk: &dyn Disk, host_name: &str, has_passed: bool) -> Result<(), Failure> {
-    small_file::write(disk, FILE, &has_passed.then_some(host_name))
+    state::SELF_TEST.write(disk, &has_passed.then(|| host_name.to_owned()))
 }
 
 /// Whether this machine has yet to pass the self-test. An unreadable record counts as none.
 pub fn is_required(disk: &dyn Disk, host_name: &str, system: System) -> bool {
-    let passed_on = || small_file::read::<Option<String>>(disk, FILE).ok().flatten().flatten();
+    let passed_on = || state::SELF_TEST.load(disk).flatten();
     system != System::Linux && passed_on().as_deref() != Some(host_name)
 }
 
@@ -35,7 +33,7 @@ mod tests {
         assert_eq!((required("ada"), required("copy")), ([false; 3], [false, true, true]));
         record(&disk, "ada", false).unwrap();
         assert_eq!(required("ada"), [false, true, true]);
-        disk.replace(FILE, b"ada").unwrap();
+        disk.replace(state::SELF_TEST.name, b"ada").unwrap();
         assert_eq!(required("ada"), [false, true, true]);
     }
 }

@@ -4,9 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::path::{Path, PathBuf};
 
-/// The file in the data directory that lists the snapshots which may exist. It is absent if there are none.
-pub const JOURNAL: &str = "fs-snapshots";
-
 /// The directory whose entries lead to the open directories of this process, also to those in a detached mount.
 pub const DESCRIPTORS: &str = "/proc/self/fd";
 

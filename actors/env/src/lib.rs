@@ -7,6 +7,7 @@
 
 pub mod blocking;
 pub mod cache;
+pub mod client_files;
 pub mod clock;
 pub mod disk;
 pub mod files;

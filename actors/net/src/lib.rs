@@ -16,6 +16,7 @@ pub mod server;
 pub mod shared;
 mod slow_dns;
 pub mod small_file;
+pub mod state_file;
 pub mod tasks;
 pub mod throttle;
 pub mod tls;

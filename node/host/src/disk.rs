@@ -12,6 +12,7 @@ use std::{
 
 use ::env::{
     Disk,
+    client_files::RESERVE,
     disk::{DiskSpace, Guard, Marker},
 };
 use protocol::path::{StoredPath, StoredPathBuf, from_host};
@@ -25,8 +26,6 @@ use super::{
 
 /// The suffix of temporary files.
 const NEW: &str = ".new";
-/// The file that reserves disk space for the small files. Each of them fits into it many times.
-const RESERVE: &str = "reserve";
 const RESERVE_BYTES: u64 = 1 << 20;
 const RESERVE_STEP_BYTES: u64 = 64 << 10;
 
@@ -188,6 +187,18 @@ impl Disk for DataDir {
     fn path(&self) -> Option<&StoredPath> {
         Some(&self.stored_path)
     }
+}
+
+/// Reads a JSON file that a job can do without. If it is damaged or unreadable, warns of the `consequence`.
+pub fn read_json_or_warn<T: serde::de::DeserializeOwned>(disk: &dyn Disk, name: &str, consequence: &str) -> Option<T> {
+    let fault = match disk.read(name).map(|bytes| serde_json::from_slice(&bytes)) {
+        Ok(Ok(value)) => return Some(value),
+        Ok(Err(_)) => "damaged".into(),
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(error) => format!("unreadable ({error})"),
+    };
+    tracing::warn!("the file {name} in {} is {fault}: {consequence}", disk.location());
+    None
 }
 
 /// Allocates the reserve's disk space.

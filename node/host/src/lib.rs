@@ -45,7 +45,7 @@ pub use self::{
     blocking::ThreadPool,
     cache::{CacheSettings, PageCache, client_cache},
     clock::{OsRandom, SystemClock},
-    disk::DataDir,
+    disk::{DataDir, read_json_or_warn},
     hooks::Hooks,
     host::ThisHost,
     http_client::tls_error,

@@ -63,7 +63,8 @@ impl Secrets {
 
     /// Whether a file of this name holds keys.
     pub fn is_key_file(name: &str) -> bool {
-        ["client", "identity", "admin.json"].contains(&name) || name.starts_with("domain-") && name.ends_with(".json")
+        [::env::client_files::KEYS, "identity", "admin.json"].contains(&name)
+            || name.starts_with("domain-") && name.ends_with(".json")
     }
 
     /// Decrypts a file's content if it is an encrypted key file.

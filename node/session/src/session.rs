@@ -44,7 +44,8 @@ pub async fn operator_env(path: &Path) -> Result<RealEnv, CliError> {
 
 /// The environment of a client's command.
 pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
-    open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join("cache")) }).await
+    open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join(actors_client::state::CACHE.name)) })
+        .await
 }
 
 /// The environment of who only reads, with keys that may be a copy: nothing is written

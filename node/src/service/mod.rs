@@ -96,7 +96,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     }
     let cache = if follows_schedule {
         // The agent has a separate cache, so that commands can lock theirs while it runs.
-        client_cache(&settings.data_dir.join("cache-resident"))
+        client_cache(&settings.data_dir.join(actors_client::state::AGENT_CACHE.name))
     } else {
         CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 }
     };
@@ -162,7 +162,7 @@ pub async fn vouch(settings: &Settings) -> Result<(), CliError> {
 
 /// Locks the data directory. Two nodes that shared it could cast conflicting votes as one voter.
 fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError> {
-    disk.lock("node").map_err(|error| match error.kind() {
+    disk.lock(actors_client::state::NODE_LOCK.name).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
             CliError::new("retry", format!("another node is using the data directory {}", disk.location()))
                 .hint("Stop it first, or give this one a directory of its own.")

@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Several times what the slowest check may take.
 const RUN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The test's temporary directory. It is in the data directory, which is private and never backed up.
-const FILES: &str = "self-test-files";
+const FILES: &str = actors_client::state::SELF_TEST_FILES.name;
 
 /// Runs the self-test whenever this machine lacks a pass.
 pub(super) async fn run_while_required(env: &Env, data: &Path) -> Infallible {

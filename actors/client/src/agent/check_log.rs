@@ -2,21 +2,19 @@
 //!
 //! Invariant: only the scheduler writes the file. Losing it only makes checks read some data again.
 
-use actors_net::small_file;
 use control::checks::CheckLog;
-use env::{Env, run_blocking};
+use env::Env;
 use protocol::{replicated::ShareRead, time::UnixMillis};
 
-const FILE: &str = "checks";
+use crate::state;
 
-/// Reads the file. Returns an empty log if it is missing or unreadable.
+/// Reads the file.
 pub fn load(env: &Env) -> CheckLog {
-    small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
+    state::CHECKS.load(&*env.disk).unwrap_or_default()
 }
 
 pub(super) async fn save(env: &Env, log: CheckLog) {
-    let disk = env.disk.clone();
-    if let Err(failure) = run_blocking(&*env.blocking, move || small_file::write(&*disk, FILE, &log)).await {
+    if let Err(failure) = state::CHECKS.save(env, log).await {
         tracing::warn!(%failure, "cannot save the result of the check");
     }
 }

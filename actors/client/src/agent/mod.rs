@@ -33,7 +33,7 @@ use repo::CancellationToken;
 use tokio::sync::watch;
 
 use self::{run_log::RunLog, scheduler::Scheduler, upgrade::Upgrader};
-use super::{Client, Profile, policy::Followed};
+use super::{Client, Profile, policy::Followed, state};
 
 /// Time allowed for the after-backup hooks at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -68,7 +68,7 @@ pub enum AgentDuties {
 
 /// Whether an agent is running the scheduler for this data directory.
 pub fn is_scheduled(env: &Env) -> bool {
-    env.disk.lock(scheduler::LOCK).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+    state::SCHEDULER_LOCK.is_held(&*env.disk)
 }
 
 /// Makes the role. Fails if this machine is not enrolled.

@@ -1,17 +1,18 @@
 //! The `runs` file, which records a machine's runs, pauses and orders. The agent and the commands share it.
 //!
-//! Invariant: each change rereads the file under a lock. Losing the file only causes an extra backup.
+//! Invariant: each change rereads the file under a lock. After damage to the file, a backup is due at once, and no
+//! order that may have run is started. Orders to pause and resume are applied again, which restores an admin's pause.
 
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
-use actors_net::{AGENT, small_file};
+use actors_net::AGENT;
 use control::schedule::Runs;
-use env::{Env, run_blocking};
+use env::Env;
 use protocol::{
     failure::Failure,
-    ids::OrderId,
+    ids::{OrderId, PublicKey},
     limits,
-    record::Order,
+    record::{Order, Task},
     replicated::{Cause, ClientReport, OrderAnswer, Run},
     time::UnixMillis,
 };
@@ -19,14 +20,14 @@ use repo::Problems;
 use serde::{Deserialize, Serialize};
 
 use super::upgrade;
-use crate::policy::Followed;
+use crate::{policy::Followed, state};
 
-const FILE: &str = "runs";
-/// A lock on the file itself would stay with the old inode when a change replaces the file.
-const LOCK: &str = "runs-lock";
-const LOCK_TRIES: u32 = 100;
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const DETAILS_BYTES_MAX: usize = 1800;
+/// The id of an entry in `RunLog::begun` that stands for all orders that were given up to the entry's time. The format
+/// has no room for a new field, and older programs take the entry for some other order.
+const LOST_ORDERS: OrderId = OrderId([0; 16]);
+/// The time of that entry until the agent has seen which orders exist.
+const UNBOUNDED: UnixMillis = UnixMillis(u64::MAX);
 
 /// A finished run and its errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,31 +103,52 @@ pub struct RunLog {
 }
 
 impl RunLog {
-    /// Reads the file. Returns an empty log if it is missing or unreadable.
+    /// Reads the file.
     pub fn load(env: &Env) -> Self {
-        small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
+        state::RUNS.load(&*env.disk).unwrap_or_default()
     }
 
     /// Reads, modifies and writes the file under its lock.
     pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> T) -> Result<T, Failure> {
-        let mut tries = 0..LOCK_TRIES;
-        let guard = loop {
-            match env.disk.lock(LOCK) {
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock && tries.next().is_some() => {
-                    env.clock.sleep(LOCK_PAUSE).await;
-                }
-                locked => break locked.map_err(|error| small_file::failure("lock", &*env.disk, &error))?,
+        state::RUNS.change(env, change).await
+    }
+
+    /// The log that replaces a damaged one. Any order may have run.
+    pub(crate) fn after_loss() -> Self {
+        Self { begun: BTreeSet::from([(UNBOUNDED, LOST_ORDERS)]), ..Self::default() }
+    }
+
+    fn lost_until(&self) -> Option<UnixMillis> {
+        self.begun.iter().find(|(_, order)| *order == LOST_ORDERS).map(|(until, _)| *until)
+    }
+
+    /// Whether the log was lost, and `close_lost_orders` has not been called since.
+    pub(crate) fn is_newly_lost(&self) -> bool {
+        self.lost_until() == Some(UNBOUNDED)
+    }
+
+    /// Whether a lost log may have recorded this order.
+    pub(crate) fn may_have_lost(&self, order: &Order) -> bool {
+        self.lost_until().is_some_and(|until| order.given <= until)
+    }
+
+    /// Answers as interrupted each of the client's current orders that may have run and must not run twice. The ledger
+    /// keeps an earlier answer. Orders that are given from now on run as usual.
+    pub(crate) fn close_lost_orders(&mut self, orders: &[(Order, PublicKey)], now: UnixMillis) {
+        let run = Run { at: now, failed: Some(Cause::INTERRUPTED), ..Run::default() };
+        for (order, _) in orders {
+            let is_repeatable = matches!(order.task, Task::Pause(_) | Task::Resume | Task::Diagnose);
+            if !is_repeatable && self.may_have_lost(order) && self.begin(order) {
+                self.answer(OrderAnswer { order: order.id, run, details: None });
             }
-        };
-        let before = Self::load(env);
-        let mut log = before.clone();
-        let disk = env.disk.clone();
-        let changed = change(&mut log);
-        if log != before {
-            // The closure owns the lock, so it is held until the write ends even if this future is dropped.
-            run_blocking(&*env.blocking, move || (small_file::write(&*disk, FILE, &log), guard).0).await?;
         }
-        Ok(changed)
+
+        // Orchestrators send a limited number of orders, so older ones may still appear. The earlier of two clocks
+        // bounds those, so that one wrong clock cannot block future orders.
+        if self.begun.remove(&(UNBOUNDED, LOST_ORDERS)) {
+            let newest = orders.iter().map(|(order, _)| order.given).max();
+            self.begun.extend(newest.map(|given| (given.min(now), LOST_ORDERS)));
+        }
     }
 
     /// Whether scheduled runs wait at this time.
@@ -192,5 +214,36 @@ impl RunLog {
             .with_torn_files(crate::backup::torn_files::totals(env))
             .with_cloud_only(crate::backup::cloud_only::count(env))
             .with_failed_upgrade(upgrade::remembered(&*env.disk).failure().map(|(failed, _)| failed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::record::Selector;
+
+    use super::*;
+
+    fn order(given: u8) -> (Order, PublicKey) {
+        let order = Order {
+            id: OrderId([given; 16]),
+            to: Selector::Cluster,
+            task: Task::BackUp,
+            given: UnixMillis(given.into()),
+            expires: UnixMillis(1000),
+            more: Default::default(),
+        };
+        (order, PublicKey([0; 32]))
+    }
+
+    #[test]
+    fn lost_log_starts_only_new_orders_even_with_a_wrong_clock() {
+        for now in [15, 25, 900].map(UnixMillis) {
+            let mut log = RunLog::after_loss();
+            log.close_lost_orders(&[order(20)], now);
+
+            let orders = [10, 20, 30].map(order);
+            log.close_lost_orders(&orders, now);
+            assert_eq!(orders.map(|(order, _)| log.begin(&order)), [false, false, true], "at {}", now.0);
+        }
     }
 }

@@ -6,15 +6,16 @@
 
 use std::sync::Arc;
 
-use actors_net::{AGENT, small_file};
+use actors_net::AGENT;
 use control::{
     health,
     policy::{Values, version_of},
     upgrade::{Start, UpgradeGoal, Upgrades},
 };
-use env::{Disk, Env, Installer, run_blocking};
+use env::{Disk, Env, Installer};
 use protocol::{
     codec,
+    failure::Failure,
     ids::{Hash, PublicKey},
     limits,
     release::Release,
@@ -24,9 +25,8 @@ use protocol::{
 use semver::Version;
 
 use super::run_log::RunLog;
-use crate::{Profile, policy::Followed};
+use crate::{Profile, policy::Followed, state};
 
-const FILE: &str = "upgrades";
 const DETAILS_BYTES_MAX: usize = 600;
 
 /// A failed attempt: the cause for the orchestrators, and a message for the user.
@@ -41,9 +41,9 @@ pub struct Upgrader {
     pub allowed: Option<bool>,
 }
 
-/// Reads the upgrade state. Returns the default if it is missing or unreadable.
+/// Reads the upgrade state.
 pub fn remembered(disk: &dyn Disk) -> Upgrades {
-    small_file::read(disk, FILE).ok().flatten().unwrap_or_default()
+    state::UPGRADES.load(disk).unwrap_or_default()
 }
 
 /// Counts a start of the node. Call it before anything that could crash. Blocks.
@@ -151,21 +151,17 @@ fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T>
     let before = remembered(disk);
     let mut upgrades = before.clone();
     let changed = how(&mut upgrades);
-    (upgrades == before || write(disk, &upgrades)).then_some(changed)
+    if upgrades != before {
+        state::UPGRADES.write(disk, &upgrades).inspect_err(warn_unsaved).ok()?;
+    }
+    Some(changed)
 }
 
 /// Like `change`, but writes on a blocking thread.
 async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
-    let before = remembered(&*env.disk);
-    let disk = env.disk.clone();
-    let mut upgrades = before.clone();
-    let changed = how(&mut upgrades);
-    (upgrades == before || run_blocking(&*env.blocking, move || write(&*disk, &upgrades)).await).then_some(changed)
+    state::UPGRADES.change(env, how).await.inspect_err(warn_unsaved).ok()
 }
 
-fn write(disk: &dyn Disk, upgrades: &Upgrades) -> bool {
-    let written = small_file::write(disk, FILE, upgrades);
-    written
-        .inspect_err(|failure| tracing::warn!(%failure, "cannot save the upgrade state; upgrades are postponed"))
-        .is_ok()
+fn warn_unsaved(failure: &Failure) {
+    tracing::warn!(%failure, "cannot save the upgrade state; upgrades are postponed");
 }

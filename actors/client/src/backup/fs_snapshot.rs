@@ -10,11 +10,11 @@
 use std::{sync::Arc, time::Duration};
 
 use control::policy::{FsSnapshot, Values};
-use env::{Env, Files, fs_snapshot::JOURNAL, run_blocking};
+use env::{Env, Files, run_blocking};
 use repo::{CancellationToken, Kind, Progress, RepoError, SnapshotFiles, SnapshotPlan};
 
 use super::{by_policy, lock, stall};
-use crate::{BackupRequest, agent::run_log::Owed};
+use crate::{BackupRequest, agent::run_log::Owed, state};
 
 /// The interval at which a running backup checks that its snapshots have not run out of space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -151,7 +151,8 @@ async fn confirm(env: &Env, files: Arc<SnapshotFiles>) -> Result<(), String> {
 }
 
 fn may_exist(env: &Env) -> bool {
-    env.disk.exists(JOURNAL).unwrap_or(false)
+    // The removal reports a file that cannot be read.
+    env.disk.exists(state::FS_SNAPSHOTS.name).unwrap_or(true)
 }
 
 /// Removes this client's snapshots. Those that resist cause a warning, and stay in the journal for the next run.

@@ -22,8 +22,12 @@ use redb::{Durability, ReadableTable as _, TableDefinition};
 use repo::StoredPack;
 use tokio::sync::Notify;
 
-const DATABASE: What =
-    What { name: "journal", remedy: "remove the file; data from an interrupted backup will then be uploaded again" };
+use crate::state;
+
+const DATABASE: What = What {
+    name: state::JOURNAL.name,
+    remedy: "remove the file; data from an interrupted backup will then be uploaded again",
+};
 
 /// `repository ‖ lease (incarnation, index; big-endian) ‖ SHA-256` → length, length of
 /// the tail, its hash, whether it holds trees.

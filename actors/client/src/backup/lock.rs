@@ -5,16 +5,13 @@
 
 use std::time::Duration;
 
-use actors_net::small_file;
 use env::{Env, disk::Guard};
 use protocol::failure::Failure;
 use repo::{CancellationToken, Kind, Progress, RepoError};
 
 use super::running::LocalBackup;
+use crate::state;
 
-const LOCK: &str = "backup";
-/// The file that names the lock's holder, for messages.
-const HOLDER: &str = "backup-holder";
 /// The polling interval for the lock.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -30,15 +27,12 @@ pub enum Contention {
     TakeOver,
 }
 
-/// Takes the lock, if nobody has it.
+/// Takes the lock, if nobody has it, and resets any damaged state files.
 pub fn try_take(env: &Env, me: &str) -> Result<Option<Box<dyn Guard>>, Failure> {
-    let guard = match env.disk.lock(LOCK) {
-        Ok(guard) => guard,
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(None),
-        Err(error) => return Err(small_file::failure("lock", &*env.disk, &error)),
-    };
+    let Some(guard) = state::BACKUP_LOCK.try_take(&*env.disk)? else { return Ok(None) };
+    state::repair(&*env.disk);
     // The file is only informational, so a full disk must not fail the backup.
-    let _ = small_file::write(&*env.disk, HOLDER, &me.to_owned());
+    let _ = state::BACKUP_HOLDER.write(&*env.disk, &me.to_owned());
     Ok(Some(guard))
 }
 
@@ -80,6 +74,6 @@ fn other_backup(env: &Env) -> String {
 
 fn holder(env: &Env) -> String {
     // It is written right after the lock is taken, so it may not be there yet.
-    let known: Option<String> = small_file::read(&*env.disk, HOLDER).ok().flatten();
-    known.unwrap_or_else(|| format!("it holds the lock {LOCK} in {}", env.disk.location()))
+    let holder = state::BACKUP_HOLDER.load(&*env.disk);
+    holder.unwrap_or_else(|| format!("it holds the lock {} in {}", state::BACKUP_LOCK.name, env.disk.location()))
 }

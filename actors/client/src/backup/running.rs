@@ -3,10 +3,10 @@
 //! Invariant: the file counts only while its lock is held, so a crash leaves no backup that seems to run. A failure to
 //! publish never delays or fails the backup.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use actors_net::{Link, small_file, tasks::Tasks};
-use env::{Env, disk::Guard, run_blocking};
+use actors_net::{Link, tasks::Tasks};
+use env::{Env, disk::Guard};
 use protocol::{
     failure::Code,
     ids::ClientId,
@@ -16,11 +16,8 @@ use repo::Progress;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::Client;
+use crate::{Client, state};
 
-const FILE: &str = "progress";
-/// The lock needs a file of its own, because each sample replaces the other one.
-const LOCK: &str = "progress-lock";
 /// The delay before the first sample, so that short backups publish nothing, and the interval between later ones.
 const FIRST_AFTER: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -37,8 +34,7 @@ pub struct LocalBackup {
 impl LocalBackup {
     /// Reads the last sample, if a backup is running.
     pub fn load(env: &Env) -> Option<Self> {
-        let is_running = env.disk.lock(LOCK).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-        if is_running { small_file::read(&*env.disk, FILE).ok().flatten() } else { None }
+        if state::PROGRESS_LOCK.is_held(&*env.disk) { state::PROGRESS.load(&*env.disk) } else { None }
     }
 }
 
@@ -85,12 +81,10 @@ async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<Runnin
             waits: error.is_some().then(|| (progress.wait_cause(), since)),
         };
         samples.send_replace(last);
-        let disk = env.disk.clone();
-        let local = LocalBackup { progress: last, error };
-        let written = run_blocking(&*env.blocking, move || small_file::write(&*disk, FILE, &local)).await;
+        let written = state::PROGRESS.save(&env, LocalBackup { progress: last, error }).await;
         // A reader holds the lock briefly to test it, so this may take another round.
         if written.is_ok() && guard.is_none() {
-            guard = env.disk.lock(LOCK).ok();
+            guard = state::PROGRESS_LOCK.take(&*env.disk).ok();
         }
         env.clock.sleep(INTERVAL).await;
     }

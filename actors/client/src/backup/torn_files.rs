@@ -4,15 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use actors_net::small_file;
-use env::{Env, run_blocking};
+use actors_net::state_file::StateFile;
+use env::Env;
 use protocol::{path::PathBuf, replicated::TornFiles, time::UnixMillis};
 use repo::Outcome;
 use serde::{Deserialize, Serialize};
 
-use crate::Client;
+use crate::{Client, state};
 
-const FILE: &str = "torn-files";
 /// The count of a backup of named paths is dropped after this time, because that backup may never be repeated.
 const NAMED_SECS: u64 = 7 * 24 * 3600;
 /// The number of such counts that are kept. Any one of them is enough to raise the health issue.
@@ -30,14 +29,14 @@ pub(super) fn series(sources: &[PathBuf]) -> Series {
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Counts {
+pub(crate) struct Counts {
     by_policy: u64,
     named: BTreeMap<Series, (UnixMillis, u64)>,
 }
 
 impl Counts {
-    pub(super) fn load(env: &Env, file: &'static str) -> Self {
-        small_file::read(&*env.disk, file).ok().flatten().unwrap_or_default()
+    pub(super) fn load(env: &Env, file: &StateFile<Counts>) -> Self {
+        file.load(&*env.disk).unwrap_or_default()
     }
 
     /// The largest count of any one backup.
@@ -61,7 +60,7 @@ impl Counts {
 
 /// The counts for the status report.
 pub(crate) fn totals(env: &Env) -> TornFiles {
-    Counts::load(env, FILE).totals()
+    Counts::load(env, &state::TORN_FILES).totals()
 }
 
 impl Client {
@@ -69,23 +68,22 @@ impl Client {
     /// caller sends the report.
     pub(super) async fn record_torn_files(&self, series: Option<Series>, outcome: &Outcome) {
         let count = outcome.problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
-        self.record_count(FILE, series, count).await;
+        self.record_count(&state::TORN_FILES, series, count).await;
     }
 
     /// Records a count of a backup in a file of [`Counts`].
-    pub(super) async fn record_count(&self, file: &'static str, series: Option<Series>, count: u64) {
+    pub(super) async fn record_count(&self, file: &StateFile<Counts>, series: Option<Series>, count: u64) {
         let before = Counts::load(&self.env, file);
         let counts = before.clone().after_backup(series, count, self.env.clock.now());
         if counts == before {
             return;
         }
-        let disk = self.env.disk.clone();
-        let mut done = run_blocking(&*self.env.blocking, move || small_file::write(&*disk, file, &counts)).await;
+        let mut done = file.save(&self.env, counts).await;
         if done.is_ok() && series.is_some() {
             done = self.record_runs().await;
         }
         if let Err(failure) = done {
-            tracing::warn!(%failure, file, "cannot report a count of files that need attention");
+            tracing::warn!(%failure, file = file.name, "cannot report a count of files that need attention");
         }
     }
 }

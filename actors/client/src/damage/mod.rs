@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use actors_net::{link::Link, small_file};
+use actors_net::link::Link;
 use async_trait::async_trait;
 use env::{Clock, Env};
 use protocol::{
@@ -27,16 +27,12 @@ use repo::{CancellationToken, DamagedObjects, RepoError, Segments};
 use serde::{Deserialize, Serialize};
 
 use super::Client;
+use crate::state;
 
 /// The time that a finished job waits for the orchestrators to scrub the objects that it reported.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A shorter wait, for results that must not be delayed, such as a backup's success.
 pub(super) const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
-/// Lists damaged objects that no orchestrator has confirmed.
-const UNCONFIRMED_FILE: &str = "unconfirmed";
-const UNCONFIRMED_LOCK: &str = "unconfirmed-lock";
-const LOCK_TRIES: u32 = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of reports per object. The interval doubles each time, for six weeks in all, because
 /// orchestrators cannot scrub while the storage refuses them.
 const REPORTS_MAX: u8 = 11;
@@ -50,7 +46,7 @@ const PUBLISHED_POLLS: u32 = 20;
 
 /// The damaged objects of a repository that no orchestrator has confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Unconfirmed {
+pub(crate) struct Unconfirmed {
     repository: RepositoryId,
     objects: BTreeMap<ObjectKey, DamageReport>,
 }
@@ -92,8 +88,7 @@ fn is_avoided(prefix: ObjectPrefix) -> bool {
 
 impl Unconfirmed {
     fn load(env: &Env, repository: RepositoryId) -> Self {
-        // An unreadable list is ignored: a job that needs one of the objects finds the damage again.
-        let kept = small_file::read::<Self>(&*env.disk, UNCONFIRMED_FILE).ok().flatten();
+        let kept = state::UNCONFIRMED.load(&*env.disk);
         let mut objects =
             kept.filter(|kept| kept.repository == repository).map(|kept| kept.objects).unwrap_or_default();
         let now = env.clock.now();
@@ -103,19 +98,12 @@ impl Unconfirmed {
 
     /// Reads, modifies and writes the list. Waits briefly for its lock, then proceeds without it.
     async fn change(env: &Env, repository: RepositoryId, change: impl FnOnce(&mut Self) + Send) -> Self {
-        let mut guard = env.disk.lock(UNCONFIRMED_LOCK);
-        for _ in 0..LOCK_TRIES {
-            if guard.is_ok() {
-                break;
-            }
-            env.clock.sleep(LOCK_PAUSE).await;
-            guard = env.disk.lock(UNCONFIRMED_LOCK);
-        }
+        let _guard = state::UNCONFIRMED_LOCK.take_soon(env).await;
         let before = Self::load(env, repository);
         let mut after = before.clone();
         change(&mut after);
         if after != before
-            && let Err(failure) = small_file::write(&*env.disk, UNCONFIRMED_FILE, &after)
+            && let Err(failure) = state::UNCONFIRMED.write(&*env.disk, &after)
         {
             tracing::warn!(%failure, "cannot save the list of damaged objects for the next backup");
         }

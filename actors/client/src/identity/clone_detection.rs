@@ -4,10 +4,7 @@
 //! Invariant: each random mark is saved before it is sent, and is resent until it is acknowledged. So after any
 //! interruption the original continues from the ledger's last marker, while a clone presents a stale one.
 
-use std::time::Duration;
-
-use actors_net::small_file;
-use env::{Env, disk::Guard};
+use env::Env;
 use protocol::{
     ids::{LeaseId, MarkerId},
     limits,
@@ -16,20 +13,10 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::Client;
+use crate::{Client, state};
 
-/// This file exists in every data directory that a client has used.
-pub const FILE: &str = "presence";
-/// This file is created when an active clone is first seen. From then on the clone's snapshots are not treated as this
-/// machine's, even after it has become a separate client.
-const SHARED: &str = "shared";
 /// Leases that a machine remembers as its own: ten years of daily backups.
 const LEASES_MAX: usize = 4096;
-/// A lock on the file itself would stay with the old inode when a change replaces the file.
-const LOCK: &str = "presence-lock";
-/// Other local commands hold the lock only briefly.
-const LOCK_TRIES: u32 = 50;
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// The local state that distinguishes a machine from earlier copies of its disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -43,9 +30,9 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Reads the state. Returns the default if it is missing or unreadable.
+    /// Reads the state.
     pub fn load(env: &Env) -> Self {
-        small_file::read(&*env.disk, FILE).ok().flatten().unwrap_or_default()
+        state::PRESENCE.load(&*env.disk).unwrap_or_default()
     }
 
     /// The marker that identifies this machine in the ledger.
@@ -65,27 +52,17 @@ impl Memory {
     /// Resets the markers after this machine got new keys. Keeps the leases, so that its snapshots remain its own.
     pub async fn reset_markers(env: &Env) {
         let _ = Self::change(env, |memory| (memory.last, memory.next) = (None, None)).await;
-        let _ = env.disk.remove(SHARED);
+        let _ = env.disk.remove(state::SHARED.name);
     }
 
     /// Updates the file under its lock. Returns `None` on failure.
     async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> T) -> Option<T> {
-        let _guard = lock(env).await?;
+        let _guard = state::PRESENCE_LOCK.take_soon(env).await.ok()?;
         let mut memory = Self::load(env);
         let changed = change(&mut memory);
-        small_file::write(&*env.disk, FILE, &memory).ok()?;
+        state::PRESENCE.write(&*env.disk, &memory).ok()?;
         Some(changed)
     }
-}
-
-async fn lock(env: &Env) -> Option<Box<dyn Guard>> {
-    for _ in 0..LOCK_TRIES {
-        match env.disk.lock(LOCK) {
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => env.clock.sleep(LOCK_PAUSE).await,
-            locked => return locked.ok(),
-        }
-    }
-    None
 }
 
 impl Client {
@@ -113,14 +90,14 @@ impl Client {
         // If this write fails, the same mark is sent again.
         let _ = Memory::change(&self.env, answered).await;
         if company.at_work && !self.is_shared() {
-            let _ = self.env.disk.replace(SHARED, b"");
+            let _ = self.env.disk.replace(state::SHARED.name, b"");
         }
         company
     }
 
-    /// Whether an active clone of this client was ever seen.
+    /// Whether an active clone of this client was ever seen. In doubt it was, so that `latest` is not a clone's snapshot.
     pub(crate) fn is_shared(&self) -> bool {
-        self.env.disk.exists(SHARED).unwrap_or(false)
+        self.env.disk.exists(state::SHARED.name).unwrap_or(true)
     }
 
     /// Remembers a lease as this machine's.

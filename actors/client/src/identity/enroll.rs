@@ -16,6 +16,7 @@ use protocol::{
 };
 
 use super::profile::Profile;
+use crate::state;
 
 /// Advice for the case that all orchestrators have moved since the token was created.
 const REMEDY: Remedy = Remedy {
@@ -44,7 +45,7 @@ pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, 
 ///
 /// The ownership is saved with the enrollment, so that an interruption cannot lose it and a repeat cannot change it.
 pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Ownership) -> Result<Joined, Failure> {
-    let _guard = lock(env, "enroll")?;
+    let _guard = lock(env)?;
     let _keys = Profile::lock_soon(env).await?;
     let trust = Trust::of(token);
     let begun = Profile::load(&*env.disk)?.map(|profile| resume(profile, token)).transpose()?.flatten();
@@ -147,13 +148,13 @@ fn explain(failure: Failure) -> Failure {
     }
 }
 
-/// Takes one of the client's locks without waiting.
-fn lock(env: &Env, name: &str) -> Result<Box<dyn Guard>, Failure> {
-    env.disk.lock(name).map_err(|error| match error.kind() {
-        std::io::ErrorKind::WouldBlock => Failure::retry(format!(
-            "another nuthatch process is running (lock {name} in {}): wait for it to finish",
+/// Takes the enrollment lock without waiting.
+fn lock(env: &Env) -> Result<Box<dyn Guard>, Failure> {
+    state::ENROLL_LOCK.try_take(&*env.disk)?.ok_or_else(|| {
+        Failure::retry(format!(
+            "another nuthatch process is running (lock {} in {}): wait for it to finish",
+            state::ENROLL_LOCK.name,
             env.disk.location()
-        )),
-        _ => actors_net::small_file::failure("lock", &*env.disk, &error),
+        ))
     })
 }

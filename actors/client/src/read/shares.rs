@@ -3,7 +3,6 @@
 //!
 //! Invariant: a share's token is not stored. It is derived from the client's secret and a salt in the ledger.
 
-use actors_net::small_file;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
@@ -18,14 +17,11 @@ use protocol::{
 use repo::{ExcerptJob, RepoError};
 use serde::{Deserialize, Serialize};
 
-use crate::{Client, Profile, Reader as _};
-
-/// The file with the shares that follow later backups.
-const FOLLOWING: &str = "shares";
+use crate::{Client, Reader as _, state};
 
 /// The local record of a following share. The ledger's copy is untrusted, since a guest can encrypt an excerpt too.
 #[derive(Serialize, Deserialize)]
-struct Following {
+pub(crate) struct Following {
     guest: PublicKey,
     salt: [u8; 16],
     series: SeriesId,
@@ -101,7 +97,7 @@ impl Client {
     }
 
     async fn renew_all(&mut self, made: &SnapshotId) -> Result<(), RepoError> {
-        let following = self.following()?;
+        let following = self.following();
         if following.is_empty() {
             return Ok(());
         }
@@ -132,18 +128,19 @@ impl Client {
     }
 
     /// Those that have not expired.
-    fn following(&self) -> Result<Vec<Following>, Failure> {
-        let all = small_file::read::<Vec<Following>>(&*self.env.disk, FOLLOWING)?;
+    fn following(&self) -> Vec<Following> {
+        let all = state::SHARES.load(&*self.env.disk);
         let now = self.env.clock.now();
-        Ok(all.into_iter().flatten().filter(|following| following.expires > now).collect())
+        all.into_iter().flatten().filter(|following| following.expires > now).collect()
     }
 
     async fn change_following(&self, change: impl FnOnce(&mut Vec<Following>)) -> Result<(), Failure> {
-        let _guard = Profile::lock_soon(&self.env).await?;
-        // A file that is damaged must not keep anybody from ending a share.
-        let mut all = self.following().unwrap_or_default();
-        change(&mut all);
-        small_file::write(&*self.env.disk, FOLLOWING, &all)
+        let now = self.env.clock.now();
+        let change_unexpired = |all: &mut Vec<Following>| {
+            all.retain(|following| following.expires > now);
+            change(all);
+        };
+        state::SHARES.change(&self.env, change_unexpired).await
     }
 
     /// Returns the number of committed offers, and the unexpired shares.

@@ -33,7 +33,10 @@ use protocol::{
 };
 
 use self::reachability::Reachability;
-pub use self::{route::LastRoute, trust::Trust};
+pub use self::{
+    route::{LastRoute, ROUTE},
+    trust::Trust,
+};
 use crate::{AGENT, Endpoint, Pace, Peer, endpoint::first_of, tasks::Tasks};
 
 /// Short enough to try two dead orchestrators and reach a third within five seconds.

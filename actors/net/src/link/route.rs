@@ -12,9 +12,14 @@ use protocol::{failure::Failure, record::Route, wire::Hello};
 use serde::{Deserialize, Serialize};
 
 use super::{Connected, DIAL_TIMEOUT, Inner, Link, Reachability, lock};
-use crate::{AGENT, Pace, small_file};
+use crate::{
+    AGENT, Pace,
+    state_file::{Locking, OnDamage, StateFile},
+};
 
-const FILE: &str = "route";
+/// The route that last worked. Every role that has a link keeps this file.
+pub static ROUTE: StateFile<LastRoute> =
+    StateFile::new("route", Locking::Unlocked, OnDamage::Discard, "the next connection may take longer");
 /// The interval at which a link on a fallback tries the better routes. An attempt costs a few packets.
 const RETURN_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -28,9 +33,9 @@ pub struct LastRoute {
 }
 
 impl LastRoute {
-    /// Reads the file. Returns the default route if it is missing or unreadable.
+    /// Reads the file. Returns the default route if it is absent.
     pub fn load(env: &Env) -> Self {
-        env.net.tunnels().and_then(|_| small_file::read(&*env.disk, FILE).ok().flatten()).unwrap_or_default()
+        env.net.tunnels().and_then(|_| ROUTE.load(&*env.disk)).unwrap_or_default()
     }
 
     /// The route.
@@ -43,13 +48,15 @@ impl LastRoute {
     }
 
     fn save(&self, env: &Env) {
+        // An operator makes no backups, which would repair the file. After a failure, the warning is repeated.
+        let _ = ROUTE.repair(&*env.disk);
         if *self == Self::load(env) {
             return;
         }
         let is_saved = if *self == Self::default() {
-            env.disk.remove(FILE).is_ok()
+            env.disk.remove(ROUTE.name).is_ok()
         } else {
-            small_file::write(&*env.disk, FILE, self).is_ok()
+            ROUTE.write(&*env.disk, self).is_ok()
         };
         tracing::debug!(route = %self.route(), problem = ?self.problem, is_saved, "the route has changed");
     }

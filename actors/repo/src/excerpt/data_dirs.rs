@@ -3,6 +3,7 @@
 //! A data directory is recognized by the files in it as well as by its path, because the snapshot may come from a
 //! machine that kept it elsewhere, or contain that of another user.
 
+use env::client_files::{COMPANIONS, KEYS};
 use protocol::{
     format::tree::{Entry, What},
     path::Path,
@@ -18,11 +19,7 @@ use crate::{
     },
 };
 
-/// The file that holds a client's keys.
-const KEY_FILE: &str = "client";
-/// Other files that a client creates next to it.
-const COMPANION_FILES: [&str; 5] = ["backup", "enroll", "presence", "profile", "reserve"];
-/// The number of those that identifies a data directory. One alone may be a coincidence.
+/// The number of companion files that identifies a data directory. One alone may be a coincidence.
 const COMPANIONS_MIN: usize = 2;
 
 /// Fails if `shared` is a data directory of the snapshot, contains one or lies inside one.
@@ -49,7 +46,7 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) 
     let mut walk = Walk::new(shared.into(), content);
     while let Some(event) = walk.next(&view.trees).await? {
         match event {
-            Event::Other(mut path, entry) if entry.name.0 == KEY_FILE.as_bytes() => {
+            Event::Other(mut path, entry) if entry.name.0 == KEYS.as_bytes() => {
                 path.pop();
                 if is_data_dir(view, snapshot, &path, own).await? {
                     return Err(refusal(&path));
@@ -66,11 +63,11 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) 
 }
 
 async fn is_data_dir(view: &View, snapshot: &Snapshot, directory: &Path, own: &Path) -> Result<bool, RepoError> {
-    if !has_file(view, snapshot, &directory.join(KEY_FILE)).await? {
+    if !has_file(view, snapshot, &directory.join(KEYS)).await? {
         return Ok(false);
     }
     let mut companions = 0;
-    for name in COMPANION_FILES {
+    for name in COMPANIONS {
         companions += usize::from(has_file(view, snapshot, &directory.join(name)).await?);
     }
     Ok(directory == own || companions >= COMPANIONS_MIN)

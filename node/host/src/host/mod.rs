@@ -95,7 +95,7 @@ impl Host for ThisHost {
     }
 
     fn scratch(&self) -> io::Result<protocol::path::PathBuf> {
-        let path = self.data.join("scratch");
+        let path = self.data.join(::env::client_files::SCRATCH);
         match fs::remove_dir_all(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => private_dir(&path).map(|_| protocol::path::from_host(&path)),

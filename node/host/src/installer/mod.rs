@@ -100,7 +100,7 @@ impl ThisProgram {
 
     /// The path of the previously installed program.
     fn previous(&self) -> PathBuf {
-        self.data.join("previous/nuthatch")
+        self.data.join(::env::client_files::PREVIOUS).join("nuthatch")
     }
 
     /// Rolls back to the previous program.

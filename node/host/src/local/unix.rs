@@ -35,7 +35,7 @@ pub(super) fn system_address() -> PathBuf {
 
 /// The data directory is private, so a user sees only that it exists.
 pub(super) fn is_system_enrolled() -> bool {
-    let profile = os::system_data_dir().join("client");
+    let profile = os::system_data_dir().join(::env::client_files::KEYS);
     profile.try_exists().unwrap_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied)
 }
 

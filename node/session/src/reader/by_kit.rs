@@ -116,7 +116,7 @@ async fn own_addresses(data: &DataArgs) -> Result<Vec<String>, CliError> {
              token. If the orchestrators are lost, use --from-storage.",
         )
     };
-    let path = data.path().ok().filter(|path| path.join("client").is_file()).ok_or_else(unknown)?;
+    let path = data.path().ok().filter(|path| path.join(::env::client_files::KEYS).is_file()).ok_or_else(unknown)?;
     let real = reader_env(&path).await?;
     let profile = Profile::load(&*real.env().disk);
     real.close().await;

@@ -52,7 +52,7 @@ impl From<OverwriteMode> for Overwrite {
 /// when a restore runs with a copy of the keys.
 pub fn data_dirs(args: &DataArgs) -> Vec<PathBuf> {
     let named = args.data_dir.as_ref().and_then(|_| args.path().ok());
-    let default = DataArgs { data_dir: None }.path().ok().filter(|path| path.join("client").exists());
+    let default = DataArgs { data_dir: None }.path().ok().filter(|path| path.join(::env::client_files::KEYS).exists());
     named.into_iter().chain(default).map(|path| from_host(&path)).collect()
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Enrolled {
 
 /// Returns `None` if the machine has not completed an enrollment.
 pub(super) async fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, CliError> {
-    if !data_dir.join("client").exists() {
+    if !data_dir.join(::env::client_files::KEYS).exists() {
         return Ok(None);
     }
     let real = client_env(data_dir).await?;

@@ -3,50 +3,36 @@
 //! Invariant: each file holds one value that is replaced whole, so none needs a lock. A lost file grants no right
 //! beyond the status.
 
-use actors_net::small_file;
 use control::local_users::{self, Concern, Terms};
-use env::{Env, run_blocking};
+use env::Env;
 use protocol::{failure::Failure, replicated::Run, time::UnixMillis};
-use serde::{Serialize, de::DeserializeOwned};
 
-const TERMS: &str = "local-users";
-const PAUSE: &str = "user-pause";
-const LAST_COMPLETE: &str = "last-complete";
-const CONCERN: &str = "concern";
-
-fn load<T: DeserializeOwned>(env: &Env, name: &'static str) -> Option<T> {
-    small_file::read(&*env.disk, name).ok().flatten()
-}
-
-async fn save<T: Serialize + Send + 'static>(env: &Env, name: &'static str, value: T) -> Result<(), Failure> {
-    let disk = env.disk.clone();
-    run_blocking(&*env.blocking, move || small_file::write(&*disk, name, &value)).await
-}
+use crate::state;
 
 pub(super) fn terms(env: &Env) -> Terms {
-    load(env, TERMS).unwrap_or_default()
+    state::LOCAL_USERS.load(&*env.disk).unwrap_or_default()
 }
 
 pub(super) async fn save_terms(env: &Env, terms: Terms) -> Result<(), Failure> {
-    save(env, TERMS, terms).await
+    state::LOCAL_USERS.save(env, terms).await
 }
 
 /// The hold or damage that the orchestrators last reported.
 pub(super) fn concern(env: &Env) -> Option<Concern> {
-    load::<Option<Concern>>(env, CONCERN).flatten()
+    state::CONCERN.load(&*env.disk).flatten()
 }
 
 pub(super) async fn save_concern(env: &Env, concern: Option<Concern>) -> Result<(), Failure> {
-    save(env, CONCERN, concern).await
+    state::CONCERN.save(env, concern).await
 }
 
 /// The end of a user's pause, if one is in force.
 pub fn user_pause(env: &Env) -> Option<UnixMillis> {
-    load(env, PAUSE).filter(|until| local_users::is_paused(*until, env.clock.now()))
+    state::USER_PAUSE.load(&*env.disk).filter(|until| local_users::is_paused(*until, env.clock.now()))
 }
 
 pub(super) async fn save_user_pause(env: &Env, until: UnixMillis) -> Result<(), Failure> {
-    save(env, PAUSE, until).await
+    state::USER_PAUSE.save(env, until).await
 }
 
 /// Ends a user's pause, if there is one.
@@ -61,13 +47,13 @@ fn is_complete(run: &Run) -> bool {
 
 /// The start of the last complete backup by policy. `last` is the last run, which covers those of older programs.
 pub(super) fn last_complete(env: &Env, last: Option<Run>) -> Option<UnixMillis> {
-    last.filter(is_complete).map(|run| run.at).or_else(|| load(env, LAST_COMPLETE))
+    last.filter(is_complete).map(|run| run.at).or_else(|| state::LAST_COMPLETE.load(&*env.disk))
 }
 
 /// Keeps the time of a complete backup when the run log replaces it with one that is not.
 pub(crate) async fn keep_last_complete(env: &Env, replaced: Option<Run>, new: &Run) {
     if let Some(run) = replaced.filter(|run| is_complete(run) && !is_complete(new))
-        && let Err(failure) = save(env, LAST_COMPLETE, run.at).await
+        && let Err(failure) = state::LAST_COMPLETE.save(env, run.at).await
     {
         tracing::warn!(%failure, "cannot save the time of the last complete backup");
     }

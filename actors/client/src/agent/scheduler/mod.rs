@@ -38,6 +38,7 @@ use crate::{
     BackupRequest, Client,
     backup::by_policy::{cause, settle},
     policy::Followed,
+    state,
 };
 
 /// The interval between checks of the clock, the machine's state and the run log.
@@ -49,8 +50,6 @@ const SAVE_FAILED_DELAY: Duration = Duration::from_secs(3600);
 /// The delay between the first backup and the first check, in which the orchestrators publish the backup's index. It
 /// is also the initial backoff while there is no snapshot.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(60);
-/// The lock that a running scheduler holds.
-pub const LOCK: &str = "scheduler";
 
 /// The current policy, or `None` until an orchestrator has sent it.
 pub type News = watch::Receiver<Option<Arc<Followed>>>;
@@ -108,7 +107,7 @@ impl Scheduler {
     /// Runs until it is stopped and the after-backup hooks have finished.
     pub async fn work(&self, upgrader: Option<Upgrader>) {
         let _guard = loop {
-            match self.env.disk.lock(LOCK) {
+            match state::SCHEDULER_LOCK.take(&*self.env.disk) {
                 Ok(guard) => break guard,
                 // `is_scheduled` holds the lock briefly to test it.
                 Err(_) if !self.stop.is_cancelled() => self.env.clock.sleep(Duration::from_secs(1)).await,
@@ -197,6 +196,10 @@ impl Scheduler {
     /// Runs the next order, or from the monotonic time `scheduled_from` on the next due job. Returns the delay before
     /// the next call.
     async fn run_next(&self, followed: &Followed, scheduled_from: Duration) -> Duration {
+        if RunLog::load(&self.env).is_newly_lost() {
+            // An admin's pause must be in force again before the backup that is now due can start.
+            self.execute_instant_orders(followed).await;
+        }
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
         let values = followed.layers.resolve().values();
@@ -207,7 +210,7 @@ impl Scheduler {
         let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order)?)));
         // An order that cannot be recorded, as on a full disk, must not block scheduled runs.
         if let Some((order, work)) = ordered.filter(|_| self.is_connected())
-            && self.update_run_log(|log| log.begin(order)).await == Some(true)
+            && self.begin_order(followed, order).await
         {
             return self.execute_order(order, work).await;
         }
@@ -280,6 +283,15 @@ impl Scheduler {
         let performed = if is_paused { None } else { self.perform(Work::Backup, false).await };
         self.user_backup.end();
         performed.map_or(POLL_INTERVAL, |(_, pause)| pause)
+    }
+
+    /// Records the start of an order. Returns false if it may have run before, or cannot be recorded.
+    async fn begin_order(&self, followed: &Followed, order: &Order) -> bool {
+        let begin = |log: &mut RunLog| {
+            log.close_lost_orders(&followed.orders, self.env.clock.now());
+            log.begin(order)
+        };
+        self.update_run_log(begin).await == Some(true)
     }
 
     async fn execute_order(&self, order: &Order, work: Work<'_>) -> Duration {

@@ -81,11 +81,12 @@ impl Scheduler {
         }
     }
 
-    async fn execute_instant_orders(&self, followed: &Followed) {
+    pub(super) async fn execute_instant_orders(&self, followed: &Followed) {
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
         for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
             if order.task == Task::Resume
+                && !log.may_have_lost(order)
                 && let Err(failure) = local::end_user_pause(&self.env).await
             {
                 tracing::warn!(%failure, "cannot end a user's pause");
@@ -105,6 +106,9 @@ impl Scheduler {
                 }
             })
             .await;
+        }
+        if log.is_newly_lost() {
+            self.update_run_log(|log| log.close_lost_orders(&followed.orders, now)).await;
         }
     }
 

@@ -8,7 +8,7 @@ mod former;
 mod keys;
 mod previous;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use actors_net::{identity::Identity, link::Trust, small_file};
 use control::escrow::Consent;
@@ -25,12 +25,7 @@ use repo::Author;
 use serde::{Deserialize, Serialize};
 
 pub use self::keys::MachineKeys;
-use super::clone_detection;
-
-const FILE: &str = "client";
-const LOCK: &str = "profile";
-const LOCK_TRIES: u32 = 50;
-const LOCK_PAUSE: Duration = Duration::from_millis(50);
+use crate::state;
 
 /// A client's own state.
 #[derive(Clone, Serialize, Deserialize)]
@@ -56,7 +51,7 @@ pub struct Profile {
 impl Profile {
     /// Reads the profile of a client that has begun to enroll; None if there is none.
     pub fn load(disk: &dyn Disk) -> Result<Option<Self>, Failure> {
-        small_file::read_next::<Self, previous::Previous>(disk, FILE)
+        small_file::read_next::<Self, previous::Previous>(disk, state::KEYS.name)
     }
 
     /// The profile of a client that is enrolled; says what to do if there is none.
@@ -85,12 +80,13 @@ impl Profile {
 
     /// Fails if a client has used this directory. Called when there is no profile, to detect lost keys.
     pub fn check_vacant(disk: &dyn Disk) -> Result<(), Failure> {
-        if !disk.exists(clone_detection::FILE).map_err(|error| small_file::failure("read", disk, &error))? {
+        if !disk.exists(state::PRESENCE.name).map_err(|error| small_file::failure("read", disk, &error))? {
             return Ok(());
         }
+        let file = state::KEYS.name;
         let directory = disk.location();
         Err(Failure::invalid(format!(
-            "the file {FILE} in {directory}, which holds the client's keys, is missing: restore it from a copy. If you \
+            "the file {file} in {directory}, which holds the client's keys, is missing: restore it from a copy. If you \
              have no copy, run `nuthatch recover` with the client's recovery kit; nothing else can decrypt its \
              backups. To enroll as a new client, use another data directory"
         )))
@@ -109,7 +105,7 @@ impl Profile {
 
     /// Writes the profile to disk.
     pub fn save(&self, disk: &dyn Disk) -> Result<(), Failure> {
-        small_file::write_next(disk, FILE, self)
+        small_file::write_next(disk, state::KEYS.name, self)
     }
 
     /// Reads, modifies and writes an enrolled client's profile under its lock.
@@ -123,7 +119,7 @@ impl Profile {
     /// Merges trust anchors, version floors and domain secrets into the profile on disk, whose keys and consent stay.
     /// Does nothing if another process holds the lock or has replaced the keys.
     pub fn merge_and_save(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
-        let Ok(_guard) = disk.lock(LOCK) else { return Ok(()) };
+        let Ok(_guard) = Self::lock(disk) else { return Ok(()) };
         if let Some(mut kept) = Self::load(disk)? {
             if !kept.keys.is_same(&self.keys) {
                 return Ok(());
@@ -170,18 +166,12 @@ impl Profile {
 
     /// Locks the profile against other processes, without waiting.
     pub fn lock(disk: &dyn Disk) -> Result<Box<dyn Guard>, Failure> {
-        disk.lock(LOCK).map_err(|_| Failure::retry("another nuthatch command is using this data directory: try again"))
+        state::PROFILE_LOCK.take(disk)
     }
 
     /// Like `lock`, but waits briefly for the current holder.
     pub async fn lock_soon(env: &Env) -> Result<Box<dyn Guard>, Failure> {
-        for _ in 0..LOCK_TRIES {
-            if let Ok(guard) = env.disk.lock(LOCK) {
-                return Ok(guard);
-            }
-            env.clock.sleep(LOCK_PAUSE).await;
-        }
-        Self::lock(&*env.disk)
+        state::PROFILE_LOCK.take_soon(env).await
     }
 
     /// The token for which the keys were made.

@@ -2,7 +2,7 @@
 //! to another node than this one, so their paths are not known. A false match only keeps files. Everything here blocks.
 
 use env::{
-    Files,
+    Files, client_files,
     files::{Directory, Kind, Name, Names},
 };
 use protocol::{format::marker, limits, names::MARKER, path::Path};
@@ -28,7 +28,7 @@ pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'s
         Some("it belongs to a built-in storage")
     } else if markers.iter().any(|name| has(name, Kind::File) && is_marker(name)) {
         Some("it belongs to a Nuthatch repository")
-    } else if has_files("client", &["enroll", "presence", "profile", "reserve"])
+    } else if has_files(client_files::KEYS, &client_files::COMPANIONS)
         || has_files("identity", &["adoption-code", "cluster", "records"])
     {
         Some("it belongs to a Nuthatch data directory")

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use ::env::{Disk, Rng as _, fs_snapshot::JOURNAL};
+use ::env::{Disk, Rng as _, client_files::FS_SNAPSHOTS as JOURNAL};
 use serde::{Deserialize, Serialize};
 
 use super::{btrfs, lvm, programs, workspace::Workspace, zfs};

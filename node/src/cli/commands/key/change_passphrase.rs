@@ -17,8 +17,8 @@ use node_session::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Every process that uses the keys of a client, a node or an operator holds one of these locks.
-const LOCKS: [&str; 5] = ["node", "backup", "profile", "enroll", "lock"];
+/// A process that uses the keys of an operator holds this lock.
+const OPERATOR_LOCK: &str = "lock";
 
 /// Set, change or remove the passphrase of the keys on this machine.
 ///
@@ -77,7 +77,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     }
     let passphrase =
         if args.remove { None } else { Some(input::new_passphrase(args.passphrase_file.as_deref(), "these keys")?) };
-    let guards: io::Result<Vec<_>> = LOCKS.iter().map(|lock| disk.lock(lock)).collect();
+    let locks = actors_client::state::KEY_LOCKS.iter().map(|lock| lock.name).chain([OPERATOR_LOCK]);
+    let guards: io::Result<Vec<_>> = locks.map(|lock| disk.lock(lock)).collect();
     let _guards = guards.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => {
             CliError::new("busy", format!("another process is using the keys in {}", path.display()))

@@ -68,7 +68,7 @@ pub async fn run(command: Command, output: Output) -> Result<(), CliError> {
 
 async fn install(data: &Path) -> Result<(), CliError> {
     // The keys are not opened, because the MSI could not ask for their passphrase.
-    if !data.join("client").exists() {
+    if !data.join(::env::client_files::KEYS).exists() {
         return Err(CliError::invalid(format!(
             "this machine is not enrolled: there are no keys in {}",
             data.display()

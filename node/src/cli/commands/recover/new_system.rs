@@ -16,8 +16,6 @@ use super::{Args, plan::Layer};
 
 /// The data directory that the shipped units use, below the root directory.
 const DATA_DIR: &str = "var/lib/nuthatch";
-/// The keys, and the state of clone detection, without which the new system would seem to be a copy of this one.
-const FILES: [&str; 2] = ["presence", "client"];
 
 /// Fails if a new system is asked for, and the snapshots hold only a part of one.
 pub fn check(args: &Args, layers: &[Layer]) -> Result<(), CliError> {
@@ -102,7 +100,7 @@ fn make_data_dir(root: &Path) -> io::Result<PathBuf> {
 
 /// Copies the files as they are stored, so that keys with a passphrase stay encrypted.
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    for name in FILES.into_iter().filter(|name| from.join(name).exists()) {
+    for name in actors_client::state::IDENTITY_FILES.into_iter().filter(|name| from.join(name).exists()) {
         let mut bytes = Vec::new();
         os::open_for_reading(&from.join(name))?.read_to_end(&mut bytes)?;
         let mut file = tempfile::NamedTempFile::new_in(to)?;

@@ -3,12 +3,11 @@
 //! Invariant: a path that was announced as ready is not written again while it exists, because its owner may have
 //! edited it since.
 
+use actors_client::state::RECOVERY;
 use env::{Env, run_blocking};
-use node_host::text::safe_path;
+use node_host::{read_json_or_warn, text::safe_path};
 use protocol::path::Path;
 use serde::{Deserialize, Serialize};
-
-const FILE: &str = "recovery";
 
 /// The progress of a restore. Paths are stored as they are shown.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -24,8 +23,8 @@ impl Resume {
     /// The progress of an unfinished restore to this destination, or else a new start.
     pub async fn load(env: &Env, destination: String) -> Self {
         let disk = env.disk.clone();
-        let bytes = run_blocking(&*env.blocking, move || disk.read(FILE)).await.unwrap_or_default();
-        let saved = serde_json::from_slice::<Self>(&bytes).ok().filter(|saved| saved.destination == destination);
+        let read = move || read_json_or_warn::<Self>(&*disk, RECOVERY.name, "an unfinished recovery starts again");
+        let saved = run_blocking(&*env.blocking, read).await.filter(|saved| saved.destination == destination);
         saved.unwrap_or(Self { destination, ..Self::default() })
     }
 
@@ -41,7 +40,7 @@ impl Resume {
     pub async fn save(&self, env: &Env) {
         let disk = env.disk.clone();
         let bytes = serde_json::to_vec(self).unwrap_or_default();
-        if let Err(error) = run_blocking(&*env.blocking, move || disk.replace(FILE, &bytes)).await {
+        if let Err(error) = run_blocking(&*env.blocking, move || disk.replace(RECOVERY.name, &bytes)).await {
             tracing::warn!("cannot save the progress; after an interruption, continue with --overwrite never: {error}");
         }
     }
@@ -50,6 +49,6 @@ impl Resume {
     pub async fn finish(env: &Env) {
         let disk = env.disk.clone();
         // A leftover only makes the next run keep existing files.
-        let _ = run_blocking(&*env.blocking, move || disk.remove(FILE)).await;
+        let _ = run_blocking(&*env.blocking, move || disk.remove(RECOVERY.name)).await;
     }
 }

@@ -27,7 +27,8 @@ impl Server {
         );
         write_config(state, &config, &text)?;
         let disk = DataDir::open(&state.data_dir).map_err(|error| CliError::file("create", &state.data_dir, &error))?;
-        if disk.lock("node").is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+        if disk.lock(actors_client::state::NODE_LOCK.name).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        {
             return Ok(Self(None));
         }
         Ok(Self(Some(Process::start("the server", &config, false, ["listening on "]).await?.0)))

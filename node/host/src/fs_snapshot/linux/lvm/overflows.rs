@@ -8,12 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ::env::Disk;
+use ::env::{Disk, client_files::LVM_OVERFLOWS};
 
-use crate::DataDir;
-
-/// The file in the data directory. The backup lock protects it.
-const FILE: &str = "lvm-overflows";
+use crate::{DataDir, read_json_or_warn};
 
 /// The size of the largest snapshot that has overflowed, by the `GROUP/NAME` of its origin.
 type Sizes = BTreeMap<String, u64>;
@@ -40,7 +37,7 @@ impl Overflows {
             let mut sizes = load(&disk);
             let largest = sizes.entry(origin.into()).or_default();
             *largest = bytes.max(*largest);
-            disk.replace(FILE, &serde_json::to_vec(&sizes)?)
+            disk.replace(LVM_OVERFLOWS, &serde_json::to_vec(&sizes)?)
         });
         if let Err(error) = saved {
             tracing::warn!(%error, "cannot record that an LVM snapshot has overflowed");
@@ -53,5 +50,5 @@ impl Overflows {
 }
 
 fn load(disk: &dyn Disk) -> Sizes {
-    disk.read(FILE).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    read_json_or_warn(disk, LVM_OVERFLOWS, "an LVM snapshot may overflow once more").unwrap_or_default()
 }

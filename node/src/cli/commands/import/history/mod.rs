@@ -28,8 +28,6 @@ use super::store::{Import, store, until_stopped};
 
 /// The import stops after this many failures in a row, because the cause is then probably not in the snapshots.
 const FAILURES_IN_A_ROW_MAX: u32 = 3;
-/// The lock in the data directory that an import of a history holds.
-const LOCK: &str = "import";
 /// The time between two checks of the daily limit.
 const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -189,7 +187,7 @@ impl Driver<'_> {
 
     /// Two imports at once would both find the same snapshots missing, and store each twice.
     fn lock(&self) -> Result<Box<dyn Guard>, CliError> {
-        self.env.disk.lock(LOCK).map_err(|error| match error.kind() {
+        self.env.disk.lock(actors_client::state::IMPORT_LOCK.name).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => CliError::new("busy", "another import is running on this machine")
                 .hint("Run the same command again when it has ended."),
             _ => CliError::new("internal", format!("cannot lock {}: {error}", self.env.disk.location())),

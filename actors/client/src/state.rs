@@ -1,0 +1,285 @@
+//! Declares the state in a client's data directory: each file with its type, its lock and its response to damage.
+//!
+//! Invariant: names and formats never change, because a rolled-back program must read the files. New state gets a new
+//! file. Only damage to the keys stops backups.
+
+use actors_net::{
+    link::ROUTE,
+    state_file::{
+        Lock,
+        Locking::{HeldByWriter, PerChange, Unlocked},
+        OnDamage::{Discard, Substitute},
+        StateFile,
+    },
+};
+use control::{
+    checks::CheckLog,
+    local_users::{Concern, Terms},
+    upgrade::Upgrades,
+};
+use env::{Disk, client_files};
+use protocol::{failure::Failure, time::UnixMillis};
+use serde::{Serialize, de::DeserializeOwned};
+
+use self::Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse};
+use crate::{
+    LocalBackup, agent::run_log::RunLog, backup::torn_files::Counts, damage::Unconfirmed,
+    identity::clone_detection::Memory, read::shares::Following,
+};
+
+/// Defines the statics and lists them in `DECLARED`, so that the list cannot miss one.
+macro_rules! declare {
+    ($($(#[$doc:meta])* $visibility:vis static $name:ident: $kind:ty = $value:expr;)*) => {
+        $($(#[$doc])* $visibility static $name: $kind = $value;)*
+        static DECLARED: &[&dyn Declared] = &[&ROUTE, $(&$name),*];
+    };
+}
+
+declare! {
+    /// Runs, pauses, orders and pending hooks.
+    pub(crate) static RUNS: StateFile<RunLog> = StateFile::new(
+        "runs",
+        PerChange(RUNS_LOCK),
+        Substitute(RunLog::after_loss),
+        "the last results and a local pause are lost, and earlier orders will not be started",
+    );
+
+    /// Passed checks, and the positions at which the next ones continue.
+    pub(crate) static CHECKS: StateFile<CheckLog> = StateFile::new(
+        "checks",
+        HeldByWriter(SCHEDULER_LOCK),
+        Discard,
+        "the results of earlier checks are lost, and checks start from the beginning",
+    );
+
+    /// The last upgrade and the pending one.
+    pub(crate) static UPGRADES: StateFile<Upgrades> = StateFile::new(
+        "upgrades",
+        HeldByWriter(NODE_LOCK),
+        Discard,
+        "the last upgrade can no longer be rolled back",
+    );
+
+    /// The state of clone detection. It is never removed, because it shows that a client has used the directory.
+    pub(crate) static PRESENCE: StateFile<Memory> = StateFile::new(
+        client_files::PRESENCE,
+        PerChange(PRESENCE_LOCK),
+        Substitute(Memory::default),
+        "this machine may be reported as a clone, and takes all earlier snapshots for its own",
+    );
+
+    /// The shares that follow later backups.
+    pub(crate) static SHARES: StateFile<Vec<Following>> = StateFile::new(
+        "shares",
+        PerChange(PROFILE_LOCK),
+        Discard,
+        "existing shares no longer follow new backups, so create them again",
+    );
+
+    /// Damaged objects that no orchestrator has confirmed.
+    pub(crate) static UNCONFIRMED: StateFile<Unconfirmed> = StateFile::new(
+        "unconfirmed",
+        PerChange(UNCONFIRMED_LOCK),
+        Discard,
+        "backups may reuse damaged data until a check finds it again",
+    );
+
+    /// The numbers of files that changed while recent backups read them.
+    pub(crate) static TORN_FILES: StateFile<Counts> = StateFile::new(
+        "torn-files",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "files that changed during earlier backups are no longer reported",
+    );
+
+    /// The numbers of cloud-only items that recent backups have left out.
+    pub(crate) static CLOUD_ONLY: StateFile<Counts> = StateFile::new(
+        "cloud-only",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "cloud-only files that earlier backups left out are no longer reported",
+    );
+
+    /// The holder of the backup lock, for messages.
+    pub(crate) static BACKUP_HOLDER: StateFile<String> = StateFile::new(
+        "backup-holder",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "messages cannot name the process that is backing up",
+    );
+
+    /// The progress of the running backup.
+    pub(crate) static PROGRESS: StateFile<LocalBackup> = StateFile::new(
+        "progress",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "the progress of a running backup is unknown for a few seconds",
+    );
+
+    /// The start of the last complete backup before a failed one.
+    pub(crate) static LAST_COMPLETE: StateFile<UnixMillis> = StateFile::new(
+        "last-complete",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "the time of the last complete backup is unknown until the next one",
+    );
+
+    /// The part of the last policy that concerns the machine's users.
+    pub(crate) static LOCAL_USERS: StateFile<Terms> = StateFile::new(
+        "local-users",
+        HeldByWriter(NODE_LOCK),
+        Discard,
+        "users can only see the status until the agent has fetched the policy",
+    );
+
+    /// The end of a user's pause.
+    pub(crate) static USER_PAUSE: StateFile<UnixMillis> = StateFile::new(
+        "user-pause",
+        Unlocked,
+        Discard,
+        "a user's pause has ended",
+    );
+
+    /// The hold or damage that the orchestrators last reported.
+    pub(crate) static CONCERN: StateFile<Option<Concern>> = StateFile::new(
+        "concern",
+        HeldByWriter(NODE_LOCK),
+        Discard,
+        "users see no hold or damage until the agent has asked an orchestrator",
+    );
+
+    /// The name of the machine on which the self-test has passed, because a data directory can be copied to another.
+    pub(crate) static SELF_TEST: StateFile<Option<String>> = StateFile::new(
+        "self-test",
+        Unlocked,
+        Discard,
+        "the self-test counts as not passed",
+    );
+
+    // These have formats of their own, so the modules that read them carry out the response.
+
+    /// The `Profile`, under `PROFILE_LOCK`.
+    pub static KEYS: Entry = Entry { name: client_files::KEYS, response: Refuse };
+    /// A redb database of uncommitted packs, under `BACKUP_LOCK`.
+    pub static JOURNAL: Entry = Entry { name: "journal", response: Warn("resetting the journal of uploaded packs") };
+    /// The file system snapshots to remove, as JSON, under `BACKUP_LOCK`.
+    pub static FS_SNAPSHOTS: Entry = Entry { name: client_files::FS_SNAPSHOTS, response: WarnAndKeep };
+    /// The sizes of overflowed LVM snapshots, as JSON, under `BACKUP_LOCK`.
+    pub static LVM_OVERFLOWS: Entry = Entry { name: client_files::LVM_OVERFLOWS, response: WarnOnUse };
+    /// The progress of an unfinished `recover --to`, as JSON.
+    pub static RECOVERY: Entry = Entry { name: "recovery", response: WarnOnUse };
+    /// An empty file that is created when an active clone is first seen. From then on the clone's snapshots are not
+    /// treated as this machine's, even after it has become a separate client.
+    pub static SHARED: Entry = Entry { name: "shared", response: Harmless };
+    /// Disk space that is released when the disk is full.
+    pub static RESERVE: Entry = Entry { name: client_files::RESERVE, response: Harmless };
+    /// The cache of the index and of directories.
+    pub static CACHE: Entry = Entry { name: "cache", response: Directory };
+    /// The agent's own cache.
+    pub static AGENT_CACHE: Entry = Entry { name: "cache-resident", response: Directory };
+    /// A downloaded program that is not installed yet.
+    pub static UPGRADE: Entry = Entry { name: "upgrade", response: Directory };
+    /// The file that a check is restoring.
+    pub static SCRATCH: Entry = Entry { name: client_files::SCRATCH, response: Directory };
+    /// The program from before an upgrade.
+    pub static PREVIOUS: Entry = Entry { name: client_files::PREVIOUS, response: Directory };
+    /// The files of a running self-test.
+    pub static SELF_TEST_FILES: Entry = Entry { name: "self-test-files", response: Directory };
+
+    /// A running node holds this lock.
+    pub static NODE_LOCK: Lock = Lock { name: "node" };
+    /// A running scheduler holds this lock.
+    pub static SCHEDULER_LOCK: Lock = Lock { name: "scheduler" };
+    /// A running backup holds this lock.
+    pub static BACKUP_LOCK: Lock = Lock { name: client_files::BACKUP_LOCK };
+    /// A running enrollment holds this lock.
+    pub static ENROLL_LOCK: Lock = Lock { name: client_files::ENROLL_LOCK };
+    /// A running import of a history holds this lock.
+    pub static IMPORT_LOCK: Lock = Lock { name: "import" };
+    /// The file `progress` counts only while this lock is held.
+    pub static PROGRESS_LOCK: Lock = Lock { name: "progress-lock" };
+    /// The lock of the keys and the shares.
+    pub static PROFILE_LOCK: Lock = Lock { name: client_files::PROFILE_LOCK };
+    /// The lock of the run log.
+    pub static RUNS_LOCK: Lock = Lock { name: "runs-lock" };
+    /// The lock of the state of clone detection.
+    pub static PRESENCE_LOCK: Lock = Lock { name: "presence-lock" };
+    /// The lock of the unconfirmed damage.
+    pub static UNCONFIRMED_LOCK: Lock = Lock { name: "unconfirmed-lock" };
+}
+
+/// Every process that uses a client's keys holds one of these locks.
+pub static KEY_LOCKS: [Lock; 4] = [NODE_LOCK, BACKUP_LOCK, PROFILE_LOCK, ENROLL_LOCK];
+
+/// The files that move a client to a new system. Without the state of clone detection, it would seem to be a copy.
+pub const IDENTITY_FILES: [&str; 2] = [client_files::PRESENCE, client_files::KEYS];
+
+/// A name in the data directory.
+#[derive(Debug, Clone, Copy)]
+pub struct Entry {
+    /// The name.
+    pub name: &'static str,
+    /// The response to its damage.
+    pub response: Response,
+}
+
+/// The response to a damaged file, as a user sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Response {
+    /// Commands fail with an error that names the file.
+    Refuse,
+    /// Readers give this warning, and the next backup resets the file.
+    Warn(&'static str),
+    /// Each backup warns until a person deletes the file, because something may have to be cleaned up by hand.
+    WarnAndKeep,
+    /// The one job that uses the file warns, and starts without it.
+    WarnOnUse,
+    /// The content is never read.
+    Harmless,
+    /// It is a directory, whose files no backup depends on.
+    Directory,
+}
+
+/// All declared names.
+pub fn entries() -> impl Iterator<Item = Entry> {
+    DECLARED.iter().map(|declared| declared.entry())
+}
+
+/// Warns of each damaged state file, and resets it. Blocks.
+pub(crate) fn repair(disk: &dyn Disk) {
+    for declared in DECLARED {
+        if let Err(failure) = declared.repair(disk) {
+            tracing::warn!(%failure, "cannot reset the file {}", declared.entry().name);
+        }
+    }
+}
+
+trait Declared: Sync {
+    fn entry(&self) -> Entry;
+
+    fn repair(&self, _: &dyn Disk) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+impl<T: Serialize + DeserializeOwned + Send + 'static> Declared for StateFile<T> {
+    fn entry(&self) -> Entry {
+        Entry { name: self.name, response: Warn(self.consequence) }
+    }
+
+    fn repair(&self, disk: &dyn Disk) -> Result<(), Failure> {
+        StateFile::repair(self, disk)
+    }
+}
+
+impl Declared for Entry {
+    fn entry(&self) -> Entry {
+        *self
+    }
+}
+
+impl Declared for Lock {
+    fn entry(&self) -> Entry {
+        Entry { name: self.name, response: Harmless }
+    }
+}
