@@ -27,6 +27,7 @@ pub mod records;
 pub mod refusals;
 pub mod report;
 pub mod retention;
+pub mod run_outcome;
 pub mod schedule;
 pub mod snapshots;
 pub mod text;

@@ -78,6 +78,7 @@ mod retention;
 mod returns;
 mod roaming;
 mod rotation;
+mod run_outcomes;
 mod saved_files;
 mod schedules;
 mod self_test;

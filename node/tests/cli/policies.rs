@@ -216,7 +216,7 @@ fn removing_a_compromised_admin_can_revert_its_policy_changes() {
     let key = super::people::key_of(&fleet, "thief");
     fleet.rooted(&["admin", "add", "thief", &key]).well();
     fleet.admin("thief", &["policy", "set", "cluster", "exclude+=note"]).well();
-    fleet.client("a", &["snapshot", "create"]).well();
+    assert_eq!(fleet.client("a", &["snapshot", "create"]).json()["outcome"], "empty");
     assert_eq!(fleet.stored("a"), [""; 0]);
     fleet.rooted(&["admin", "remove", "thief", "--except", "policies", "--yes"]).well();
     fleet.client("a", &["snapshot", "create"]).well();

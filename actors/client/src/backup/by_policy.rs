@@ -5,9 +5,17 @@
 
 use std::sync::Arc;
 
-use control::policy::{FileErrors, Layers, Values};
+use control::{
+    policy::{Layers, Values},
+    run_outcome::RunOutcome,
+};
 use env::{Env, host::Hook, run_blocking};
-use protocol::{failure::Failure, replicated::Cause, wire};
+use protocol::{
+    failure::Failure,
+    ids::SnapshotId,
+    replicated::{Cause, Run},
+    wire,
+};
 use repo::{CancellationToken, DryRunListener, DryRunOutcome, Kind, Outcome, Progress, ProtectedDirs, RepoError};
 
 use super::{
@@ -96,7 +104,15 @@ impl Client {
                 // The next attempt finds out for itself which sources are missing.
                 finished = before_attempt;
             }
-            run_after_hooks(&env, &pending, made.as_ref().ok(), &mut finished).await;
+            let outcome = if must_restart {
+                RunOutcome::Interrupted
+            } else {
+                RunOutcome::of(&with_result(finished.clone(), &made, &values).run)
+            };
+            let snapshot = made.as_ref().ok().map(|stored| stored.snapshot);
+            for reason in run_after_hooks(&env, &pending, snapshot, outcome).await {
+                finished.fail(Cause::AFTER, &reason);
+            }
             if !must_restart {
                 break made;
             }
@@ -106,27 +122,15 @@ impl Client {
             };
             values = configuration.followed.with(&request.overrides).resolve().values();
         };
-        match &made {
-            Ok(outcome) => {
-                Box::pin(self.record_torn_files((!is_plain).then(|| torn_files::series(&[])), outcome)).await;
-                Box::pin(self.record_cloud_only((!is_plain).then(|| torn_files::series(&[])), outcome)).await;
-                if let count @ 1.. = outcome.not_stored.cloud_only {
-                    finished.say(&format!("Cloud-only items that were not backed up: {count}."));
-                }
-                finished.run.files = outcome.stats.files;
-                finished.add_problems(&outcome.problems);
-                if outcome.problems.count > 0 && values.file_errors == FileErrors::Fail {
-                    finished.fail(Cause::FILE_ERRORS, FILE_ERRORS);
-                }
-            }
-            Err((cause, error)) => {
-                finished.run.failed = Some(*cause);
-                finished.say(&error.full_message());
-            }
+        if let Ok(stored) = &made {
+            let series = (!is_plain).then(|| torn_files::series(&[]));
+            Box::pin(self.record_torn_files(series, stored)).await;
+            Box::pin(self.record_cloud_only(series, stored)).await;
         }
+        let mut finished = with_result(finished, &made, &values);
         progress.warnings().iter().for_each(|warning| finished.say(warning));
         let mut is_noted = false;
-        if is_plain && finished.run.failed != Some(Cause::INTERRUPTED) {
+        if is_plain && RunOutcome::of(&finished.run) != RunOutcome::Interrupted {
             let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
             let span = (finished.run.at, env.clock.now());
             let retry = finished.run.failed.map(|_| values.retry);
@@ -144,23 +148,23 @@ impl Client {
     }
 
     /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
-    /// lock and runs no hook. Also returns the reasons why a run by policy would count as failed.
+    /// lock and runs no hook. Also returns the run that the backup would be, and the reasons if it would fail.
     pub async fn dry_run(
         &mut self,
         mut request: BackupRequest,
         listener: DryRunListener,
         progress: Arc<Progress>,
         cancel: CancellationToken,
-    ) -> Result<(DryRunOutcome, Vec<String>), RepoError> {
+    ) -> Result<(DryRunOutcome, Run, Vec<String>), RepoError> {
         let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
-        let mut missing = Vec::new();
-        let mut fails_on_errors = false;
+        let mut failures = Vec::new();
+        let mut file_errors = None;
         if request.sources.is_empty() {
             let layers = configuration.followed.with(&request.overrides);
             let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
-            missing.clone_from(&sources.missing);
+            failures.extend(sources.missing.iter().map(|reason| (Cause::SOURCE_MISSING, reason.clone())));
             sources.apply(&mut request)?;
-            fails_on_errors = layers.resolve().values().file_errors == FileErrors::Fail;
+            file_errors = Some(layers.resolve().values().file_errors);
         }
         let (request, _) = self.under_policy(&configuration, request).await?;
         let whose = (&self.enrollment.client, &configuration.storage.repository);
@@ -169,8 +173,14 @@ impl Client {
         let parents = predicted.ok_or_else(RepoError::cancelled)??;
         let outcome =
             repo::dry_run(context, request.sources, request.rules, parents, listener, progress, cancel).await?;
-        let errors = (fails_on_errors && outcome.problems.count > 0).then(|| FILE_ERRORS.into());
-        Ok((outcome, missing.into_iter().chain(errors).collect()))
+
+        let problems = outcome.problems.count;
+        if file_errors.is_some_and(|policy| policy.fails_run(problems)) {
+            failures.push((Cause::FILE_ERRORS, FILE_ERRORS.into()));
+        }
+        let (causes, reasons): (Vec<Cause>, Vec<String>) = failures.into_iter().unzip();
+        let run = Run { failed: causes.first().copied(), files: outcome.files, problems, ..Run::default() };
+        Ok((outcome, run, reasons))
     }
 
     /// Reports that a backup of named paths has just stored no content. The orchestrators cannot see into a snapshot,
@@ -182,7 +192,7 @@ impl Client {
         let record = |log: &mut RunLog| {
             let Finished { run, .. } = log.backup.get_or_insert_default();
             let is_recent = overdue.is_none_or(|limit| now <= run.at.plus_secs(limit.as_secs()));
-            let is_protected = is_recent && run.failed.is_none() && run.files > 0;
+            let is_protected = is_recent && RunOutcome::of(run).protects();
             if !is_protected {
                 // A failure of the last backup by policy stays in the report.
                 run.at = now;
@@ -266,6 +276,27 @@ impl Client {
     }
 }
 
+/// Adds the snapshot or the error of the last attempt to the record of a run.
+fn with_result(mut finished: Finished, made: &Result<Outcome, Failed>, values: &Values) -> Finished {
+    match made {
+        Ok(stored) => {
+            if let count @ 1.. = stored.not_stored.cloud_only {
+                finished.say(&format!("Cloud-only items that were not backed up: {count}."));
+            }
+            finished.run.files = stored.stats.files;
+            finished.add_problems(&stored.problems);
+            if values.file_errors.fails_run(stored.problems.count) {
+                finished.fail(Cause::FILE_ERRORS, FILE_ERRORS);
+            }
+        }
+        Err((cause, error)) => {
+            finished.run.failed = Some(*cause);
+            finished.say(&error.full_message());
+        }
+    }
+    finished
+}
+
 /// Looks for the sources that the policy names.
 async fn find_sources(
     env: &Env,
@@ -302,7 +333,7 @@ pub(crate) async fn settle(env: &Env) -> bool {
 async fn clean_up_after_crash(env: &Env) {
     // The next removal repeats any warning of this one.
     fs_snapshot::remove(env, &Progress::default()).await;
-    run_after_hooks(env, &RunLog::load(env).owed, None, &mut Finished::default()).await;
+    run_after_hooks(env, &RunLog::load(env).owed, None, RunOutcome::Interrupted).await;
 }
 
 fn owed(values: &Values) -> Owed {
@@ -324,7 +355,7 @@ async fn pause(env: &Env, values: &Values, cancel: &CancellationToken) -> Result
 /// Runs the `after` hooks ahead of the upload, once all sources are in file system snapshots. Returns the hooks that
 /// are still pending. They include each one that has failed, because it may need the snapshots gone, as `umount` does.
 pub(super) async fn resume(env: &Env, values: &Values) -> Owed {
-    let variables = [("NUTHATCH_RESULT", "pending".to_owned())];
+    let variables = ["NUTHATCH_RESULT", "NUTHATCH_OUTCOME"].map(|variable| (variable, "pending".to_owned()));
     let mut rest = Owed { actions: Vec::new(), timeout: values.action_timeout };
     for name in &values.after {
         let action = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
@@ -339,17 +370,25 @@ pub(super) async fn resume(env: &Env, values: &Values) -> Owed {
     rest
 }
 
-/// Runs every pending hook at the end of a backup, with its result, even if some fail.
-async fn run_after_hooks(env: &Env, owed: &Owed, made: Option<&Outcome>, finished: &mut Finished) {
-    let mut variables = vec![("NUTHATCH_RESULT", if made.is_some() { "stored" } else { "failed" }.to_owned())];
-    variables.extend(made.map(|made| ("NUTHATCH_SNAPSHOT", made.snapshot.to_string())));
+/// Runs every pending hook at the end of a backup, even if some fail. Returns the reasons of those that failed.
+async fn run_after_hooks(env: &Env, owed: &Owed, snapshot: Option<SnapshotId>, mut outcome: RunOutcome) -> Vec<String> {
+    let result = if snapshot.is_some() { "stored" } else { "failed" };
+    let mut failures = Vec::new();
     for name in &owed.actions {
-        let action = Hook { name, variables: &variables, input: &[], timeout: owed.timeout };
-        if let Err(why) = env.host.run(action).await {
-            tracing::warn!("{why}");
-            finished.fail(Cause::AFTER, &why);
+        let mut variables = vec![("NUTHATCH_RESULT", result.to_owned()), ("NUTHATCH_OUTCOME", outcome.name().into())];
+        variables.extend(snapshot.map(|id| ("NUTHATCH_SNAPSHOT", id.to_string())));
+        let hook = Hook { name, variables: &variables, input: &[], timeout: owed.timeout };
+        if let Err(reason) = env.host.run(hook).await {
+            tracing::warn!("{reason}");
+            failures.push(reason);
+            // A later hook may report the outcome to a monitor. Without a snapshot, the backup's own error stands.
+            if snapshot.is_some() {
+                outcome = RunOutcome::Failed(Cause::AFTER);
+            }
         }
     }
+
     // If this is lost, they run once more.
     let _ = RunLog::change(env, |log| log.owed = Owed::default()).await;
+    failures
 }

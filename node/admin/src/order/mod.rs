@@ -6,7 +6,7 @@ mod restore;
 use std::time::Duration;
 
 use clap::Subcommand;
-use control::policy::written_percent;
+use control::{policy::written_percent, run_outcome::RunOutcome};
 use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},
@@ -190,6 +190,8 @@ struct ClientReport {
     name: String,
     client: String,
     state: &'static str,
+    /// The outcome of an order to back up.
+    outcome: Option<&'static str>,
     why: Option<CauseText>,
     files: Option<u64>,
     problems: Option<u64>,
@@ -206,6 +208,7 @@ impl OrderReport {
                 name: name.clone(),
                 client: client.to_string(),
                 state: state(answer),
+                outcome: backup_outcome(order.task, answer).map(RunOutcome::name),
                 why: run.and_then(|run| run.failed).map(CauseText),
                 files: run.map(|run| run.files),
                 problems: run.map(|run| run.problems),
@@ -369,7 +372,16 @@ async fn print_results(session: &OperatorSession, order: &Order, status: &OrderS
              nuthatch order show {id}"
         ));
     }
-    if report.ok { Exit::Success } else { Exit::Failed }
+    if !report.ok {
+        return Exit::Failed;
+    }
+    let outcomes = status.clients.iter().filter_map(|(.., answer)| backup_outcome(order.task, answer.as_ref()));
+    outcomes.map(Exit::from).find(|exit| *exit != Exit::Success).unwrap_or(Exit::Success)
+}
+
+/// The outcome of an answered order to back up.
+pub fn backup_outcome(task: Task, answer: Option<&OrderAnswer>) -> Option<RunOutcome> {
+    answer.filter(|_| task == Task::BackUp).map(|answer| RunOutcome::of(&answer.run))
 }
 
 fn share_read(task: Task, answer: &OrderAnswer) -> Option<ShareRead> {
@@ -380,6 +392,7 @@ fn share_read(task: Task, answer: &OrderAnswer) -> Option<ShareRead> {
 pub fn answer_text(task: Task, answer: &OrderAnswer) -> String {
     match (task, share_read(task, answer)) {
         _ if answer.run.failed.is_some() => outcome(answer.run),
+        (Task::BackUp, _) if RunOutcome::of(&answer.run) == RunOutcome::Empty => "the snapshot has no files".into(),
         (_, Some(share)) => format!("verified the structure, and read {share} of the data"),
         (Task::Verify(percent), None) => {
             format!("verified the structure; was asked to read {percent}% of the data, and does not report the amount")

@@ -1,5 +1,6 @@
 //! Reporting that backup, restore and verification share: cancellation, file errors and failed results.
 
+use control::run_outcome::RunOutcome;
 use node_host::{
     human,
     text::{safe, safe_path},
@@ -43,6 +44,16 @@ impl JobFailure {
     /// A failure with a stable code for scripts.
     pub fn new(code: &'static str, message: impl Into<String>) -> Self {
         Self { ok: false, code, message: message.into() }
+    }
+}
+
+impl From<RunOutcome> for Exit {
+    fn from(outcome: RunOutcome) -> Self {
+        match outcome {
+            RunOutcome::Complete => Self::Success,
+            RunOutcome::Incomplete | RunOutcome::Empty => Self::FileErrors,
+            RunOutcome::Interrupted | RunOutcome::Failed(_) => Self::Failed,
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use actors_client::{
     is_scheduled,
 };
 use clap::Subcommand;
+use control::run_outcome::RunOutcome;
 use env::Env;
 use node_host::{human, text};
 use node_session::{
@@ -104,6 +105,8 @@ struct StatusReport {
 #[derive(Serialize, JsonSchema)]
 struct RunReport {
     at_ms: u64,
+    /// The outcome of a backup. A check has none.
+    outcome: Option<&'static str>,
     failed: Option<CauseText>,
     files: u64,
     problems: u64,
@@ -123,12 +126,17 @@ impl RunReport {
     fn new(Finished { run, details }: &Finished) -> Self {
         Self {
             at_ms: run.at.0,
+            outcome: None,
             failed: run.failed.map(CauseText),
             files: run.files,
             problems: run.problems,
             missed: run.missed,
             details: details.clone(),
         }
+    }
+
+    fn of_backup(finished: &Finished) -> Self {
+        Self { outcome: Some(RunOutcome::of(&finished.run).name()), ..Self::new(finished) }
     }
 
     /// The time and the outcome of the run, on one line.
@@ -228,7 +236,7 @@ fn status(env: &Env, data_dir: &std::path::Path, output: Output) {
         next_run_ms: outlook.next_run.map(|at| at.0),
         waits: outlook.waits.map(CauseText),
         paused_ms: paused.map(|until| until.0),
-        backup: log.backup.as_ref().map(RunReport::new),
+        backup: log.backup.as_ref().map(RunReport::of_backup),
         check: log.check.as_ref().map(RunReport::new),
         passed_checks: passed.iter().map(CheckJson::from).collect(),
         damaged_copy: checks.damaged_copy().map(String::from),

@@ -70,7 +70,7 @@ fn file_errors_for_an_unmounted_disk(fleet: &Fleet) {
 
 fn empty_for_an_exclusion(fleet: &Fleet) {
     enroll(fleet, "kiosk", &["exclude+=no*e"]);
-    fleet.client("kiosk", &["backup"]).well();
+    assert_eq!(fleet.client("kiosk", &["backup"]).code, 3);
     let empty = Issue::of_machine(fleet, "kiosk", "empty");
 
     let test = empty.advice("contains no files").command("policy test");

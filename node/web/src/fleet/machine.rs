@@ -117,7 +117,10 @@ impl OrderRow {
         let is_awaited = run.is_none() && now < order.given.plus_secs(AWAIT_SECS);
         let badge = match run {
             Some(run) if run.failed.is_some() => Badge::new("critical", "failed"),
-            Some(_) => Badge::new("good", "done"),
+            Some(_) => match node_admin::order::backup_outcome(order.task, answer) {
+                None | Some(control::run_outcome::RunOutcome::Complete) => Badge::new("good", "done"),
+                Some(outcome) => Badge::new("warning", outcome.name()),
+            },
             None if now < order.expires => Badge::new("info", "pending"),
             None => Badge::new("neutral", "expired"),
         };

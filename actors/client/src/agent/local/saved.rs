@@ -3,7 +3,10 @@
 //! Invariant: each file holds one value that is replaced whole, so none needs a lock. A lost file grants no right
 //! beyond the status.
 
-use control::local_users::{self, Concern, Terms};
+use control::{
+    local_users::{self, Concern, Terms},
+    run_outcome::RunOutcome,
+};
 use env::Env;
 use protocol::{failure::Failure, replicated::Run, time::UnixMillis};
 
@@ -40,9 +43,8 @@ pub async fn end_user_pause(env: &Env) -> Result<(), Failure> {
     if user_pause(env).is_some() { save_user_pause(env, UnixMillis(0)).await } else { Ok(()) }
 }
 
-/// A backup without files protects nothing, as when the disk with its sources is not mounted.
 fn is_complete(run: &Run) -> bool {
-    run.failed.is_none() && run.files > 0
+    RunOutcome::of(run).protects()
 }
 
 /// The start of the last complete backup by policy. `last` is the last run, which covers those of older programs.

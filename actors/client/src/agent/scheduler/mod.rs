@@ -15,7 +15,7 @@ use std::{
 };
 
 use actors_net::{Link, Pace};
-use control::{health, policy::Values};
+use control::{health, policy::Values, run_outcome::RunOutcome};
 use env::Env;
 use protocol::{
     ids::PublicKey,
@@ -370,7 +370,7 @@ impl Scheduler {
                 request.retry_policy.me = "the agent".into();
                 client.record_presence(&request.host).await;
                 Box::pin(client.run(request, Arc::default(), cancel)).await.map(|ran| {
-                    let is_stopped = ran.finished.run.failed == Some(Cause::INTERRUPTED);
+                    let is_stopped = RunOutcome::of(&ran.finished.run) == RunOutcome::Interrupted;
                     let pause = if ran.is_noted {
                         Duration::ZERO
                     } else if is_stopped {
@@ -387,14 +387,7 @@ impl Scheduler {
             }
         };
         client.close().await?;
-        if let Ok((Finished { run: Run { failed, files, problems, missed, .. }, details }, _)) = &performed {
-            match failed {
-                None => tracing::info!(?work, files, problems, missed, "run finished"),
-                Some(Cause::NO_SNAPSHOT) => tracing::info!(?work, "there is no snapshot to check yet"),
-                Some(cause) => tracing::warn!(?work, details, "run failed: {}", health::words(*cause).0),
-            }
-        }
-        performed
+        performed.inspect(|(finished, _)| reports::log_result(work, finished))
     }
 
     /// The reason, if any, why scheduled runs are not allowed now.

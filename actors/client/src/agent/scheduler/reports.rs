@@ -3,17 +3,17 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use actors_net::AGENT;
-use control::health;
+use control::{health, run_outcome::RunOutcome};
 use protocol::{
     crypto::{encryption, sign},
     ids::PublicKey,
     limits,
     record::Task,
-    replicated::{DETAILS, OrderAnswer},
+    replicated::{Cause, DETAILS, OrderAnswer, Run},
     wire,
 };
 
-use super::{POLL_INTERVAL, RETRY_DELAY, Scheduler, open_orders, work_of};
+use super::{POLL_INTERVAL, RETRY_DELAY, Scheduler, Work, open_orders, work_of};
 use crate::{
     agent::{
         local,
@@ -125,9 +125,13 @@ impl Scheduler {
                 .ok()
                 .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.location())),
         );
-        for (what, last) in [("backup", &log.backup), ("check", &log.check)] {
+        for (what, last, is_backup) in [("backup", &log.backup, true), ("check", &log.check, false)] {
             let Some(Finished { run, details }) = last else { continue };
-            let how = run.failed.map_or("it succeeded", |cause| health::words(cause).0);
+            let how = match RunOutcome::of(run) {
+                RunOutcome::Empty if is_backup => "it was empty",
+                RunOutcome::Incomplete if is_backup => "it was incomplete",
+                _ => run.failed.map_or("it succeeded", |cause| health::words(cause).0),
+            };
             text += &format!(
                 "Last {what} at {}: {how}; files: {}, errors: {}.\n{details}",
                 run.at, run.files, run.problems
@@ -140,5 +144,19 @@ impl Scheduler {
             self.env.rng.fill(bytes)
         })
         .ok()
+    }
+}
+
+/// Logs the end of a job. Any backup that is not complete is a warning.
+pub(super) fn log_result(work: Work<'_>, Finished { run, details }: &Finished) {
+    let Run { failed, files, problems, missed, .. } = *run;
+    let outcome = matches!(work, Work::Backup).then(|| RunOutcome::of(run));
+    let is_complete = outcome.is_none_or(|outcome| outcome == RunOutcome::Complete);
+    let outcome = outcome.map(RunOutcome::name);
+    match failed {
+        None if is_complete => tracing::info!(?work, outcome, files, problems, missed, "run finished"),
+        None => tracing::warn!(?work, outcome, details, files, problems, missed, "run finished"),
+        Some(Cause::NO_SNAPSHOT) => tracing::info!(?work, "there is no snapshot to check yet"),
+        Some(cause) => tracing::warn!(?work, outcome, details, "run failed: {}", health::words(cause).0),
     }
 }

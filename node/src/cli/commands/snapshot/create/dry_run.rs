@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use actors_client::{BackupRequest, Client};
+use control::run_outcome::RunOutcome;
 use env::Clock;
 use node_host::{
     human,
@@ -34,6 +35,8 @@ pub struct PlannedPath {
 #[derive(Serialize, JsonSchema)]
 pub struct DryRunReport {
     dry_run: bool,
+    /// The outcome that the backup would have if its hooks succeed.
+    outcome: &'static str,
     files: u64,
     directories: u64,
     others: u64,
@@ -61,13 +64,15 @@ pub async fn run(
             print(entry, output);
         }
     });
+    let is_by_policy = request.sources.is_empty();
     let job = Box::pin(client.dry_run(request, listener, progress.clone(), cancel.clone()));
     // The listing shows the progress.
     let done = super::follow_backup(None, clock, &progress, &cancel, job).await?;
-    let (outcome, failures) = done.map_err(stopped("dry run", "Nothing was written."))?;
+    let (outcome, run, failures) = done.map_err(stopped("dry run", "Nothing was written."))?;
     let failure = format!("a run would count as failed: {}", failures.join("; "));
     let report = DryRunReport {
         dry_run: true,
+        outcome: RunOutcome::of(&run).name(),
         files: outcome.files,
         directories: outcome.directories,
         others: outcome.others,
@@ -80,13 +85,12 @@ pub async fn run(
     };
     output.result(report, || summary(&outcome));
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
-    let exit = finish(&outcome.problems, "could not be backed up", output);
-    if failures.is_empty() {
-        return Ok(exit);
+    finish(&outcome.problems, "could not be backed up", output);
+    if !failures.is_empty() {
+        output.note("\nThe run would count as failed:");
+        failures.iter().for_each(|reason| output.note(&format!("  {}", safe(reason))));
     }
-    output.note("\nThe run would count as failed:");
-    failures.iter().for_each(|reason| output.note(&format!("  {}", safe(reason))));
-    Ok(Exit::Failed)
+    Ok(super::exit_code(&run, is_by_policy))
 }
 
 fn print(entry: &DryRunEntry, output: Output) {

@@ -13,7 +13,10 @@ use actors_client::{
     policy::{Followed, path_rules},
 };
 use clap::FromArgMatches as _;
-use control::policy::{Change, Resolved};
+use control::{
+    policy::{Change, Resolved},
+    run_outcome::RunOutcome,
+};
 use env::Clock;
 use node_host::{host_name, human, text};
 use node_session::{
@@ -31,7 +34,10 @@ use node_session::{
         progress::{Shown, follow},
     },
 };
-use protocol::record::{Layer, Selector};
+use protocol::{
+    record::{Layer, Selector},
+    replicated::Run,
+};
 use repo::{CancellationToken, Outcome, Progress, Rules};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -152,6 +158,8 @@ struct RetryArgs {
 #[derive(Serialize, JsonSchema)]
 struct Report {
     snapshot: String,
+    /// `complete`, `incomplete`, `empty` or `failed`.
+    outcome: &'static str,
     files: u64,
     bytes_source: u64,
     bytes_stored: u64,
@@ -221,7 +229,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         if ran.is_noted
             && let Err(failure) = session.client.record_runs().await
         {
-            tracing::debug!(%failure, "the run could not be reported to the orchestrators");
+            tracing::warn!(%failure, "the run could not be reported to the orchestrators");
         }
         finished = Some(ran.finished);
         ran.made
@@ -234,7 +242,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         note_policy(&followed, &overrides, is_by_policy, has_rules, output);
     }
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
-    if done.as_ref().is_ok_and(|Outcome { stats, .. }| stats.files == 0 || is_stream && stats.bytes_source == 0) {
+    let done = done.map(|stored| {
+        let run = finished.as_ref().map_or_else(|| run_of_named_sources(&stored, is_stream), |finished| finished.run);
+        (stored, run)
+    });
+    if done.as_ref().is_ok_and(|(_, run)| run.files == 0) {
         output.note("Warning: The snapshot has no file content. Check that the sources are mounted and not excluded.");
         if !is_by_policy && let Err(failure) = session.client.report_empty_snapshot().await {
             tracing::warn!(%failure, "the empty snapshot could not be reported to the orchestrators");
@@ -242,7 +254,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     }
     let has_kit = session.client.profile().present().is_kit_kept();
     let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
-    let outcome = session.close(done).await?;
+    let (outcome, run) = session.close(done).await?;
     if !args.quiet {
         readings::note(&outcome, output);
     }
@@ -251,6 +263,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let failed = finished.and_then(|finished| Some((control::health::words(finished.run.failed?).0, finished.details)));
     let report = Report {
         snapshot: outcome.snapshot.to_string(),
+        outcome: RunOutcome::of(&run).name(),
         files: outcome.stats.files,
         bytes_source: outcome.stats.bytes_source,
         bytes_stored: outcome.stats.bytes_stored,
@@ -282,9 +295,25 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if let Some((cause, details)) = failed {
         output.note(&format!("\nThe snapshot was made, but the run counts as failed because {cause}:"));
         details.lines().for_each(|line| output.note(&format!("  {}", text::safe(line))));
-        return Ok(Exit::Failed);
+    } else {
+        problems::print(&outcome.problems, output);
     }
-    Ok(problems::finish(&outcome.problems, output))
+    Ok(exit_code(&run, is_by_policy))
+}
+
+/// The run that a backup of named paths or of a stream amounts to. An empty stream counts as no file.
+fn run_of_named_sources(stored: &Outcome, is_stream: bool) -> Run {
+    let files = if is_stream && stored.stats.bytes_source == 0 { 0 } else { stored.stats.files };
+    Run { files, problems: stored.problems.count, ..Run::default() }
+}
+
+/// The exit code of a backup or a dry run.
+fn exit_code(run: &Run, is_by_policy: bool) -> Exit {
+    match RunOutcome::of(run) {
+        // A person who names an empty directory gets what they asked for, whereas a policy is meant to protect files.
+        RunOutcome::Empty if !is_by_policy && run.problems == 0 => Exit::Success,
+        outcome => outcome.into(),
+    }
 }
 
 /// Runs a job that Ctrl-C cancels, and shows its progress if there is an output for that.

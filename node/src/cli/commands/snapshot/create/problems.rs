@@ -1,15 +1,13 @@
 //! Lists the problems of a backup: the files that it lacks, and those that it stored while they changed.
 
-use node_session::{error::Exit, render::job_result, terminal::output::Output};
+use node_session::{render::job_result, terminal::output::Output};
 use repo::{Problem, Problems};
 
-/// Prints each kind of problem under its own heading, and returns the exit code.
-pub(super) fn finish(problems: &Problems, output: Output) -> Exit {
-    let mut exit = Exit::Success;
-    for (group, heading) in groups(problems).iter().filter(|(group, _)| group.count > 0) {
-        exit = job_result::finish(group, heading, output);
+/// Prints each kind of problem under its own heading.
+pub(super) fn print(problems: &Problems, output: Output) {
+    for (group, heading) in &groups(problems) {
+        job_result::finish(group, heading, output);
     }
-    exit
 }
 
 fn groups(problems: &Problems) -> [(Problems, &'static str); 2] {
