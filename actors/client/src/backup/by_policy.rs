@@ -74,7 +74,7 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<PolicyRun, RepoError> {
-        let _turn = self.take_turn(&request, &progress, &cancel).await?;
+        let _lock = self.take_backup_lock(&request, &progress, &cancel).await?;
         let mut configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
         let env = self.env.clone();
         let mut values = configuration.followed.with(&request.overrides).resolve().values();
@@ -166,7 +166,7 @@ impl Client {
             sources.apply(&mut request)?;
             file_errors = Some(layers.resolve().values().file_errors);
         }
-        let (request, _) = self.under_policy(&configuration, request).await?;
+        let (request, _) = self.apply_policy(&configuration, request).await?;
         let whose = (&self.enrollment.client, &configuration.storage.repository);
         let context = self.context(&configuration, whose, None)?;
         let predicted = cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request))).await;
@@ -271,7 +271,7 @@ impl Client {
         let missing = sources.missing.clone();
         sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
         missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
-        let made = self.back_up_in_turn(request, snapshots, progress, cancel).await;
+        let made = self.attempt_backup(request, snapshots, progress, cancel).await;
         made.map_err(|error| if snapshots.has_failed() { (Cause::FS_SNAPSHOT, error) } else { failed(error) })
     }
 }
@@ -324,7 +324,7 @@ pub(crate) async fn settle(env: &Env) -> bool {
     if RunLog::load(env).owed.actions.is_empty() {
         return true;
     }
-    let Ok(Some(_turn)) = lock::try_take(env, "the agent") else { return true };
+    let Ok(Some(_lock)) = lock::try_take(env, "the agent") else { return true };
     clean_up_after_crash(env).await;
     RunLog::load(env).owed.actions.is_empty()
 }

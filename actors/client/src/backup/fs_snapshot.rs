@@ -168,7 +168,7 @@ pub(super) async fn remove(env: &Env, progress: &Progress) {
 /// Removes the snapshots that a dead process has left, unless a backup is running.
 pub(crate) async fn remove_leftovers(env: &Env) {
     if may_exist(env)
-        && let Ok(Some(_turn)) = lock::try_take(env, "the agent")
+        && let Ok(Some(_lock)) = lock::try_take(env, "the agent")
     {
         let progress = Progress::default();
         remove(env, &progress).await;

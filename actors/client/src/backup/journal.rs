@@ -31,8 +31,8 @@ const DATABASE: What = What {
 
 /// `repository ‖ lease (incarnation, index; big-endian) ‖ SHA-256` → length, length of
 /// the tail, its hash, whether it holds trees.
-const PACKS: TableDefinition<'_, &[u8; KEY_LEN], Kept<'_>> = TableDefinition::new("stored");
-type Kept<'a> = (u32, u32, &'a [u8; 32], bool);
+const PACKS: TableDefinition<'_, &[u8; KEY_LEN], Row<'_>> = TableDefinition::new("stored");
+type Row<'a> = (u32, u32, &'a [u8; 32], bool);
 const KEY_LEN: usize = RepositoryId::LEN + 4 + 8 + Sha256::LEN;
 
 /// The journal of one data directory. Clones share it.
@@ -43,8 +43,8 @@ struct Inner {
     /// None if it cannot be used.
     db: Option<Db>,
     repository: RepositoryId,
-    /// Packs that are not written down yet.
-    waiting: Mutex<Vec<StoredPack>>,
+    /// Packs that are not on disk yet.
+    pending: Mutex<Vec<StoredPack>>,
     wake: Arc<Notify>,
     /// Held while rows are written.
     writing: tokio::sync::Mutex<()>,
@@ -57,7 +57,7 @@ impl Journal {
         let db = match Db::open(env, DATABASE).await {
             Err(failure) if failure.code == Code::Corrupt => {
                 tracing::warn!(%failure, "resetting the journal of uploaded packs");
-                begin_anew(env).await
+                reset(env).await
             }
             opened => opened,
         };
@@ -66,7 +66,7 @@ impl Journal {
         let inner = Inner {
             db,
             repository,
-            waiting: Mutex::default(),
+            pending: Mutex::default(),
             wake: Arc::default(),
             writing: tokio::sync::Mutex::default(),
             tasks: Tasks::new(),
@@ -79,7 +79,7 @@ impl Journal {
             loop {
                 wake.notified().await;
                 match inner.upgrade() {
-                    Some(journal) => journal.write_down().await,
+                    Some(journal) => journal.flush().await,
                     None => return,
                 }
             }
@@ -88,20 +88,20 @@ impl Journal {
     }
 
     /// Returns the packs of the uncommitted leases that `lease` may adopt, and deletes the repository's other rows.
-    pub async fn left(&self, lease: &Lease) -> Vec<StoredPack> {
-        self.0.write_down().await;
+    pub async fn adoptable_packs(&self, lease: &Lease) -> Vec<StoredPack> {
+        self.0.flush().await;
         let left = lease.view.left.clone();
         let repository = self.0.repository;
-        let sort = move |transaction: &redb::WriteTransaction| {
+        let drop_stale_rows = move |transaction: &redb::WriteTransaction| {
             let mut table = transaction.open_table(PACKS)?;
             let mut packs = Vec::new();
             let mut stale = Vec::new();
-            let from = key(&repository, &FIRST);
-            let to = key(&repository, &LAST);
+            let from = encode_key(&repository, &FIRST);
+            let to = encode_key(&repository, &LAST);
             // Newest first, so that those are kept if there are too many.
             for row in table.range::<&[u8; KEY_LEN]>(&from..=&to)?.rev() {
                 let (key, value) = row?;
-                let pack = pack(key.value(), value.value());
+                let pack = decode_row(key.value(), value.value());
                 if left.contains(&pack.pack.name.lease) && packs.len() < limits::LEFT_PACKS_MAX {
                     packs.push(pack);
                 } else {
@@ -113,17 +113,17 @@ impl Journal {
             }
             Ok(packs)
         };
-        self.0.change(sort).await.unwrap_or_default()
+        self.0.change(drop_stale_rows).await.unwrap_or_default()
     }
 
-    /// Returns when everything that was stored so far is written down.
+    /// Returns when the rows of all uploaded packs are on disk.
     pub async fn flush(&self) {
-        self.0.write_down().await;
+        self.0.flush().await;
     }
 
     /// Deletes the rows of the packs that this lease's commit covers.
-    pub async fn settled(&self, lease: &Lease) {
-        self.0.write_down().await;
+    pub async fn forget_committed(&self, lease: &Lease) {
+        self.0.flush().await;
         let mut leases = lease.view.left.clone();
         leases.push(lease.id);
         let repository = self.0.repository;
@@ -131,8 +131,8 @@ impl Journal {
             let mut table = transaction.open_table(PACKS)?;
             for lease in leases {
                 let name = |hash| ObjectName { lease, hash: Sha256([hash; 32]) };
-                let from = key(&repository, &name(0));
-                let to = key(&repository, &name(u8::MAX));
+                let from = encode_key(&repository, &name(0));
+                let to = encode_key(&repository, &name(u8::MAX));
                 table.retain_in::<&[u8; KEY_LEN], _>(&from..=&to, |_, _| false)?;
             }
             Ok(())
@@ -143,20 +143,20 @@ impl Journal {
 
 impl repo::Journal for Journal {
     fn stored(&self, pack: StoredPack) {
-        self.0.waiting().push(pack);
+        self.0.pending().push(pack);
         self.0.wake.notify_one();
     }
 }
 
 impl Inner {
-    fn waiting(&self) -> MutexGuard<'_, Vec<StoredPack>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, Vec<StoredPack>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes the pending rows durably.
-    async fn write_down(&self) {
-        let _turn = self.writing.lock().await;
-        let packs = std::mem::take(&mut *self.waiting());
+    async fn flush(&self) {
+        let _lock = self.writing.lock().await;
+        let packs = std::mem::take(&mut *self.pending());
         if packs.is_empty() {
             return;
         }
@@ -164,7 +164,10 @@ impl Inner {
         let write = move |transaction: &redb::WriteTransaction| {
             let mut table = transaction.open_table(PACKS)?;
             for StoredPack { pack, trees } in &packs {
-                table.insert(&key(&repository, &pack.name), (pack.len, pack.tail.len, &pack.tail.hash.0, *trees))?;
+                table.insert(
+                    &encode_key(&repository, &pack.name),
+                    (pack.len, pack.tail.len, &pack.tail.hash.0, *trees),
+                )?;
             }
             Ok(())
         };
@@ -186,7 +189,7 @@ impl Inner {
     }
 }
 
-async fn begin_anew(env: &Env) -> Result<Db, Failure> {
+async fn reset(env: &Env) -> Result<Db, Failure> {
     let disk = env.disk.clone();
     let emptied = env::run_blocking(&*env.blocking, move || disk.file(DATABASE.name)?.set_len(0)).await;
     emptied.map_err(|error| actors_net::small_file::failure("empty the journal in", &*env.disk, &error))?;
@@ -197,7 +200,7 @@ const FIRST: ObjectName = ObjectName { lease: LeaseId { incarnation: 0, index: 0
 const LAST: ObjectName =
     ObjectName { lease: LeaseId { incarnation: u32::MAX, index: u64::MAX }, hash: Sha256([u8::MAX; 32]) };
 
-fn key(repository: &RepositoryId, name: &ObjectName) -> [u8; KEY_LEN] {
+fn encode_key(repository: &RepositoryId, name: &ObjectName) -> [u8; KEY_LEN] {
     let mut key = [0; KEY_LEN];
     key[..16].copy_from_slice(&repository.0);
     key[16..20].copy_from_slice(&name.lease.incarnation.to_be_bytes());
@@ -206,7 +209,7 @@ fn key(repository: &RepositoryId, name: &ObjectName) -> [u8; KEY_LEN] {
     key
 }
 
-fn pack(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): Kept<'_>) -> StoredPack {
+fn decode_row(key: &[u8; KEY_LEN], (len, tail_len, tail_hash, trees): Row<'_>) -> StoredPack {
     let mut incarnation = [0; 4];
     let mut index = [0; 8];
     let mut hash = [0; 32];
@@ -263,9 +266,9 @@ mod tests {
             journal.flush().await;
             drop(journal);
             let journal = Journal::open(&env, RepositoryId([1; 16])).await;
-            assert_eq!(journal.left(&lease()).await, std::slice::from_ref(&stored));
-            journal.settled(&lease()).await;
-            assert!(journal.left(&lease()).await.is_empty());
+            assert_eq!(journal.adoptable_packs(&lease()).await, std::slice::from_ref(&stored));
+            journal.forget_committed(&lease()).await;
+            assert!(journal.adoptable_packs(&lease()).await.is_empty());
         }
     }
 }

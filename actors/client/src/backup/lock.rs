@@ -57,7 +57,7 @@ pub async fn take(
 }
 
 /// The error for a lock that is already held.
-pub fn taken(env: &Env) -> RepoError {
+pub fn busy_error(env: &Env) -> RepoError {
     RepoError::new(Kind::Busy, other_backup(env))
 }
 

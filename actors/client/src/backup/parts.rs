@@ -21,7 +21,7 @@ pub struct Parts {
     /// Files read and committed before the walk restarted. The next walk counts them as unchanged, although this backup
     /// has read them.
     read_before: u64,
-    idle: u32,
+    idle_leases: u32,
     part_after: Duration,
     part_bytes: u64,
 }
@@ -30,7 +30,7 @@ impl Parts {
     pub fn new(part_after: Duration, part_bytes: u64) -> Self {
         let sum = Stats::default();
         let walked = Stats::default();
-        Self { sum, walked, read_before: 0, idle: 0, part_after: part_after.min(PART_AFTER_MAX), part_bytes }
+        Self { sum, walked, read_before: 0, idle_leases: 0, part_after: part_after.min(PART_AFTER_MAX), part_bytes }
     }
 
     /// The time limit of the next part.
@@ -56,32 +56,33 @@ impl Parts {
         ] {
             *sum += part;
         }
-        let names = |stats: &Stats| {
+
+        let entries = |stats: &Stats| {
             let Stats { files, directories, others, problems, excluded, vanished, .. } = stats;
             files + directories + others + problems + excluded + vanished
         };
-        self.note(stats.bytes_read > 0 || names(stats) > names(&self.walked));
+        self.record_progress(stats.bytes_read > 0 || entries(stats) > entries(&self.walked));
         self.walked = *stats;
     }
 
     /// The walk begins again from its start.
-    pub fn begin_anew(&mut self) {
+    pub fn restart_walk(&mut self) {
         let walked = std::mem::take(&mut self.walked);
         self.read_before += walked.files.saturating_sub(walked.files_unchanged);
     }
 
-    /// Records a lease that ended without a commit. `moved` is whether anything was stored.
-    pub fn lost(&mut self, moved: bool) {
-        self.note(moved);
+    /// Records a lease that ended without a commit.
+    pub fn add_uncommitted(&mut self, has_uploaded: bool) {
+        self.record_progress(has_uploaded);
     }
 
-    fn note(&mut self, got_on: bool) {
-        self.idle = if got_on { 0 } else { self.idle + 1 };
+    fn record_progress(&mut self, has_progressed: bool) {
+        self.idle_leases = if has_progressed { 0 } else { self.idle_leases + 1 };
     }
 
     /// Fails after too many leases without progress.
     pub fn check(&self) -> Result<(), RepoError> {
-        if self.idle < IDLE_MAX {
+        if self.idle_leases < IDLE_MAX {
             return Ok(());
         }
         Err(RepoError::invalid(format!(
@@ -91,7 +92,7 @@ impl Parts {
     }
 
     /// The backup as a whole, given its last part.
-    pub fn whole(self, last: Outcome) -> Outcome {
+    pub fn total(self, last: Outcome) -> Outcome {
         let stats = Stats {
             files_unchanged: last.stats.files_unchanged.saturating_sub(self.read_before),
             bytes_read: self.sum.bytes_read,
@@ -118,15 +119,15 @@ impl Standstill {
         &mut self,
         waiting: Option<String>,
         now: Duration,
-        moved: u64,
+        transferred: u64,
         timeout: Duration,
     ) -> Result<bool, RepoError> {
         let Some(what) = waiting else {
             self.since = None;
             return Ok(false);
         };
-        let began = self.since.filter(|(_, before)| *before == moved).map_or(now, |(began, _)| began);
-        self.since = Some((began, moved));
+        let began = self.since.filter(|(_, before)| *before == transferred).map_or(now, |(began, _)| began);
+        self.since = Some((began, transferred));
         if now.saturating_sub(began) < timeout { Ok(true) } else { Err(RepoError::new(Kind::Retry, what)) }
     }
 }
@@ -172,7 +173,7 @@ mod tests {
         parts.add(&part(false, stats(50, 30, 500, 250)));
         let last = part(true, stats(100, 60, 1000, 220));
         parts.add(&last);
-        let whole = parts.whole(last).stats;
+        let whole = parts.total(last).stats;
         assert_eq!((whole.files, whole.files_unchanged, whole.bytes_source), (100, 60, 1000));
         assert_eq!((whole.bytes_read, whole.bytes_new), (470, 235));
     }
@@ -205,12 +206,12 @@ mod tests {
         let mut parts = Parts::new(MINUTE, u64::MAX);
         parts.add(&part(false, stats(30, 20, 300, 100)));
         parts.add(&part(false, stats(50, 30, 500, 100)));
-        parts.begin_anew();
+        parts.restart_walk();
         // It was given up again before anything was committed.
-        parts.begin_anew();
+        parts.restart_walk();
         let last = part(true, stats(100, 80, 1000, 220));
         parts.add(&last);
-        let whole = parts.whole(last).stats;
+        let whole = parts.total(last).stats;
         assert_eq!((whole.files, whole.files_unchanged, whole.bytes_read), (100, 60, 420));
     }
 
@@ -218,8 +219,8 @@ mod tests {
     fn stall_timeout_spans_leases() {
         let mut standstill = Standstill::default();
         let timeout = 12 * 60 * MINUTE;
-        let mut ends = |hours: u32, moved| {
-            let done = standstill.check(Some("the storage is full".into()), hours * 60 * MINUTE, moved, timeout);
+        let mut ends = |hours: u32, transferred| {
+            let done = standstill.check(Some("the storage is full".into()), hours * 60 * MINUTE, transferred, timeout);
             done.map_err(|error| (error.kind, error.message))
         };
         for hours in [2, 4, 6, 13] {
@@ -239,7 +240,7 @@ mod tests {
         assert_eq!((parts.part_after(), parts.part_bytes()), (PART_AFTER_MAX, 1000));
         for files in 1..100 {
             parts.add(&part(false, stats(files, files, 0, 0)));
-            parts.lost(true);
+            parts.add_uncommitted(true);
             parts.check().unwrap();
         }
         // A file that is longer than a part is read bit by bit, and is in none of them.

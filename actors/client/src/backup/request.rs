@@ -10,24 +10,17 @@ use protocol::{
     ids::{AttemptId, LeaseId},
     path::PathBuf,
     record::Layer,
-    replicated::cluster_version,
     wire,
 };
-use repo::{
-    CancellationToken, DamagedObjects, ImportOrigin, Kind, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream,
-};
+use repo::{CancellationToken, ImportOrigin, Outcome, Progress, ProtectedDirs, RepoError, Rules, Stream};
 
 use super::{
-    PERSIST_PAUSE, Run, disk_layout,
+    RETRY_PAUSE,
     fs_snapshot::{self, FsSnapshots},
-    journal::Journal,
     lock::{self, Contention},
-    stall, throttle, torn_files,
+    throttle, torn_files,
 };
-use crate::{Client, Configuration, JobLimits, damage, policy};
-
-/// The maximum number of restarts because the storage has moved.
-const MOVES_MAX: u32 = 4;
+use crate::{Client, Configuration, JobLimits, policy};
 
 /// The parameters of a backup.
 #[derive(Debug, Clone)]
@@ -55,12 +48,12 @@ pub struct BackupRequest {
 impl BackupRequest {
     /// A request with only the host name set, for `Client::run`.
     pub fn by_policy(host: String) -> Self {
-        let (sources, rules, stream, description, tags, means, retry_policy, overrides) = Default::default();
-        Self { sources, rules, stream, host, description, tags, limits: means, retry_policy, overrides }
+        let (sources, rules, stream, description, tags, limits, retry_policy, overrides) = Default::default();
+        Self { sources, rules, stream, host, description, tags, limits, retry_policy, overrides }
     }
 
     /// The origin of the snapshot, if this is an import.
-    fn import_origin(&self) -> Option<&ImportOrigin> {
+    pub(super) fn import_origin(&self) -> Option<&ImportOrigin> {
         self.stream.as_ref().and_then(Stream::import_origin)
     }
 
@@ -113,27 +106,29 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, RepoError> {
-        let _turn = self.take_turn(&request, &progress, &cancel).await?;
+        let _lock = self.take_backup_lock(&request, &progress, &cancel).await?;
         let series = request.stream.is_none().then(|| torn_files::series(&request.sources));
         // The removal at the end repeats any warning of this one.
         fs_snapshot::remove(&self.env, &Progress::default()).await;
+
         let mut snapshots = FsSnapshots::default();
-        let done = loop {
-            let attempt = self.back_up_in_turn(request.clone(), &mut snapshots, progress.clone(), cancel.clone());
-            let done = Box::pin(attempt).await;
+        let result = loop {
+            let attempt = self.attempt_backup(request.clone(), &mut snapshots, progress.clone(), cancel.clone());
+            let result = Box::pin(attempt).await;
             if !snapshots.end_attempt(&self.env, &progress).await {
-                break done;
+                break result;
             }
         };
-        if let (Ok(outcome), Some(_)) = (&done, series) {
+
+        if let (Ok(outcome), Some(_)) = (&result, series) {
             Box::pin(self.record_torn_files(series, outcome)).await;
             Box::pin(self.record_cloud_only(series, outcome)).await;
         }
-        done
+        result
     }
 
-    /// Waits until no other backup of this client is under way, or has that one stop, or fails.
-    pub(crate) async fn take_turn(
+    /// Takes the backup lock. If another backup holds it, the request says whether to fail, wait or supersede that one.
+    pub(crate) async fn take_backup_lock(
         &mut self,
         request: &BackupRequest,
         progress: &Arc<Progress>,
@@ -142,8 +137,9 @@ impl Client {
         if let Some(lock) = lock::try_take(&self.env, &request.retry_policy.me)? {
             return Ok(self.publish_progress(lock, progress.clone()));
         }
+
         match request.retry_policy.contention {
-            Contention::Refuse => return Err(lock::taken(&self.env)),
+            Contention::Refuse => return Err(lock::busy_error(&self.env)),
             Contention::Wait => {}
             Contention::TakeOver => {
                 // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
@@ -156,105 +152,8 @@ impl Client {
         Ok(self.publish_progress(lock, progress.clone()))
     }
 
-    pub(super) async fn back_up_in_turn(
-        &mut self,
-        request: BackupRequest,
-        snapshots: &mut FsSnapshots,
-        progress: Arc<Progress>,
-        cancel: CancellationToken,
-    ) -> Result<Outcome, RepoError> {
-        let env = self.env.clone();
-        let retry_policy = request.retry_policy.clone();
-        let started = env.clock.now();
-        let is_import = request.import_origin().is_some();
-        if is_import {
-            // An older orchestrator would take the import for a new backup, and retention would expire its history.
-            self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
-        }
-        disk_layout::record(&env, &request, &progress, &cancel).await;
-        let mut moves = 0;
-        // A backup by policy already has its sources and rules from this one.
-        let mut first_policy = self.followed();
-        loop {
-            let configuration = self.configure_with_retries(&retry_policy, &progress, &cancel).await?;
-            if self.welcome.generation() < configuration.domain.generation {
-                tracing::warn!(
-                    "this machine does not have its domain's newest secret and is backing up with an older one: ask \
-                     an admin to run `nuthatch domain deliver`"
-                );
-            }
-            let followed = first_policy.get_or_insert_with(|| configuration.followed.clone()).clone();
-            let journal = Journal::open(&env, configuration.storage.repository).await;
-            let (request, throttle) = self.under_policy(&configuration, request.clone()).await?;
-            let mode = configuration.followed.with(&request.overrides).resolve().values().fs_snapshot;
-            let files = Box::pin(snapshots.files(&env, mode, &request, &progress, &cancel)).await?;
-            let progress = progress.clone();
-            let cancel = cancel.clone();
-            let can_begin_anew = request.stream.is_none() && moves < MOVES_MAX;
-            let distrust = Arc::<DamagedObjects>::default();
-            damage::load_unconfirmed(&env, configuration.storage.repository, &distrust);
-            let run = Run {
-                client: self,
-                configuration,
-                request,
-                files,
-                throttle,
-                journal,
-                progress,
-                started,
-                distrust,
-                cancel,
-            };
-            let mut is_outdated = false;
-            let done = tokio::select! {
-                // Boxed because the future holds a whole checkpoint.
-                done = Box::pin(run.whole()) => done,
-                never = Box::pin(run.count()) => match never {},
-                never = stall::warn(&*env.clock, &run.progress) => match never {},
-                error = snapshots.until_failed(&env) => Err(error),
-                () = run.until_moved() => {
-                    Err(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
-                }
-                () = Box::pin(run.until_outdated(&followed)), if run.request.stream.is_none() => {
-                    is_outdated = true;
-                    Err(RepoError::new(Kind::Retry, "the policy has changed while the backup waited for space"))
-                }
-            };
-            run.journal.flush().await;
-            if is_outdated {
-                tracing::warn!("the backup starts again, because its policy has changed while it waited for space");
-                snapshots.is_outdated = true;
-                return done;
-            }
-            let is_hindered =
-                done.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
-            if is_hindered && can_begin_anew && run.has_moved().await {
-                tracing::warn!(
-                    "the storage has moved or the domain has new keys; the backup continues with the new \
-                     configuration"
-                );
-                run.progress.wait_for(None);
-                run.progress.walk_again();
-                moves += 1;
-                continue;
-            }
-            run.report(damage::BRIEF_TIMEOUT).await;
-            let progress = run.progress.clone();
-            drop(run);
-            let outcome = match done {
-                Ok(outcome) => outcome,
-                Err(error) => return Err(Box::pin(snapshots.diagnose(&env, error, &progress)).await),
-            };
-            // A share that follows the newest snapshot must not move to old files.
-            if !is_import {
-                self.renew_shares(&outcome.snapshot).await;
-            }
-            return Ok(outcome);
-        }
-    }
-
     /// Applies the policy to a request. Default exclusions do not apply to explicitly named paths.
-    pub(super) async fn under_policy(
+    pub(super) async fn apply_policy(
         &self,
         configuration: &Configuration,
         mut request: BackupRequest,
@@ -267,6 +166,7 @@ impl Client {
             self.record_runs().await?;
             values.check_version(Some(AGENT))?;
         }
+
         if request.rules.path_rules.is_empty() && request.import_origin().is_none() {
             request.rules.path_rules = policy::path_rules(&layers, Resolved::without_default_exclusions);
         }
@@ -278,6 +178,7 @@ impl Client {
             };
             request = Box::pin(env::run_blocking(&*self.env.blocking, respell)).await;
         }
+
         let overriding = policy::override_patterns(&request.overrides);
         request.rules.path_rules.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
         request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
@@ -295,10 +196,10 @@ impl Client {
     ) -> Result<Configuration, RepoError> {
         let clock = self.env.clock.clone();
         let timeout = if retry_policy.contention == Contention::Wait { retry_policy.timeout } else { Duration::ZERO };
-        let give_up = clock.monotonic() + timeout;
+        let deadline = clock.monotonic() + timeout;
         loop {
             match self.configure().await {
-                Err(failure) if failure.code == Code::Retry && clock.monotonic() < give_up => {
+                Err(failure) if failure.code == Code::Retry && clock.monotonic() < deadline => {
                     progress.wait_for(Some(failure.message));
                 }
                 configured => {
@@ -307,7 +208,7 @@ impl Client {
                 }
             }
             tokio::select! {
-                () = clock.sleep(PERSIST_PAUSE) => {}
+                () = clock.sleep(RETRY_PAUSE) => {}
                 () = cancel.cancelled() => return Err(RepoError::cancelled()),
             }
         }

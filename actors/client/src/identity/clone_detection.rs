@@ -101,7 +101,7 @@ impl Client {
     }
 
     /// Remembers a lease as this machine's.
-    pub(crate) async fn remember(&self, lease: LeaseId) {
+    pub(crate) async fn record_lease(&self, lease: LeaseId) {
         let note = |memory: &mut Memory| {
             memory.leases.push(lease);
             memory.leases.drain(..memory.leases.len().saturating_sub(LEASES_MAX));

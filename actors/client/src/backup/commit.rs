@@ -1,0 +1,149 @@
+//! Uploads one part of a backup under its lease, and commits it.
+
+use std::{sync::Arc, time::Duration};
+
+use actors_net::AGENT;
+use protocol::{format::keys::KeeperKey, replicated::Lease, wire};
+use repo::{BackupJob, CancellationToken, Checkpoint, Context, Kind, Outcome, RepoError};
+
+use super::{Backup, RETRY_PAUSE, parts::Parts};
+use crate::{Need, ticketed_objects::Writing};
+
+/// The maximum number of checks that the storage has an uploaded commit object.
+const COMMIT_CHECKS: u32 = 5;
+/// A reply that takes longer than this may be stale.
+const STALE_AFTER: Duration = Duration::from_secs(1);
+
+impl Backup<'_> {
+    /// Backs up under one lease, and commits.
+    pub(super) async fn back_up_part(
+        &self,
+        lease: &Lease,
+        parts: &Parts,
+        checkpoint: &mut Option<Checkpoint>,
+    ) -> Result<Outcome, RepoError> {
+        let context = self.upload_context(lease, checkpoint.is_some()).await?;
+        self.register_keeper(context.keys.keeper()).await?;
+
+        let job = self.job(lease, parts).await;
+        let wind_up = job.wind_up.clone();
+        let wind_up_in_time = async {
+            self.client.env.clock.sleep(parts.part_after()).await;
+            wind_up.cancel();
+            std::future::pending().await
+        };
+        let part = tokio::select! {
+            part = repo::backup(context, job, checkpoint, self.progress.clone()) => part?,
+            superseded = self.until_superseded(lease, &wind_up) => return Err(superseded.into()),
+            never = wind_up_in_time => never,
+        };
+
+        self.close_lease_if_data_was_lost(lease).await?;
+        if let Err(failure) = self.client.deposit_under(&self.configuration).await {
+            tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators");
+        }
+
+        match self.commit(lease, &part).await {
+            Ok(()) => Ok(part),
+            // The storage accepted the commit object and has lost it since, so it may have lost more.
+            Err(missing) if missing.kind == Kind::NotFound => {
+                *checkpoint = None;
+                Err(RepoError::new(Kind::Poisoned, missing.message))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The keys, the files and the storage with which a part is uploaded.
+    async fn upload_context(&self, lease: &Lease, continues_walk: bool) -> Result<Context, RepoError> {
+        let client = self.client;
+        let settings = Writing {
+            lease: lease.id,
+            timeout: self.request.retry_policy.timeout,
+            progress: self.progress.clone(),
+            throttle: self.throttle.clone(),
+        };
+        let owner = (&client.enrollment.client, &lease.repository);
+        let mut context = client.context(&self.configuration, owner, Some(settings))?;
+        context.files = self.files.clone();
+        context.damaged = self.damaged.clone();
+
+        // Index segments that were published after a rotation need the new keys, and a stream cannot restart.
+        if continues_walk && let Ok((_, _, Some(index_keys))) = client.fetch_configuration(Need::Storage).await {
+            context.keys = Arc::new(client.keys_with(&self.configuration, owner, &index_keys)?);
+        }
+        Ok(context)
+    }
+
+    /// Registers the keeper key, without which orchestrators can neither attest a snapshot nor prune its domain.
+    /// Registering it under each lease also covers a ledger that was rebuilt since the last one.
+    async fn register_keeper(&self, keeper: KeeperKey) -> Result<(), RepoError> {
+        match self.call_with_retries(wire::StoreKeeperKey { keeper }).await {
+            Err(refusal) if refusal.kind == Kind::Invalid => {
+                // The remedy needs the key ring, which a client that has never committed may not have deposited.
+                self.retry(|| self.client.deposit_under(&self.configuration)).await?;
+                let message = "the orchestrators refuse this machine's keeper key, so they could not check its snapshots. \
+                    Someone else may have used this client's keys: run `nuthatch key rotate`, then back up again";
+                Err(RepoError::invalid(message).because(refusal))
+            }
+            done => done,
+        }
+    }
+
+    async fn job(&self, lease: &Lease, parts: &Parts) -> BackupJob {
+        let request = &self.request;
+        BackupJob {
+            sources: request.sources.clone(),
+            rules: request.rules.clone(),
+            stream: request.stream.clone(),
+            lease: lease.clone(),
+            host: request.host.clone(),
+            description: request.description.clone(),
+            tags: request.tags.clone(),
+            program: AGENT.into(),
+            started: self.started,
+            memory_bytes: request.limits.memory_bytes,
+            uploads: request.limits.transfers,
+            left: self.journal.adoptable_packs(lease).await,
+            journal: Arc::new(self.journal.clone()),
+            wind_up: CancellationToken::new(),
+            part_bytes: parts.part_bytes(),
+            cancel: self.cancel.clone(),
+        }
+    }
+
+    /// Prevents a commit that may rely on lost objects. The next lease lists them as suspect, and the backup is checked
+    /// against them then.
+    async fn close_lease_if_data_was_lost(&self, lease: &Lease) -> Result<(), RepoError> {
+        let suspects = self.check_storage(lease.repository).await?;
+        if suspects.epoch > lease.view.epoch {
+            tracing::warn!("the storage has lost data since this backup started");
+            self.call_with_retries(wire::Close { lease: lease.id }).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks the orchestrators to commit an uploaded part. Fails with `NotFound` if the storage lacks its commit object.
+    async fn commit(&self, lease: &Lease, part: &Outcome) -> Result<(), RepoError> {
+        let clock = &self.client.env.clock;
+        let commit = wire::Commit { repository: lease.repository, commit: part.facts.clone() };
+        let mut checks = 0;
+        loop {
+            checks += 1;
+            let may_repeat = checks < COMMIT_CHECKS;
+            let requested_at = clock.monotonic();
+            match self.call_with_retries(commit.clone()).await {
+                Ok(committed) if committed != part.snapshot => {
+                    let message = "the orchestrators committed a different snapshot than this client submitted";
+                    return Err(RepoError::internal(message));
+                }
+                // The reply may be stale. Repeating the call makes the orchestrator check the storage again.
+                Ok(_) if clock.monotonic().saturating_sub(requested_at) > STALE_AFTER && may_repeat => {}
+                Ok(_) => return Ok(()),
+                // On some storages a new object takes a moment to become visible.
+                Err(error) if error.kind == Kind::NotFound && may_repeat => clock.sleep(RETRY_PAUSE).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
