@@ -72,8 +72,8 @@ pub struct Outlook {
 
 /// Pending after-backup hooks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Owed {
-    pub actions: Vec<String>,
+pub(crate) struct PendingHooks {
+    pub names: Vec<String>,
     /// The timeout of each hook.
     pub timeout: Duration,
 }
@@ -94,7 +94,7 @@ pub struct RunLog {
     /// The issue time of the last pause or resume order that was applied.
     pub(crate) pause_ordered: UnixMillis,
     /// After-backup hooks that must run because the before-backup hooks did.
-    pub(crate) owed: Owed,
+    pub(crate) pending_hooks: PendingHooks,
     /// Started orders, sorted by expiry.
     begun: BTreeSet<(UnixMillis, OrderId)>,
     /// Started orders that have not finished.

@@ -1,7 +1,4 @@
 //! Runs a backup by policy: runs its hooks, resolves its sources and records the result.
-//!
-//! Invariant: once a `before` hook has started, the `after` hooks run however the backup ends. If this process dies,
-//! the agent runs them, or the next backup does so first.
 
 use std::sync::Arc;
 
@@ -9,24 +6,20 @@ use control::{
     policy::{Layers, Values},
     run_outcome::RunOutcome,
 };
-use env::{Env, host::Hook, run_blocking};
+use env::{Env, run_blocking};
 use protocol::{
     failure::Failure,
-    ids::SnapshotId,
     replicated::{Cause, Run},
     wire,
 };
 use repo::{CancellationToken, DryRunListener, DryRunOutcome, Kind, Outcome, Progress, ProtectedDirs, RepoError};
 
-use super::{
-    fs_snapshot::{self, FsSnapshots},
-    lock, stall, torn_files,
-};
+use super::{fs_snapshot::FsSnapshots, hooks, stall, torn_files};
 use crate::{
     BackupRequest, Client, Configuration,
     agent::{
         local::keep_last_complete,
-        run_log::{Finished, Owed, RunLog},
+        run_log::{Finished, RunLog},
     },
     policy::Sources,
 };
@@ -42,12 +35,13 @@ pub struct PolicyRun {
     /// Its snapshot, or why there is none.
     pub made: Result<Outcome, RepoError>,
     /// Whether the run was saved in the run log.
-    pub is_noted: bool,
+    pub is_saved: bool,
 }
 
-type Failed = (Cause, RepoError);
+/// An error, with the cause that is reported to the orchestrators.
+pub(super) type Failed = (Cause, RepoError);
 
-fn failed(error: RepoError) -> Failed {
+pub(super) fn failed(error: RepoError) -> Failed {
     (cause(&error), error)
 }
 
@@ -81,14 +75,15 @@ impl Client {
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
         env.host.set_nice(values.nice);
-        clean_up_after_crash(&env).await;
+        hooks::clean_up_after_crash(&env).await;
+
         let mut snapshots = FsSnapshots::default();
         let made = loop {
-            if let Err(refusal) = self.may_begin(&configuration, &values, &cancel).await {
+            if let Err(refusal) = self.check_preconditions(&configuration, &values, &cancel).await {
                 break Err(refusal);
             }
             let before_attempt = finished.clone();
-            let made = Box::pin(self.act_and_back_up(
+            let made = Box::pin(self.attempt_with_hooks(
                 &configuration,
                 request.clone(),
                 &mut snapshots,
@@ -97,31 +92,35 @@ impl Client {
                 cancel.clone(),
             ))
             .await;
-            let pending = snapshots.still_owed.take().unwrap_or_else(|| owed(&values));
+
+            let pending = snapshots.pending_hooks.take().unwrap_or_else(|| hooks::after_hooks(&values));
             // The snapshots go first, because a hook may unmount or detach their volume.
             let must_restart = snapshots.end_attempt(&env, &progress).await;
             if must_restart {
                 // The next attempt finds out for itself which sources are missing.
                 finished = before_attempt;
             }
+
             let outcome = if must_restart {
                 RunOutcome::Interrupted
             } else {
                 RunOutcome::of(&with_result(finished.clone(), &made, &values).run)
             };
             let snapshot = made.as_ref().ok().map(|stored| stored.snapshot);
-            for reason in run_after_hooks(&env, &pending, snapshot, outcome).await {
+            for reason in hooks::run_after(&env, &pending, snapshot, outcome).await {
                 finished.fail(Cause::AFTER, &reason);
             }
             if !must_restart {
                 break made;
             }
+
             configuration = match self.configure_with_retries(&request.retry_policy, &progress, &cancel).await {
                 Ok(current) => current,
                 Err(error) => break Err(failed(error)),
             };
             values = configuration.followed.with(&request.overrides).resolve().values();
         };
+
         if let Ok(stored) = &made {
             let series = (!is_plain).then(|| torn_files::series(&[]));
             Box::pin(self.record_torn_files(series, stored)).await;
@@ -129,22 +128,26 @@ impl Client {
         }
         let mut finished = with_result(finished, &made, &values);
         progress.warnings().iter().for_each(|warning| finished.say(warning));
-        let mut is_noted = false;
-        if is_plain && RunOutcome::of(&finished.run) != RunOutcome::Interrupted {
-            let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
-            let span = (finished.run.at, env.clock.now());
-            let retry = finished.run.failed.map(|_| values.retry);
-            keep_last_complete(&env, RunLog::load(&env).backup.map(|last| last.run), &finished.run).await;
-            let note = |log: &mut RunLog| {
-                finished.run.missed = timetable.note(&mut log.backups, span, retry);
-                log.backup = Some(finished.clone());
-            };
-            is_noted = RunLog::change(&env, note)
-                .await
-                .inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run"))
-                .is_ok();
-        }
-        Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_noted })
+
+        let counts_as_due_run = is_plain && RunOutcome::of(&finished.run) != RunOutcome::Interrupted;
+        let is_saved = counts_as_due_run && self.save_run(&mut finished, &values).await;
+        Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_saved })
+    }
+
+    /// Saves a run in the run log, which schedules the next one. Returns whether it was saved.
+    async fn save_run(&self, finished: &mut Finished, values: &Values) -> bool {
+        let env = &self.env;
+        let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
+        let span = (finished.run.at, env.clock.now());
+        let retry = finished.run.failed.map(|_| values.retry);
+        keep_last_complete(env, RunLog::load(env).backup.map(|last| last.run), &finished.run).await;
+
+        let record = |log: &mut RunLog| {
+            finished.run.missed = timetable.note(&mut log.backups, span, retry);
+            log.backup = Some(finished.clone());
+        };
+        let saved = RunLog::change(env, record).await;
+        saved.inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run")).is_ok()
     }
 
     /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
@@ -166,9 +169,10 @@ impl Client {
             sources.apply(&mut request)?;
             file_errors = Some(layers.resolve().values().file_errors);
         }
+
         let (request, _) = self.apply_policy(&configuration, request).await?;
-        let whose = (&self.enrollment.client, &configuration.storage.repository);
-        let context = self.context(&configuration, whose, None)?;
+        let owner = (&self.enrollment.client, &configuration.storage.repository);
+        let context = self.context(&configuration, owner, None)?;
         let predicted = cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request))).await;
         let parents = predicted.ok_or_else(RepoError::cancelled)??;
         let outcome =
@@ -209,7 +213,7 @@ impl Client {
     }
 
     /// Rejects a backup that is bound to fail before any hook runs, because a hook may stop a database.
-    async fn may_begin(
+    async fn check_preconditions(
         &self,
         configuration: &Configuration,
         values: &Values,
@@ -224,7 +228,8 @@ impl Client {
         checked.map(drop).map_err(|failure| failed(failure.into()))
     }
 
-    async fn act_and_back_up(
+    /// Runs the `before` hooks and then backs up. Abandons a backup that has stalled.
+    async fn attempt_with_hooks(
         &mut self,
         configuration: &Configuration,
         request: BackupRequest,
@@ -236,12 +241,13 @@ impl Client {
         let env = self.env.clone();
         let layers = configuration.followed.with(&request.overrides);
         let values = layers.resolve().values();
-        pause(&env, &values, &cancel).await?;
+        hooks::run_before(&env, &values, &cancel).await?;
         if !values.before.is_empty() && !values.after.is_empty() {
             snapshots.paused_by = Some(Box::new(values));
         }
+
         let cancel = cancel.child_token();
-        let _given_up = cancel.clone().drop_guard();
+        let _cancel_on_return = cancel.clone().drop_guard();
         let backup = Box::pin(self.back_up_sources(
             configuration,
             &layers,
@@ -316,79 +322,4 @@ async fn find_sources(
         sources = check => Ok(sources),
         never = stall::warn(&*env.clock, progress) => match never {},
     }
-}
-
-/// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
-/// cannot be updated.
-pub(crate) async fn settle(env: &Env) -> bool {
-    if RunLog::load(env).owed.actions.is_empty() {
-        return true;
-    }
-    let Ok(Some(_lock)) = lock::try_take(env, "the agent") else { return true };
-    clean_up_after_crash(env).await;
-    RunLog::load(env).owed.actions.is_empty()
-}
-
-/// Ends the backup of a dead process in the usual order: its snapshots go before a hook can unmount their volume.
-async fn clean_up_after_crash(env: &Env) {
-    // The next removal repeats any warning of this one.
-    fs_snapshot::remove(env, &Progress::default()).await;
-    run_after_hooks(env, &RunLog::load(env).owed, None, RunOutcome::Interrupted).await;
-}
-
-fn owed(values: &Values) -> Owed {
-    Owed { actions: [&values.after[..], &values.after_upload[..]].concat(), timeout: values.action_timeout }
-}
-
-/// Runs the `before` hooks, and records that the `after` hooks are pending.
-async fn pause(env: &Env, values: &Values, cancel: &CancellationToken) -> Result<(), Failed> {
-    // A full disk must not keep a machine from being backed up.
-    let _ = RunLog::change(env, |log| log.owed = owed(values)).await;
-    for name in &values.before {
-        let action = Hook { name, variables: &[], input: &[], timeout: values.action_timeout };
-        let done = cancel.run_until_cancelled(env.host.run(action)).await;
-        done.ok_or_else(|| failed(RepoError::cancelled()))?.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
-    }
-    Ok(())
-}
-
-/// Runs the `after` hooks ahead of the upload, once all sources are in file system snapshots. Returns the hooks that
-/// are still pending. They include each one that has failed, because it may need the snapshots gone, as `umount` does.
-pub(super) async fn resume(env: &Env, values: &Values) -> Owed {
-    let variables = ["NUTHATCH_RESULT", "NUTHATCH_OUTCOME"].map(|variable| (variable, "pending".to_owned()));
-    let mut rest = Owed { actions: Vec::new(), timeout: values.action_timeout };
-    for name in &values.after {
-        let action = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
-        if let Err(why) = env.host.run(action).await {
-            tracing::warn!("a hook has failed, and runs again after the upload: {why}");
-            rest.actions.push(name.clone());
-        }
-    }
-    rest.actions.extend_from_slice(&values.after_upload);
-    // If this is lost, a crash makes them all run once more.
-    let _ = RunLog::change(env, |log| log.owed = rest.clone()).await;
-    rest
-}
-
-/// Runs every pending hook at the end of a backup, even if some fail. Returns the reasons of those that failed.
-async fn run_after_hooks(env: &Env, owed: &Owed, snapshot: Option<SnapshotId>, mut outcome: RunOutcome) -> Vec<String> {
-    let result = if snapshot.is_some() { "stored" } else { "failed" };
-    let mut failures = Vec::new();
-    for name in &owed.actions {
-        let mut variables = vec![("NUTHATCH_RESULT", result.to_owned()), ("NUTHATCH_OUTCOME", outcome.name().into())];
-        variables.extend(snapshot.map(|id| ("NUTHATCH_SNAPSHOT", id.to_string())));
-        let hook = Hook { name, variables: &variables, input: &[], timeout: owed.timeout };
-        if let Err(reason) = env.host.run(hook).await {
-            tracing::warn!("{reason}");
-            failures.push(reason);
-            // A later hook may report the outcome to a monitor. Without a snapshot, the backup's own error stands.
-            if snapshot.is_some() {
-                outcome = RunOutcome::Failed(Cause::AFTER);
-            }
-        }
-    }
-
-    // If this is lost, they run once more.
-    let _ = RunLog::change(env, |log| log.owed = Owed::default()).await;
-    failures
 }

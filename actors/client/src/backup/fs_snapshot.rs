@@ -13,8 +13,8 @@ use control::policy::{FsSnapshot, Values};
 use env::{Env, Files, run_blocking};
 use repo::{CancellationToken, Kind, Progress, RepoError, SnapshotFiles, SnapshotPlan};
 
-use super::{by_policy, lock, stall};
-use crate::{BackupRequest, agent::run_log::Owed, state};
+use super::{hooks, lock, stall};
+use crate::{BackupRequest, agent::run_log::PendingHooks, state};
 
 /// The interval at which a running backup checks that its snapshots have not run out of space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ pub(super) struct FsSnapshots {
     /// The policy whose `before` hooks have run, and may have paused a database.
     pub paused_by: Option<Box<Values>>,
     /// The hooks that are still pending, if the `after` hooks ran as soon as the snapshots were taken.
-    pub still_owed: Option<Owed>,
+    pub pending_hooks: Option<PendingHooks>,
 }
 
 impl FsSnapshots {
@@ -54,6 +54,7 @@ impl FsSnapshots {
         if mode == FsSnapshot::Off || request.stream.is_some() {
             return Ok(env.files.clone());
         }
+
         let live = env.files.clone();
         let watched = progress.clone();
         let sources = request.sources.clone();
@@ -65,6 +66,7 @@ impl FsSnapshots {
             plan = planning => plan?,
             never = stall::warn(&*env.clock, progress) => match never {},
         };
+
         // This step cannot be cancelled, because a snapshot might then appear after the removal.
         let machine = env.clone();
         let watched = progress.clone();
@@ -82,19 +84,24 @@ impl FsSnapshots {
         if is_required {
             confirm(env, files.clone()).await.map_err(RepoError::invalid)?;
         }
-        if let Some(values) = &self.paused_by {
-            // On a machine that cannot take any snapshot, the long pause is no surprise.
-            let obstacle = if files.has_snapshots() { files.live_path() } else { files.declined_path() };
-            if let Some(path) = obstacle {
-                progress.warn(format!(
-                    "The after hooks run only when the upload has ended, because {} has no file system snapshot.",
-                    path.display()
-                ));
-            } else if files.has_snapshots() {
-                self.still_owed = Some(by_policy::resume(env, values).await);
-            }
-        }
+
+        self.run_after_hooks_if_safe(env, &files, progress).await;
         Ok(files)
+    }
+
+    /// Resumes what the `before` hooks have paused, unless a source is read live.
+    async fn run_after_hooks_if_safe(&mut self, env: &Env, files: &SnapshotFiles, progress: &Progress) {
+        let Some(values) = &self.paused_by else { return };
+        // On a machine that cannot take any snapshot, the long pause is no surprise.
+        let obstacle = if files.has_snapshots() { files.live_path() } else { files.declined_path() };
+        if let Some(path) = obstacle {
+            progress.warn(format!(
+                "The after hooks run only when the upload has ended, because {} has no file system snapshot.",
+                path.display()
+            ));
+        } else if files.has_snapshots() {
+            self.pending_hooks = Some(hooks::run_after_early(env, values).await);
+        }
     }
 
     /// Returns once a snapshot has become invalid, or threatens to fill its pool.

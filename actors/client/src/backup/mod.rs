@@ -15,6 +15,7 @@ mod commit;
 mod disk_layout;
 mod dry_run;
 pub(super) mod fs_snapshot;
+pub(super) mod hooks;
 mod journal;
 mod lease;
 pub(super) mod lock;

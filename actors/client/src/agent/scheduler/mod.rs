@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     BackupRequest, Client,
-    backup::by_policy::{cause, settle},
+    backup::{by_policy::cause, hooks},
     policy::Followed,
     state,
 };
@@ -130,14 +130,17 @@ impl Scheduler {
 
     async fn run_what_is_due(&self, upgrader: Option<&Upgrader>) {
         let mut news = self.policy.clone();
-        let mut may_settle = true;
+        let mut can_run_hooks = true;
         let mut is_starting = true;
         let mut scheduled_from = Duration::ZERO;
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
             // Pending after-backup hooks must not be delayed: they may have to restart a database.
-            may_settle =
-                if may_settle { settle(&self.env).await } else { RunLog::load(&self.env).owed.actions.is_empty() };
+            can_run_hooks = if can_run_hooks {
+                hooks::run_pending(&self.env).await
+            } else {
+                RunLog::load(&self.env).pending_hooks.names.is_empty()
+            };
             if std::mem::take(&mut is_starting) {
                 crate::backup::fs_snapshot::remove_leftovers(&self.env).await;
             }
@@ -371,7 +374,7 @@ impl Scheduler {
                 client.record_presence(&request.host).await;
                 Box::pin(client.run(request, Arc::default(), cancel)).await.map(|ran| {
                     let is_stopped = RunOutcome::of(&ran.finished.run) == RunOutcome::Interrupted;
-                    let pause = if ran.is_noted {
+                    let pause = if ran.is_saved {
                         Duration::ZERO
                     } else if is_stopped {
                         POLL_INTERVAL

@@ -226,7 +226,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             return session.client.backup(request, progress.clone(), cancel.clone()).await;
         }
         let ran = Box::pin(session.client.run(request, progress.clone(), cancel.clone())).await?;
-        if ran.is_noted
+        if ran.is_saved
             && let Err(failure) = session.client.record_runs().await
         {
             tracing::warn!(%failure, "the run could not be reported to the orchestrators");

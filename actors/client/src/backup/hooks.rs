@@ -1,0 +1,95 @@
+//! Runs the hooks of a backup by policy.
+//!
+//! Invariant: once a `before` hook has started, the `after` hooks run however the backup ends. If this process dies,
+//! the agent runs them, or the next backup does so first.
+
+use control::{policy::Values, run_outcome::RunOutcome};
+use env::{Env, host::Hook};
+use protocol::{ids::SnapshotId, replicated::Cause};
+use repo::{CancellationToken, Progress, RepoError};
+
+use super::{
+    by_policy::{Failed, failed},
+    fs_snapshot, lock,
+};
+use crate::agent::run_log::{PendingHooks, RunLog};
+
+/// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
+/// cannot be updated.
+pub(crate) async fn run_pending(env: &Env) -> bool {
+    if RunLog::load(env).pending_hooks.names.is_empty() {
+        return true;
+    }
+    let Ok(Some(_lock)) = lock::try_take(env, "the agent") else { return true };
+    clean_up_after_crash(env).await;
+    RunLog::load(env).pending_hooks.names.is_empty()
+}
+
+/// Ends the backup of a dead process in the usual order: its snapshots go before a hook can unmount their volume.
+pub(super) async fn clean_up_after_crash(env: &Env) {
+    // The next removal repeats any warning of this one.
+    fs_snapshot::remove(env, &Progress::default()).await;
+    run_after(env, &RunLog::load(env).pending_hooks, None, RunOutcome::Interrupted).await;
+}
+
+pub(super) fn after_hooks(values: &Values) -> PendingHooks {
+    PendingHooks { names: [&values.after[..], &values.after_upload[..]].concat(), timeout: values.action_timeout }
+}
+
+/// Runs the `before` hooks, and records that the `after` hooks are pending.
+pub(super) async fn run_before(env: &Env, values: &Values, cancel: &CancellationToken) -> Result<(), Failed> {
+    // A full disk must not keep a machine from being backed up.
+    let _ = RunLog::change(env, |log| log.pending_hooks = after_hooks(values)).await;
+    for name in &values.before {
+        let hook = Hook { name, variables: &[], input: &[], timeout: values.action_timeout };
+        let done = cancel.run_until_cancelled(env.host.run(hook)).await;
+        done.ok_or_else(|| failed(RepoError::cancelled()))?.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
+    }
+    Ok(())
+}
+
+/// Runs the `after` hooks ahead of the upload, once all sources are in file system snapshots. Returns the hooks that
+/// are still pending. They include each one that has failed, because it may need the snapshots gone, as `umount` does.
+pub(super) async fn run_after_early(env: &Env, values: &Values) -> PendingHooks {
+    let variables = ["NUTHATCH_RESULT", "NUTHATCH_OUTCOME"].map(|variable| (variable, "pending".to_owned()));
+    let mut rest = PendingHooks { names: Vec::new(), timeout: values.action_timeout };
+    for name in &values.after {
+        let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
+        if let Err(why) = env.host.run(hook).await {
+            tracing::warn!("a hook has failed, and runs again after the upload: {why}");
+            rest.names.push(name.clone());
+        }
+    }
+    rest.names.extend_from_slice(&values.after_upload);
+    // If this is lost, a crash makes them all run once more.
+    let _ = RunLog::change(env, |log| log.pending_hooks = rest.clone()).await;
+    rest
+}
+
+/// Runs every pending hook at the end of a backup, even if some fail. Returns the reasons of those that failed.
+pub(super) async fn run_after(
+    env: &Env,
+    pending_hooks: &PendingHooks,
+    snapshot: Option<SnapshotId>,
+    mut outcome: RunOutcome,
+) -> Vec<String> {
+    let result = if snapshot.is_some() { "stored" } else { "failed" };
+    let mut failures = Vec::new();
+    for name in &pending_hooks.names {
+        let mut variables = vec![("NUTHATCH_RESULT", result.to_owned()), ("NUTHATCH_OUTCOME", outcome.name().into())];
+        variables.extend(snapshot.map(|id| ("NUTHATCH_SNAPSHOT", id.to_string())));
+        let hook = Hook { name, variables: &variables, input: &[], timeout: pending_hooks.timeout };
+        if let Err(reason) = env.host.run(hook).await {
+            tracing::warn!("{reason}");
+            failures.push(reason);
+            // A later hook may report the outcome to a monitor. Without a snapshot, the backup's own error stands.
+            if snapshot.is_some() {
+                outcome = RunOutcome::Failed(Cause::AFTER);
+            }
+        }
+    }
+
+    // If this is lost, they run once more.
+    let _ = RunLog::change(env, |log| log.pending_hooks = PendingHooks::default()).await;
+    failures
+}
