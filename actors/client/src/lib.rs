@@ -61,7 +61,7 @@ pub use self::{
 use self::{
     configuration::Verified,
     policy::Followed,
-    ticketed_objects::{TicketedObjects, Writing},
+    ticketed_objects::{TicketedObjects, UploadSettings},
 };
 
 /// The timeout for redeeming a token.
@@ -197,12 +197,12 @@ impl Client {
         &self,
         configuration: &Configuration,
         (whose, repository): (&ClientId, &RepositoryId),
-        writing: Option<Writing>,
+        upload_settings: Option<UploadSettings>,
     ) -> Result<Context, RepoError> {
         let keys = self.keys_with(configuration, (whose, repository), &self.welcome.index)?;
         let storage = configuration.storage_of(repository)?;
         let ticketed = self.locations.store(storage)?;
-        let objects = TicketedObjects::new(&self.env, self.link.clone(), ticketed, storage.repository, writing);
+        let objects = TicketedObjects::new(&self.env, self.link.clone(), ticketed, storage.repository, upload_settings);
         Ok(Context::new(&self.env, Arc::new(objects.bounded_by(configuration)), Arc::new(keys)))
     }
 

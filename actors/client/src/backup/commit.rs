@@ -7,7 +7,7 @@ use protocol::{format::keys::KeeperKey, replicated::Lease, wire};
 use repo::{BackupJob, CancellationToken, Checkpoint, Context, Kind, Outcome, RepoError};
 
 use super::{Backup, RETRY_PAUSE, parts::Parts};
-use crate::{Need, ticketed_objects::Writing};
+use crate::{Need, ticketed_objects::UploadSettings};
 
 /// The maximum number of checks that the storage has an uploaded commit object.
 const COMMIT_CHECKS: u32 = 5;
@@ -57,7 +57,7 @@ impl Backup<'_> {
     /// The keys, the files and the storage with which a part is uploaded.
     async fn upload_context(&self, lease: &Lease, continues_walk: bool) -> Result<Context, RepoError> {
         let client = self.client;
-        let settings = Writing {
+        let settings = UploadSettings {
             lease: lease.id,
             timeout: self.request.retry_policy.timeout,
             progress: self.progress.clone(),

@@ -1,0 +1,177 @@
+//! Downloads an object with a cached ticket, and finds out whether a failure is the object's or the whole storage's.
+
+use std::{collections::BTreeMap, ops::Range, sync::PoisonError, time::Duration};
+
+use bytes::Bytes;
+use env::store::StoreError;
+use probe::Point;
+use protocol::{
+    failure::Failure,
+    names::ObjectKey,
+    wire::{GetView, MintCopyGets, MintGets, ReadTicket, Report},
+};
+use repo::RepoError;
+
+use super::{
+    TicketedObjects, mismatched_ticket, no_ticket,
+    retry::{ATTEMPTS_MAX, AttemptError, RetryBudget, TIMEOUT, pause},
+};
+use crate::damage::read_failures::out_of_order;
+
+/// Attempts at one object when another location may have it.
+const BRIEF_ATTEMPTS_MAX: u32 = 3;
+/// The time after which no further one of those is made.
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(5);
+/// A read ticket is not used in its last minute: the storage's clock may differ.
+const EXPIRY_MARGIN_MS: u64 = 60_000;
+/// Read tickets kept; beyond that all are forgotten and minted anew.
+const READ_TICKETS_MAX: usize = 4096;
+
+impl TicketedObjects {
+    /// Reads with retries. A backup waits for the end of an outage, but not for an object that alone is unreadable.
+    pub(super) async fn download(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        if let Some(error) = self.read_failures.given_up(key, self.env.clock.monotonic()) {
+            return Err(error);
+        }
+
+        let deadline = self.env.clock.monotonic() + self.outage_timeout();
+        loop {
+            let budget = RetryBudget {
+                attempts: self.read_failures.attempts_max(key),
+                transient_timeout: TIMEOUT,
+                refusal_timeout: Duration::ZERO,
+            };
+            let error = match self.retry_within(budget, || self.get_once(key, range.clone())).await {
+                Ok(read) => return Ok(read),
+                Err(AttemptError::Permanent(error)) => return Err(error),
+                Err(AttemptError::Transient(error)) => error,
+                Err(AttemptError::Refused(error)) => {
+                    // Old tickets may work although new ones do not, so the comparison below must use new ones.
+                    self.with_read_tickets(BTreeMap::clear);
+                    error
+                }
+            };
+
+            // The cause may have been a network or storage outage that is now over.
+            if self.read_failures.is_alone(key, |other| self.is_readable(other), self.is_confirmed_damaged(key)).await
+                && let Some(last) = self.read_now(key, range.clone()).await
+            {
+                self.report_wait(None);
+                return self.read_failures.record_retry(key, last, self.env.clock.monotonic());
+            }
+
+            if self.env.clock.monotonic() >= deadline {
+                return Err(error);
+            }
+            self.report_wait(Some(error.full_message()));
+            // An object that was unreadable before gets one attempt in each round, so this is its only pause.
+            pause(&self.env, ATTEMPTS_MAX).await;
+        }
+    }
+
+    /// Reads with few retries, for a caller that has other locations to try.
+    pub async fn get_briefly(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
+        let budget = RetryBudget {
+            attempts: BRIEF_ATTEMPTS_MAX,
+            transient_timeout: BRIEF_TIMEOUT,
+            refusal_timeout: Duration::ZERO,
+        };
+        self.retry_within(budget, || self.get_once(key, range.clone())).await.map_err(AttemptError::error)
+    }
+
+    async fn get_once(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, AttemptError> {
+        // The semaphore is never closed.
+        let _permit = self.downloads.acquire().await;
+        self.get_without_permit(key, range).await
+    }
+
+    pub(super) async fn get_without_permit(
+        &self,
+        key: &ObjectKey,
+        range: Option<Range<u64>>,
+    ) -> Result<Bytes, AttemptError> {
+        let ticket = self.read_ticket(key).await.map_err(|failure| self.classify_call_failure(failure))?;
+        match self.ticketed.get(&ticket, range).await {
+            Ok(bytes) => {
+                self.read_failures.note(key);
+                Ok(bytes)
+            }
+            Err(StoreError::NotFound { .. })
+                if !self
+                    .read_failures
+                    .is_gone(key, |other| self.is_readable(other), self.is_storage_healthy())
+                    .await =>
+            {
+                Err(AttemptError::Transient(out_of_order(key)))
+            }
+            Err(error) => {
+                if matches!(error, StoreError::Refused { .. }) {
+                    self.with_read_tickets(|tickets| tickets.remove(key));
+                }
+                Err(AttemptError::of(error))
+            }
+        }
+    }
+
+    /// Reads once. Returns None if no ticket is available.
+    async fn read_now(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Option<Result<Bytes, StoreError>> {
+        let ticket = self.read_ticket(key).await.ok()?;
+        Some(self.ticketed.get(&ticket, range).await)
+    }
+
+    /// Whether an object that was read before can be read now.
+    async fn is_readable(&self, key: ObjectKey) -> bool {
+        self.read_now(&key, Some(0..1)).await.is_some_and(|read| read.is_ok())
+    }
+
+    /// Whether an orchestrator finds an object lost or damaged, too.
+    async fn is_confirmed_damaged(&self, key: &ObjectKey) -> bool {
+        // Several parts of it may have been asked for at the same time.
+        let _permit = self.reporting.lock().await;
+        if self.read_failures.is_unreadable(key) {
+            return true;
+        }
+        let report = Report { repository: self.repository, objects: vec![*key] };
+        self.copy.is_none() && self.link.call_to_scrub(report).await.is_ok_and(|bad| bad.contains(key))
+    }
+
+    /// Whether an orchestrator says that the storage shows the repository.
+    async fn is_storage_healthy(&self) -> bool {
+        self.copy.is_some() || self.link.call(GetView { repository: self.repository }).await.is_ok()
+    }
+
+    fn with_read_tickets<R>(&self, access: impl FnOnce(&mut BTreeMap<ObjectKey, ReadTicket>) -> R) -> R {
+        access(&mut self.read_tickets.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    async fn read_ticket(&self, key: &ObjectKey) -> Result<ReadTicket, Failure> {
+        let fresh_until = self.env.clock.now().0 + EXPIRY_MARGIN_MS;
+        let cached = self.with_read_tickets(|tickets| tickets.get(key).cloned());
+        let is_fresh = |ticket: &ReadTicket| ticket.expires.0 > fresh_until && !probe::buggify(Point::TicketForgotten);
+        if let Some(ticket) = cached.filter(is_fresh) {
+            return Ok(ticket);
+        }
+
+        let call = MintGets { repository: self.repository, objects: vec![*key] };
+        // A ticket for another object would make this one seem damaged, or present although it is missing.
+        let names_object =
+            |ticket: &ReadTicket| self.ticketed.object_at(&ticket.url).as_deref() == Some(&*key.to_string());
+        let check = |tickets: &Vec<ReadTicket>| match &tickets[..] {
+            [ticket] if names_object(ticket) => Ok(()),
+            _ => Err(mismatched_ticket(key)),
+        };
+        let minted = match self.copy {
+            Some(slot) => self.link.call_checked(MintCopyGets { slot, gets: call }, check).await,
+            None => self.link.call_checked(call, check).await,
+        };
+        let ticket = minted?.pop().ok_or_else(no_ticket)?;
+
+        self.with_read_tickets(|tickets| {
+            if tickets.len() >= READ_TICKETS_MAX {
+                tickets.clear();
+            }
+            tickets.insert(*key, ticket.clone());
+        });
+        Ok(ticket)
+    }
+}
