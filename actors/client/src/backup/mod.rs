@@ -212,7 +212,7 @@ impl Backup<'_> {
 
     /// Reports the newly found missing, damaged or forged objects.
     pub async fn report_damage(&self, timeout: Duration) {
-        self.client.report(self.configuration.storage.repository, &self.damaged.found(), timeout).await;
+        self.client.report_damage(self.configuration.storage.repository, &self.damaged.found(), timeout).await;
     }
 
     /// Estimates the total size of a long backup whose progress is displayed, unless an earlier snapshot gives it.

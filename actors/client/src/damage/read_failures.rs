@@ -21,27 +21,28 @@ pub struct ReadFailures {
     /// The last two objects read, so that one is left for comparison if the other fails.
     last: Mutex<[Option<ObjectKey>; 2]>,
     /// Those that could not be read, though others could.
-    unread: UnreadableObjects,
+    unreadable: UnreadableObjects,
 }
 
 /// The time before a given-up object is tried again. A failing disk can take a minute for each range of it.
 const GIVEN_UP_DELAY: Duration = Duration::from_secs(600);
 
 impl ReadFailures {
-    fn with<R>(&self, access: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
+    fn with_last_read<R>(&self, access: impl FnOnce(&mut [Option<ObjectKey>; 2]) -> R) -> R {
         access(&mut self.last.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Whether an object could not be read, though others could.
     pub fn is_unreadable(&self, key: &ObjectKey) -> bool {
-        self.unread.tried(key).is_some()
+        self.unreadable.tried(key).is_some()
     }
 
     /// Returns an error if the object has been given up and should not be tried now.
     pub fn given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
-        let tried = self.unread.tried(key)?;
+        let tried = self.unreadable.tried(key)?;
         let is_given_up = tried.left().is_none() && now.saturating_sub(tried.last) < GIVEN_UP_DELAY;
-        is_given_up.then(|| alone().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
+        is_given_up
+            .then(|| unreadable_error().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
     }
 
     /// The retry budget for reading an object.
@@ -50,48 +51,49 @@ impl ReadFailures {
     }
 
     /// Records a successful read.
-    pub fn note(&self, key: &ObjectKey) {
-        self.unread.was_read(key);
-        self.with(|last| {
+    pub fn record_success(&self, key: &ObjectKey) {
+        self.unreadable.was_read(key);
+        self.with_last_read(|last| {
             if last[0] != Some(*key) {
                 *last = [Some(*key), last[0]];
             }
         });
     }
 
-    fn other_than(&self, key: &ObjectKey) -> Option<ObjectKey> {
-        self.with(|last| last.iter().flatten().find(|known| *known != key).copied())
+    fn recently_read_except(&self, key: &ObjectKey) -> Option<ObjectKey> {
+        self.with_last_read(|last| last.iter().flatten().find(|other| *other != key).copied())
     }
 
     /// Whether a "not found" can be trusted: another object is still readable, or the storage is healthy and has lost
     /// both.
-    pub async fn is_gone<F: Future<Output = bool>>(
+    pub async fn is_really_missing<F: Future<Output = bool>>(
         &self,
         key: &ObjectKey,
-        reads: impl Fn(ObjectKey) -> F,
-        in_order: impl Future<Output = bool>,
+        is_readable: impl Fn(ObjectKey) -> F,
+        is_storage_healthy: impl Future<Output = bool>,
     ) -> bool {
-        let Some(known) = self.other_than(key) else { return true };
-        if reads(known).await {
+        let Some(other) = self.recently_read_except(key) else { return true };
+        if is_readable(other).await {
             return true;
         }
-        let is_lost = in_order.await;
+        let is_lost = is_storage_healthy.await;
         if is_lost {
-            self.with(|last| *last = last.map(|last| last.filter(|last| *last != known)));
+            self.with_last_read(|last| *last = last.map(|last| last.filter(|last| *last != other)));
         }
         is_lost
     }
 
-    /// Whether other objects are readable while this one is not. If no other has been read, `is_bad` decides.
-    pub async fn is_alone<F: Future<Output = bool>>(
+    /// Whether other objects are readable while this one is not. If no other has been read,
+    /// `is_confirmed_damaged` decides.
+    pub async fn is_isolated_failure<F: Future<Output = bool>>(
         &self,
         key: &ObjectKey,
-        reads: impl Fn(ObjectKey) -> F,
-        is_bad: impl Future<Output = bool>,
+        is_readable: impl Fn(ObjectKey) -> F,
+        is_confirmed_damaged: impl Future<Output = bool>,
     ) -> bool {
-        match self.other_than(key) {
-            Some(known) => reads(known).await,
-            None => is_bad.await,
+        match self.recently_read_except(key) {
+            Some(other) => is_readable(other).await,
+            None => is_confirmed_damaged.await,
         }
     }
 
@@ -99,31 +101,31 @@ impl ReadFailures {
     pub fn record_retry<T>(&self, key: &ObjectKey, read: Result<T, StoreError>, now: Duration) -> Result<T, RepoError> {
         match read {
             Ok(read) => {
-                self.note(key);
+                self.record_success(key);
                 Ok(read)
             }
-            Err(error) => Err(self.unreadable_for(key, error, now)),
+            Err(error) => Err(self.record_failure(key, error, now)),
         }
     }
 
     /// Classifies the error of such a retry, and marks the object as unreadable if it applies.
-    fn unreadable_for(&self, key: &ObjectKey, error: StoreError, now: Duration) -> RepoError {
+    fn record_failure(&self, key: &ObjectKey, error: StoreError, now: Duration) -> RepoError {
         let is_unreadable = matches!(error, StoreError::Unclear { .. } | StoreError::Refused { .. });
         let error = RepoError::from(error);
         if !is_unreadable {
             return error;
         }
-        self.unread.note(key, now);
-        alone().because(error)
+        self.unreadable.note(key, now);
+        unreadable_error().because(error)
     }
 }
 
-fn alone() -> RepoError {
+fn unreadable_error() -> RepoError {
     RepoError::corrupt("the storage cannot read this object, although it can read others")
 }
 
 /// The error for a storage that reports all objects as missing.
-pub fn out_of_order(key: &ObjectKey) -> RepoError {
+pub fn outage_error(key: &ObjectKey) -> RepoError {
     let reason = format!(
         "{key} is missing from the storage, as are objects that it had a moment ago: check that its disk is mounted"
     );
@@ -147,36 +149,37 @@ mod tests {
             let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) };
             ObjectPrefix::Pack(DomainId([0; 16])).object(name)
         };
-        let readable = ReadFailures::default();
-        let is_alone = async |answers: bool| readable.is_alone(&key(1), |_| ready(answers), ready(!answers)).await;
+        let read_failures = ReadFailures::default();
+        let is_isolated_failure =
+            async |answers: bool| read_failures.is_isolated_failure(&key(1), |_| ready(answers), ready(!answers)).await;
         // First nothing has been read, then only the object itself.
         for _ in 0..2 {
-            assert!(readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
-            assert!(!is_alone(true).await && is_alone(false).await);
-            readable.note(&key(1));
+            assert!(read_failures.is_really_missing(&key(1), |_| ready(false), ready(false)).await);
+            assert!(!is_isolated_failure(true).await && is_isolated_failure(false).await);
+            read_failures.record_success(&key(1));
         }
-        readable.note(&key(2));
-        assert!(readable.is_gone(&key(1), |other| ready(other == key(2)), ready(false)).await);
-        assert!(!readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
-        assert!(is_alone(true).await && !is_alone(false).await);
+        read_failures.record_success(&key(2));
+        assert!(read_failures.is_really_missing(&key(1), |other| ready(other == key(2)), ready(false)).await);
+        assert!(!read_failures.is_really_missing(&key(1), |_| ready(false), ready(false)).await);
+        assert!(is_isolated_failure(true).await && !is_isolated_failure(false).await);
         // Both are lost, which leaves no object to compare with.
-        assert!(readable.is_gone(&key(1), |_| ready(false), ready(true)).await);
-        assert!(readable.is_gone(&key(1), |_| ready(false), ready(false)).await);
+        assert!(read_failures.is_really_missing(&key(1), |_| ready(false), ready(true)).await);
+        assert!(read_failures.is_really_missing(&key(1), |_| ready(false), ready(false)).await);
         let what = String::new();
         let answer = String::new();
         let reason = String::new();
         let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
         let gone = StoreError::NotFound { what: what.clone() };
-        assert_eq!(readable.unreadable_for(&key(1), gone, minutes(0)).kind, Kind::NotFound);
-        assert_eq!(readable.attempts_max(&key(1)), ATTEMPTS_MAX);
+        assert_eq!(read_failures.record_failure(&key(1), gone, minutes(0)).kind, Kind::NotFound);
+        assert_eq!(read_failures.attempts_max(&key(1)), ATTEMPTS_MAX);
         let unclear = StoreError::Unclear { what: what.clone(), reason };
-        assert_eq!(readable.unreadable_for(&key(1), unclear, minutes(0)).kind, Kind::Corrupt);
-        assert!(readable.attempts_max(&key(1)) == 1 && readable.given_up(&key(1), minutes(0)).is_none());
+        assert_eq!(read_failures.record_failure(&key(1), unclear, minutes(0)).kind, Kind::Corrupt);
+        assert!(read_failures.attempts_max(&key(1)) == 1 && read_failures.given_up(&key(1), minutes(0)).is_none());
         let refused = StoreError::Refused { what, answer };
-        assert_eq!(readable.unreadable_for(&key(1), refused, minutes(2)).kind, Kind::Corrupt);
-        assert!(readable.given_up(&key(1), minutes(3)).is_some_and(|error| error.kind == Kind::Corrupt));
-        assert!(readable.given_up(&key(1), minutes(12)).is_none(), "it may be well again");
-        readable.note(&key(1));
-        assert!(readable.given_up(&key(1), minutes(3)).is_none());
+        assert_eq!(read_failures.record_failure(&key(1), refused, minutes(2)).kind, Kind::Corrupt);
+        assert!(read_failures.given_up(&key(1), minutes(3)).is_some_and(|error| error.kind == Kind::Corrupt));
+        assert!(read_failures.given_up(&key(1), minutes(12)).is_none(), "it may be well again");
+        read_failures.record_success(&key(1));
+        assert!(read_failures.given_up(&key(1), minutes(3)).is_none());
     }
 }

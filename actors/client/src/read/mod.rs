@@ -338,9 +338,9 @@ impl Reader for Client {
 
     async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
         if self.locations.has_read_primary() {
-            self.report_with_retries(repository, found, cancel).await;
+            self.report_damage_until_cancelled(repository, found, cancel).await;
         } else if self.locations.reads_copy() {
-            self.report_of_copy(repository, found, cancel).await;
+            self.report_damage_in_copy(repository, found, cancel).await;
         }
     }
 

@@ -16,7 +16,7 @@ use super::{
     TicketedObjects, mismatched_ticket, no_ticket,
     retry::{ATTEMPTS_MAX, AttemptError, RetryBudget, TIMEOUT, pause},
 };
-use crate::damage::read_failures::out_of_order;
+use crate::damage::read_failures::outage_error;
 
 /// Attempts at one object when another location may have it.
 const BRIEF_ATTEMPTS_MAX: u32 = 3;
@@ -53,7 +53,7 @@ impl TicketedObjects {
             };
 
             // The cause may have been a network or storage outage that is now over.
-            if self.read_failures.is_alone(key, |other| self.is_readable(other), self.is_confirmed_damaged(key)).await
+            if self.is_isolated_failure(key).await
                 && let Some(last) = self.read_now(key, range.clone()).await
             {
                 self.report_wait(None);
@@ -93,16 +93,11 @@ impl TicketedObjects {
         let ticket = self.read_ticket(key).await.map_err(|failure| self.classify_call_failure(failure))?;
         match self.ticketed.get(&ticket, range).await {
             Ok(bytes) => {
-                self.read_failures.note(key);
+                self.read_failures.record_success(key);
                 Ok(bytes)
             }
-            Err(StoreError::NotFound { .. })
-                if !self
-                    .read_failures
-                    .is_gone(key, |other| self.is_readable(other), self.is_storage_healthy())
-                    .await =>
-            {
-                Err(AttemptError::Transient(out_of_order(key)))
+            Err(StoreError::NotFound { .. }) if !self.is_really_missing(key).await => {
+                Err(AttemptError::Transient(outage_error(key)))
             }
             Err(error) => {
                 if matches!(error, StoreError::Refused { .. }) {
@@ -117,6 +112,15 @@ impl TicketedObjects {
     async fn read_now(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Option<Result<Bytes, StoreError>> {
         let ticket = self.read_ticket(key).await.ok()?;
         Some(self.ticketed.get(&ticket, range).await)
+    }
+
+    async fn is_isolated_failure(&self, key: &ObjectKey) -> bool {
+        let is_readable = |other| self.is_readable(other);
+        self.read_failures.is_isolated_failure(key, is_readable, self.is_confirmed_damaged(key)).await
+    }
+
+    async fn is_really_missing(&self, key: &ObjectKey) -> bool {
+        self.read_failures.is_really_missing(key, |other| self.is_readable(other), self.is_storage_healthy()).await
     }
 
     /// Whether an object that was read before can be read now.

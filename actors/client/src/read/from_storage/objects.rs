@@ -20,7 +20,7 @@ use protocol::{
 use repo::{Kind, Objects, RepoError};
 
 use crate::{
-    damage::read_failures::{ReadFailures, out_of_order},
+    damage::read_failures::{ReadFailures, outage_error},
     ticketed_objects::{ATTEMPTS_MAX, TIMEOUT, pause},
 };
 
@@ -40,7 +40,7 @@ struct FetchedCommits {
 pub struct StoredObjects {
     env: Env,
     store: Arc<dyn ObjectStore>,
-    readable: ReadFailures,
+    read_failures: ReadFailures,
     commits: Mutex<FetchedCommits>,
     /// Whether the current outage has been logged.
     is_logged: AtomicBool,
@@ -52,7 +52,7 @@ impl StoredObjects {
         Self {
             env: env.clone(),
             store,
-            readable: ReadFailures::default(),
+            read_failures: ReadFailures::default(),
             commits: Mutex::default(),
             is_logged: AtomicBool::new(false),
             retries: AtomicU64::new(0),
@@ -159,24 +159,27 @@ impl Objects for StoredObjects {
 impl StoredObjects {
     /// Reads an object, and tells a failure of this one from an outage.
     async fn fetch(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        if let Some(error) = self.readable.given_up(key, self.env.clock.monotonic()) {
+        if let Some(error) = self.read_failures.given_up(key, self.env.clock.monotonic()) {
             return Err(error);
         }
         let path = key.to_string();
         let reads = |known: ObjectKey| async move { self.store.get_range(&known.to_string(), 0..1).await.is_ok() };
-        let read = self.persist_for(self.readable.attempts_max(key), || async {
+        let read = self.persist_for(self.read_failures.attempts_max(key), || async {
             match self.read_now(&path, range.clone()).await {
                 Err(StoreError::NotFound { what })
-                    if !self.readable.is_gone(key, reads, async { self.store.head(MARKER).await.is_ok() }).await =>
+                    if !self
+                        .read_failures
+                        .is_really_missing(key, reads, async { self.store.head(MARKER).await.is_ok() })
+                        .await =>
                 {
-                    Err(StoreError::Unclear { what, reason: out_of_order(key).message })
+                    Err(StoreError::Unclear { what, reason: outage_error(key).message })
                 }
                 read => read,
             }
         });
         let error = match read.await {
             Ok(bytes) => {
-                self.readable.note(key);
+                self.read_failures.record_success(key);
                 return Ok(bytes);
             }
             Err(error) => error,
@@ -184,12 +187,14 @@ impl StoredObjects {
         // Access to the marker does not imply access to other objects.
         let is_refused = error.kind == Kind::Denied;
         let reads_marker = async { !is_refused && self.store.get(MARKER, limits::MARKER_BYTES_MAX).await.is_ok() };
-        if !(is_refused || error.kind == Kind::Retry) || !self.readable.is_alone(key, reads, reads_marker).await {
+        if !(is_refused || error.kind == Kind::Retry)
+            || !self.read_failures.is_isolated_failure(key, reads, reads_marker).await
+        {
             return Err(error);
         }
         // The storage may have just recovered, so read once more.
         let read = self.read_now(&path, range).await;
-        self.readable.record_retry(key, read, self.env.clock.monotonic())
+        self.read_failures.record_retry(key, read, self.env.clock.monotonic())
     }
 }
 
