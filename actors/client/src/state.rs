@@ -14,6 +14,7 @@ use actors_net::{
 };
 use control::{
     checks::CheckLog,
+    health::verdict::Assessment,
     local_users::{Concern, Terms},
     upgrade::Upgrades,
 };
@@ -23,8 +24,12 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse};
 use crate::{
-    LocalBackup, agent::run_log::RunLog, backup::torn_files::Counts, damage::Unconfirmed,
-    identity::clone_detection::Memory, read::shares::Following,
+    LocalBackup,
+    agent::{local::BackupPolicy, run_log::RunLog},
+    backup::torn_files::Counts,
+    damage::Unconfirmed,
+    identity::clone_detection::Memory,
+    read::shares::Following,
 };
 
 /// Defines the statics and lists them in `DECLARED`, so that the list cannot miss one.
@@ -143,9 +148,25 @@ declare! {
     /// The hold or damage that the orchestrators last reported.
     pub(crate) static CONCERN: StateFile<Option<Concern>> = StateFile::new(
         "concern",
-        HeldByWriter(NODE_LOCK),
+        Unlocked,
         Discard,
         "users see no hold or damage until the agent has asked an orchestrator",
+    );
+
+    /// The orchestrators' last answer about the machine's health.
+    pub(crate) static ASSESSMENT: StateFile<Assessment> = StateFile::new(
+        "assessment",
+        Unlocked,
+        Discard,
+        "the status may omit health issues until an orchestrator answers",
+    );
+
+    /// The policy that the last complete backup has followed.
+    pub(crate) static BACKUP_POLICY: StateFile<BackupPolicy> = StateFile::new(
+        "backup-policy",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "users' homes are judged by the current policy alone until the next backup",
     );
 
     /// The name of the machine on which the self-test has passed, because a data directory can be copied to another.

@@ -1,4 +1,4 @@
-//! The rights of a machine's users at its agent, and the rules for warning them about its backups.
+//! The rights of a machine's users at its agent, and how often they are notified.
 //!
 //! Invariant: a user cannot end or override an admin's pause.
 
@@ -8,7 +8,7 @@ use protocol::{
     failure::{Code, Failure},
     limits,
     local::{Right, Rights, Status},
-    replicated::{ClientAttest, SnapshotRecord},
+    replicated::{ClientAttest, IssueKind, SnapshotRecord},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
@@ -75,7 +75,7 @@ impl Terms {
     }
 }
 
-/// A reason why completed backups may not protect a machine. Variants may only be appended.
+/// The health issues that 0.4.0 shows to users. Its programs read and send them, so the list never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Concern {
     /// A hold keeps data that later backups lack.
@@ -109,12 +109,17 @@ impl Concern {
         snapshots.iter().any(|snapshot| DataState::of(snapshot, attests).missing_chunks() > 0).then_some(Self::Damaged)
     }
 
-    /// The stable name that scripts match on, which is that of the health issue.
-    pub fn name(self) -> &'static str {
+    /// The most urgent concern about a machine's snapshots, among the kinds of its issues.
+    pub fn among(issues: &[IssueKind]) -> Option<Self> {
+        [Self::Held, Self::Damaged].into_iter().find(|concern| issues.contains(&concern.kind()))
+    }
+
+    /// Its health issue.
+    pub fn kind(self) -> IssueKind {
         match self {
-            Self::Held => "held",
-            Self::Damaged => "damaged",
-            Self::CheckFailed => "check_failed",
+            Self::Held => IssueKind::Held,
+            Self::Damaged => IssueKind::Damaged,
+            Self::CheckFailed => IssueKind::CheckFailed,
         }
     }
 }
@@ -157,12 +162,6 @@ pub fn is_paused(until: UnixMillis, now: UnixMillis) -> bool {
     now < until && until <= now.plus_secs(limits::LOCAL_PAUSE_SECS_MAX + 3600)
 }
 
-/// Whether lateness is worth a notification. It is not while a backup is catching up, as after a holiday.
-pub fn needs_warning(status: &Status, now: UnixMillis) -> bool {
-    let is_catching_up = status.running.is_some_and(|backup| backup.waits.is_none());
-    status.is_late(now) && !is_catching_up
-}
-
 /// Whether a user who was last notified at that time may be notified again.
 pub fn may_notify(last: Option<UnixMillis>, now: UnixMillis) -> bool {
     last.is_none_or(|last| now < last || last.plus_secs(NOTIFY_INTERVAL_SECS) <= now)
@@ -170,7 +169,7 @@ pub fn may_notify(last: Option<UnixMillis>, now: UnixMillis) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use protocol::{replicated::Cause, wire::RunningBackup};
+    use protocol::wire::RunningBackup;
 
     use super::*;
     use crate::policy::Layers;
@@ -230,15 +229,8 @@ mod tests {
     }
 
     #[test]
-    fn late_backups_are_notified_daily_unless_one_is_making_progress() {
-        let mut status = Status { late_from: Some(NOW), ..Status::default() };
+    fn users_are_notified_once_a_day() {
         let later = NOW.plus_secs(1);
-        assert!(!needs_warning(&status, NOW) && needs_warning(&status, later));
-        status.running = Some(RunningBackup::default());
-        assert!(!needs_warning(&status, later));
-        status.running = Some(RunningBackup { waits: Some((Cause::UNREACHABLE, NOW)), ..RunningBackup::default() });
-        assert!(needs_warning(&status, later));
-
         assert!(may_notify(None, NOW) && may_notify(Some(later), NOW));
         assert!(!may_notify(Some(NOW), NOW.plus_secs(23 * HOUR)) && may_notify(Some(NOW), NOW.plus_secs(24 * HOUR)));
     }

@@ -1,7 +1,7 @@
 //! An orchestrator's metrics: its own state, and each client's state according to the ledger that it has applied.
 
 use actors_net::metrics::Page;
-use control::{alerts, cluster_health::Watchlist};
+use control::{alerts, cluster_health::Watchlist, health::verdict::MachineVerdict};
 use protocol::{
     replicated::{HealthIssue, PassedCheck},
     wire::StorageHealth,
@@ -101,6 +101,13 @@ fn cluster_issues(watchlist: &Watchlist, page: &mut Page) {
             Some(1),
         );
     }
+}
+
+fn client_verdict(who: [(&str, &str); 2], verdict: &MachineVerdict, page: &mut Page) {
+    let help = "1 if the client has a complete snapshot and no critical health issue, otherwise 0.";
+    page.gauge("client_protected", help, &who, Some(verdict.is_protected.into()));
+    let help = "Time of the client's last good backup. After a sudden change, it is that of the held snapshot.";
+    page.time("client_last_good_timestamp_seconds", help, &who, verdict.last_good.time());
 }
 
 fn client_issues(who: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page) {
@@ -233,6 +240,7 @@ fn clients(context: &Context, page: &mut Page) {
             let help = "Time of the client's newest snapshot that a copy of the storage holds.";
             page.time("client_last_copied_timestamp_seconds", help, &who, health.newest_copied().flatten());
             client_check(who, ledger.last_passed_check(&enrollment.client), page);
+            client_verdict(who, &MachineVerdict::of(&health), page);
             client_issues(who, &health.issues, page);
         }
         if after == before {

@@ -58,7 +58,7 @@ pub use last_state::{LastState, Layer, journals, sources};
 pub use ls::{ListJob, MeasuredVisitor, ls, ls_measured};
 pub use objects::{ExpectedObject, Objects, not_found};
 pub use own_files::{LocalUser, Relay, encrypted_chunks};
-pub use paths::{drive_directory, with_drive_directory};
+pub use paths::{drive_directory, resolve_parents, with_drive_directory};
 pub use patterns::{Expansion, Wildcard, escape_pattern};
 pub use problems::{Problem, Problems};
 pub use progress::{Access, Progress, Tally};

@@ -29,7 +29,7 @@ def without_terminal(fleet: Fleet) -> None:
         enroll(fleet, setup)
         page = next_page(windows)
         eventually(fleet.client, lambda client: client["snapshots"])
-        eventually(lambda: page.open(page.url), lambda text: "This computer is backed up" in text)
+        eventually(lambda: page.open(page.url), lambda text: "The last complete backup of this computer" in text)
 
         # Neither the setup page nor the command makes a second client.
         start(windows, "Nuthatch setup")

@@ -76,7 +76,9 @@ fn stated_capacity_concerns_the_storage_and_a_quota_only_its_machine() {
     fleet.operator(&["status"]).fails(1, "retry", &["stated capacity"]);
     state("none").well();
     fleet.set("client:c", &["quota=1MB"]);
-    let status = fleet.operator(&["status"]).well();
+    let status = fleet.operator(&["status"]);
+    status.fails(1, "retry", &["quota"]);
+    let status = status.json();
     assert_eq!((&status["clients"], &status["warnings"]), (&json!({ "quota": 1 }), &json!([])));
     let wrong = fleet.operator(&["storage", "free", "--yes", "--config", &fleet.file("orchestrator.toml")]);
     wrong.fails(1, "invalid", &["does not serve"]);

@@ -97,5 +97,6 @@ mod twins;
 mod undelete;
 mod upgrades;
 mod usage;
+mod verdict;
 mod web;
 mod web_service;

@@ -24,7 +24,7 @@ use super::{
     web::send,
 };
 
-const SOCKET: &str = "run/agent.sock";
+pub const SOCKET: &str = "run/agent.sock";
 
 /// A fleet with the enrolled machine `c`, which backs up only when it is asked to.
 fn fleet(policy: &[&str]) -> Fleet {
@@ -33,7 +33,7 @@ fn fleet(policy: &[&str]) -> Fleet {
     fleet
 }
 
-fn start_agent(fleet: &Fleet, socket: &str) -> Node {
+pub fn start_agent(fleet: &Fleet, socket: &str) -> Node {
     let config = fleet.path("c.toml");
     put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n[client]\nrefresh = \"1s\"\n", fleet.path("c")));
     let mut program = nuthatch();
@@ -42,7 +42,7 @@ fn start_agent(fleet: &Fleet, socket: &str) -> Node {
 }
 
 /// A command of a user who has no keys. The test's hooks stand in for the desktop's programs.
-fn user_command(fleet: &Fleet, args: &[&str]) -> Command {
+pub fn user_command(fleet: &Fleet, args: &[&str]) -> Command {
     fs::create_dir_all(fleet.path("ada")).unwrap();
     let mut command = nuthatch();
     command.args(args).env_remove("XDG_CONFIG_HOME").env_remove("XDG_DATA_HOME");
@@ -127,7 +127,7 @@ fn users_pause_holds_back_a_due_backup_until_the_page_resumes_it() {
     request("POST", "/run").is(409, &["local_users"]);
     request("POST", "/resume").is(303, &[]);
     status_once(&fleet, |status| status["last_complete_ms"].is_u64());
-    request("GET", "").is(200, &["This computer is backed up", "Pause for 4 hours"]);
+    request("GET", "").is(200, &["The last complete backup of this computer", "Pause for 4 hours"]);
 }
 
 #[test]

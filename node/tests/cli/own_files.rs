@@ -303,3 +303,36 @@ fn mount_through_the_agent_shows_only_the_users_own_files() {
     assert!(fs::read(shown.join("own")).unwrap() == large);
     assert!(!mounted.path("latest", &fleet.path("source")).exists());
 }
+
+#[test]
+#[ignore = "needs root"]
+fn status_says_whether_the_callers_own_home_is_covered() {
+    let Machine { ann, bob, fleet, .. } = &Machine::new();
+    let homes = || [ann, bob].map(|user| user.run(&["status"]).well()["home"].clone());
+    let headlines = || [ann, bob].map(|user| run(&mut user.command(&["status"])).stdout.lines().take(1).collect());
+    let sources = |path: &str| format!("sources={}", fleet.file(path));
+    let exclude = |path: &str| format!("exclude={}", fleet.file(path));
+    std::os::unix::fs::symlink("people", fleet.path("link")).unwrap();
+
+    fleet.client("c", &["backup"]).well();
+    fleet.set("cluster", &[&sources("people/ann"), "retention_holds=off"]);
+    eventually(homes, |homes| *homes == ["pending", "outside"]);
+    fleet.client("c", &["backup"]).well();
+    let expected = ["This computer is backed up.", "Your home folder is not backed up."];
+    eventually(headlines, |headlines: &[String; 2]| *headlines == expected);
+
+    for (source, excluded, expected) in [
+        ("people/*/docs", "nothing", ["partial", "partial"]),
+        ("people", "people/bob", ["covered", "outside"]),
+        ("people/*", "people/ann", ["outside", "covered"]),
+        ("people", "people/bob/*", ["covered", "outside"]),
+        ("link", "link/ann", ["outside", "covered"]),
+        ("link/*", "nothing", ["covered", "covered"]),
+    ] {
+        fleet.set("cluster", &[&sources(source), &exclude(excluded)]);
+        fleet.client("c", &["backup"]).well();
+        eventually(|| (source, excluded, homes()), |(.., homes)| *homes == expected);
+        let listing = fleet.client("c", &["ls", "latest", "--recursive"]).stdout;
+        assert_eq!(["ann-thesis", "bob-thesis"].map(|name| listing.contains(name)), expected.map(|it| it != "outside"));
+    }
+}

@@ -3,7 +3,7 @@
 use std::{
     io::{BufRead as _, BufReader, Lines, Read as _, Write as _},
     net::TcpStream,
-    process::{ChildStdout, Stdio},
+    process::{ChildStdout, Command, Stdio},
 };
 
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ impl Reply {
 
     /// The text between two marks in the body.
     #[track_caller]
-    fn between(&self, before: &str, after: &str) -> &str {
+    pub fn between(&self, before: &str, after: &str) -> &str {
         let rest = self.body.split_once(before).unwrap_or_else(|| panic!("no {before:?} in {self:?}")).1;
         rest.split_once(after).unwrap().0
     }
@@ -61,16 +61,28 @@ pub struct Web {
     host: String,
     base: String,
     cookie: String,
+    has_fleet: bool,
 }
 
 impl Web {
     pub fn start(fleet: &Fleet, home: &str) -> Self {
         let mut command = nuthatch();
         command.args(["web", "--json", "--home", &fleet.file(home), "--data-dir", &fleet.file("not-enrolled")]);
+        Self::start_as(command, true)
+    }
+
+    /// Runs a `web --json` command, which serves the fleet pages or else My backups.
+    pub fn start_as(mut command: Command, has_fleet: bool) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut web =
-            Self { child: Process(child), lines, host: String::new(), base: String::new(), cookie: String::new() };
+        let mut web = Self {
+            child: Process(child),
+            lines,
+            host: String::new(),
+            base: String::new(),
+            cookie: String::new(),
+            has_fleet,
+        };
         let link = web.read_link();
         let opened = web.send(&format!("GET {link}"), &[("host", &web.host)], "").is(303, &[]);
         web.base = opened.header("location").trim_end_matches('/').into();
@@ -81,7 +93,8 @@ impl Web {
     /// Returns the path of the next link that the server prints.
     fn read_link(&mut self) -> String {
         let report: Value = serde_json::from_str(&self.lines.next().unwrap().unwrap()).unwrap();
-        assert_eq!([&report["ok"], &report["fleet"], &report["restore"]], [&json!(true), &json!(true), &json!(false)]);
+        assert_eq!([&report["ok"], &report["fleet"]], [&json!(true), &json!(self.has_fleet)]);
+        assert!(!self.has_fleet || report["restore"] == false, "{report}");
         self.host = format!("127.0.0.1:{}", report["port"]);
         report["url"].as_str().unwrap().strip_prefix(&format!("http://{}", self.host)).unwrap().into()
     }

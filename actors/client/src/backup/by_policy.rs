@@ -18,7 +18,7 @@ use super::{fs_snapshot::FsSnapshots, hooks, stall, torn_files};
 use crate::{
     BackupRequest, Client, Configuration,
     agent::{
-        local::keep_last_complete,
+        local::{keep_last_complete, keep_policy_of_backup},
         run_log::{Finished, RunLog},
     },
     policy::Sources,
@@ -130,6 +130,9 @@ impl Client {
         progress.warnings().iter().for_each(|warning| finished.say(warning));
 
         let counts_as_due_run = is_plain && RunOutcome::of(&finished.run) != RunOutcome::Interrupted;
+        if counts_as_due_run {
+            Box::pin(keep_policy_of_backup(&self.env, &finished.run, &configuration.followed.layers)).await;
+        }
         let is_saved = counts_as_due_run && self.save_run(&mut finished, &values).await;
         Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_saved })
     }

@@ -4,8 +4,10 @@ use std::fmt;
 
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
-use super::Coverage;
-use crate::health::table::{describe, new_issue};
+use crate::health::{
+    table::{describe, new_issue},
+    verdict::{Coverage, Tone},
+};
 
 /// One health issue of the cluster. It displays as its text, followed by its next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +56,7 @@ pub enum Verdict {
     Failing,
     /// There is no storage to back up to.
     NoStorage,
-    /// The cluster works, but a machine has a critical issue.
+    /// The cluster works, but a machine has a critical issue that does not stop its backups.
     Unprotected,
     /// Backups work, but the cluster or a client has a warning.
     NeedsAttention,
@@ -65,13 +67,21 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The severity with which the headline is shown. None if all is well.
-    pub fn severity(self) -> Option<Severity> {
+    /// The colour of the headline.
+    pub fn tone(self) -> Tone {
         match self {
-            Self::Rebuilding | Self::NoQuorum | Self::Failing | Self::Unprotected => Some(Severity::Critical),
-            Self::NoStorage | Self::NeedsAttention => Some(Severity::Warning),
-            Self::AwaitingBackups => Some(Severity::Info),
-            Self::Healthy => None,
+            Self::Rebuilding | Self::NoQuorum | Self::Failing | Self::Unprotected => Tone::Critical,
+            Self::NoStorage | Self::NeedsAttention => Tone::Warning,
+            Self::AwaitingBackups => Tone::Neutral,
+            Self::Healthy => Tone::Good,
+        }
+    }
+
+    /// Whether a problem stops some or all backups. `status` then exits with 1.
+    pub fn stops_backups(self) -> bool {
+        match self {
+            Self::Rebuilding | Self::NoQuorum | Self::Failing => true,
+            Self::NoStorage | Self::Unprotected | Self::NeedsAttention | Self::AwaitingBackups | Self::Healthy => false,
         }
     }
 }
@@ -129,7 +139,7 @@ impl ClusterIssues {
             Verdict::Rebuilding
         } else if !self.can_commit() {
             Verdict::NoQuorum
-        } else if self.problems().next().is_some() {
+        } else if self.problems().next().is_some() || coverage.blocked > 0 {
             Verdict::Failing
         } else if has(IssueKind::NoStorage) {
             Verdict::NoStorage
@@ -142,6 +152,12 @@ impl ClusterIssues {
         } else {
             Verdict::Healthy
         }
+    }
+
+    /// The colour of a headline about the machines. It is green only if some are known to be protected.
+    pub fn tone(&self, coverage: Option<Coverage>) -> Tone {
+        let best = if coverage.is_some_and(|coverage| coverage.protected > 0) { Tone::Good } else { Tone::Neutral };
+        self.verdict(coverage).tone().min(best)
     }
 
     /// Adds an issue with the usual severity of its kind.

@@ -27,11 +27,8 @@ use protocol::{
     failure::Failure,
     ids::NodeId,
     record::{Keyset, Orchestrator, Record},
-    replicated::Severity,
     time::UnixMillis,
-    wire::{
-        BackupStatus, ClientStatus, Health, Inspection, NodeDiagnostics, NodeStatus, StorageHealth, SupportedVersions,
-    },
+    wire::{BackupStatus, Inspection, NodeDiagnostics, NodeStatus, StorageHealth, SupportedVersions},
 };
 
 pub use self::{
@@ -41,7 +38,7 @@ pub use self::{
     storage_state::describe_storages,
     watchlist::Watchlist,
 };
-use crate::{health, quota};
+use crate::quota;
 
 /// The orchestrators of the newest keyset, and the status that each returned.
 #[derive(Debug)]
@@ -154,40 +151,4 @@ pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording
     orchestrators::versions(view, answers, &mut issues);
     consensus::cluster_version(view, answers, &mut issues);
     issues
-}
-
-/// The number of protected machines, out of those that are expected to back up.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Coverage {
-    /// The clients that have a complete snapshot and no critical health issue.
-    pub protected: u64,
-    /// The clients that are not revoked for good.
-    pub total: u64,
-    /// The clients with a health issue that needs attention.
-    pub with_issues: u64,
-    /// The clients with a critical health issue.
-    pub critical: u64,
-    /// The protected clients on which nothing is scheduled.
-    pub manual: u64,
-}
-
-impl Coverage {
-    /// Counts the clients. Returns `None` if the orchestrator did not report the health of all of them.
-    pub fn of(clients: &[ClientStatus]) -> Option<Self> {
-        let mut coverage = Self::default();
-        for client in clients.iter().filter(|client| !client.is_ended()) {
-            coverage.add(&client.health()?);
-        }
-        Some(coverage)
-    }
-
-    fn add(&mut self, health: &Health) {
-        let worst = health.issues.iter().map(|issue| issue.severity).max().unwrap_or(Severity::Info);
-        self.total += 1;
-        let is_protected = health.newest.is_some() && worst < Severity::Critical;
-        self.protected += u64::from(is_protected);
-        self.manual += u64::from(is_protected && health::is_manual(health));
-        self.critical += u64::from(worst == Severity::Critical);
-        self.with_issues += u64::from(worst > Severity::Info);
-    }
 }

@@ -2,11 +2,12 @@ use protocol::{
     crypto::sign::Signer,
     ids::{ClusterId, EncryptionKey, Hash},
     record::{Payload, Version},
-    replicated::{HealthIssue, cluster_version::ClusterVersions},
+    replicated::cluster_version::ClusterVersions,
     wire::{DiskSpaceReport, PeerStatus, Readiness, TimeAhead, Unreachable},
 };
 
 use super::*;
+use crate::health::verdict::Coverage;
 
 const NOW: u64 = 1_700_000_000_000;
 const YEAR: u64 = 365 * 86_400_000;
@@ -353,27 +354,15 @@ fn verdict_is_that_of_the_worst_issue() {
     let mut issues = without(&[]);
     assert_eq!(issues.verdict(None), Verdict::Healthy);
     let one_of_two =
-        |with_issues, critical| Some(Coverage { protected: 1, total: 2, with_issues, critical, manual: 0 });
+        |with_issues, critical| Some(Coverage { protected: 1, total: 2, with_issues, critical, ..Coverage::default() });
     assert_eq!(issues.verdict(one_of_two(0, 0)), Verdict::AwaitingBackups);
     assert_eq!(issues.verdict(one_of_two(1, 0)), Verdict::NeedsAttention);
     assert_eq!(issues.verdict(one_of_two(1, 1)), Verdict::Unprotected);
+    assert_eq!(issues.verdict(Some(Coverage { blocked: 1, ..Coverage::default() })), Verdict::Failing);
     assert_eq!(without(&[2]).verdict(None), Verdict::NeedsAttention);
     assert_eq!(without(&[1, 2]).verdict(None), Verdict::NoQuorum);
     assert_eq!(inspect(&[], |seen| seen.importing = true).verdict(None), Verdict::Rebuilding);
     issues.check_configuration(&[], &[]);
     assert_eq!(issues.verdict(None), Verdict::NoStorage);
     warns(&issues, &["no storage", "nuthatch storage add"]);
-}
-
-#[test]
-fn protected_clients_have_a_snapshot_and_no_critical_issue() {
-    let mut coverage = Coverage::default();
-    let at = Some(UnixMillis(NOW));
-    for (newest, severity) in
-        [(at, Severity::Info), (at, Severity::Warning), (at, Severity::Critical), (None, Severity::Info)]
-    {
-        let issue = HealthIssue { kind: "late".into(), severity, text: String::new(), advice: String::new() };
-        coverage.add(&Health { newest, issues: vec![issue], ..Health::default() });
-    }
-    assert_eq!(coverage, Coverage { protected: 2, total: 4, with_issues: 2, critical: 1, manual: 0 });
 }

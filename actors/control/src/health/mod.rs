@@ -15,6 +15,7 @@ mod summaries;
 pub mod table;
 #[cfg(test)]
 mod tests;
+pub mod verdict;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -131,9 +132,9 @@ impl Judge {
         issues.extend(case.manual());
         issues.extend(case.reported());
         issues.extend(case.checks(ledger));
-        if retention::wants_holds(&terms.values) {
-            issues.extend(case.held(ledger, &self.summaries.held((records, ledger), client)));
-        }
+        let held = retention::wants_holds(&terms.values).then(|| self.summaries.held((records, ledger), client));
+        let held = held.as_deref().unwrap_or_default();
+        issues.extend(case.held(ledger, held));
         issues.extend(case.without_kit(records, ledger));
         issues.extend(case.cloned(ledger));
         issues.extend(case.read_by_kit(ledger));
@@ -149,7 +150,7 @@ impl Judge {
         issues.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
 
         let report = case.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() });
-        let health = Health {
+        let mut health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
             newest: case.protection.newest,
             is_present: case.protection.is_present,
@@ -159,6 +160,9 @@ impl Judge {
             report: case.reported_at.zip(report),
             more: Default::default(),
         };
+        if let Some(last_good) = held.iter().find(|snapshot| snapshot.reason == retention::Reason::BeforeChange) {
+            health.more.set(verdict::BEFORE_CHANGE, &ledger.corrected(last_good.at));
+        }
         let locations = &self.observed.copies;
         let copied = (!locations.is_empty())
             .then(|| self.summaries.newest_copied(locations, ledger, client).map(|at| ledger.corrected(at)));
@@ -249,20 +253,6 @@ fn is_of_policy(report: &ClientReport) -> bool {
     let own =
         [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED, Cause::FS_SNAPSHOT];
     report.next_run.is_some() && report.backup.and_then(|run| run.failed).is_some_and(|cause| own.contains(&cause))
-}
-
-/// Summarizes a client's health in one word.
-pub fn verdict(health: &Health) -> &str {
-    match health.issues.first().filter(|worst| worst.severity > Severity::Info) {
-        Some(worst) => worst.kind.name(),
-        None if health.newest.is_none() => "new",
-        None => "good",
-    }
-}
-
-/// Whether nothing is scheduled on a client, so that it is backed up only when somebody starts a backup.
-pub fn is_manual(health: &Health) -> bool {
-    health.issues.iter().any(|issue| issue.kind == IssueKind::Manual)
 }
 
 impl Case<'_> {

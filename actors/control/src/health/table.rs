@@ -29,6 +29,10 @@ pub struct IssueDescription {
     pub hides_lateness: bool,
     /// Whether a machine only has it because its storage does, which has one alert for all machines.
     pub is_of_storage: bool,
+    /// Whether a machine cannot back up while it has this as a critical issue. `status` then exits with 1.
+    pub stops_backups: bool,
+    /// Whether a machine's next complete backup shows that it is over.
+    pub ends_with_backup: bool,
 }
 
 const HELD: &str = "Files have suddenly changed or disappeared, which can mean ransomware or a missing disk. Their \
@@ -38,6 +42,7 @@ const HELD: &str = "Files have suddenly changed or disappeared, which can mean r
 pub fn describe(kind: IssueKind) -> IssueDescription {
     match kind {
         IssueKind::Late => row(Critical, "The backup of {} is late")
+            .ending_with_backup()
             .for_user("This computer has not been backed up for too long. Tell your admin."),
         IssueKind::Damaged => row(Critical, "A snapshot of {} is damaged")
             .never_silenced()
@@ -47,15 +52,19 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
             .hiding_lateness()
             .for_user("The newest backup was not found in the storage. Tell your admin."),
         IssueKind::Failing => row(Warning, "The backups of {} are failing")
+            .stopping_backups()
             .for_user("The backups of this computer are failing. Tell your admin."),
         IssueKind::Outdated => row(Critical, "The program on {} is too old")
+            .stopping_backups()
             .for_user("Backups are refused, because Nuthatch on this computer is too old. Tell your admin."),
         IssueKind::Quota => row(Critical, "The backups of {} have reached their quota")
+            .stopping_backups()
             .for_user("New backups are refused, because the space for them is used up. Tell your admin."),
         IssueKind::Held => row(Warning, "Older snapshots of {} are held, because later ones lack their data")
             .never_silenced()
             .for_user(HELD),
         IssueKind::Unscheduled => row(Warning, "The scheduled backup of {} is overdue")
+            .ending_with_backup()
             .for_user("The scheduled backup has not run for too long. Tell your admin."),
         IssueKind::FileErrors => row(Warning, "Some files on {} were not backed up")
             .for_user("The last backup lacks files that it could not read."),
@@ -64,6 +73,7 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::CloudOnly => row(Info, "Cloud-only files on {} are not backed up")
             .for_user("Files that are only in the cloud are not backed up."),
         IssueKind::Empty => row(Warning, "The last backup of {} is empty")
+            .ending_with_backup()
             .for_user("The last backup contains no files. Tell your admin."),
         IssueKind::CheckFailed => row(Warning, "The backup of {} has failed its check")
             .for_user("The last test of the backups failed, so they may not be restorable. Tell your admin."),
@@ -78,6 +88,7 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::ReadByKit => row(Warning, "Somebody has read the backups of {} with its recovery kit"),
         IssueKind::Forgotten => row(Warning, "The owner of {} has forgotten snapshots").never_silenced(),
         IssueKind::Policy => row(Warning, "The policy of {} cannot be fully applied")
+            .stopping_backups()
             .for_user("The backup settings of this computer cannot be fully applied. Tell your admin."),
         IssueKind::Paused => row(Info, "The backups of {} are paused").for_user("Backups are paused."),
         IssueKind::Silenced => row(Info, "The alerts about {} are silenced"),
@@ -86,10 +97,12 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::Manual => row(Info, "No backup is scheduled on {}")
             .for_user("This computer is backed up only when somebody starts a backup."),
         IssueKind::StorageFull => row(Critical, "The storage {} is full")
+            .stopping_backups()
             .alerted_at_once()
             .of_storage()
             .for_user("New backups are refused, because the storage is full. Tell your admin."),
         IssueKind::StorageUnreachable => row(Critical, "The storage {} cannot be reached")
+            .stopping_backups()
             .of_storage()
             .for_user("Nothing can be backed up or restored, because the storage cannot be reached. Tell your admin."),
         IssueKind::StorageLow => row(Warning, "The storage {} will soon be full").alerted_at_once(),
@@ -170,6 +183,14 @@ impl IssueDescription {
 
     fn hiding_lateness(self) -> Self {
         Self { hides_lateness: true, ..self }
+    }
+
+    fn stopping_backups(self) -> Self {
+        Self { stops_backups: true, ..self.ending_with_backup() }
+    }
+
+    fn ending_with_backup(self) -> Self {
+        Self { ends_with_backup: true, ..self }
     }
 
     fn of_storage(self) -> Self {

@@ -3,7 +3,7 @@ use protocol::{
     replicated::{Cause, Command, Run, TornFiles},
 };
 
-use super::*;
+use super::{verdict::MachineVerdict, *};
 use crate::{
     policy::Change,
     testing::{self, ADMINS, ROOT, apply, client, commit_of, enrolled, grant},
@@ -141,7 +141,10 @@ fn machine_is_unchecked_two_periods_after_its_first_backup_or_its_last_passed_ch
     assert_eq!(world.kinds(2000), "", "there is nothing to check");
     world.back_up(2000, true);
     assert_eq!([world.kinds(2000 + LIMIT), world.kinds(2001 + LIMIT)], ["", "unchecked"]);
-    assert_eq!(verdict(&world.health(2001 + LIMIT).map(without_fixture_issues).unwrap()), "unchecked");
+    assert_eq!(
+        MachineVerdict::of(&world.health(2001 + LIMIT).map(without_fixture_issues).unwrap()).word(),
+        "unchecked"
+    );
 
     world.record_runs(4000, checked(Some(4000), Some(Cause::DAMAGED)));
     assert_eq!(world.kinds(4000), "check_failed");
@@ -239,9 +242,9 @@ fn machine_without_an_agent_or_a_schedule_is_marked_as_manual() {
     for (settings, with_agent) in [(&[][..], false), (&["schedule=manual"], true)] {
         let mut world = World::new(settings);
         world.back_up(1, true);
-        assert!(is_manual(&world.health(1).unwrap()));
+        assert!(MachineVerdict::of(&world.health(1).unwrap()).is_manual);
         world.record_runs(1, ClientReport { next_run: Some(UnixMillis(2 * HOUR)), ..ran(1, None, 0) });
-        assert_eq!(is_manual(&world.health(1).unwrap()), with_agent);
+        assert_eq!(MachineVerdict::of(&world.health(1).unwrap()).is_manual, with_agent);
     }
 }
 

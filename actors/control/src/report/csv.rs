@@ -7,8 +7,8 @@ use protocol::{
     wire::{FleetReport, Health, MachineReport},
 };
 
-use super::{health_word, recovery};
-use crate::text::safe;
+use super::recovery;
+use crate::{health::verdict::MachineVerdict, text::safe};
 
 const HEADER: &str = "name,client,tags,health,backups,missed,newest_utc,newest_copied_utc,check_utc,check_location,\
                       check_bytes_read,check_bytes_total,recovery,bytes,bytes_added,issues,complete_from_utc";
@@ -30,7 +30,7 @@ fn row(machine: &MachineReport) -> [String; 17] {
         text(&machine.name),
         machine.client.to_string(),
         text(&health.map(|health| health.tags.join(" ")).unwrap_or_default()),
-        text(health_word(machine)),
+        text(MachineVerdict::of_report(machine).word()),
         machine.backups.to_string(),
         number(machine.missed),
         time(health.and_then(|health| health.newest)),

@@ -10,9 +10,13 @@ use protocol::{
     wire::{FleetReport, MachineReport, ReportPeriod},
 };
 
-use super::tables::{Table, Tables, Tone, size};
+use super::tables::{Table, Tables, size};
 use crate::{
-    health::{is_of_storage, verdict},
+    cluster_health::{ClusterIssue, ClusterIssues},
+    health::{
+        is_of_storage,
+        verdict::{Coverage, MachineVerdict, Tone},
+    },
     text::{count, counted, safe},
 };
 
@@ -68,11 +72,10 @@ pub struct Totals {
 impl Totals {
     /// Adds up a report.
     pub fn of(report: &FleetReport) -> Self {
-        let mut totals = Self::default();
+        let coverage = coverage(report);
+        let mut totals = Self { machines: coverage.total, protected: coverage.protected, ..Self::default() };
         for machine in &report.machines.items {
             let is_enrolled = machine.health.is_some();
-            totals.machines += u64::from(is_enrolled);
-            totals.protected += u64::from(is_protected(machine));
             totals.checked += u64::from(is_enrolled && machine.check.is_some());
             totals.backups = totals.backups.saturating_add(machine.backups);
             totals.missed = totals.missed.saturating_add(machine.missed.unwrap_or(0));
@@ -112,16 +115,8 @@ impl Totals {
     }
 }
 
-/// Whether a machine has a complete snapshot and no critical issue.
-pub fn is_protected(machine: &MachineReport) -> bool {
-    machine.health.as_ref().is_some_and(|health| {
-        health.newest.is_some() && health.issues.iter().all(|issue| issue.severity < Severity::Critical)
-    })
-}
-
-/// A machine's health in one word, as `client list` has it, or `revoked`.
-pub fn health_word(machine: &MachineReport) -> &str {
-    machine.health.as_ref().map_or("revoked", verdict)
+fn coverage(report: &FleetReport) -> Coverage {
+    Coverage::count(report.machines.items.iter().map(MachineVerdict::of_report)).unwrap_or_default()
 }
 
 /// The warnings and critical issues, each with the name of what has it.
@@ -170,16 +165,9 @@ impl Document {
     pub fn new(report: &FleetReport, changes: Option<&[Change]>, zone: &TimeZone, rows_max: usize) -> Self {
         let totals = Totals::of(report);
         let tables = Tables { report, zone, rows_max };
-        let is_critical = open_issues(report).any(|(_, issue)| issue.severity == Severity::Critical);
-        let tone = if is_critical {
-            Tone::Critical
-        } else if totals.issues > 0 || totals.protected < totals.machines {
-            Tone::Warning
-        } else if totals.machines == 0 {
-            Tone::Neutral
-        } else {
-            Tone::Good
-        };
+        let cluster_issues: ClusterIssues =
+            report.issues.iter().map(|condition| ClusterIssue::of(&condition.about, condition.issue.clone())).collect();
+        let tone = cluster_issues.tone(Some(coverage(report)));
         let from = tables.time(report.period.from);
         let until = tables.time(report.period.until);
         let mut period = format!("{from} to {until} ({})", zone.iana_name().unwrap_or("local time"));

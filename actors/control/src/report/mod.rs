@@ -24,9 +24,10 @@ use protocol::{
 use self::missed::Schedules;
 pub use self::{
     csv::csv,
-    document::{Change, Document, Figure, Totals, health_word, is_protected},
-    tables::{Cell, Column, Table, Tone},
+    document::{Change, Document, Figure, Totals},
+    tables::{Cell, Column, Table},
 };
+pub use crate::health::verdict::Tone;
 use crate::{Ledger, RecordSet, health::Judge};
 
 /// Gathers the machines' figures for one page of a report.

@@ -4,17 +4,18 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::tz::TimeZone;
 use protocol::{
-    replicated::{IssueKind, PassedCheck, Severity},
+    replicated::PassedCheck,
     time::UnixMillis,
     wire::{FleetReport, Health, MachineReport, StorageHealth, StorageReport},
 };
 
 use super::{
-    document::{Change, health_word, open_issues},
+    document::{Change, open_issues},
     recovery,
 };
 use crate::{
     cluster_health::space::forecast,
+    health::verdict::{MachineVerdict, Tone},
     schedule::civil,
     text::{count, counted, safe},
     units::{Rounding, rounded_size},
@@ -22,48 +23,6 @@ use crate::{
 
 /// The most names that are listed for one issue.
 const NAMES_MAX: usize = 5;
-
-/// How much attention something needs, the most first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Tone {
-    /// Something is not protected.
-    Critical,
-    /// Somebody should look.
-    Warning,
-    /// There is nothing to judge.
-    Neutral,
-    /// All is well.
-    Good,
-}
-
-impl Tone {
-    /// The name of its class in stylesheets.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Warning => "warning",
-            Self::Neutral => "neutral",
-            Self::Good => "good",
-        }
-    }
-
-    fn of(severity: Severity) -> Self {
-        match severity {
-            Severity::Critical => Self::Critical,
-            Severity::Warning => Self::Warning,
-            Severity::Info => Self::Neutral,
-        }
-    }
-
-    fn of_machine(machine: &MachineReport) -> Self {
-        let Some(health) = &machine.health else { return Self::Neutral };
-        match health.issues.first().filter(|worst| worst.severity > Severity::Info) {
-            Some(worst) => Self::of(worst.severity),
-            None if health.newest.is_none() => Self::Neutral,
-            None => Self::Good,
-        }
-    }
-}
 
 /// A table with its heading.
 #[derive(Debug, Clone)]
@@ -189,7 +148,7 @@ impl Tables<'_> {
     /// The machines that need attention come first.
     fn machines(&self) -> Table {
         let mut machines: Vec<&MachineReport> = self.report.machines.items.iter().collect();
-        machines.sort_by_cached_key(|machine| (Tone::of_machine(machine), machine.name.clone()));
+        machines.sort_by_cached_key(|machine| (MachineVerdict::of_report(machine).tone(), machine.name.clone()));
         let has_copies = self.report.storages.iter().any(|storage| !storage.health.copies.is_empty());
         let mut columns = vec![
             Column::new("Machine", "name"),
@@ -213,27 +172,17 @@ impl Tables<'_> {
         let health = machine.health.as_ref();
         // The snapshots of a revoked machine are not judged.
         let absent = if health.is_some() { "none" } else { "not tracked" };
-        let mut status = health_word(machine).replace('_', " ");
-        for issue in health.iter().flat_map(|health| &health.issues) {
-            if matches!(issue.kind, IssueKind::Manual | IssueKind::Silenced) {
-                status += &format!(", {}", issue.kind);
-            }
-        }
-
-        // After a sudden change, the newest snapshot may hold the work of ransomware. The issue names the good one.
-        let mut issues = health.iter().flat_map(|health| &health.issues);
-        let newest_good = if issues.any(|issue| issue.kind == IssueKind::Held && issue.severity == Severity::Critical) {
-            Cell::new("see the hold")
-        } else {
-            self.time_or(health.and_then(|health| health.newest), absent)
-        };
+        let verdict = MachineVerdict::of_report(machine);
+        let manual = if verdict.is_manual { ", manual" } else { "" };
+        let silenced = if verdict.is_silenced { ", silenced" } else { "" };
+        let status = format!("{}{silenced}{manual}", verdict.word().replace('_', " "));
 
         let mut cells = vec![
             Cell::new(&machine.name),
-            Cell::status(&status, Tone::of_machine(machine)),
+            Cell::status(&status, verdict.tone()),
             Cell::new(count(machine.backups)),
             Cell::new(machine.missed.map_or_else(|| "-".into(), count)),
-            newest_good,
+            self.time_or(verdict.last_good.time(), verdict.last_good.placeholder(absent)),
         ];
         cells.extend(has_copies.then(|| self.time_or(health.and_then(Health::newest_copied).flatten(), absent)));
         cells.extend([

@@ -9,6 +9,7 @@ use protocol::{
 
 use super::*;
 use crate::{
+    health::verdict::MachineVerdict,
     policy,
     testing::{self, ADMINS, ROOT, Stored, apply, client, commit_of, enrolled, fresh_grant},
 };
@@ -161,7 +162,7 @@ fn revoked_machine_is_listed_only_for_periods_with_a_backup() {
     world.records.insert_all([testing::revocation(ADMINS[0], 0)]);
     assert_eq!(world.machines(WEEK), []);
     let machine = world.machines(ReportPeriod { from: UnixMillis(0), ..WEEK }).remove(0);
-    assert_eq!((health_word(&machine), machine.backups, machine.missed), ("revoked", 1, None));
+    assert_eq!((MachineVerdict::of_report(&machine).word(), machine.backups, machine.missed), ("revoked", 1, None));
 }
 
 #[test]
@@ -294,7 +295,7 @@ fn headline_says_all_is_well_only_if_it_is() {
     assert_eq!(verdict(&blocked), ("1 of 2 machines is protected, and 1 issue is open".into(), Tone::Critical));
 
     let new = MachineReport { health: Some(Health::default()), ..machine("a", Vec::new()) };
-    assert_eq!(verdict(&report(vec![new])), ("The machine is not protected".into(), Tone::Warning));
+    assert_eq!(verdict(&report(vec![new])), ("The machine is not protected".into(), Tone::Neutral));
     assert_eq!(verdict(&report(Vec::new())), ("No machine is enrolled".into(), Tone::Neutral));
 }
 

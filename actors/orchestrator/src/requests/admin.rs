@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control::access::authorization::may_see;
+use control::{Standing, access::authorization::may_see, health::verdict::without_texts};
 use protocol::{
     failure::Failure,
     ids::{NodeId, PublicKey, TokenId},
@@ -88,6 +88,7 @@ pub async fn list_clients(
     call: &wire::ListClients,
 ) -> Result<wire::Page<wire::ClientStatus>, Failure> {
     context.log.sync().await?;
+    let machine = if let Standing::Client(client) = caller.standing { Some(client) } else { None };
     let mut judge = health::judge(context);
     let now = context.now();
     let connected: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
@@ -98,14 +99,17 @@ pub async fn list_clients(
         let is_connected = connected.contains(&enrollment.keys.tls);
         let mut status = client_status(summaries, &records, &ledger, enrollment, is_connected);
         if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
+            let health = if machine.is_some() { without_texts(health) } else { health };
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
         status.more.set(wire::ClientStatus::ACTIVITY, &summaries.activity(&ledger, &enrollment.client, now));
         status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
         status
     };
-    let is_shown = |enrollment: &&Enrollment| caller.owns().is_none_or(|own| own == enrollment.client);
-    Ok(wire::Page::of(ledger.enrollments_after(call.after).filter(is_shown).map(status)))
+    Ok(match machine.or(caller.owns()) {
+        Some(own) => wire::Page::of(ledger.enrollment(&own).filter(|_| call.after < Some(own)).map(status)),
+        None => wire::Page::of(ledger.enrollments_after(call.after).map(status)),
+    })
 }
 
 pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<wire::Page<wire::TokenStatus>, Failure> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use control::health::verdict::{LastGood, MachineVerdict};
 use node_host::human;
 use node_session::{
     error::CliError,
@@ -106,6 +107,10 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     let enrollment = &client.enrollment;
     let health = client.health().unwrap_or_default();
     let [verdict, newest, next] = summary::health_cells(client, now);
+    let last_good = match MachineVerdict::of_client(client).last_good {
+        LastGood::BeforeChange(at) => at.map(human::time),
+        LastGood::Never | LastGood::Newest(_) => None,
+    };
     let late_after = health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)));
     let report = health.report.as_ref();
     let report = report.map(|(at, it)| format!("{}: {}, policy revision {}", human::time(*at), it.agent, it.policy));
@@ -118,6 +123,7 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
         ("health", verdict),
         ("now", activity::of_client(client, now).unwrap_or_default()),
         ("newest", if health.is_present { format!("{newest}; all its data was found in the storage") } else { newest }),
+        ("last good", last_good.unwrap_or_default()),
         ("newest copied", summary::copied_cell(client, now).unwrap_or_default()),
         ("check passed", checks.next().unwrap_or_else(|| "never".into())),
         ("earlier checks", checks.collect::<Vec<_>>().join("; ")),
@@ -153,6 +159,7 @@ fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>) 
             it.imported().map(|_| "imported"),
             (!it.commit.complete).then_some("partial"),
             damaged.contains(&it.id).then_some("damaged"),
+            it.is_held().then_some("held"),
         ];
         let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(", ");
         vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), notes]

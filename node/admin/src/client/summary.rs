@@ -1,9 +1,6 @@
 //! The description of a client that `client list` and `client show` share, as JSON and as table cells.
 
-use control::{
-    health::{is_manual, verdict},
-    policy::reported_system,
-};
+use control::{health::verdict::MachineVerdict, policy::reported_system};
 use node_host::human;
 use node_session::render::{
     activity::{self, RunningJson},
@@ -37,6 +34,8 @@ pub(super) struct Summary {
     machines: Vec<MachineJson>,
     was: Option<String>,
     health: Option<String>,
+    protected: bool,
+    last_good_ms: Option<u64>,
     concerns: Vec<HealthIssueJson>,
     sure: Option<&'static str>,
     snapshots_lacking: Option<u64>,
@@ -74,6 +73,7 @@ impl Summary {
         let custody = client.custody().unwrap_or_default();
         let health = client.health();
         let health = health.as_ref();
+        let verdict = MachineVerdict::of_client(client);
         let report = health.and_then(|health| health.report.as_ref());
         let machine = |it: &Machine| MachineJson { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };
         let issue_json = |it: &HealthIssue| HealthIssueJson {
@@ -100,7 +100,9 @@ impl Summary {
             lease: client.lease.map(|lease| lease.to_string()),
             machines: client.machines.iter().map(machine).collect(),
             was: enrollment.former.map(|former| former.client.to_string()),
-            health: health.map(|health| verdict(health).to_owned()),
+            health: health.map(|_| verdict.word().to_owned()),
+            protected: verdict.is_protected,
+            last_good_ms: verdict.last_good.time().map(|at| at.0),
             concerns: health.iter().flat_map(|health| &health.issues).map(issue_json).collect(),
             sure: health.and_then(assurance),
             snapshots_lacking: health.map(|health| health.lacking),
@@ -134,9 +136,10 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
         return ["-".into(), client.newest.map_or_else(|| "-".into(), human::time), "-".into()];
     };
     let newest = health.newest.map_or_else(|| "-".into(), |at| age(at, now));
-    let manual = if is_manual(&health) { " (manual)" } else { "" };
-    let silenced = if health.silence().is_some() { ", silenced" } else { "" };
-    [format!("{}{manual}{silenced}", verdict(&health)), newest, activity::next_backup(client, now)]
+    let verdict = MachineVerdict::of(&health);
+    let manual = if verdict.is_manual { " (manual)" } else { "" };
+    let silenced = if verdict.is_silenced { ", silenced" } else { "" };
+    [format!("{}{manual}{silenced}", verdict.word()), newest, activity::next_backup(client, now)]
 }
 
 /// The age of the client's newest snapshot in a copy. None if the cluster has no copy.

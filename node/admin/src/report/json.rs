@@ -1,6 +1,9 @@
 //! The output of `report --json`.
 
-use control::report::{Change, Totals, health_word, is_protected};
+use control::{
+    health::verdict::MachineVerdict,
+    report::{Change, Totals},
+};
 use node_session::render::{check::CheckJson, space::SpaceJson};
 use protocol::{
     replicated::HealthIssue,
@@ -40,8 +43,9 @@ struct MachineJson<'a> {
     name: &'a str,
     client: String,
     tags: &'a [String],
-    health: &'a str,
+    health: String,
     protected: bool,
+    last_good_ms: Option<u64>,
     backups: u64,
     missed: Option<u64>,
     complete_from_ms: Option<u64>,
@@ -111,14 +115,16 @@ impl<'a> ReportJson<'a> {
 impl<'a> MachineJson<'a> {
     fn of(machine: &'a MachineReport) -> Self {
         let health = machine.health.as_ref();
+        let verdict = MachineVerdict::of_report(machine);
         let custody = machine.custody.unwrap_or_default();
         let issues = health.into_iter().flat_map(|health| &health.issues);
         Self {
             name: &machine.name,
             client: machine.client.to_string(),
             tags: health.map(|health| health.tags.as_slice()).unwrap_or_default(),
-            health: health_word(machine),
-            protected: is_protected(machine),
+            health: verdict.word().to_owned(),
+            protected: verdict.is_protected,
+            last_good_ms: verdict.last_good.time().map(|at| at.0),
             backups: machine.backups,
             missed: machine.missed,
             complete_from_ms: machine.complete_from().map(|at| at.0),

@@ -1,60 +1,64 @@
 //! The state of a machine's backups in words for its users: on their page, in a terminal and in a notification.
 
-use control::local_users::Concern;
+use control::{
+    health::{
+        table::describe,
+        verdict::{Headline, HomeCoverage, Knowledge, LastGood, LocalVerdict},
+    },
+    run_outcome::RunOutcome,
+};
 use node_host::human;
 use protocol::{local::Status, replicated::Cause, time::UnixMillis};
 
 use super::cause::CauseText;
 
-/// The age from which a backup does not reassure, if the policy has no limit.
-const OLD_AFTER_SECS: u64 = 30 * 86_400;
-
-/// The overall state of a machine's backups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// The last backup is complete and recent enough.
-    BackedUp,
-    /// The last backup failed, but backups are not late yet.
-    Failed,
-    /// There is a hold, damage or a failed check.
-    NeedsAttention,
-    /// The policy has no limit, and the last complete backup is very old.
-    Old,
-    /// The last complete backup is older than the policy allows.
-    Late,
-    /// There is no complete backup, and none is overdue.
-    NotYet,
+/// The verdict as a heading.
+pub fn title(verdict: &LocalVerdict) -> &'static str {
+    match verdict.headline {
+        Headline::Late => "Backups are late",
+        Headline::Unprotected => "This computer is not protected",
+        Headline::Failed => "The last backup did not succeed",
+        Headline::NeedsAttention => "The backups of this computer need attention",
+        Headline::NotYet => "This computer has no backup yet",
+        Headline::Home(HomeCoverage::Outside) => "Your home folder is not backed up",
+        Headline::Home(HomeCoverage::Pending) => "Your home folder is not backed up yet",
+        Headline::Home(HomeCoverage::Partial) => "Only a part of your home folder is backed up",
+        Headline::Old => "The last backup is more than 30 days old",
+        Headline::Unconfirmed => "This computer was backed up, as far as it knows",
+        Headline::BackedUp | Headline::Home(HomeCoverage::Covered) => "This computer is backed up",
+    }
 }
 
-impl Verdict {
-    /// Judges a status.
-    pub fn of(status: &Status, now: UnixMillis) -> Self {
-        let is_old = status.last_complete.is_some_and(|at| at.plus_secs(OLD_AFTER_SECS) < now);
-        if status.is_late(now) {
-            Self::Late
-        } else if Concern::of(status).is_some() {
-            Self::NeedsAttention
-        } else if status.backup.is_some_and(|run| run.failed.is_some() || run.files == 0) {
-            Self::Failed
-        } else if is_old && status.late_from.is_none() {
-            Self::Old
-        } else if status.last_complete.is_some() {
-            Self::BackedUp
-        } else {
-            Self::NotYet
-        }
+/// The labelled facts that qualify the heading.
+pub fn facts(verdict: &LocalVerdict, now: UnixMillis) -> Vec<(&'static str, String)> {
+    let mut facts = Vec::new();
+    if let LastGood::BeforeChange(Some(at)) = verdict.machine.last_good {
+        facts.push(("Last good backup", human::time(at)));
     }
+    facts.extend(verdict.home.map(|home| ("Your home folder", home_text(home).to_owned())));
+    facts.extend(knowledge(verdict, now).map(|text| ("Backup server", text)));
+    facts
+}
 
-    /// The verdict as a heading.
-    pub fn title(self) -> &'static str {
-        match self {
-            Self::BackedUp => "This computer is backed up",
-            Self::Failed => "The last backup did not succeed",
-            Self::NeedsAttention => "The backups of this computer need attention",
-            Self::Old => "The last backup is more than 30 days old",
-            Self::Late => "Backups are late",
-            Self::NotYet => "This computer has no backup yet",
-        }
+fn home_text(home: HomeCoverage) -> &'static str {
+    match home {
+        HomeCoverage::Outside => "Backups leave it out. Ask your admin to add it.",
+        HomeCoverage::Pending => "The next backup will include it.",
+        HomeCoverage::Partial => "Backups include only some of the folders in it.",
+        HomeCoverage::Covered => "Backups include it.",
+    }
+}
+
+/// Says how old the knowledge behind a verdict is, unless it is current.
+pub fn knowledge(verdict: &LocalVerdict, now: UnixMillis) -> Option<String> {
+    match verdict.knowledge {
+        Knowledge::Current => None,
+        Knowledge::Limited => Some("The server runs an older version, which does not report every problem.".into()),
+        Knowledge::AsOf(at) => Some(format!(
+            "The server last reported on the backups {} ago. Later problems may not be shown.",
+            length(now.since(at))
+        )),
+        Knowledge::Absent => Some("The server has not reported on the backups, so problems may not be shown.".into()),
     }
 }
 
@@ -80,42 +84,43 @@ fn reason(cause: Cause) -> String {
     }
 }
 
-/// The age of the last complete backup, as a sentence.
-pub fn last_backup(status: &Status, now: UnixMillis) -> String {
-    match status.last_complete {
-        Some(at) => format!("The last complete backup was {} ago.", length(now.since(at))),
-        None => "No backup has been completed.".into(),
-    }
-}
-
-/// Describes the problems of the stored backups and of the last one, if there are any.
-pub fn problem(status: &Status) -> Option<String> {
-    let concern = Concern::of(status).map(|concern| concern_text(concern).to_owned());
-    let problems: Vec<String> = concern.into_iter().chain(backup_problem(status)).collect();
-    (!problems.is_empty()).then(|| problems.join(" "))
-}
-
-fn concern_text(concern: Concern) -> &'static str {
-    match concern {
-        Concern::Held => {
-            "Files have suddenly changed or disappeared, which can mean ransomware or a missing disk. Their older \
-             versions are kept. Tell your admin now."
+/// The age of the last good backup, as a sentence.
+pub fn last_backup(verdict: &LocalVerdict, now: UnixMillis) -> String {
+    match verdict.machine.last_good {
+        LastGood::Newest(at) => format!("The last complete backup of this computer was {} ago.", length(now.since(at))),
+        LastGood::BeforeChange(Some(at)) => {
+            format!("The last good backup of this computer was {} ago.", length(now.since(at)))
         }
-        Concern::Damaged => "Some backed-up data is damaged or missing, and may not be restorable. Tell your admin.",
-        Concern::CheckFailed => "The last test of the backups failed, so they may not be restorable. Tell your admin.",
+        LastGood::BeforeChange(None) => "The newest backup lacks data that an older one has.".into(),
+        LastGood::Never => "There is no complete backup.".into(),
     }
+}
+
+/// Describes each of the machine's issues, the worst first.
+pub fn issues(verdict: &LocalVerdict) -> Vec<&'static str> {
+    let for_admin = "There is an issue that only your admin can fix.";
+    let each = verdict.machine.issues.iter().map(|kind| describe(kind.clone()).for_user.unwrap_or(for_admin));
+    let mut issues: Vec<&str> = each.collect();
+    issues.dedup();
+    issues
+}
+
+/// The issues, and what went wrong in the last backup.
+pub fn problems(verdict: &LocalVerdict, status: &Status) -> Vec<String> {
+    issues(verdict).into_iter().map(String::from).chain(backup_problem(status)).collect()
 }
 
 fn backup_problem(status: &Status) -> Option<String> {
     let run = status.backup?;
     let time = human::time(run.at);
-    match run.failed {
-        Some(cause) => Some(format!("The backup of {time} failed, because {}.", reason(cause))),
-        None if run.files == 0 => Some(format!("The backup of {time} found no files.")),
-        None if run.problems > 0 => {
+    match RunOutcome::of(&run) {
+        RunOutcome::Failed(cause) => Some(format!("The backup of {time} failed, because {}.", reason(cause))),
+        RunOutcome::Interrupted => Some(format!("The backup of {time} was interrupted.")),
+        RunOutcome::Empty => Some(format!("The backup of {time} found no files.")),
+        RunOutcome::Incomplete => {
             Some(format!("The last backup had problems with {}.", human::counted(run.problems, "file")))
         }
-        None => None,
+        RunOutcome::Complete => None,
     }
 }
 
@@ -151,34 +156,9 @@ pub fn activity(status: &Status, now: UnixMillis) -> String {
 
 #[cfg(test)]
 mod tests {
-    use protocol::replicated::Run;
-
     use super::*;
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
-
-    #[test]
-    fn only_a_complete_and_recent_backup_reassures() {
-        let run = Run { at: NOW, files: 3, ..Run::default() };
-        let good = Status { last_complete: Some(NOW), backup: Some(run), late_from: Some(NOW), ..Status::default() };
-        assert_eq!(Verdict::of(&good, NOW), Verdict::BackedUp);
-        assert_eq!(problem(&good), None);
-        assert_eq!(Verdict::of(&good, NOW.plus_secs(1)), Verdict::Late);
-        assert_eq!(Verdict::of(&Status::default(), NOW), Verdict::NotYet);
-        for run in [Run { failed: Some(Cause::BEFORE), ..run }, Run { files: 0, ..run }] {
-            let status = Status { backup: Some(run), ..good.clone() };
-            assert_eq!(Verdict::of(&status, NOW), Verdict::Failed);
-            assert!(problem(&status).is_some());
-        }
-        for concern in [Concern::Held, Concern::Damaged, Concern::CheckFailed] {
-            let status = Concern::attach(Some(concern), good.clone());
-            assert_eq!(Verdict::of(&status, NOW), Verdict::NeedsAttention);
-            assert!(problem(&status).unwrap().contains("Tell your admin"));
-        }
-        let unlimited = Status { late_from: None, ..good };
-        assert_eq!(Verdict::of(&unlimited, NOW.plus_secs(OLD_AFTER_SECS)), Verdict::BackedUp);
-        assert_eq!(Verdict::of(&unlimited, NOW.plus_secs(OLD_AFTER_SECS + 1)), Verdict::Old);
-    }
 
     #[test]
     fn offline_machine_does_not_promise_a_backup() {

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use control::health::{is_of_storage, verdict};
+use control::health::{is_of_storage, verdict::MachineVerdict};
 use node_host::{human, text};
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
@@ -62,7 +62,7 @@ pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
 pub fn counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for health in clients.iter().filter_map(ClientStatus::health) {
-        *counts.entry(verdict(&health).to_owned()).or_default() += 1;
+        *counts.entry(MachineVerdict::of(&health).word().to_owned()).or_default() += 1;
     }
     counts
 }

@@ -3,45 +3,46 @@
 use std::{path::Path, time::Duration};
 
 use actors_client::LocalLink;
-use control::local_users;
+use control::{
+    health::verdict::{Grade, LocalVerdict},
+    local_users,
+};
 use env::Clock as _;
 use node_host::{SystemClock, desktop, human, os};
 use node_session::{
     error::{CliError, Exit},
     local::{self, ask, explain},
     platform::AS_ADMIN,
-    render::{
-        activity::RunningJson,
-        cause::CauseText,
-        local_status::{self, Verdict},
-    },
+    render::{activity::RunningJson, cause::CauseText, local_status},
     terminal::output::Output,
 };
 use protocol::{
     failure::Code,
-    local::{Request, Right, Status},
+    local::{Request, Right},
     time::UnixMillis,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
+
+use super::status::MachineStatus;
 
 /// Holds the time of the last notification. It lies beside the user's data directory, which means a client if it exists.
 const NOTIFIED_FILE: &str = "nuthatch-notified";
 
 /// A key that the root user's report also has means the same here.
 #[derive(Serialize)]
-struct StatusReport<'a> {
+pub(super) struct StatusReport {
     resident: bool,
     connected: bool,
     late: bool,
-    concern: Option<&'static str>,
+    concern: Option<String>,
     last_complete_ms: Option<u64>,
     running: Option<RunningJson>,
     next_run_ms: Option<u64>,
     waits: Option<CauseText>,
     paused_ms: Option<u64>,
     backup: Option<RunReport>,
-    folders: &'a [String],
+    folders: Vec<String>,
     allowed: Vec<&'static str>,
 }
 
@@ -64,15 +65,16 @@ struct NotifyReport {
     notified: bool,
 }
 
-/// Prints the state of the machine's backups.
-pub async fn status(agent: &LocalLink, output: Output) -> Result<Exit, CliError> {
+/// Asks the agent for the state of the machine's backups.
+pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusReport>, CliError> {
     let status = local::status(agent).await.map_err(explain)?;
     let now = SystemClock::new().now();
+    let verdict = LocalVerdict::of(&status, now);
     let report = StatusReport {
         resident: status.is_scheduled,
         connected: status.is_connected,
-        late: status.is_late(now),
-        concern: local_users::Concern::of(&status).map(local_users::Concern::name),
+        late: verdict.machine.grade == Grade::Late,
+        concern: local_users::Concern::of(&status).map(|concern| concern.kind().to_string()),
         last_complete_ms: status.last_complete.map(|at| at.0),
         running: status.running.map(Into::into),
         next_run_ms: status.next_run.map(|at| at.0),
@@ -85,22 +87,18 @@ pub async fn status(agent: &LocalLink, output: Output) -> Result<Exit, CliError>
             problems: run.problems,
             missed: run.missed,
         }),
-        folders: &status.folders,
+        folders: status.folders.clone(),
         allowed: Right::ALL.into_iter().filter(|right| status.rights.allows(*right)).map(Right::name).collect(),
     };
-    output.result(report, || status_text(&status, now));
-    Ok(Exit::Success)
-}
 
-fn status_text(status: &Status, now: UnixMillis) -> String {
     let last = status.last_complete.map_or_else(|| "none".into(), human::time);
     let mut rows = vec![vec!["Last complete backup".into(), last]];
-    rows.extend(local_status::problem(status).map(|problem| vec!["Problem".into(), problem]));
-    rows.push(vec!["Now".into(), local_status::activity(status, now)]);
+    rows.push(vec!["Now".into(), local_status::activity(&status, now)]);
     if !status.folders.is_empty() {
         rows.push(vec!["Folders".into(), status.folders.join(", ")]);
     }
-    format!("{}.\n\n{}", Verdict::of(status, now).title(), human::columns(&rows, &[]))
+    let problems = local_status::problems(&verdict, &status);
+    Ok(MachineStatus { verdict, problems, report, rows, now })
 }
 
 /// Has the agent start the policy's backup.
@@ -124,7 +122,7 @@ pub async fn pause(agent: &LocalLink, lasts: Option<Duration>) -> Result<Option<
     }
 }
 
-/// Shows a desktop notification if backups are late or the agent is absent, at most once a day.
+/// Shows a desktop notification if the machine is not protected or the agent is absent, at most once a day.
 pub async fn notify(output: Output) -> Result<Exit, CliError> {
     let now = SystemClock::new().now();
     let record = os::user_data_dir().map(|directory| directory.with_file_name(NOTIFIED_FILE));
@@ -151,13 +149,14 @@ struct Warning {
 
 async fn warning(now: UnixMillis) -> Result<Option<Warning>, CliError> {
     match local::status(&LocalLink::new(node_host::local::dialer())).await {
-        Ok(status) => Ok(local_users::needs_warning(&status, now).then(|| {
-            let cause = local_status::problem(&status).unwrap_or_else(|| local_status::activity(&status, now));
-            Warning {
-                title: Verdict::Late.title(),
-                text: format!("{} {cause}", local_status::last_backup(&status, now)),
-            }
-        })),
+        Ok(status) => {
+            let verdict = LocalVerdict::of(&status, now);
+            let mut sentences = vec![local_status::last_backup(&verdict, now)];
+            sentences.extend(local_status::problems(&verdict, &status));
+            sentences.push(local_status::activity(&status, now));
+            sentences.extend(local_status::knowledge(&verdict, now));
+            Ok(verdict.is_urgent.then(|| Warning { title: local_status::title(&verdict), text: sentences.join(" ") }))
+        }
         Err(failure) if failure.code == Code::Unavailable => Ok(Some(Warning {
             title: "Backups have stopped",
             text: "The backup service is not running. Restart the computer, and tell your admin if this stays.".into(),

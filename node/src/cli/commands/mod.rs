@@ -87,7 +87,7 @@ pub enum Command {
     Status {
         #[command(flatten)]
         args: cluster::status::Args,
-        /// Print nothing, and show a desktop notification if this machine's backups are late or its agent is not
+        /// Print nothing, and show a desktop notification if this machine has a critical issue or its agent is not
         /// running. It notifies once a day at most.
         #[arg(long)]
         notify: bool,

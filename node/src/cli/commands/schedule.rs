@@ -83,7 +83,7 @@ struct PauseReport {
 }
 
 #[derive(Serialize, JsonSchema)]
-struct StatusReport {
+pub(super) struct StatusReport {
     /// Whether the agent is running.
     resident: bool,
     running: Option<RunningJson>,
@@ -157,10 +157,14 @@ impl RunReport {
 pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
         Command::Status(data) => match data.agent() {
-            Some(agent) => local_user::status(&agent, output).await,
+            Some(agent) => {
+                local_user::status(&agent).await?.print(output);
+                Ok(Exit::Success)
+            }
             None => {
                 let session = data.open().await?;
-                status(session.env(), &data.path()?, output);
+                let (report, rows) = status(session.env(), &data.path()?);
+                output.result_with_advice(report, || human::columns(&rows, &[]));
                 session.close(Ok(Exit::Success)).await
             }
         },
@@ -171,17 +175,6 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Pause(args) => pause(&args.data, Some(args.lasts), output).await,
         Command::Resume(data) => pause(&data, None, output).await,
     }
-}
-
-/// Runs `nuthatch status` on a machine that has no operator's directory.
-pub async fn machine_status(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
-    let session = data.open().await?;
-    status(session.env(), &data.path()?, output);
-    output.note(
-        "This is the schedule of this machine, and `nuthatch snapshots` lists its backups. For the health of the whole \
-         cluster, run `nuthatch status` on the server.",
-    );
-    session.close(Ok(Exit::Success)).await
 }
 
 /// Pauses scheduled runs for this long, or resumes them.
@@ -211,7 +204,8 @@ async fn save_pause(env: &Env, lasts: Option<Duration>) -> Result<Option<UnixMil
     Ok(until)
 }
 
-fn status(env: &Env, data_dir: &std::path::Path, output: Output) {
+/// The state of the scheduled runs, for scripts and as the rows of a table.
+pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Vec<Vec<String>>) {
     let log = RunLog::load(env);
     let now = env.clock.now();
     let has_agent = is_scheduled(env);
@@ -247,41 +241,40 @@ fn status(env: &Env, data_dir: &std::path::Path, output: Output) {
             details: failure.map(|(_, details)| details.to_owned()),
         }),
     };
-    output.result_with_advice(&report, || {
-        let next = match (outlook.next_run, outlook.waits) {
-            _ if !has_agent => format!("none: the agent is not running ({})", advice::start_agent(data_dir)),
-            (Some(at), _) if at <= now && running.is_some() => "scheduled when this one has ended".into(),
-            (Some(at), Some(cause)) => activity::waiting(cause, Some(at), now),
-            (Some(at), None) if at <= now => "due now".into(),
-            (Some(at), None) => format!("{}, in {}", human::time(at), human::span(at.since(now))),
-            (None, _) => "none: the policy has no schedule, or has not been received yet".into(),
-        };
-        let mut rows: Vec<Vec<String>> = Vec::new();
-        if let Some(LocalBackup { progress, error }) = &running {
-            rows.push(vec!["Current backup".into(), activity::of_backup(progress, now)]);
-            rows.extend(error.iter().map(|error| vec![String::new(), error.clone()]));
-        }
-        rows.push(vec!["Next backup".into(), next]);
-        rows.extend(paused.map(|until| vec!["Paused until".into(), human::time(until)]));
-        let failed_check = report.check.as_ref().filter(|run| run.failed.is_some());
-        for (label, run) in [("Last backup", report.backup.as_ref()), ("Last check", failed_check)] {
-            let Some(run) = run else { continue };
-            rows.push(vec![label.into(), run.summary()]);
-            rows.extend(run.details.lines().map(|line| vec![String::new(), text::safe(line).into()]));
-        }
-        if let Some(copy) = &report.damaged_copy {
-            rows.push(vec!["Last check".into(), format!("found damage in the copy {}", text::safe(copy))]);
-        }
-        rows.extend(passed.iter().map(|passed| vec!["Check passed".into(), check::line(passed)]));
-        let unreachable = report.unreachable.as_ref().map(|why| format!("none: {}", text::safe(why)));
-        rows.push(vec!["Route".into(), unreachable.unwrap_or_else(|| last.route().to_string())]);
-        if let Some((version, due)) = upgrades.next() {
-            rows.push(vec!["Next upgrade".into(), format!("{}, to {version}", human::time(due))]);
-        }
-        if let Some((why, details)) = failure {
-            rows.push(vec!["Last upgrade".into(), format!("failed: {why}")]);
-            rows.push(vec![String::new(), text::safe(details).into()]);
-        }
-        human::columns(&rows, &[])
-    });
+
+    let next = match (outlook.next_run, outlook.waits) {
+        _ if !has_agent => format!("none: the agent is not running ({})", advice::start_agent(data_dir)),
+        (Some(at), _) if at <= now && running.is_some() => "scheduled when this one has ended".into(),
+        (Some(at), Some(cause)) => activity::waiting(cause, Some(at), now),
+        (Some(at), None) if at <= now => "due now".into(),
+        (Some(at), None) => format!("{}, in {}", human::time(at), human::span(at.since(now))),
+        (None, _) => "none: the policy has no schedule, or has not been received yet".into(),
+    };
+    let mut rows: Vec<Vec<String>> = Vec::new();
+    if let Some(LocalBackup { progress, error }) = &running {
+        rows.push(vec!["Current backup".into(), activity::of_backup(progress, now)]);
+        rows.extend(error.iter().map(|error| vec![String::new(), error.clone()]));
+    }
+    rows.push(vec!["Next backup".into(), next]);
+    rows.extend(paused.map(|until| vec!["Paused until".into(), human::time(until)]));
+    let failed_check = report.check.as_ref().filter(|run| run.failed.is_some());
+    for (label, run) in [("Last backup", report.backup.as_ref()), ("Last check", failed_check)] {
+        let Some(run) = run else { continue };
+        rows.push(vec![label.into(), run.summary()]);
+        rows.extend(run.details.lines().map(|line| vec![String::new(), text::safe(line).into()]));
+    }
+    if let Some(copy) = &report.damaged_copy {
+        rows.push(vec!["Last check".into(), format!("found damage in the copy {}", text::safe(copy))]);
+    }
+    rows.extend(passed.iter().map(|passed| vec!["Check passed".into(), check::line(passed)]));
+    let unreachable = report.unreachable.as_ref().map(|why| format!("none: {}", text::safe(why)));
+    rows.push(vec!["Route".into(), unreachable.unwrap_or_else(|| last.route().to_string())]);
+    if let Some((version, due)) = upgrades.next() {
+        rows.push(vec!["Next upgrade".into(), format!("{}, to {version}", human::time(due))]);
+    }
+    if let Some((why, details)) = failure {
+        rows.push(vec!["Last upgrade".into(), format!("failed: {why}")]);
+        rows.push(vec![String::new(), text::safe(details).into()]);
+    }
+    (report, rows)
 }

@@ -1,11 +1,17 @@
 //! `nuthatch status`: the health of the cluster, or on a machine without an operator's keys the state of its backups.
 
+use actors_client::agent::local;
+use control::health::verdict::{HomeCoverage, Knowledge, LocalVerdict};
 use node_admin::cluster;
+use node_host::human;
 use node_session::{
     error::{CliError, Exit},
     options::args::DataArgs,
+    render::local_status,
     terminal::output::Output,
 };
+use protocol::{replicated::IssueKind, time::UnixMillis};
+use serde::Serialize;
 
 use super::{local_user, schedule};
 
@@ -14,12 +20,108 @@ pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, Cl
     // A script that names an operator's directory asks about the cluster, and must fail if that directory is gone.
     if args.home.home.is_none() && !args.home.path().is_ok_and(|home| home.is_dir()) {
         let data = DataArgs { data_dir: std::env::var_os("NUTHATCH_DATA_DIR").map(Into::into) };
-        if data.path().is_ok_and(|directory| directory.join(::env::client_files::KEYS).exists()) {
+        if data.path().is_ok_and(|directory| directory.join("client").exists()) {
             return Box::pin(with_keys(&data, output)).await;
         }
         if let Some(agent) = data.agent() {
-            return local_user::status(&agent, output).await;
+            return Ok(local_user::status(&agent).await?.print_as_check(output));
         }
     }
     Box::pin(cluster::status::run(args, output)).await
+}
+
+/// Runs `status` for somebody who has the machine's keys.
+async fn with_keys(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
+    let session = data.open().await?;
+    let status = local::machine_status(session.env(), session.client.link()).await;
+    let now = session.env().clock.now();
+    let verdict = LocalVerdict::of(&status, now);
+    let problems = local_status::issues(&verdict).into_iter().map(String::from).collect();
+    let (report, rows) = schedule::status(session.env(), &data.path()?);
+
+    let exit = MachineStatus { verdict, problems, report, rows, now }.print_as_check(output);
+    output.note(
+        "This is the state of this machine, and `nuthatch snapshots` lists its backups. For the health of the whole \
+         cluster, run `nuthatch status` on the server.",
+    );
+    session.close(Ok(exit)).await
+}
+
+/// The verdict on this machine, with the details that the caller may see.
+pub(super) struct MachineStatus<R> {
+    pub verdict: LocalVerdict,
+    pub problems: Vec<String>,
+    /// The details for scripts.
+    pub report: R,
+    /// The details for people.
+    pub rows: Vec<Vec<String>>,
+    pub now: UnixMillis,
+}
+
+#[derive(Serialize)]
+struct Report<'a, R> {
+    #[serde(flatten)]
+    error: Option<Error>,
+    health: &'a str,
+    protected: bool,
+    issue_kinds: &'a [IssueKind],
+    last_good_ms: Option<u64>,
+    /// Whether the verdict is the current one of the orchestrators.
+    confirmed: bool,
+    /// The time of their last answer.
+    as_of_ms: Option<u64>,
+    home: Option<&'static str>,
+    #[serde(flatten)]
+    details: &'a R,
+}
+
+/// The keys that every failed command prints.
+#[derive(Serialize)]
+struct Error {
+    ok: bool,
+    code: &'static str,
+    message: String,
+}
+
+impl<R: Serialize> MachineStatus<R> {
+    /// Prints it, and fails if a problem stops the machine's backups.
+    fn print_as_check(&self, output: Output) -> Exit {
+        let is_blocked = self.verdict.machine.is_blocked;
+        let error = is_blocked.then(|| Error { ok: false, code: "retry", message: self.problems.join(" ") });
+        output.result_with_advice(self.json(error), || self.text());
+        if is_blocked { Exit::Failed } else { Exit::Success }
+    }
+
+    /// Prints it as a successful result, whatever the verdict is.
+    pub fn print(&self, output: Output) {
+        output.result(self.json(None), || self.text());
+    }
+
+    fn json(&self, error: Option<Error>) -> Report<'_, R> {
+        let LocalVerdict { machine, knowledge, home, .. } = &self.verdict;
+        let as_of = match *knowledge {
+            Knowledge::Current | Knowledge::Limited => Some(self.now),
+            Knowledge::AsOf(at) => Some(at),
+            Knowledge::Absent => None,
+        };
+        Report {
+            error,
+            health: machine.word(),
+            protected: machine.is_protected,
+            issue_kinds: &machine.issues,
+            last_good_ms: machine.last_good.time().map(|at| at.0),
+            confirmed: *knowledge == Knowledge::Current,
+            as_of_ms: as_of.map(|at| at.0),
+            home: home.map(HomeCoverage::name),
+            details: &self.report,
+        }
+    }
+
+    fn text(&self) -> String {
+        let problems = self.problems.iter().map(|problem| ("Problem", problem.clone()));
+        let facts = problems.chain(local_status::facts(&self.verdict, self.now));
+        let mut rows: Vec<Vec<String>> = facts.map(|(label, text)| vec![label.into(), text]).collect();
+        rows.extend_from_slice(&self.rows);
+        format!("{}.\n\n{}", local_status::title(&self.verdict), human::columns(&rows, &[]))
+    }
 }

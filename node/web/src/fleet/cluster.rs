@@ -148,7 +148,7 @@ struct AlertRow {
 async fn current_issues(fleet: &Arc<Fleet>) -> Result<Vec<Issue>, PageError> {
     let clients = read(fleet.session.operator.clients()).await?;
     let mut found = fleet.health().await.map(|cluster| issues(&cluster.cluster_issues)).unwrap_or_default();
-    let count = clients.iter().filter(|client| Machine::new(client).needs_attention()).count() as u64;
+    let count = clients.iter().filter(|client| Machine::new(client).verdict.needs_attention()).count() as u64;
     if count > 0 {
         let text = format!("The fleet page shows {} with a health issue.", human::counted(count, "machine"));
         found.push(Issue::new(Severity::Warning, &text, ""));

@@ -83,6 +83,7 @@ struct SnapshotRow {
     age: Moment,
     added: String,
     is_complete: bool,
+    is_held: bool,
 }
 
 struct OrderRow {
@@ -104,6 +105,7 @@ impl SnapshotRow {
             age: Moment::new(snapshot.taken_at(), now),
             added: human::bytes(snapshot.commit.bytes_stored),
             is_complete: snapshot.commit.complete,
+            is_held: snapshot.is_held(),
         }
     }
 }

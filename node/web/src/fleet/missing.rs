@@ -1,12 +1,10 @@
 //! The safeguards that a cluster still lacks. Backups work without them, so nothing else would point them out.
 
+use control::health::verdict::Grade;
 use node_host::{human, text};
 use protocol::replicated::IssueKind;
 
-use super::{
-    health::ClusterHealth,
-    standing::{Machine, Standing},
-};
+use super::{health::ClusterHealth, standing::Machine};
 use crate::page::Prose;
 
 /// The most machines that a step names. It counts the others.
@@ -27,7 +25,7 @@ impl Missing {
 /// Lists what is missing. `cluster` is `None` while it is being checked.
 pub(super) fn find(machines: &[Machine<'_>], cluster: Option<&ClusterHealth>) -> Vec<Missing> {
     let those = |lacks: fn(&Machine<'_>) -> bool| {
-        let judged = machines.iter().filter(|it| !matches!(it.standing, Standing::Revoked | Standing::Unknown));
+        let judged = machines.iter().filter(|it| !matches!(it.verdict.grade, Grade::Revoked | Grade::Unknown));
         names(&Vec::from_iter(judged.filter(|it| lacks(it)).map(|it| it.client.enrollment.name.as_str())))
     };
     let mut missing = Vec::new();

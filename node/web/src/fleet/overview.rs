@@ -7,7 +7,7 @@ use axum::{
     extract::{Query, State},
     response::{IntoResponse as _, Response},
 };
-use control::cluster_health::Coverage;
+use control::health::verdict::{Coverage, Grade, LastGood};
 use node_host::human;
 use protocol::{replicated::IssueKind, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use super::{
     missing::{self, Missing},
     read,
     space::StorageCards,
-    standing::{Facts, Machine, Standing, headline},
+    standing::{Facts, Machine, headline},
     widgets::{Issue, Pager, shown, with_query},
 };
 use crate::{
@@ -35,12 +35,12 @@ type Test = fn(&Machine<'_>) -> bool;
 
 /// The value of the parameter `show`, the label and the test of each filter.
 const FILTERS: [(&str, &str, Test); 6] = [
-    ("", "All", |it| it.standing != Standing::Revoked),
-    ("attention", "Needs attention", |it| it.needs_attention()),
-    ("late", "Late", |it| it.standing == Standing::Late),
-    ("protected", "Protected", |it| it.is_protected),
-    ("new", "No backup yet", |it| it.standing != Standing::Revoked && it.health.newest.is_none()),
-    ("revoked", "Revoked", |it| it.standing == Standing::Revoked),
+    ("", "All", |it| it.verdict.grade != Grade::Revoked),
+    ("attention", "Needs attention", |it| it.verdict.needs_attention()),
+    ("late", "Late", |it| it.verdict.grade == Grade::Late),
+    ("protected", "Protected", |it| it.verdict.is_protected),
+    ("new", "No backup yet", |it| it.verdict.grade != Grade::Revoked && it.verdict.last_good == LastGood::Never),
+    ("revoked", "Revoked", |it| it.verdict.grade == Grade::Revoked),
 ];
 
 #[derive(Default, Deserialize)]
@@ -119,9 +119,9 @@ impl Selection {
         machines.sort_by_cached_key(|it| it.client.enrollment.name.to_lowercase());
         match self.sort.as_str() {
             "name" => {}
-            "last" => machines.sort_by_key(|it| it.health.newest),
+            "last" => machines.sort_by_key(|it| it.verdict.last_good.time()),
             "size" => machines.sort_by_cached_key(|it| Reverse(it.client.activity().map(|activity| activity.bytes))),
-            _ => machines.sort_by_key(|it| it.standing),
+            _ => machines.sort_by_key(|it| it.verdict.grade),
         }
     }
 }
@@ -136,7 +136,8 @@ impl Overview {
     ) -> Self {
         let mut machines: Vec<Machine<'_>> = clients.iter().map(Machine::new).collect();
         let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
-        let (headline, tone) = headline(&machines, Coverage::of(clients), cluster_issues);
+        let coverage = Coverage::count(machines.iter().map(|machine| machine.verdict.clone()));
+        let (headline, tone) = headline(coverage, cluster_issues);
         let missing = missing::find(&machines, cluster);
         let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
         let mut totals = human::counted(snapshots, "snapshot");

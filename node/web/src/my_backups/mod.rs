@@ -13,12 +13,13 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
     routing::{get, post},
 };
+use control::health::verdict::LocalVerdict;
 use env::Clock as _;
 use node_host::{SystemClock, human, text::safe};
 use node_session::{
     error::CliError,
     local::{self, ask},
-    render::local_status::{self, Verdict},
+    render::local_status,
 };
 use protocol::{
     failure::{Code, Failure},
@@ -46,7 +47,8 @@ struct Home {
 }
 
 struct Details {
-    problem: Option<String>,
+    problems: Vec<String>,
+    facts: Vec<(&'static str, String)>,
     activity: String,
     is_running: bool,
     percent: Option<u64>,
@@ -97,17 +99,12 @@ async fn act<T: DeserializeOwned>(page: Page, request: Request) -> Result<Respon
 
 impl Home {
     fn of(page: Page, status: &Status, now: UnixMillis) -> Self {
-        let verdict = Verdict::of(status, now);
-        let tone = match verdict {
-            Verdict::BackedUp => "good",
-            Verdict::Failed | Verdict::Old => "warning",
-            Verdict::Late | Verdict::NeedsAttention => "critical",
-            Verdict::NotYet => "info",
-        };
+        let verdict = LocalVerdict::of(status, now);
         let is_busy = status.running.is_some() || status.is_requested;
         let is_usable = |right| status.rights.allows(right) && status.is_scheduled && status.paused_by_admin.is_none();
         let details = Details {
-            problem: local_status::problem(status),
+            problems: local_status::problems(&verdict, status),
+            facts: local_status::facts(&verdict, now),
             activity: local_status::activity(status, now),
             is_running: is_busy && status.running.is_none_or(|backup| backup.waits.is_none()),
             percent: status.running.and_then(|backup| backup.percent()),
@@ -118,8 +115,14 @@ impl Home {
             may_pause: is_usable(Right::Pause) && status.paused_by_user.is_none(),
             may_resume: is_usable(Right::Pause) && status.paused_by_user.is_some(),
         };
-        let subtitle = Prose::new(&local_status::last_backup(status, now));
-        Self { page, tone, title: verdict.title(), subtitle, details: Some(details) }
+        let subtitle = Prose::new(&local_status::last_backup(&verdict, now));
+        Self {
+            page,
+            tone: verdict.tone().name(),
+            title: local_status::title(&verdict),
+            subtitle,
+            details: Some(details),
+        }
     }
 
     fn without_status(page: Page, failure: &Failure) -> Self {

@@ -3,9 +3,10 @@
 //! Invariant: the policy's `local_users` is checked for every request, so a withdrawn right also ends on a connection
 //! that is open.
 
-mod concern;
 mod connections;
 mod files;
+mod home;
+mod inquiry;
 mod saved;
 mod user_backup;
 
@@ -15,7 +16,10 @@ use std::{
 };
 
 use actors_net::Link;
-use control::local_users::{self, Concern, Terms};
+use control::{
+    health::verdict::{Assessment, HomeCoverage},
+    local_users::{self, Concern, Terms},
+};
 use env::{
     Env,
     local::{Account, LocalListener, UserId},
@@ -29,10 +33,10 @@ use protocol::{
 use repo::LocalUser;
 use serde::Serialize;
 
-use self::files::OwnFiles;
-pub(crate) use self::saved::keep_last_complete;
+pub(crate) use self::saved::{BackupPolicy, keep_last_complete, keep_policy_of_backup};
 pub use self::saved::{end_user_pause, user_pause};
 pub(super) use self::user_backup::UserBackup;
+use self::{files::OwnFiles, inquiry::Answer};
 use super::{run_log::RunLog, scheduler::News};
 use crate::LocalBackup;
 
@@ -54,7 +58,8 @@ pub(super) struct Server {
     last_user_backup: Mutex<Option<UnixMillis>>,
     pause_turn: tokio::sync::Mutex<()>,
     files: OwnFiles,
-    inquiry: concern::Inquiry,
+    inquiry: inquiry::Inquiry,
+    homes: home::Homes,
 }
 
 /// The user of one connection.
@@ -94,6 +99,7 @@ impl Server {
             last_user_backup: Mutex::default(),
             pause_turn: Default::default(),
             inquiry: Default::default(),
+            homes: Default::default(),
         }
     }
 
@@ -140,11 +146,7 @@ impl Server {
         }
         match request {
             Request::Hello => Ok(success(&())),
-            Request::Status => {
-                self.inquiry.refresh(&self.env, &self.link).await;
-                let _turn = self.last_user_backup();
-                Ok(success(&self.status()))
-            }
+            Request::Status => Ok(success(&Box::pin(self.status_for(caller)).await)),
             Request::BackUp => self.back_up(caller).map(|()| success(&())),
             Request::Pause { secs } => self.pause(secs).await.map(|until| success(&until)),
             Request::Resume => self.resume().await.map(|remaining| success(&remaining)),
@@ -170,41 +172,35 @@ impl Server {
         self.last_user_backup.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn status(&self) -> Status {
-        let terms = self.terms().clone();
-        let log = RunLog::load(&self.env);
-        let backup = log.backup.as_ref().map(|last| last.run);
-        let last_complete = saved::last_complete(&self.env, backup);
-        let is_scheduled = self.user_backup.is_some();
-        let outlook = if is_scheduled { log.outlook } else { Default::default() };
-        let has_check_failed = log.check.as_ref().is_some_and(|last| last.run.failed.is_some());
-        let concern = saved::concern(&self.env).or(has_check_failed.then_some(Concern::CheckFailed));
-        let status = Status {
-            rights: terms.rights,
-            is_scheduled,
-            is_connected: self.link.report().connected.is_some(),
-            last_complete,
-            late_from: terms.late_from(last_complete),
-            folders: terms.folders,
-            backup,
-            running: LocalBackup::load(&self.env).map(|running| running.progress),
-            is_requested: self.user_backup.as_ref().is_some_and(|backup| backup.is_requested()),
-            next_run: outlook.next_run,
-            waits: outlook.waits,
-            paused_by_admin: self.admins_pause(&log),
-            paused_by_user: user_pause(&self.env),
-            more: Default::default(),
+    /// The status with the orchestrators' answer and the coverage of the caller's home.
+    async fn status_for(&self, caller: &Caller) -> Status {
+        let answer = self.inquiry.answer(&self.env, &self.link).await;
+        let mut status = {
+            let _turn = self.last_user_backup();
+            self.status(answer)
         };
-        Concern::attach(concern, status)
+
+        let policy = self.policy.borrow().as_ref().map(|followed| followed.layers.clone());
+        let accounts = self.listener.clone();
+        let home = self.homes.coverage(&self.env, accounts, caller.user.clone(), policy, status.last_complete).await;
+        if let Some(home) = home {
+            status.more.set(HomeCoverage::EXTENSION, &home);
+        }
+        status
     }
 
-    fn admins_pause(&self, log: &RunLog) -> Option<UnixMillis> {
-        log.paused.filter(|_| log.is_paused(self.env.clock.now()))
+    fn status(&self, answer: Answer) -> Status {
+        let terms = self.terms().clone();
+        Status {
+            is_connected: self.link.report().connected.is_some(),
+            is_requested: self.user_backup.as_ref().is_some_and(|backup| backup.is_requested()),
+            ..saved_status(&self.env, terms, self.user_backup.is_some(), answer)
+        }
     }
 
     fn back_up(&self, caller: &Caller) -> Result<(), Failure> {
         let mut last = self.last_user_backup();
-        let status = self.status();
+        let status = self.status(Answer::load(&self.env));
         if status.is_requested {
             return Ok(());
         }
@@ -231,7 +227,7 @@ impl Server {
     async fn resume(&self) -> Result<Option<UnixMillis>, Failure> {
         let _turn = self.pause_turn().await;
         end_user_pause(&self.env).await?;
-        Ok(self.admins_pause(&RunLog::load(&self.env)))
+        Ok(admins_pause(&self.env, &RunLog::load(&self.env)))
     }
 
     async fn pause_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
@@ -239,4 +235,44 @@ impl Server {
         self.env.clock.sleep(PAUSE_CHANGE_INTERVAL).await;
         turn
     }
+}
+
+/// The status for somebody who has the machine's keys, and so needs no agent.
+pub async fn machine_status(env: &Env, link: &Link) -> Status {
+    let answer = inquiry::inquire(env, link).await;
+    let is_connected = answer.is_some();
+    let answer = answer.unwrap_or_else(|| Answer::load(env));
+    Status { is_connected, ..saved_status(env, saved::terms(env), crate::is_scheduled(env), answer) }
+}
+
+/// The part of the status that does not depend on the memory of a running agent.
+fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> Status {
+    let log = RunLog::load(env);
+    let backup = log.backup.as_ref().map(|last| last.run);
+    let last_complete = saved::last_complete(env, backup);
+    let outlook = if is_scheduled { log.outlook } else { Default::default() };
+    let mut status = Status {
+        rights: terms.rights,
+        is_scheduled,
+        last_complete,
+        late_from: terms.late_from(last_complete),
+        folders: terms.folders,
+        backup,
+        running: LocalBackup::load(env).map(|running| running.progress),
+        next_run: outlook.next_run,
+        waits: outlook.waits,
+        paused_by_admin: admins_pause(env, &log),
+        paused_by_user: user_pause(env),
+        ..Status::default()
+    };
+
+    if let Some(assessment) = &answer.assessment {
+        status.more.set(Assessment::EXTENSION, assessment);
+    }
+    let has_check_failed = log.check.as_ref().is_some_and(|last| last.run.failed.is_some());
+    Concern::attach(answer.concern.or(has_check_failed.then_some(Concern::CheckFailed)), status)
+}
+
+fn admins_pause(env: &Env, log: &RunLog) -> Option<UnixMillis> {
+    log.paused.filter(|_| log.is_paused(env.clock.now()))
 }

@@ -4,11 +4,19 @@
 //! beyond the status.
 
 use control::{
+    health::verdict::Assessment,
     local_users::{self, Concern, Terms},
+    policy::Layers,
     run_outcome::RunOutcome,
 };
 use env::Env;
-use protocol::{failure::Failure, replicated::Run, time::UnixMillis};
+use protocol::{
+    failure::Failure,
+    record::{Layer, Selector},
+    replicated::Run,
+    time::UnixMillis,
+};
+use serde::{Deserialize, Serialize};
 
 use crate::state;
 
@@ -58,5 +66,38 @@ pub(crate) async fn keep_last_complete(env: &Env, replaced: Option<Run>, new: &R
         && let Err(failure) = state::LAST_COMPLETE.save(env, run.at).await
     {
         tracing::warn!(%failure, "cannot save the time of the last complete backup");
+    }
+}
+
+/// The orchestrators' last answer about the machine's health.
+pub(super) fn assessment(env: &Env) -> Option<Assessment> {
+    state::ASSESSMENT.load(&*env.disk)
+}
+
+pub(super) async fn save_assessment(env: &Env, assessment: Assessment) -> Result<(), Failure> {
+    state::ASSESSMENT.save(env, assessment).await
+}
+
+/// The policy that the last complete backup has followed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BackupPolicy {
+    started: UnixMillis,
+    token_tags: Vec<String>,
+    layers: Vec<(Selector, Layer)>,
+}
+
+/// The policy of the backup that started at this time. None if an older program has made it.
+pub(super) fn policy_of_backup(env: &Env, started: UnixMillis) -> Option<Layers> {
+    let policy = state::BACKUP_POLICY.load(&*env.disk).filter(|policy| policy.started == started)?;
+    Some(Layers { token_tags: policy.token_tags, layers: policy.layers, system: env.files.system() })
+}
+
+/// Saves the policy of a backup, if the backup is complete.
+pub(crate) async fn keep_policy_of_backup(env: &Env, run: &Run, policy: &Layers) {
+    let policy = BackupPolicy { started: run.at, token_tags: policy.token_tags.clone(), layers: policy.layers.clone() };
+    if is_complete(run)
+        && let Err(failure) = state::BACKUP_POLICY.save(env, policy).await
+    {
+        tracing::warn!(%failure, "cannot save the policy of the last complete backup");
     }
 }

@@ -191,6 +191,8 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         }
         // Malware can obtain a machine's key, so that key may never forget snapshots.
         Request::MarkSnapshots(_) => (matches!(standing, Admin(_)) || is_owner, "admins and the machine's owner"),
+        // A client, like an owner, is shown only itself.
+        Request::ListClients(_) if matches!(standing, Client(_)) => (true, "enrolled clients"),
         Request::ListClients(_) | Request::ListOrders(_) => (may_view || is_owner, "admins and people with a role"),
         Request::GetRecords(_) => {
             (matches!(standing, Admin(_) | Orchestrator(_) | Person(_)), "admins and people with a role")

@@ -116,7 +116,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (Submit { records: vec![signed.clone()] }.into(), "A"),
         (PutEnrollmentSecret { token, value: [0; 32], expires: UnixMillis(1) }.into(), "OA"),
         (Status {}.into(), "OAVU"),
-        (ListClients { after: None }.into(), "AVUW"),
+        (ListClients { after: None }.into(), "CAVUW"),
         (ListTokens { after: None }.into(), "AVU"),
         (GetRecords::about(vec![]).into(), "OAVUW"),
         (Raft { to: 1, message: vec![] }.into(), "O"),

@@ -12,8 +12,11 @@ use protocol::{
 use super::imports::{ledger, records};
 use crate::{
     Ledger, RecordSet,
-    cluster_health::Coverage,
-    health::{Judge, verdict, words},
+    health::{
+        Judge,
+        verdict::{Coverage, MachineVerdict},
+        words,
+    },
     testing::*,
 };
 
@@ -71,10 +74,10 @@ impl Machine {
 #[test]
 fn the_verdict_names_the_worst_issue_and_a_missing_kit_counts_after_a_day() {
     let mut machine = Machine::new(&[]);
-    assert_eq!(verdict(&machine.health(1)), "new");
+    assert_eq!(MachineVerdict::of(&machine.health(1)).word(), "new");
     machine.back_up();
     for (hour, expected) in [(23, "good"), (25, "no_kit"), (40, "late")] {
-        assert_eq!(verdict(&machine.health(hour)), expected);
+        assert_eq!(MachineVerdict::of(&machine.health(hour)).word(), expected);
     }
 }
 
@@ -85,7 +88,7 @@ fn coverage_counts_the_machines_with_a_snapshot_and_no_critical_issue() {
     machine.back_up();
     let revoked = ClientStatus { revoked: true, ..machine.status(40) };
     let mut clients = vec![new, machine.status(23), machine.status(25), machine.status(40), revoked];
-    let expected = Coverage { protected: 2, total: 4, with_issues: 2, critical: 1, manual: 2 };
+    let expected = Coverage { protected: 2, total: 4, with_issues: 2, critical: 1, late: 1, blocked: 0, manual: 2 };
     assert_eq!(Coverage::of(&clients), Some(expected));
 
     clients[0].more = Default::default();

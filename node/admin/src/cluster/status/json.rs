@@ -95,9 +95,12 @@ struct Error {
 impl<'a> Report<'a> {
     pub(super) fn of(status: &'a Status) -> Self {
         let problems: Vec<String> = status.cluster_issues.problems().map(line).collect();
+        let concerns: Vec<String> = status.client_issues.iter().map(Issue::line).collect();
+        let is_failure = status.verdict().stops_backups();
+        let causes = if problems.is_empty() { &concerns } else { &problems };
         Self {
-            ok: problems.is_empty(),
-            error: (!problems.is_empty()).then(|| Error { code: "retry", message: problems.join(" ") }),
+            ok: !is_failure,
+            error: is_failure.then(|| Error { code: "retry", message: causes.join(" ") }),
             // The operator's directory of an admin who was added later does not have the name.
             name: &status.roster.keyset.name,
             cluster: status.cluster.to_string(),
@@ -106,7 +109,7 @@ impl<'a> Report<'a> {
             problems,
             warnings: status.cluster_issues.warnings().map(line).collect(),
             clients: status.client_counts.as_ref(),
-            concerns: status.client_issues.iter().map(Issue::line).collect(),
+            concerns,
             may_lose_one: status.may_lose_one,
             time: Time::of(&status.roster),
             pruning: status.pruning.as_ref().map(storage::pruning::status_json),

@@ -8,7 +8,10 @@ mod text;
 use std::{collections::BTreeMap, time::Duration};
 
 use actors_operator::Roster;
-use control::cluster_health::{self, Answers, ClusterIssue, ClusterIssues, Coverage, Wording, quorum};
+use control::{
+    cluster_health::{self, Answers, ClusterIssue, ClusterIssues, Verdict, Wording, quorum},
+    health::verdict::Coverage,
+};
 use node_host::text::safe;
 use node_session::{
     error::{CliError, Exit},
@@ -41,8 +44,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 ///
 /// On an enrolled machine without an operator's directory, `nuthatch status` shows that machine's backups instead.
 ///
-/// The exit code is 1 if a problem stops some or all backups, for example if there is no quorum or a storage is full
-/// or unreachable. With only warnings it is 0.
+/// The exit code is 1 if a problem stops some or all backups, for example if there is no quorum, a storage is full or
+/// unreachable, or a machine's backups are refused. It is 0 with only warnings, and for a machine that is late, held or
+/// damaged but can back up.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<json::Report<'_>>("\
 Examples:
@@ -73,6 +77,12 @@ struct Status {
     now: UnixMillis,
 }
 
+impl Status {
+    fn verdict(&self) -> Verdict {
+        self.cluster_issues.verdict(self.coverage)
+    }
+}
+
 /// Runs `cluster status`. It fails if some or all backups cannot be made now.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let status = OperatorSession::with(&args.home, gather).await?;
@@ -83,8 +93,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         status.cluster_issues.warnings().for_each(|warning| output.note(&format!("Note: {}", line(warning))));
         status.client_issues.iter().for_each(|issue| output.note(&issue.line()));
     }
-    let works = status.cluster_issues.problems().next().is_none();
-    Ok(if works { Exit::Success } else { Exit::Failed })
+    Ok(if status.verdict().stops_backups() { Exit::Failed } else { Exit::Success })
 }
 
 /// A finding and its next step on one line, escaped.

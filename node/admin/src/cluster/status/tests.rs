@@ -1,4 +1,7 @@
-use control::cluster_health::{ClusterIssue, ClusterIssues, Coverage, Verdict};
+use control::{
+    cluster_health::{ClusterIssue, ClusterIssues, Verdict},
+    health::verdict::{Coverage, Tone},
+};
 use node_session::render::{activity, protection};
 use protocol::{
     format::kit::KitKeys,
@@ -46,12 +49,12 @@ fn every_kind_is_shown_and_decides_the_verdict() {
         };
         let cluster_issues = ClusterIssues::from_iter([ClusterIssue::of("main", issue.clone())]);
         assert_eq!(issues(&cluster_issues, &[], None), "Problem: Broken.\n  Fix it.", "{kind}");
-        assert_eq!(cluster_issues.verdict(None).severity(), Some(Severity::Critical), "{kind}");
+        assert_eq!(cluster_issues.verdict(None).tone(), Tone::Critical, "{kind}");
 
         let clients = [client(Health { issues: vec![issue], ..Health::default() })];
         let none = ClusterIssues::default();
         assert_eq!(issues(&none, &protection::issues(&clients), None), "a: Broken.\n  Fix it.", "{kind}");
-        assert_eq!(none.verdict(Coverage::of(&clients)).severity(), Some(Severity::Critical), "{kind}");
+        assert_eq!(none.verdict(Coverage::of(&clients)).tone(), Tone::Critical, "{kind}");
         assert!(list_text(&clients, NOW).ends_with(&format!("Clients: 1 {kind}.")), "{kind}");
     }
 }

@@ -1,7 +1,10 @@
 //! The text output of `cluster status`.
 
 use actors_operator::Roster;
-use control::cluster_health::{ClusterIssues, Coverage, Verdict};
+use control::{
+    cluster_health::{ClusterIssues, Verdict},
+    health::verdict::Coverage,
+};
 use node_host::{human, text::safe};
 use node_session::{
     render::{
@@ -16,8 +19,7 @@ use crate::orchestrator;
 
 /// The overall health, the issues, the orchestrators and the remaining details, separated by empty lines.
 pub(super) fn render(status: &Status, verbose: bool) -> String {
-    let headline =
-        headline(&status.roster.keyset.name, status.cluster_issues.verdict(status.coverage), status.coverage);
+    let headline = headline(&status.roster.keyset.name, status.verdict(), status.coverage);
     let sections = [
         headline,
         issues(&status.cluster_issues, &status.client_issues, status.coverage),

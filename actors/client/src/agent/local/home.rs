@@ -1,0 +1,110 @@
+//! Finds out whether the backups cover a user's home directory.
+//!
+//! It resolves a policy's sources and exclusions as a backup does, and reads no snapshot, so it also works offline. It
+//! does not see ignore files and marker files.
+
+use std::{sync::Arc, time::Duration};
+
+use control::{health::verdict::HomeCoverage, policy::Layers};
+use env::{
+    Env, Files,
+    local::{LocalListener, UserId},
+    run_blocking,
+};
+use protocol::{
+    path::{Path, PathBuf},
+    time::UnixMillis,
+};
+use repo::{Progress, ProtectedDirs, Rules, resolve_parents, starts_with_ignoring_case};
+use tokio::sync::Mutex;
+
+use super::saved;
+use crate::{BackupRequest, policy::Sources};
+
+/// The longest time for which a status waits for the account database and the file systems.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// A name that only a pattern for all entries of a directory matches.
+const ANY_NAME: &str = "any-entry";
+
+/// Examines one home at a time, so that a hung mount blocks only one thread.
+#[derive(Default)]
+pub(super) struct Homes {
+    turn: Arc<Mutex<()>>,
+}
+
+impl Homes {
+    /// The coverage of a user's home, if it can be determined in time. An offline agent may lack the `current` policy.
+    pub async fn coverage(
+        &self,
+        env: &Env,
+        accounts: Arc<dyn LocalListener>,
+        user: UserId,
+        current: Option<Layers>,
+        last_complete: Option<UnixMillis>,
+    ) -> Option<HomeCoverage> {
+        let followed = last_complete.and_then(|at| saved::policy_of_backup(env, at));
+        let files = env.files.clone();
+        let examine = move || {
+            let home = accounts.account(&user).ok()?.home;
+            let under = |layers: Layers| under_policy(&*files, &layers, &home);
+            let backed_up = if last_complete.is_some() { followed.map(under) } else { Some(HomeCoverage::Outside) };
+            HomeCoverage::of(backed_up, current.map(under))
+        };
+
+        let in_turn = async {
+            let turn = self.turn.clone().lock_owned().await;
+            let work = move || {
+                let _turn = turn;
+                examine()
+            };
+            run_blocking(&*env.blocking, work).await
+        };
+        tokio::select! {
+            biased;
+            coverage = in_turn => coverage,
+            () = env.clock.sleep(TIMEOUT) => None,
+        }
+    }
+}
+
+/// The part of a home that a backup under this policy stores. Blocks.
+fn under_policy(files: &dyn Files, layers: &Layers, home: &Path) -> HomeCoverage {
+    let mut request = BackupRequest::by_policy(String::new());
+    let sources = Sources::find(files, layers, &ProtectedDirs::default(), &Progress::default());
+    if sources.apply(&mut request).is_err() {
+        return HomeCoverage::Outside;
+    }
+    request.rules.ignores_case = layers.system.ignores_case();
+
+    // The home itself may be a symbolic link.
+    let mut home = resolve_parents(files, &home.join(ANY_NAME));
+    home.pop();
+    let each = request.sources.iter().map(|source| by_source(files, &request.rules, source, &home));
+    each.max().unwrap_or(HomeCoverage::Outside)
+}
+
+fn by_source(files: &dyn Files, rules: &Rules, source: &Path, real_home: &Path) -> HomeCoverage {
+    let is_within = |path: &Path, directory: &Path| {
+        path.starts_with(directory) || (rules.ignores_case && starts_with_ignoring_case(path, directory))
+    };
+    let real_source = resolve_parents(files, source);
+    if !is_within(real_home, &real_source) {
+        return if is_within(&real_source, real_home) { HomeCoverage::Partial } else { HomeCoverage::Outside };
+    }
+
+    // Patterns apply to the path by which the backup reaches the home.
+    let home: PathBuf = source.iter().chain(real_home.iter().skip(real_source.iter().count())).collect();
+    let is_excluded = |path: &Path| matches!(rules.pattern_on(source, path, true), Ok(Some((true, _))));
+    let device = |path: &Path| files.stat(path).ok().map(|found| found.device);
+    let rules_at_home = rules.path_rules.iter().rfind(|(path, _)| is_within(&home, path)).map(|(_, rules)| rules);
+    let is_skipped_mount = rules_at_home.is_some_and(|it| it.one_file_system) && device(source) != device(&home);
+
+    if is_excluded(&home) || is_skipped_mount {
+        HomeCoverage::Outside
+    } else if is_excluded(&home.join(ANY_NAME)) {
+        let has_exceptions = rules_at_home.is_some_and(|it| it.patterns.iter().any(|pattern| pattern.starts_with('!')));
+        if has_exceptions { HomeCoverage::Partial } else { HomeCoverage::Outside }
+    } else {
+        HomeCoverage::Covered
+    }
+}

@@ -1,0 +1,251 @@
+//! The verdict as a machine shows it to its own users.
+//!
+//! Invariant: while the orchestrators answer, it is their verdict. Otherwise it is their last answer, updated with the
+//! runs and the time since, and it is never green.
+
+use protocol::{
+    local::Status,
+    replicated::{HealthIssue, IssueKind, Run},
+    time::UnixMillis,
+    wire::Health,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{BEFORE_CHANGE, Grade, LastGood, MachineVerdict, Tone};
+use crate::{health::table::describe, local_users::Concern, run_outcome::RunOutcome};
+
+/// The age up to which an assessment is current. It outlasts the pause between two inquiries and their timeout.
+const CURRENT_SECS: u64 = 20;
+/// The age from which the headline says that a backup is old, if the policy has no limit.
+const OLD_AFTER_SECS: u64 = 30 * 86_400;
+
+/// The part of a machine's health that the machine may see. Texts are for admins, and may be about other machines.
+pub fn without_texts(health: Health) -> Health {
+    let last_good = LastGood::of(&health);
+    let bare = |issue| HealthIssue { text: String::new(), advice: String::new(), ..issue };
+    let issues = health.issues.into_iter().map(bare).collect();
+    let mut health = Health { issues, tags: Vec::new(), more: Default::default(), ..health };
+    if let LastGood::BeforeChange(Some(at)) = last_good {
+        health.more.set(BEFORE_CHANGE, &at);
+    }
+    health
+}
+
+/// The orchestrators' last answer to a machine about its own health. The agent saves it, and gives it to its users.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assessment {
+    /// The time of the answer, by the machine's clock.
+    pub at: UnixMillis,
+    /// The health, without the machine's report. None from an orchestrator that does not give it to a machine.
+    pub health: Option<Health>,
+    /// The start of the last backup by policy that had been reported.
+    pub reported_backup: Option<UnixMillis>,
+}
+
+impl Assessment {
+    /// The extension of a status that has it.
+    pub const EXTENSION: u32 = 4;
+
+    /// Records an answer.
+    pub fn new(at: UnixMillis, mut health: Option<Health>) -> Self {
+        let report = health.as_mut().and_then(|health| health.report.take());
+        let reported_backup = report.and_then(|(_, report)| report.backup).map(|run| run.at);
+        Self { at, health, reported_backup }
+    }
+}
+
+/// How much of a user's home directory the backups cover. Variants may only be appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum HomeCoverage {
+    /// It is in no source, or it is excluded.
+    Outside,
+    /// The policy covers it, but no backup has followed that policy yet.
+    Pending,
+    /// Only some directories in it are covered.
+    Partial,
+    /// It is covered, apart from the exclusions within it.
+    Covered,
+}
+
+impl HomeCoverage {
+    /// The extension of a status that has it.
+    pub const EXTENSION: u32 = 6;
+
+    /// Combines the coverage by the policy of the last complete backup with that by the current one.
+    pub fn of(backed_up: Option<Self>, planned: Option<Self>) -> Option<Self> {
+        match (backed_up, planned) {
+            (Some(Self::Outside), Some(Self::Partial | Self::Covered)) => Some(Self::Pending),
+            _ => backed_up.into_iter().chain(planned).min(),
+        }
+    }
+
+    /// The name on which scripts match.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Outside => "outside",
+            Self::Pending => "pending",
+            Self::Partial => "partial",
+            Self::Covered => "covered",
+        }
+    }
+}
+
+/// What a machine knows of the orchestrators' verdict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Knowledge {
+    /// They have just given it.
+    Current,
+    /// They answer, but their release gives a machine only its holds and its damage.
+    Limited,
+    /// They last answered at this time.
+    AsOf(UnixMillis),
+    /// No answer is known.
+    Absent,
+}
+
+/// The one thing that a user most needs to know.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Headline {
+    /// The machine is late.
+    Late,
+    /// It has another critical issue.
+    Unprotected,
+    /// It has a warning, and its last backup failed or was empty.
+    Failed,
+    /// It has another warning.
+    NeedsAttention,
+    /// It has no complete snapshot yet.
+    NotYet,
+    /// It is good, but this user's home is not fully covered.
+    Home(HomeCoverage),
+    /// It is good only because its policy has no age limit.
+    Old,
+    /// It is good as far as it knows, without a current answer from the orchestrators.
+    Unconfirmed,
+    /// It is good.
+    BackedUp,
+}
+
+/// The verdict on a machine, for one of its users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalVerdict {
+    /// The verdict on the machine.
+    pub machine: MachineVerdict,
+    /// The age of the knowledge behind it.
+    pub knowledge: Knowledge,
+    /// The coverage of the user's home, if the agent could determine it.
+    pub home: Option<HomeCoverage>,
+    /// The heading.
+    pub headline: Headline,
+    /// Whether it is worth a desktop notification.
+    pub is_urgent: bool,
+}
+
+impl LocalVerdict {
+    /// Judges an agent's status.
+    pub fn of(status: &Status, now: UnixMillis) -> Self {
+        let assessment: Option<Assessment> = status.more.read("status", Assessment::EXTENSION).ok().flatten();
+        let home = status.more.read("status", HomeCoverage::EXTENSION).ok().flatten();
+        let is_current = |at: UnixMillis| status.is_connected && at.0.abs_diff(now.0) <= CURRENT_SECS * 1000;
+        let knowledge = match &assessment {
+            None => Knowledge::Absent,
+            Some(assessment) if !is_current(assessment.at) => Knowledge::AsOf(assessment.at),
+            Some(Assessment { health: None, .. }) => Knowledge::Limited,
+            Some(_) => Knowledge::Current,
+        };
+
+        let mut health = assessment.as_ref().and_then(|it| it.health.clone()).unwrap_or_default();
+        add_later_runs(&mut health, assessment.as_ref(), status);
+        if knowledge != Knowledge::Current {
+            add_own_findings(&mut health, status, now);
+        }
+        let mut machine = MachineVerdict::of(&health);
+        // Releases up to 0.4.0 do not give the reason of a hold, which may be ransomware.
+        if assessment.is_none_or(|it| it.health.is_none()) && Concern::of(status) == Some(Concern::Held) {
+            machine.last_good = LastGood::BeforeChange(None);
+        }
+
+        let has_limit = health.overdue_secs.is_some() || status.late_from.is_some();
+        let is_old = !has_limit && health.newest.is_some_and(|at| at.plus_secs(OLD_AFTER_SECS) < now);
+        let headline = match machine.grade {
+            Grade::Late => Headline::Late,
+            Grade::Critical | Grade::Revoked => Headline::Unprotected,
+            Grade::Warning if status.backup.and_then(issue_of_run).is_some() => Headline::Failed,
+            Grade::Warning => Headline::NeedsAttention,
+            Grade::New => Headline::NotYet,
+            Grade::Good | Grade::Unknown => match home {
+                Some(home) if home != HomeCoverage::Covered => Headline::Home(home),
+                _ if is_old => Headline::Old,
+                _ if knowledge != Knowledge::Current => Headline::Unconfirmed,
+                _ => Headline::BackedUp,
+            },
+        };
+        let is_urgent = is_urgent(&health, status, now);
+        Self { machine, knowledge, home, headline, is_urgent }
+    }
+
+    /// The colour of the heading.
+    pub fn tone(&self) -> Tone {
+        match self.headline {
+            Headline::Home(HomeCoverage::Outside) | Headline::Old => Tone::Warning,
+            Headline::Home(_) | Headline::Unconfirmed => Tone::Neutral,
+            _ => self.machine.tone(),
+        }
+    }
+}
+
+/// Applies the runs of which the orchestrators did not know when they answered.
+fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: &Status) {
+    let answered_at = assessment.filter(|it| it.health.is_some()).map(|it| it.at);
+    let reported_backup = assessment.and_then(|it| it.reported_backup);
+    if status.last_complete > answered_at {
+        remove_issues_that_a_backup_ends(health);
+    }
+    if status.last_complete > reported_backup {
+        health.newest = health.newest.max(status.last_complete);
+    }
+
+    let unreported = status.backup.filter(|run| Some(run.at) != reported_backup);
+    add(health, unreported.and_then(issue_of_run));
+}
+
+/// Adds what the machine can find out without the orchestrators.
+fn add_own_findings(health: &mut Health, status: &Status, now: UnixMillis) {
+    let late_from = health.newest.zip(health.overdue_secs).map(|(newest, limit)| newest.plus_secs(limit));
+    // The agent's limit is from the newest policy, but a machine without an agent has none.
+    let is_late = status.late_from.or(late_from).is_some_and(|from| from < now);
+    add(health, is_late.then_some(IssueKind::Late));
+    add(health, Concern::of(status).map(Concern::kind));
+}
+
+fn issue_of_run(run: Run) -> Option<IssueKind> {
+    match RunOutcome::of(&run) {
+        RunOutcome::Failed(_) | RunOutcome::Interrupted => Some(IssueKind::Failing),
+        RunOutcome::Empty => Some(IssueKind::Empty),
+        // Whether unread files are an issue depends on the policy, so the orchestrators decide it.
+        RunOutcome::Complete | RunOutcome::Incomplete => None,
+    }
+}
+
+/// Adds an issue with its usual severity, unless the orchestrators have found it too.
+fn add(health: &mut Health, kind: Option<IssueKind>) {
+    let Some(kind) = kind.filter(|kind| health.issues.iter().all(|issue| issue.kind != *kind)) else { return };
+    let severity = describe(kind.clone()).severity;
+    health.issues.push(HealthIssue { kind, severity, text: String::new(), advice: String::new() });
+}
+
+fn remove_issues_that_a_backup_ends(health: &mut Health) {
+    health.issues.retain(|issue| !describe(issue.kind.clone()).ends_with_backup);
+}
+
+/// A critical issue is urgent, unless a running backup is about to end it, as after a holiday.
+fn is_urgent(health: &Health, status: &Status, now: UnixMillis) -> bool {
+    if status.running.is_some_and(|backup| backup.waits.is_none()) {
+        let mut afterwards = health.clone();
+        remove_issues_that_a_backup_ends(&mut afterwards);
+        return MachineVerdict::of(&afterwards).is_critical();
+    }
+    // Snapshots that were made by hand reduce an overdue backup by policy to a warning.
+    let verdict = MachineVerdict::of(health);
+    verdict.is_critical() || (verdict.needs_attention() && status.is_late(now))
+}

@@ -1,0 +1,250 @@
+//! The verdict on one machine. Commands, pages, the report, metrics and notifications only render it.
+//!
+//! Invariant: it follows from a `Health` alone, which orchestrators of earlier releases send too. `local` derives that
+//! `Health` on the machine itself.
+
+mod local;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+
+use protocol::{
+    replicated::{HealthIssue, IssueKind, Severity},
+    time::UnixMillis,
+    wire::{ClientStatus, Health, MachineReport},
+};
+
+pub use self::local::{Assessment, Headline, HomeCoverage, Knowledge, LocalVerdict, without_texts};
+use super::table::describe;
+
+/// The extension of a `Health` that has the time of the held snapshot from before a sudden change.
+pub(super) const BEFORE_CHANGE: u32 = 8;
+
+/// The groups of machines, in the order in which they need attention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Grade {
+    /// Its newest snapshot is too old.
+    Late,
+    /// It has another critical issue.
+    Critical,
+    /// Its worst issue is a warning.
+    Warning,
+    /// It has no complete snapshot yet.
+    New,
+    /// The orchestrator is too old to judge health.
+    Unknown,
+    /// It has a complete snapshot, and nothing needs attention.
+    Good,
+    /// It is permanently revoked, so no backups are expected.
+    Revoked,
+}
+
+/// How much attention something needs, the most first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    /// Something is not protected.
+    Critical,
+    /// Somebody should look.
+    Warning,
+    /// It is neither good nor bad news.
+    Neutral,
+    /// All is well.
+    Good,
+}
+
+impl Tone {
+    /// The name of its class in stylesheets.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Neutral => "neutral",
+            Self::Good => "good",
+        }
+    }
+
+    /// The tone of an issue with this severity.
+    pub fn of(severity: Severity) -> Self {
+        match severity {
+            Severity::Critical => Self::Critical,
+            Severity::Warning => Self::Warning,
+            Severity::Info => Self::Neutral,
+        }
+    }
+}
+
+/// The newest snapshot that is complete, undamaged and not suspected to be the work of ransomware.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastGood {
+    /// There is none.
+    Never,
+    /// It is the newest complete and undamaged snapshot.
+    Newest(UnixMillis),
+    /// It is held, because later snapshots have replaced most of its data. Older orchestrators do not give its time.
+    BeforeChange(Option<UnixMillis>),
+}
+
+impl LastGood {
+    fn of(health: &Health) -> Self {
+        let is_change = |issue: &HealthIssue| issue.kind == IssueKind::Held && issue.severity == Severity::Critical;
+        if health.issues.iter().any(is_change) {
+            return Self::BeforeChange(health.more.read("health", BEFORE_CHANGE).ok().flatten());
+        }
+        health.newest.map_or(Self::Never, Self::Newest)
+    }
+
+    /// Its time, if that is known.
+    pub fn time(self) -> Option<UnixMillis> {
+        match self {
+            Self::Never => None,
+            Self::Newest(at) => Some(at),
+            Self::BeforeChange(at) => at,
+        }
+    }
+
+    /// The words that stand in for a missing time. `never` is the caller's word for a machine without snapshots.
+    pub fn placeholder(self, never: &str) -> &str {
+        if self == Self::Never { never } else { "see the hold" }
+    }
+}
+
+/// The summary of a machine's health.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MachineVerdict {
+    /// Its group.
+    pub grade: Grade,
+    /// The kinds of its warnings and critical issues, the worst first.
+    pub issues: Vec<IssueKind>,
+    /// Its last good backup.
+    pub last_good: LastGood,
+    /// Whether it has a complete snapshot and no critical issue.
+    pub is_protected: bool,
+    /// Whether a critical issue stops its backups.
+    pub is_blocked: bool,
+    /// Whether nothing is scheduled on it, so that it is backed up only when somebody starts a backup.
+    pub is_manual: bool,
+    /// Whether the alerts about it are silenced.
+    pub is_silenced: bool,
+}
+
+impl MachineVerdict {
+    /// Sums up a machine's health.
+    pub fn of(health: &Health) -> Self {
+        let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
+        let stops_backups =
+            |issue: &HealthIssue| issue.severity == Severity::Critical && describe(issue.kind.clone()).stops_backups;
+        let mut serious: Vec<&HealthIssue> = health.issues.iter().filter(|it| it.severity > Severity::Info).collect();
+        serious.sort_by_key(|issue| (Reverse(issue.severity), issue.kind.clone()));
+
+        let grade = match serious.first() {
+            Some(worst) if worst.severity == Severity::Warning => Grade::Warning,
+            Some(worst) if worst.kind == IssueKind::Late => Grade::Late,
+            Some(_) => Grade::Critical,
+            None if health.newest.is_none() => Grade::New,
+            None => Grade::Good,
+        };
+        Self {
+            grade,
+            issues: serious.iter().map(|issue| issue.kind.clone()).collect(),
+            last_good: LastGood::of(health),
+            is_protected: health.newest.is_some() && grade > Grade::Critical,
+            is_blocked: health.issues.iter().any(stops_backups),
+            is_manual: has(IssueKind::Manual),
+            is_silenced: has(IssueKind::Silenced),
+        }
+    }
+
+    /// The verdict on a listed client.
+    pub fn of_client(client: &ClientStatus) -> Self {
+        match client.health() {
+            _ if client.is_ended() => Self::unjudged(Grade::Revoked, client.newest),
+            None => Self::unjudged(Grade::Unknown, client.newest),
+            Some(health) => Self::of(&health),
+        }
+    }
+
+    /// The verdict on a machine in a report.
+    pub fn of_report(machine: &MachineReport) -> Self {
+        machine.health.as_ref().map_or_else(|| Self::unjudged(Grade::Revoked, None), Self::of)
+    }
+
+    fn unjudged(grade: Grade, newest: Option<UnixMillis>) -> Self {
+        Self { grade, is_protected: false, ..Self::of(&Health { newest, ..Health::default() }) }
+    }
+
+    /// The verdict in one word, on which scripts match. For a machine that needs attention, it is the worst issue.
+    pub fn word(&self) -> &str {
+        match self.grade {
+            Grade::Late | Grade::Critical | Grade::Warning => self.issues.first().map_or("", IssueKind::name),
+            Grade::New => "new",
+            Grade::Unknown => "unknown",
+            Grade::Good => "good",
+            Grade::Revoked => "revoked",
+        }
+    }
+
+    /// The colour in which it is shown.
+    pub fn tone(&self) -> Tone {
+        match self.grade {
+            Grade::Late | Grade::Critical => Tone::Critical,
+            Grade::Warning => Tone::Warning,
+            Grade::Good if !self.is_manual => Tone::Good,
+            Grade::Good | Grade::New | Grade::Unknown | Grade::Revoked => Tone::Neutral,
+        }
+    }
+
+    /// Whether it has a critical issue.
+    pub fn is_critical(&self) -> bool {
+        self.grade <= Grade::Critical
+    }
+
+    /// Whether it has a warning or a critical issue.
+    pub fn needs_attention(&self) -> bool {
+        self.grade <= Grade::Warning
+    }
+}
+
+/// The verdicts on all machines that are expected to back up, counted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Coverage {
+    /// The machines that are protected.
+    pub protected: u64,
+    /// The machines that are not permanently revoked.
+    pub total: u64,
+    /// The machines that need attention.
+    pub with_issues: u64,
+    /// The machines with a critical issue.
+    pub critical: u64,
+    /// Those of them that are late.
+    pub late: u64,
+    /// Those of them whose backups are stopped.
+    pub blocked: u64,
+    /// The protected machines on which nothing is scheduled.
+    pub manual: u64,
+}
+
+impl Coverage {
+    /// Counts the clients. Returns `None` if the orchestrator did not report the health of all of them.
+    pub fn of(clients: &[ClientStatus]) -> Option<Self> {
+        Self::count(clients.iter().map(MachineVerdict::of_client))
+    }
+
+    /// Counts verdicts. Returns `None` if one is unknown.
+    pub fn count(verdicts: impl Iterator<Item = MachineVerdict>) -> Option<Self> {
+        let mut coverage = Self::default();
+        for verdict in verdicts.filter(|verdict| verdict.grade != Grade::Revoked) {
+            if verdict.grade == Grade::Unknown {
+                return None;
+            }
+            coverage.total += 1;
+            coverage.protected += u64::from(verdict.is_protected);
+            coverage.with_issues += u64::from(verdict.needs_attention());
+            coverage.critical += u64::from(verdict.is_critical());
+            coverage.late += u64::from(verdict.grade == Grade::Late);
+            coverage.blocked += u64::from(verdict.is_blocked);
+            coverage.manual += u64::from(verdict.is_protected && verdict.is_manual);
+        }
+        Some(coverage)
+    }
+}

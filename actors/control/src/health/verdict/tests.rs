@@ -1,0 +1,127 @@
+use protocol::{
+    local::Status,
+    replicated::{
+        Cause, Run,
+        Severity::{Critical, Info, Warning},
+    },
+    wire::RunningBackup,
+};
+
+use super::*;
+use crate::local_users::Concern;
+
+const BACKED_UP: UnixMillis = UnixMillis(1_799_999_000_000);
+const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+const DAY: u64 = 86_400;
+
+fn health(kind: IssueKind, severity: Severity) -> Health {
+    let issue = HealthIssue { kind, severity, text: "Secret.".into(), advice: "Secret.".into() };
+    Health { newest: Some(BACKED_UP), issues: vec![issue], ..Health::default() }
+}
+
+fn good() -> Health {
+    health(IssueKind::Missed, Info)
+}
+
+/// The status of an agent of 0.4.0 after a complete backup.
+fn unassessed() -> Status {
+    let backup = Some(Run { at: BACKED_UP, files: 3, ..Run::default() });
+    Status { is_connected: true, last_complete: Some(BACKED_UP), backup, ..Status::default() }
+}
+
+/// The status of an agent that has received this answer just now.
+fn assessed(health: Health) -> Status {
+    let assessment = Assessment { at: NOW, health: Some(without_texts(health)), reported_backup: Some(BACKED_UP) };
+    let mut status = unassessed();
+    status.more.set(Assessment::EXTENSION, &assessment);
+    status
+}
+
+#[test]
+fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
+    for kind in IssueKind::ALL.into_iter().chain([IssueKind::from("from_a_later_release")]) {
+        for severity in [Info, Warning, Critical] {
+            let health = health(kind.clone(), severity);
+            let of_admin = MachineVerdict::of(&health);
+            assert_eq!(of_admin.is_protected, severity != Critical, "{kind}");
+
+            let status = assessed(health);
+            let online = LocalVerdict::of(&status, NOW);
+            assert_eq!(online.machine, of_admin);
+            assert_eq!(online.headline == Headline::BackedUp, severity == Info, "{kind}");
+            assert_eq!(online.is_urgent, severity == Critical, "{kind}");
+
+            let offline = LocalVerdict::of(&status, NOW.plus_secs(DAY));
+            assert_eq!(offline.machine, of_admin);
+            assert_eq!(offline.knowledge, Knowledge::AsOf(NOW));
+            assert_ne!(offline.tone(), Tone::Good);
+        }
+    }
+}
+
+#[test]
+fn newest_snapshot_is_not_the_last_good_one_after_a_sudden_change() {
+    let mut held = health(IssueKind::Held, Critical);
+    assert_eq!(MachineVerdict::of(&held).last_good, LastGood::BeforeChange(None));
+    held.more.set(BEFORE_CHANGE, &UnixMillis(5));
+    let for_machine = without_texts(held);
+    assert_eq!(MachineVerdict::of(&for_machine).last_good.time(), Some(UnixMillis(5)));
+    assert!(!format!("{for_machine:?}").contains("Secret"));
+}
+
+#[test]
+fn offline_machine_updates_the_last_answer_with_its_runs_and_the_time() {
+    let later = NOW.plus_secs(DAY);
+    let word = |status: &Status| LocalVerdict::of(status, later).machine.word().to_owned();
+    let run = Run { at: later, files: 3, ..Run::default() };
+    let after_backup = |health| Status { backup: Some(run), last_complete: Some(later), ..assessed(health) };
+    assert_eq!(word(&after_backup(health(IssueKind::StorageFull, Critical))), "good");
+    assert_eq!(word(&after_backup(health(IssueKind::Held, Critical))), "held");
+
+    let failed = Run { failed: Some(Cause::BEFORE), ..run };
+    assert_eq!(word(&Status { backup: Some(failed), ..assessed(good()) }), "failing");
+    assert_eq!(word(&Status { backup: Some(Run { files: 0, ..run }), ..assessed(good()) }), "empty");
+    assert_eq!(word(&Status { late_from: Some(NOW), ..assessed(good()) }), "late");
+    assert_eq!(word(&assessed(Health { overdue_secs: Some(DAY), ..good() })), "late");
+    assert_eq!(LocalVerdict::of(&assessed(good()), NOW.plus_secs(30 * DAY)).headline, Headline::Old);
+}
+
+#[test]
+fn older_agents_and_orchestrators_still_warn_but_do_not_confirm() {
+    let mut of_old_orchestrator = unassessed();
+    of_old_orchestrator.more.set(Assessment::EXTENSION, &Assessment::new(NOW, None));
+    for status in [unassessed(), of_old_orchestrator] {
+        assert_eq!(LocalVerdict::of(&status, NOW).headline, Headline::Unconfirmed);
+        for concern in [Concern::Held, Concern::Damaged, Concern::CheckFailed] {
+            let status = Concern::attach(Some(concern), status.clone());
+            let verdict = LocalVerdict::of(&status, NOW).machine;
+            assert_eq!(verdict.issues, [concern.kind()]);
+            assert_eq!(verdict.last_good.time().is_none(), concern == Concern::Held);
+        }
+    }
+    assert_eq!(LocalVerdict::of(&Status::default(), NOW).headline, Headline::NotYet);
+}
+
+#[test]
+fn backup_in_progress_postpones_the_notification_of_lateness_but_not_of_ransomware() {
+    let is_urgent = |kind, waits| {
+        let running = Some(RunningBackup { waits, ..RunningBackup::default() });
+        LocalVerdict::of(&Status { running, ..assessed(health(kind, Critical)) }, NOW).is_urgent
+    };
+    assert!(!is_urgent(IssueKind::Late, None));
+    assert!(is_urgent(IssueKind::Late, Some((Cause::UNREACHABLE, NOW))));
+    assert!(is_urgent(IssueKind::Held, None));
+}
+
+#[test]
+fn protected_machines_have_a_snapshot_and_no_critical_issue() {
+    let machines = [
+        good(),
+        health(IssueKind::Failing, Warning),
+        health(IssueKind::Late, Critical),
+        health(IssueKind::Quota, Critical),
+        Health::default(),
+    ];
+    let expected = Coverage { protected: 2, total: 5, with_issues: 3, critical: 2, late: 1, blocked: 1, manual: 0 };
+    assert_eq!(Coverage::count(machines.iter().map(MachineVerdict::of)), Some(expected));
+}
