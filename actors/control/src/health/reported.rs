@@ -9,6 +9,7 @@ use super::{Case, table::new_issue};
 use crate::{
     advice::Cure,
     policy::{self, FileErrors, FsSnapshot},
+    run_outcome::RunOutcome,
 };
 
 const MOVE_OR_DUMP: &str = "Otherwise move the files to Btrfs, LVM or ZFS, or dump them with a hook and exclude them. The \
@@ -73,7 +74,7 @@ impl Case<'_> {
                     let text = format!("The last backup failed: {why}.");
                     issues.push(HealthIssue { severity, ..new_issue(IssueKind::Failing, text, advice) })
                 }
-                None if run.files == 0 => {
+                None if RunOutcome::of(&run) == RunOutcome::Empty => {
                     let advice = format!(
                         "Check that the disk is mounted. {} shows why a file is excluded.",
                         Cure::TestPolicy(&self.word())
