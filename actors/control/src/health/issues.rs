@@ -97,7 +97,12 @@ pub fn unreported(target: &str) -> HealthIssue {
 /// A prune run in this storage has stopped early.
 pub fn prune_stopped(storage: &str, problem: &str) -> HealthIssue {
     let text = format!("Pruning of {storage:?} has stopped: {problem}");
-    let advice = format!("No space is freed until that is fixed. {} tries again.", Cure::Prune(storage));
+    let advice = format!(
+        "No space is freed until that is fixed. {prune} tries again, and this warning ends with that run, which \
+         may wait a day. If no restore is running, {prune_now} does not wait.",
+        prune = Cure::Prune(storage),
+        prune_now = Cure::PruneNow(storage)
+    );
     new_issue(IssueKind::Prune, text, advice)
 }
 
@@ -127,8 +132,8 @@ pub fn archived(example: &str) -> HealthIssue {
     let text =
         format!("A storage has moved objects to an archive class, such as {example}. They cannot be restored now.");
     let advice = format!(
-        "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, \
-         run {}.",
+        "Remove the bucket's transition rule and thaw the objects. If they are archived on purpose, run {}. The leader \
+         tries to read them again every hour.",
         Cure::AllowArchive
     );
     new_issue(IssueKind::Archived, text, advice)
