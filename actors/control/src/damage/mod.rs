@@ -59,7 +59,9 @@ impl SuspectSet {
             ObjectPrefix::Index(_) => self.segments.get_mut(&key.name),
             ObjectPrefix::Snapshot(client) => self.private.get_mut(&client).and_then(|private| private.get_mut(key)),
         };
-        entry.into_iter().for_each(|entry| entry.suspect.is_missing = false);
+        if let Some(entry) = entry {
+            entry.suspect.is_missing = false;
+        }
     }
 
     /// The names of a client's suspect commits.
@@ -100,9 +102,9 @@ impl SuspectSet {
                 private.insert(key, entry);
                 // Evict the oldest. `view` flags a full list as possibly incomplete.
                 if private.len() > limits::SUSPECTS_PRIVATE_MAX
-                    && let Some(first) = private.iter().min_by_key(|(_, entry)| entry.epoch).map(|(key, _)| *key)
+                    && let Some(oldest) = private.iter().min_by_key(|(_, entry)| entry.epoch).map(|(key, _)| *key)
                 {
-                    private.remove(&first);
+                    private.remove(&oldest);
                 }
             }
         }
@@ -146,25 +148,28 @@ impl SuspectSet {
             epoch: entry.epoch,
             is_segment,
         };
+
         let mut listed: Vec<SuspectObject> = self.packs.values().map(|pack| object(pack, false)).collect();
         let shared = self.segments.iter().filter(|(_, segment)| segment.own.is_none());
         listed.extend(shared.map(|(name, segment)| object(segment, uses(name))));
+
         // A client cannot depend on another client's unpublished segments.
         let own = self.segments.values().filter(|segment| segment.own == Some(*client));
         let mut own: Vec<SuspectObject> = own.map(|segment| object(segment, true)).collect();
         // Keep only the newest: any one of them already tells the client that the index is incomplete.
         own.sort_by_key(|segment| segment.epoch);
         listed.extend(own.split_off(own.len().saturating_sub(limits::SUSPECT_SEGMENTS_MAX)));
-        let private = self.private.get(client).into_iter().flat_map(BTreeMap::values);
-        let mut private: Vec<SuspectObject> = private.map(|entry| object(entry, false)).collect();
+
+        let commits = self.private.get(client).into_iter().flat_map(BTreeMap::values);
+        let mut commits: Vec<SuspectObject> = commits.map(|entry| object(entry, false)).collect();
         // Older entries may have been evicted from a full list. Flag the oldest like a lost segment, which tells the
         // client that the extent of the loss is unknown.
-        if private.len() >= limits::SUSPECTS_PRIVATE_MAX
-            && let Some(first) = private.iter_mut().min_by_key(|object| object.epoch)
+        if commits.len() >= limits::SUSPECTS_PRIVATE_MAX
+            && let Some(oldest) = commits.iter_mut().min_by_key(|object| object.epoch)
         {
-            first.is_segment = true;
+            oldest.is_segment = true;
         }
-        listed.extend(private);
+        listed.extend(commits);
         listed
     }
 }

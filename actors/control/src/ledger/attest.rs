@@ -135,25 +135,27 @@ impl Ledger {
         &mut self,
         client: &ClientId,
         repository: &RepositoryId,
-        found: &Attest,
+        result: &Attest,
     ) -> Result<(), Failure> {
         let epoch =
             self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository).map(|(_, reuse)| reuse.epoch).max();
         let holder = self.holder(client)?;
         let chain = holder.chains.get(repository);
         let newest = chain.and_then(Chain::newest).map_or(0, |newest| newest.commit.sequence);
-        let lacking: BTreeSet<SnapshotId> = found.lacking.iter().map(|lacking| lacking.snapshot).collect();
-        let known = chain.into_iter().flat_map(|chain| chain.snapshots.values());
-        let known = known.filter(|snapshot| lacking.contains(&snapshot.id)).take(lacking.len()).count();
-        if known < found.lacking.len() || found.through > newest || found.epoch > epoch.unwrap_or(0) {
+
+        let lacking: BTreeSet<SnapshotId> = result.lacking.iter().map(|lacking| lacking.snapshot).collect();
+        let snapshots = chain.into_iter().flat_map(|chain| chain.snapshots.values());
+        let known_count = snapshots.filter(|snapshot| lacking.contains(&snapshot.id)).take(lacking.len()).count();
+        if known_count < result.lacking.len() || result.through > newest || result.epoch > epoch.unwrap_or(0) {
             return Err(Failure::invalid("the attestation result refers to snapshots that this client does not have"));
         }
+
         let visible = chain.into_iter().flat_map(Chain::visible).map(|snapshot| snapshot.id);
         let visible: BTreeSet<SnapshotId> = visible.filter(|id| lacking.contains(id)).take(lacking.len()).collect();
-        let known = holder.keeping.attests.entry(*repository).or_default();
-        if (found.epoch, found.through) >= (known.epoch, known.through) {
-            known.clone_from(found);
-            known.lacking.retain(|lacking| visible.contains(&lacking.snapshot));
+        let recorded = holder.keeping.attests.entry(*repository).or_default();
+        if (result.epoch, result.through) >= (recorded.epoch, recorded.through) {
+            recorded.clone_from(result);
+            recorded.lacking.retain(|lacking| visible.contains(&lacking.snapshot));
         }
         Ok(())
     }
@@ -265,20 +267,22 @@ impl Ledger {
             let attest = holder.keeping.attests.get(repository);
             let lacking = self.lacking(holder, repository);
             protection.lacking += lacking.len() as u64;
+
             for snapshot in chain.visible().rev().filter(|snapshot| snapshot.commit.complete) {
                 let at = Some(self.time.corrected(snapshot.at).min(snapshot.taken_at()));
                 if lacking.iter().any(|lacking| lacking.snapshot == snapshot.id) {
                     newest_lacking = newest_lacking.max(at);
                     continue;
                 }
+
                 let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
-                let counts = |attest: &Attest| {
+                let is_current = |attest: &Attest| {
                     reuse.is_none_or(|it| it.has_room() && attest.epoch >= it.suspects.newest_shared())
                 };
                 if at > protection.newest {
                     protection.newest = at;
                     protection.is_present =
-                        attest.is_some_and(|it| counts(it) && it.through >= snapshot.commit.sequence);
+                        attest.is_some_and(|it| is_current(it) && it.through >= snapshot.commit.sequence);
                 }
                 // Whatever was committed before the newest backup was also taken before it.
                 if snapshot.imported().is_none() {
@@ -326,17 +330,20 @@ impl Ledger {
         if !self.is_due(client, holder, repository, epoch) {
             return None;
         }
-        let known = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
-        let mut found = known.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
+
+        let recorded = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
+        let mut found = recorded.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
         let covered: Vec<&SnapshotRecord> = attestable(chain).collect();
         let covered = || covered.iter().copied();
         // Snapshots after `through` are attested again: an undelete may have lowered it.
         let attested = covered().filter(|snapshot| snapshot.commit.sequence <= found.through);
-        let there: BTreeSet<SnapshotId> = attested.map(|snapshot| snapshot.id).collect();
-        found.lacking.retain(|lacking| there.contains(&lacking.snapshot));
+        let attested_ids: BTreeSet<SnapshotId> = attested.map(|snapshot| snapshot.id).collect();
+        found.lacking.retain(|lacking| attested_ids.contains(&lacking.snapshot));
         let lacking: BTreeSet<SnapshotId> = found.lacking.iter().map(|lacking| lacking.snapshot).collect();
+
         let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > found.through;
         let fresh: Vec<SnapshotRecord> = covered().filter(is_new).take(AT_ONCE).cloned().collect();
+
         let again = covered().rev().filter(|snapshot| lacking.contains(&snapshot.id));
         let mut again: Vec<SnapshotRecord> =
             if found.again && fresh.is_empty() { again.cloned().collect() } else { Vec::new() };
@@ -347,8 +354,9 @@ impl Ledger {
         // No returned data completes a snapshot without its commit, so those must not use up the checks.
         again.sort_by_key(|snapshot| reuse.is_suspect(&ObjectPrefix::Snapshot(*client).object(snapshot.commit.object)));
         again.truncate(AT_ONCE);
-        let mut whole = covered().rev().filter(|one| !is_new(one) && !lacking.contains(&one.id));
-        let base = whole.next().cloned();
+
+        let mut intact = covered().rev().filter(|snapshot| !is_new(snapshot) && !lacking.contains(&snapshot.id));
+        let base = intact.next().cloned();
         Some(Unattested { domain, keepers: holder.keeping.keepers.clone(), base, fresh, again, found })
     }
 }

@@ -27,7 +27,7 @@ impl Ledger {
     }
 
     /// Decodes a wrapped command, and refuses it unless the key certificate is its client's current one.
-    pub(super) fn unwrap(&self, certificate_number: u64, command: &Blob) -> Result<Command, Failure> {
+    pub(super) fn unwrap_command(&self, certificate_number: u64, command: &Blob) -> Result<Command, Failure> {
         let command: Command = codec::decode("command", &command.0).map_err(refused)?;
         self.check_cluster_version(&command)?;
         let client =

@@ -43,6 +43,7 @@ impl Machines {
             probe::sometimes("a machine says again that it is there");
             return self.clones_of(next, now);
         }
+
         // Forget clones that have gone silent, so that a later disk rollback is not mistaken for a clone.
         self.shared = self.shared.filter(|_| self.are_shared(now));
         let index = self.known.iter().position(|known| last.is_some() && known.markers.last() == last.as_ref());
@@ -58,10 +59,12 @@ impl Machines {
                 Known { markers: Vec::new(), machine, missed: 0 }
             }
         };
+
         known.markers.push(*next);
         known.markers.drain(..known.markers.len().saturating_sub(limits::MARKERS_KEPT));
         known.machine = Machine { host: host.clone(), seen: now, ..known.machine };
         known.missed = 0;
+
         self.known.iter_mut().for_each(|other| other.missed = other.missed.saturating_add(1));
         self.known.push(known);
         self.known.drain(..self.known.len().saturating_sub(limits::MACHINES_MAX));

@@ -63,18 +63,20 @@ impl Ledger {
                 self.cluster_version()
             )));
         }
-        let mut speak: BTreeSet<PublicKey> = BTreeSet::new();
+
+        let mut supporters: BTreeSet<PublicKey> = BTreeSet::new();
         for signed in statements {
             let statement = Statement::open(signed, &self.cluster).map_err(refused)?;
             if statement.levels.speaks(level) {
-                speak.insert(signed.author);
+                supporters.insert(signed.author);
             }
         }
+
         let roster = self.keyset.iter().flat_map(|admitted| &admitted.keyset.orchestrators);
         let mut count = 0;
         for orchestrator in roster {
             count += 1;
-            if !speak.contains(&orchestrator.key) {
+            if !supporters.contains(&orchestrator.key) {
                 return Err(Failure::invalid(format!(
                     "{} has not reported that it supports cluster version {level}: upgrade it first",
                     orchestrator.name
@@ -84,6 +86,7 @@ impl Ledger {
         if count == 0 {
             return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
+
         self.later.level = level;
         self.later.changed = self.applied;
         self.record_act(Act::ClusterVersion(level));

@@ -150,6 +150,7 @@ fn disposition_after(
     let forgotten = |by| Ok(Some(Disposition::Forgotten(Forgotten { at, by, purged: None })));
     let refuse = |why: &str| Err(Failure::invalid(format!("snapshot {} {why}", id.short())));
     let is_purged = disposition.is_some_and(|disposition| disposition.is_purged());
+
     match (action, disposition) {
         (DispositionAction::Forget | DispositionAction::ForgetNow, Some(Disposition::Pinned)) => {
             refuse("is pinned: an admin can remove the pin with `nuthatch snapshot unpin`")
@@ -186,6 +187,7 @@ impl Ledger {
         if (cluster, incarnation) != (self.cluster, self.incarnation) {
             return Err(Failure::denied("this statement was signed for another cluster, or before a rebuild"));
         }
+
         let admin = self.admin_name(&signed.author);
         let is_admin = admin.is_some();
         let by = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
@@ -193,6 +195,7 @@ impl Ledger {
         if !is_admin && matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin) {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
         }
+
         let at = self.cluster_time();
         let holder = self.holder(&client)?;
         if holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
@@ -203,6 +206,7 @@ impl Ledger {
                 "somebody else changed this client's snapshots in the meantime: run the command again",
             ));
         }
+
         let mut wanted: BTreeSet<SnapshotId> = snapshots.into_iter().collect();
         let mut changes = Vec::new();
         for (repository, chain) in &holder.chains {
@@ -215,6 +219,7 @@ impl Ledger {
         if let Some(unknown) = wanted.first() {
             return Err(Failure::not_found(format!("this client has no snapshot {}", unknown.short())));
         }
+
         changes.iter().for_each(|(repository, sequence, disposition)| {
             holder.set_disposition(repository, *sequence, *disposition)
         });
@@ -341,6 +346,7 @@ impl Ledger {
         if was.statements.iter().any(|(number, statement)| now.statements.get(number) != Some(statement)) {
             return Some("has different statements about its snapshots");
         }
+
         let mut actions: BTreeMap<SnapshotId, Vec<DispositionAction>> = BTreeMap::new();
         for (number, (signed, person)) in now.statements.range(was.statements.len() as u64 + 1..) {
             let expected = (self.cluster, self.incarnation, now.enrollment.client, *number);
@@ -351,6 +357,7 @@ impl Ledger {
             };
             statement.snapshots.iter().for_each(|id| actions.entry(*id).or_default().push(statement.action));
         }
+
         let is_explained = |(repository, chain): (&RepositoryId, &Chain)| {
             let before = was.chains.get(repository).map(|chain| &chain.dispositions);
             if before == Some(&chain.dispositions) {
@@ -367,6 +374,7 @@ impl Ledger {
         let has_dropped_rightly = |(repository, chain): (&RepositoryId, &Chain)| {
             was.chains.get(repository).is_none_or(|before| chain.may_have_dropped(before, &actions))
         };
+
         if !now.chains.iter().all(is_explained) {
             Some("has a snapshot that was forgotten without a signed statement")
         } else if !now.chains.iter().all(has_dropped_rightly) {
@@ -397,12 +405,11 @@ impl Ledger {
     }
 }
 
-/// Whether these signed actions, expiry and purging can lead from a mark to a purge by any authority.
+/// Whether these signed actions, expiry and purging can lead from a mark to a purge, whoever forgot the snapshot.
 fn may_be_purged(was: Option<&Disposition>, actions: &[DispositionAction], is_followed: bool) -> bool {
     let earlier = was.and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
-    let mut authorities =
-        [ForgottenBy::Policy(0), ForgottenBy::Admin, ForgottenBy::AdminNow].into_iter().chain(earlier);
-    authorities.any(|by| {
+    let mut causes = [ForgottenBy::Policy(0), ForgottenBy::Admin, ForgottenBy::AdminNow].into_iter().chain(earlier);
+    causes.any(|by| {
         let now = Disposition::Forgotten(Forgotten { at: UnixMillis(0), by, purged: None });
         may_follow((was, Some(&now)), actions, is_followed)
     })

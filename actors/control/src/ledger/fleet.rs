@@ -71,6 +71,7 @@ impl Ledger {
         if self.amendments(0).any(|known| known.index == *signed) {
             return Ok(());
         }
+
         if !matches!(record.payload(), Payload::Policies(_)) {
             return Err(Failure::invalid("this record is not a policy index"));
         }
@@ -78,12 +79,14 @@ impl Ledger {
         if !self.is_admin(record.author()) || is_ahead {
             return Err(Failure::denied("the policies are not signed by an admin in the current keyset"));
         }
+
         let last = self.fleet.amendments.values().next_back().map(Arc::as_ref);
         let follows =
             last.map(|(_, last)| last.index.hash()) == after && last.is_none_or(|last| last.0 < record.version());
         if !follows {
             return Err(Failure::superseded("somebody else has changed the policies in the meantime"));
         }
+
         let entry = last.map_or(0, |(_, last)| last.entry) + 1;
         self.append_audit(signed)?;
         let amendment = Amendment { entry, at: self.cluster_time(), index: signed.clone() };
@@ -137,36 +140,41 @@ impl Ledger {
             Payload::Order(order) if self.is_valid_order(order, signed.len_max()) => order,
             _ => return Err(Failure::invalid("this record is not a valid order")),
         };
-        let is_let = |word: &Record| match word.payload() {
+
+        let may_order = |person_record: &Record| match person_record.payload() {
             Payload::Person(person) => person.key == *record.author() && person.may_order(&order.to, now),
             _ => false,
         };
-        let person = person.filter(|word| self.is_admin(word.author()) && is_let(word));
+        let person = person.filter(|person_record| self.is_admin(person_record.author()) && may_order(person_record));
         if !self.is_admin(record.author()) && person.is_none() {
             return Err(Failure::denied("the signer of this order is not allowed to give it"));
         }
+
         if let Some(known) = self.fleet.orders.get(&order.id) {
             return if known.record == *signed { Ok(()) } else { Err(Failure::invalid("another order has this id")) };
         }
         let is_in_time = order.given.0.abs_diff(now.0) <= limits::CLOCKS_APART_MS_MAX;
-        let last = if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires };
-        if !is_in_time || last > order.given.plus_secs(limits::ORDER_SECS_MAX) {
+        let ends_at = if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires };
+        if !is_in_time || ends_at > order.given.plus_secs(limits::ORDER_SECS_MAX) {
             return Err(Failure::invalid(
                 "an order's expiry and a pause are limited to 30 days, and the sender's clock must be correct",
             ));
         }
+
         let is_admin = self.is_admin(record.author());
         let orders = &mut self.fleet.orders;
         let shown = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
         orders.retain(|_, kept| kept.order.expires.plus_secs(shown) > now);
         // The owner of one machine must not be able to fill the order table or flood the log.
-        let own = orders.values().filter(|kept| !is_admin && kept.record.head.author == *record.author()).count();
-        let room = if is_admin { limits::ORDERS_MAX } else { limits::ORDERS_MAX / 2 };
-        if orders.len() >= room || own >= limits::ORDERS_OF_ONE_MAX {
+        let author_count =
+            orders.values().filter(|kept| !is_admin && kept.record.head.author == *record.author()).count();
+        let orders_max = if is_admin { limits::ORDERS_MAX } else { limits::ORDERS_MAX / 2 };
+        if orders.len() >= orders_max || author_count >= limits::ORDERS_OF_ONE_MAX {
             return Err(Failure::denied(
                 "there are too many orders: each counts until a week after it expires, so use a shorter --expires",
             ));
         }
+
         let at = self.time.cluster_time();
         orders.insert(order.id, Arc::new(KeptOrder { at, order: order.clone(), record: signed.clone() }));
         if order.task == Task::Restore {
@@ -203,7 +211,7 @@ impl Ledger {
         match change {
             AlertChange::Holds(condition) => {
                 let key = condition.key();
-                let has_room = alerts.len() < limits::ALERTS_MAX;
+                let is_below_limit = alerts.len() < limits::ALERTS_MAX;
                 let new =
                     Alert { condition: condition.clone(), entry: index, since: now, over: None, notified: Vec::new() };
                 match alerts.get_mut(&key) {
@@ -214,7 +222,7 @@ impl Ledger {
                         }
                         open.condition = new.condition;
                     }
-                    known if known.is_some() || has_room => _ = alerts.insert(key, Arc::new(new)),
+                    known if known.is_some() || is_below_limit => _ = alerts.insert(key, Arc::new(new)),
                     _ => {}
                 }
             }
@@ -225,10 +233,10 @@ impl Ledger {
                 }
             }
             AlertChange::Notified { key, entry, over, target } => {
-                let is_news = |alert: &Alert| {
+                let is_unsent = |alert: &Alert| {
                     (alert.entry, alert.over.is_some()) == (*entry, *over) && !alert.notified.contains(target)
                 };
-                if let Some(alert) = alerts.get_mut(key).filter(|alert| is_news(alert)) {
+                if let Some(alert) = alerts.get_mut(key).filter(|alert| is_unsent(alert)) {
                     Arc::make_mut(alert).notified.push(target.clone());
                 }
             }

@@ -113,24 +113,23 @@ impl Ledger {
         deposition.more.understood(WHAT, &[]).map_err(refused)?;
         let Deposition { client, ring, custody, .. } = &deposition;
         let enrollment = self.signer(client, signed)?;
-        let key_certificate = KeyCertificate::open(&ring.key_certificate).map_err(refused)?;
-        let named = (
-            ClusterId::of_root(&key_certificate.root),
-            key_certificate.client,
-            key_certificate.number,
-            key_certificate.commit,
-        );
+
+        let certificate = KeyCertificate::open(&ring.key_certificate).map_err(refused)?;
+        let named = (ClusterId::of_root(&certificate.root), certificate.client, certificate.number, certificate.commit);
         if named != (self.cluster, *client, enrollment.certificate_number, signed.author)
-            || key_certificate.kit != enrollment.kit
+            || certificate.kit != enrollment.kit
         {
             return Err(Failure::denied("the key ring is not certified by this client's recovery kit"));
         }
-        let is_plain = |sealed: &EncryptedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
+
+        let is_within_limit =
+            |sealed: &EncryptedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
         if !ring.escrow.iter().map(|sealed| sealed.to).eq(custody.escrow.map(|key| key.0))
-            || !ring.escrow.iter().all(is_plain)
+            || !ring.escrow.iter().all(is_within_limit)
         {
             return Err(Failure::invalid("the key ring is not encrypted to the specified escrow key"));
         }
+
         let is_same = |known: Custody| known == Custody { kit_kept: custody.kit_kept || known.kit_kept, ..*custody };
         let has_boxes =
             |kept: &WrappedRing| ring.escrow.iter().all(|new| kept.escrow.iter().any(|old| old.to == new.to));
@@ -153,23 +152,25 @@ impl Ledger {
         approval: Option<&SignedRecord>,
     ) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
         let known: &[u32] = if approval.is_some() { &[Succession::BY_TOKEN] } else { &[] };
-        let (succession, key_certificate) = read_succession(signed, known)?;
+        let (succession, certificate) = read_succession(signed, known)?;
         let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
         let enrollment =
             enrollment.ok_or_else(|| Failure::denied("the key replacement is not for a client of this cluster"))?;
-        if (enrollment.keys, enrollment.certificate_number) == (succession.keys, key_certificate.number) {
-            return Ok((succession, key_certificate, enrollment));
+        if (enrollment.keys, enrollment.certificate_number) == (succession.keys, certificate.number) {
+            return Ok((succession, certificate, enrollment));
         }
+
         match approval {
-            Some(terms) => self.check_approval(terms, &signed.author, enrollment, &key_certificate)?,
-            None => check_kit(signed, &key_certificate, enrollment, self.cluster_version())?,
+            Some(terms) => self.check_approval(terms, &signed.author, enrollment, &certificate)?,
+            None => check_kit(signed, &certificate, enrollment, self.cluster_version())?,
         }
-        if key_certificate.number != enrollment.certificate_number + 1 {
+
+        if certificate.number != enrollment.certificate_number + 1 {
             return Err(Failure::superseded(
                 "another machine has replaced this client in the meantime: run the command again",
             ));
         }
-        if key_certificate.number > limits::KEY_CERTIFICATES_MAX {
+        if certificate.number > limits::KEY_CERTIFICATES_MAX {
             return Err(Failure::denied(format!(
                 "this client has had {} sets of keys, which is the limit: enroll with a token, and restore with \
                  --from-storage",
@@ -179,7 +180,7 @@ impl Ledger {
         if self.is_taken(&succession.keys.tls) || !succession.ring.escrow.is_empty() {
             return Err(Failure::denied("a key replacement needs keys that are all new"));
         }
-        Ok((succession, key_certificate, enrollment))
+        Ok((succession, certificate, enrollment))
     }
 
     /// Gives a client the keys that its recovery kit or a recovery token names.
@@ -188,30 +189,33 @@ impl Ledger {
         signed: &Signed,
         approval: Option<&SignedRecord>,
     ) -> Result<Enrollment, Failure> {
-        let (Succession { client, keys, ring, .. }, key_certificate, enrollment) =
+        let (Succession { client, keys, ring, .. }, certificate, enrollment) =
             self.check_succession(signed, approval)?;
         if enrollment.keys == keys {
             return Ok(enrollment.clone());
         }
+
         let recovered = (self.cluster_version() >= cluster_version::RETENTION).then(|| self.cluster_time());
         let holder = self.holder(&client)?;
         holder.holds.recovered = recovered;
-        let new_kit = key_certificate.kit != holder.tenure().kit;
+        let new_kit = certificate.kit != holder.tenure().kit;
         holder.enrollment.keys = keys;
-        holder.enrollment.kit = key_certificate.kit;
-        holder.enrollment.certificate_number = key_certificate.number;
+        holder.enrollment.kit = certificate.kit;
+        holder.enrollment.certificate_number = certificate.number;
         holder.tenure().ring = Some(ring);
-        holder.approvals.extend(approval.map(|terms| (key_certificate.number, terms.clone())));
+        holder.approvals.extend(approval.map(|terms| (certificate.number, terms.clone())));
         // Assume no escrow until the new machine reports its own custody state.
         holder.custody =
             holder.custody.map(|known| Custody { kit_kept: known.kit_kept && !new_kit, escrow: None, ..known });
         holder.machines = Default::default();
+
         let closed: Vec<_> = holder.chains.values_mut().filter_map(|chain| chain.close()).collect();
         let enrollment = holder.enrollment.clone();
         closed.iter().for_each(|lease| _ = self.open.remove(lease));
         // A thief of the old machine may have created shares to keep access.
         self.end_shares(&client);
         self.put_readers(&client, Default::default());
+
         self.later_keys.insert(keys.tls, client);
         self.key_changes += 1;
         self.record_act(Act::Succeeded { client, name: enrollment.name.clone(), new_kit });

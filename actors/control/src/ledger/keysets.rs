@@ -32,11 +32,13 @@ impl Ledger {
         let Payload::Keyset(keyset) = record.payload() else {
             return Err(Failure::invalid("this record is not a keyset"));
         };
+
         let number = record.version().keyset;
         let is_earlier = self.keyset().is_some_and(|(current, _)| number < current);
         if record.keyset_under(&if is_earlier { self.root } else { self.root() }).is_none() {
             return Err(Failure::denied("this keyset is not signed by the cluster's root key: sign it with that key"));
         }
+
         if let Some(current) = &self.keyset {
             // An older keyset is not an error: its proposer has not received the current one yet.
             if number < current.number || *record.hash() == current.hash {
@@ -49,6 +51,7 @@ impl Ledger {
                 )));
             }
         }
+
         check_roster(keyset)?;
         self.keyset = Some(Admitted { number, hash: *record.hash(), keyset: keyset.clone() });
         Ok(number)

@@ -46,6 +46,7 @@ impl Ledger {
             damage.suspects.extend(reuse.suspects().map(|suspect| suspect.key));
             newest_losses.insert(*domain, reuse.suspects.newest_shared());
         }
+
         let attests = self.attests(None, None).filter(|result| result.repository == *repository);
         let mut attests: BTreeMap<ClientId, Attest> = attests.map(|result| (result.client, result.attest)).collect();
         for (id, client) in &self.clients {
@@ -53,6 +54,7 @@ impl Ledger {
             let Some((reuse, newest_loss)) = self.reuse(repository, &domain).zip(newest_losses.get(&domain)) else {
                 continue;
             };
+
             let attest = attests.remove(id).unwrap_or_default();
             let incomplete = incomplete_snapshots(client, reuse, &attest);
             let awaits_recheck = attest.again && !incomplete.is_empty();

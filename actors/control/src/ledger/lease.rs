@@ -1,4 +1,4 @@
-//! Leases and commits: a client's permission to write, and the snapshots that result.
+//! Leases, which are a client's permission to write, and the chains of snapshots that result.
 //!
 //! Invariant: a client has at most one open lease in a repository. A lease ends
 //! once, by `Commit`, by `Close` or by the next `Grant`; its expiry only prompts
@@ -6,20 +6,15 @@
 //! which has gaps only where records were dropped (`floor`). An attempt at a lease
 //! has one answer, however often and however late its command comes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use protocol::{
-    failure::{Code, Failure},
-    format::commit::CommitFacts,
+    failure::Failure,
     ids::{AttemptId, ClientId, DomainId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     limits,
     names::ObjectName,
     replicated::{
-        ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord,
-        View, cluster_version,
+        ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord, View,
     },
     time::UnixMillis,
 };
@@ -130,7 +125,7 @@ impl Chain {
     }
 
     /// The newest complete snapshot that is not an import.
-    pub fn newest_whole(&self) -> Option<&SnapshotRecord> {
+    pub fn newest_complete_backup(&self) -> Option<&SnapshotRecord> {
         self.visible().rev().find(|snapshot| snapshot.commit.complete && snapshot.imported().is_none())
     }
 
@@ -144,10 +139,45 @@ impl Chain {
     pub fn segments(&self) -> impl Iterator<Item = ObjectName> {
         self.snapshots.values().flat_map(|snapshot| snapshot.commit.segments.iter().copied())
     }
+
+    /// Fails if the client has reached the limit of snapshots within a day.
+    fn check_daily_limit(&self, now: UnixMillis) -> Result<(), Failure> {
+        let oldest_counted = self.snapshots.values().nth_back(limits::SNAPSHOTS_A_DAY_MAX - 1);
+        if oldest_counted.is_some_and(|snapshot| snapshot.at.plus_secs(86_400) > now) {
+            return Err(Failure::denied(format!(
+                "this client has made {} snapshots within a day, which is the limit: back up less often",
+                limits::SNAPSHOTS_A_DAY_MAX
+            )));
+        }
+        Ok(())
+    }
+
+    /// Chooses the snapshot that a backup builds on and, if that is partial, the last complete one of its series.
+    fn choose_parents(
+        &self,
+        series: &SeriesId,
+        is_usable: impl Fn(&SnapshotRecord) -> bool,
+    ) -> (Option<ParentSnapshot>, Option<ParentSnapshot>) {
+        let newest_first = || self.visible().rev().filter(|snapshot| is_usable(snapshot));
+        let of_series = || newest_first().filter(|snapshot| snapshot.commit.series == *series);
+        // A new series builds on the machine's own backups if it can: only they have its inode numbers.
+        let own = || newest_first().find(|snapshot| snapshot.imported().is_none());
+        let latest_import = || {
+            let complete = newest_first().filter(|snapshot| snapshot.commit.complete);
+            complete.max_by_key(|snapshot| (snapshot.taken_at(), snapshot.commit.sequence))
+        };
+        let base = of_series().next().or_else(|| own().or_else(latest_import));
+
+        let partial = base.filter(|base| !base.commit.complete);
+        let last_complete = partial.and_then(|partial| {
+            newest_first().find(|snapshot| snapshot.commit.complete && snapshot.commit.series == partial.commit.series)
+        });
+        (base.map(parent), last_complete.map(parent))
+    }
 }
 
-pub(super) fn keep_newest<T>(list: &mut Vec<T>, most: usize) {
-    list.drain(..list.len().saturating_sub(most));
+pub(super) fn keep_newest<T>(list: &mut Vec<T>, len_max: usize) {
+    list.drain(..list.len().saturating_sub(len_max));
 }
 
 fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
@@ -156,20 +186,17 @@ fn parent(snapshot: &SnapshotRecord) -> ParentSnapshot {
 
 impl Ledger {
     /// Grants a lease and closes the client's open one in this repository, unless the attempt is repeated or stale.
-    pub(super) fn grant(
-        &mut self,
-        log_position: LogPosition,
-        lease_request: LeaseRequest<'_>,
-    ) -> Result<Lease, Failure> {
-        let LeaseRequest { client, repository, series, attempt, after } = lease_request;
+    pub(super) fn grant(&mut self, log_position: LogPosition, request: LeaseRequest<'_>) -> Result<Lease, Failure> {
+        let LeaseRequest { client, repository, series, attempt, after } = request;
         let id = self.lease_id(log_position)?;
         let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
         };
         let domain = holder.enrollment.domain;
-        let hollow = holder.keeping.never_stored(repository);
+        let never_stored = holder.keeping.never_stored(repository);
         let chain = holder.chains.entry(*repository).or_default();
         let reuse = self.reuse.entry((*repository, domain)).or_default();
+
         if let Some(granted) = chain.granted_for(attempt) {
             probe::sometimes("a lease is asked for again, by the same attempt");
             return match &chain.lease {
@@ -180,62 +207,42 @@ impl Ledger {
                 _ => Err(self.ended(client, &granted)),
             };
         }
+
         if let Some(after) = after.filter(|after| chain.granted_last().is_some_and(|last| last > *after)) {
             probe::sometimes("a lease is refused, since another backup has begun");
             return Err(superseded(&after));
         }
         // A backup that slept through a prune may rely on chunks that it reused before, and that no snapshot holds.
-        if after.is_some_and(|after| {
+        let has_missed_prune = after.is_some_and(|after| {
             Some(after) < reuse.pruning.state.fence && !chain.visible().rev().any(|it| it.commit.lease == after)
-        }) {
+        });
+        if has_missed_prune {
             return Err(Failure::fenced(
                 "a prune began while this backup was paused or waiting: start it again, and it keeps what it has uploaded",
             ));
         }
         let now = self.time.cluster_time();
-        if let Some(one) = chain.snapshots.values().nth_back(limits::SNAPSHOTS_A_DAY_MAX - 1)
-            && one.at.plus_secs(86_400) > now
-        {
-            return Err(Failure::denied(format!(
-                "this client has made {} snapshots within a day, which is the limit: back up less often",
-                limits::SNAPSHOTS_A_DAY_MAX
-            )));
-        }
-        let newest = chain.newest();
+        chain.check_daily_limit(now)?;
+
         // A parent with chunks that were never stored would pass its dangling references on to the new snapshot.
-        let is_whole = |snapshot: &&SnapshotRecord| !hollow.contains(&snapshot.id);
-        let newest_first = || chain.visible().rev().filter(is_whole);
-        let of_series = || newest_first().filter(|snapshot| snapshot.commit.series == *series);
-        // A new series builds on the machine's own backups if it can: only they have its inode numbers.
-        let own = || newest_first().find(|snapshot| snapshot.imported().is_none());
-        let latest_import = || {
-            let complete = newest_first().filter(|snapshot| snapshot.commit.complete);
-            complete.max_by_key(|snapshot| (snapshot.taken_at(), snapshot.commit.sequence))
-        };
-        let base = of_series().next().or_else(|| own().or_else(latest_import));
+        let (parent, parent_complete) = chain.choose_parents(series, |snapshot| !never_stored.contains(&snapshot.id));
+        let newest = chain.newest();
         let lease = OpenLease {
             id,
             client: *client,
             repository: *repository,
             domain,
-            granted: self.time.cluster_time(),
-            expires: self.time.cluster_time().plus_secs(limits::LEASE_SECS_MAX),
+            granted: now,
+            expires: now.plus_secs(limits::LEASE_SECS_MAX),
             epoch: reuse.epoch,
             index: log_position.index,
             series: *series,
-            parent: base.map(parent),
-            parent_complete: match base {
-                Some(partial) if !partial.commit.complete => {
-                    let whole = |snapshot: &&SnapshotRecord| {
-                        snapshot.commit.complete && snapshot.commit.series == partial.commit.series
-                    };
-                    newest_first().find(whole).map(parent)
-                }
-                _ => None,
-            },
+            parent,
+            parent_complete,
             previous: newest.map(|snapshot| snapshot.id),
             sequence: newest.map_or(0, |snapshot| snapshot.commit.sequence) + 1,
         };
+
         if let Some(closed) = chain.open(*attempt, lease.clone()) {
             self.open.remove(&closed);
         }
@@ -244,74 +251,7 @@ impl Ledger {
         Ok(granted)
     }
 
-    /// Makes a commit object a snapshot and ends its lease. An import has an `original` time.
-    pub(super) fn commit(
-        &mut self,
-        client: &ClientId,
-        commit: &CommitFacts,
-        original: Option<UnixMillis>,
-    ) -> Result<SnapshotId, Failure> {
-        let id = SnapshotId(commit.object.hash.0);
-        let lease = match self.open_lease(&commit.lease) {
-            Some(lease) if lease.client == *client => lease,
-            _ => return self.late_commit_outcome(client, commit),
-        };
-        check(lease, commit)?;
-        if self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id)) {
-            return Err(Failure::invalid(format!("commit {} was made under another lease", id.short())));
-        }
-        let repository = lease.repository;
-        let domain = lease.domain;
-        let epoch = lease.epoch;
-        let at = self.time.cluster_time();
-        let own = self.reuse.get(&(repository, domain)).map_or(0, |reuse| reuse.own_of(client).count());
-        if own + commit.segments.len() > limits::VIEW_SEGMENTS_MAX {
-            return Err(Failure::new(
-                Code::Unavailable,
-                format!("{own} index segments of this client must be published first: try again in a few minutes"),
-            ));
-        }
-        let Some(chain) =
-            self.clients.get_mut(client).and_then(|client| Arc::make_mut(client).chains.get_mut(&repository))
-        else {
-            return Err(fenced(&commit.lease));
-        };
-        chain.lease = None;
-        // The commit has adopted all useful packs of the closed leases.
-        let adopted = std::mem::take(&mut chain.left);
-        self.open.remove(&commit.lease);
-        let snapshot = SnapshotRecord {
-            id,
-            client: *client,
-            repository,
-            at,
-            epoch,
-            commit: commit.clone(),
-            adopted,
-            more: Default::default(),
-        };
-        chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
-        let is_counted = self.cluster_version() >= cluster_version::RETENTION;
-        let reuse = self.reuse.entry((repository, domain)).or_default();
-        reuse.queue_segments(client, &commit.segments);
-        if is_counted {
-            reuse.measured.committed = reuse.measured.committed.saturating_add(commit.bytes_stored);
-        }
-        self.sample_usage(repository, domain);
-        Ok(id)
-    }
-
-    /// The outcome of a commit whose lease is not open: it is a snapshot already, or never will be one.
-    pub fn late_commit_outcome(&self, client: &ClientId, commit: &CommitFacts) -> Result<SnapshotId, Failure> {
-        if self.is_committed(client, commit) {
-            probe::sometimes("a commit is proposed again after it was decided");
-            return Ok(SnapshotId(commit.object.hash.0));
-        }
-        probe::sometimes("a commit comes after its lease has ended");
-        Err(self.ended(client, &commit.lease))
-    }
-
-    /// Ends a lease without a snapshot. Ending it again is no failure.
+    /// Ends a lease without a snapshot. Closing a lease that has already ended succeeds.
     pub(super) fn close(&mut self, log_position: LogPosition, client: &ClientId, id: &LeaseId) -> Result<(), Failure> {
         let Some((holder, repository)) = self.open.get(id).copied() else {
             return if *id < self.lease_id(log_position)? {
@@ -323,6 +263,7 @@ impl Ledger {
         if holder != *client {
             return Err(Failure::denied(format!("lease {id} belongs to another client")));
         }
+
         if let Some(chain) =
             self.clients.get_mut(client).and_then(|client| Arc::make_mut(client).chains.get_mut(&repository))
         {
@@ -336,8 +277,8 @@ impl Ledger {
     /// the backup must stop. `Fenced` lets it continue under a new lease.
     pub fn ended(&self, client: &ClientId, lease: &LeaseId) -> Failure {
         let granted_last = || self.chains(client).filter_map(Chain::granted_last);
-        let newest = self.open.contains_key(lease) || granted_last().any(|last| last == *lease);
-        if !newest && granted_last().any(|last| last > *lease) { superseded(lease) } else { fenced(lease) }
+        let is_latest = self.open.contains_key(lease) || granted_last().any(|last| last == *lease);
+        if !is_latest && granted_last().any(|last| last > *lease) { superseded(lease) } else { fenced(lease) }
     }
 
     /// The data that an open lease may reuse, as of its grant. Segments published since then stand in for those they
@@ -376,12 +317,6 @@ impl Ledger {
             index: log_position.index << POSITION_BITS | log_position.position as u64,
         })
     }
-
-    /// Whether exactly this commit of this client is a snapshot already.
-    fn is_committed(&self, client: &ClientId, commit: &CommitFacts) -> bool {
-        self.chains(client)
-            .any(|chain| chain.snapshots.get(&commit.sequence).is_some_and(|snapshot| snapshot.commit == *commit))
-    }
 }
 
 fn with_view(lease: &OpenLease, chain: &Chain, reuse: &Reuse) -> Lease {
@@ -400,7 +335,7 @@ fn with_view(lease: &OpenLease, chain: &Chain, reuse: &Reuse) -> Lease {
     }
 }
 
-fn fenced(lease: &LeaseId) -> Failure {
+pub(super) fn fenced(lease: &LeaseId) -> Failure {
     Failure::fenced(format!(
         "lease {lease} has ended because it expired or was closed: start the backup again, and it resumes where it \
          stopped"
@@ -411,38 +346,4 @@ fn superseded(lease: &LeaseId) -> Failure {
     Failure::superseded(format!(
         "lease {lease} has ended because another backup of this client has started, so this backup stops"
     ))
-}
-
-/// Whether a commit fits the open lease under which it was made.
-fn check(lease: &OpenLease, commit: &CommitFacts) -> Result<(), Failure> {
-    let invalid = |message: String| Err(Failure::invalid(message));
-    if commit.sequence != lease.sequence {
-        return invalid(format!(
-            "this commit has sequence number {}, but {} was expected",
-            commit.sequence, lease.sequence
-        ));
-    }
-    if commit.previous != lease.previous {
-        return invalid("this commit does not follow the newest snapshot of its client".into());
-    }
-    if commit.series != lease.series {
-        return invalid("this commit belongs to another series than its lease".into());
-    }
-    if commit.object.lease != lease.id {
-        return invalid(format!("the commit object {} belongs to another lease", commit.object));
-    }
-    if commit.segments.len() > limits::SEGMENTS_PER_COMMIT_MAX {
-        return invalid(format!(
-            "a commit adds at most {} index segments, and this one has {}: commit in parts",
-            limits::SEGMENTS_PER_COMMIT_MAX,
-            commit.segments.len()
-        ));
-    }
-    if let Some(foreign) = commit.segments.iter().find(|segment| segment.lease != lease.id) {
-        return invalid(format!("the index segment {foreign} belongs to another lease"));
-    }
-    if commit.segments.iter().collect::<BTreeSet<_>>().len() < commit.segments.len() {
-        return invalid("this commit names an index segment twice".into());
-    }
-    Ok(())
 }

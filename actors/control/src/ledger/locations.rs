@@ -124,6 +124,7 @@ impl Ledger {
         let now = self.cluster_time();
         let state = self.locations.get_mut(&(*repository, slot)).filter(|state| state.claim == Some(*claim));
         let state = state.ok_or_else(|| Failure::fenced("another leader has taken over this location"))?;
+
         match step {
             CopyStep::Progress(progress) => state.progress = Some(*progress),
             // A round that began in the future would cover snapshots that do not exist yet.

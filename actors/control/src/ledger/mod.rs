@@ -1,15 +1,18 @@
 //! The ledger: the state machine of the replicated log.
 //!
-//! Invariant: `apply` reads nothing but this state and the entry, so replicas
-//! that applied the same entries are equal, serialized or not. A decision that
-//! was given out is never taken back: a token stays redeemed by the keys that
-//! came first, a lease ends once, the record of a snapshot stays until it is purged. Voters hold
-//! their leader to that (`continuity`).
+//! `apply` lists every command, and `parts` serializes the state. A backup passes through `lease`, `commit` and
+//! `publish`.
+//!
+//! Invariant: `apply` reads nothing but this state and the entry, so replicas that applied the same entries are equal,
+//! serialized or not. A committed result is never reversed: a token stays redeemed by the keys that came first, a lease
+//! ends once, and the record of a snapshot stays until it is purged. Voters check that their leader's state respects
+//! this (`continuity`).
 //!
 //! Proposers check the facts that the log cannot know: that the caller is not revoked (signed records), that the
 //! repository belongs to the client's domain, that a redemption arrived over the TLS session it names, and that a
 //! commit object exists and matches the claim.
 
+mod apply;
 mod attest;
 mod audit;
 mod backlog;
@@ -17,6 +20,7 @@ pub mod backup;
 mod caller;
 mod clones;
 mod cluster_version;
+mod commit;
 mod continuity;
 pub mod difference;
 mod dispositions;
@@ -46,6 +50,7 @@ mod rotation;
 mod separate;
 mod shares;
 mod stamp;
+mod suspects;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -65,8 +70,8 @@ pub use floor::DropTimes;
 use history::{FailedDays, UsageDays};
 use keysets::Admitted;
 pub use known_damage::KnownDamage;
+use lease::Chain;
 pub use lease::OpenLease;
-use lease::{Chain, LeaseRequest};
 pub use listed::DroppedCommits;
 pub use locations::PruneGeneration;
 pub use pack_sources::PackSources;
@@ -75,9 +80,8 @@ use protocol::{
     codec::DecodeError,
     failure::Failure,
     ids::{ClientId, ClusterId, DomainId, LeaseId, PublicKey, RepositoryId, TokenId},
-    limits,
     record::{Keyset, SignedRecord, Slot},
-    replicated::{Applied, Command, Custody, Enrollment, Entry, LocationState, Outcome, SnapshotRecord, Tenure},
+    replicated::{Custody, Enrollment, LocationState, SnapshotRecord, Tenure},
     time::UnixMillis,
 };
 use prune_orders::PruneOrders;
@@ -170,24 +174,22 @@ struct Client {
 
 impl Client {
     fn new(enrollment: Enrollment, welcomed: bool) -> Self {
-        let (chains, machines, keeping, tenures, custody, shares, reported, statements, holds) = Default::default();
-        let failed_days = FailedDays::default();
         Self {
             enrollment,
             welcomed,
-            chains,
-            machines,
-            keeping,
-            tenures,
+            chains: BTreeMap::new(),
+            machines: Machines::default(),
+            keeping: Keeping::default(),
+            tenures: Vec::new(),
             approvals: BTreeMap::new(),
-            custody,
-            shares,
+            custody: None,
+            shares: Shares::default(),
             readers: Readers::new(),
-            reported,
+            reported: None,
             results: Results::default(),
-            statements,
-            holds,
-            failed_days,
+            statements: BTreeMap::new(),
+            holds: Holds::default(),
+            failed_days: FailedDays::default(),
         }
     }
 }
@@ -225,151 +227,6 @@ impl Ledger {
             prune_orders: BTreeMap::new(),
             usage_days: BTreeMap::new(),
             locations: BTreeMap::new(),
-        }
-    }
-
-    /// Applies the log entry at `index` and returns one outcome per command, in order. A refused command changes only
-    /// bookkeeping: its token's newest terms and refusals, an import's progress, and which suspects are missing
-    /// objects.
-    pub fn apply(&mut self, index: u64, entry: &Entry) -> Vec<Outcome> {
-        if self.applied.is_some_and(|applied| index <= applied) {
-            let again = Failure::internal(format!("log entry {index} was already applied: this is a bug"));
-            return vec![Err(again); entry.commands.len()];
-        }
-        self.applied = Some(index);
-        self.advance_time(entry.at);
-        self.note_changed(index, entry);
-        let log_positions = (0..).map(|position| LogPosition { index, position });
-        log_positions
-            .zip(&entry.commands)
-            .map(|(log_position, command)| self.check_and_execute(log_position, command))
-            .collect()
-    }
-
-    fn check_and_execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
-        if log_position.position >= limits::COMMANDS_PER_ENTRY_MAX {
-            return Err(Failure::invalid(format!(
-                "a log entry holds at most {} commands: propose the rest in another entry",
-                limits::COMMANDS_PER_ENTRY_MAX
-            )));
-        }
-        self.check_cluster_version(command)?;
-        let rebuilds =
-            matches!(command, Command::AdmitKeyset { .. } | Command::BeginRebuild { .. } | Command::ImportItems { .. });
-        if self.is_importing() && !rebuilds {
-            return Err(Failure::retry("the ledger is being rebuilt from its backup: try again when that is done"));
-        }
-        match command {
-            Command::UseKeyCertificate { certificate_number, command } => {
-                self.execute(log_position, &self.unwrap(*certificate_number, command)?)
-            }
-            _ => self.check_first_keys(command).and_then(|()| self.execute(log_position, command)),
-        }
-    }
-
-    fn execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
-        match command {
-            Command::UseKeyCertificate { .. } => {
-                Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))
-            }
-            Command::AdmitKeyset { keyset } => self.admit(keyset).map(Applied::Admitted),
-            Command::RedeemToken { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
-            Command::GrantLease { client, repository, series, attempt, after } => self
-                .grant(log_position, LeaseRequest { client, repository, series, attempt, after })
-                .map(Applied::Granted),
-            Command::Commit { client, commit } => self.commit(client, commit, None).map(Applied::Committed),
-            Command::CommitImport { client, commit, original } => {
-                self.commit(client, commit, Some(*original)).map(Applied::Committed)
-            }
-            Command::CloseLease { client, lease } => self.close(log_position, client, lease).map(|()| Applied::Closed),
-            Command::AcknowledgeToken { client, token } => {
-                self.acknowledge(client, token).map(|()| Applied::Acknowledged)
-            }
-            Command::ClaimPublisher { node, repository, domain } => {
-                self.claim(log_position, node, repository, domain).map(Applied::Claimed)
-            }
-            Command::PublishSegments { publication } => {
-                self.publish(log_position, publication).map(|()| Applied::Published)
-            }
-            Command::MarkSuspect { repository, domain, objects } => {
-                self.mark_suspect(repository, domain, objects).map(Applied::SuspectMarked)
-            }
-            Command::BeginRebuild { charter } => self.begin_rebuild(charter).map(Applied::Imported),
-            Command::ImportItems { from, items } => self.import(*from, items).map(Applied::Imported),
-            Command::AppendAudit { record } => self.append_audit(record).map(|()| Applied::AuditAppended),
-            Command::RaiseVersion { level, statements } => {
-                self.raise_version(*level, statements).map(Applied::VersionRaised)
-            }
-            Command::ClearSuspect { repository, domain, objects } => {
-                self.clear_suspect(repository, domain, objects);
-                Ok(Applied::SuspectCleared)
-            }
-            Command::NoteBackup { backup } => {
-                self.note_backup(backup);
-                Ok(Applied::BackupNoted)
-            }
-            Command::SetTime { check } => self.set_time(check).map(Applied::TimeSet),
-            Command::RecordPresence { client, presence } => {
-                self.record_presence(client, presence).map(Applied::PresenceRecorded)
-            }
-            Command::SeparateClone { client, separation } => {
-                self.separate(log_position, client, separation).map(Applied::Separated)
-            }
-            Command::StoreKeeperKey { client, keeper } => {
-                self.store_keeper_key(client, keeper).map(|()| Applied::KeeperKeyStored)
-            }
-            Command::RecordAttest { client, repository, attest } => {
-                self.attest(client, repository, attest).map(|()| Applied::Attested)
-            }
-            Command::DepositKeyRing { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
-            Command::ReplaceKeys { succession } => self.replace_keys(succession, None).map(Applied::KeysReplaced),
-            Command::ReplaceKeysByToken { terms, succession } => {
-                self.replace_keys(succession, Some(terms)).map(Applied::KeysReplaced)
-            }
-            Command::AdmitReader { admission, terms } => {
-                self.admit_reader(admission, terms.as_ref()).map(|()| Applied::Noted)
-            }
-            Command::RotateSecrets { secrets } => self.rotate(secrets).map(Applied::Rotated),
-            Command::UpdateShare { offer } => self.update_share(offer).map(|()| Applied::ShareUpdated),
-            Command::AmendPolicies { after, index } => self.amend(*after, index).map(|()| Applied::Noted),
-            Command::RecordRuns { client, report } => self.record_runs(client, report).map(|()| Applied::Noted),
-            Command::AddOrder { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
-            Command::UpdateAlerts { changes } => {
-                changes.iter().for_each(|change| self.alert(log_position.index, change));
-                Ok(Applied::Noted)
-            }
-            Command::MarkSnapshots { statement, person } => {
-                self.change_disposition(statement, person.as_ref()).map(|()| Applied::Noted)
-            }
-            Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
-            Command::RecordExtent { client, repository, sequence, extent } => {
-                self.record_extent(client, repository, *sequence, extent, None).map(|()| Applied::Noted)
-            }
-            Command::RecordComparison { client, repository, sequence, extent, comparison } => {
-                self.record_extent(client, repository, *sequence, extent, Some(comparison)).map(|()| Applied::Noted)
-            }
-            Command::RequestCopy { repository, slot, request } => {
-                self.request_copy(repository, *slot, *request).map(Applied::CopyRequested)
-            }
-            Command::ClaimLocation { repository, slot } => {
-                self.claim_location(log_position, repository, *slot).map(Applied::Claimed)
-            }
-            Command::Copy { repository, slot, claim, step } => {
-                self.copy_step((repository, *slot), claim, step).map(|()| Applied::Noted)
-            }
-            Command::OrderPrune { statement } => self.order_prune(log_position, statement).map(|()| Applied::Noted),
-            Command::BeginPrune { repository, domain } => {
-                self.begin_prune(log_position, repository, domain).map(Applied::Claimed)
-            }
-            Command::Prune { repository, domain, run, step } => {
-                self.prune(log_position, (repository, domain), run, step).map(|()| Applied::Noted)
-            }
-            Command::RecordUsage { repository, domain, measurement } => {
-                self.record_usage(repository, domain, measurement).map(|()| Applied::Noted)
-            }
-            Command::Reindexed { repository, domain, claim, request, segments } => {
-                self.reindexed((repository, domain), claim, *request, segments).map(|()| Applied::Noted)
-            }
         }
     }
 
@@ -440,8 +297,7 @@ impl Ledger {
         self.tokens.get(token).map_or(0, |used| used.welcomed)
     }
 
-    /// The tokens that were shown by more keys than they have uses: the operator
-    /// should hear of them, since a token may have been stolen.
+    /// The tokens that more keys have tried to redeem than they have uses. Such a token may have been stolen.
     pub fn refused_redemptions(&self) -> impl Iterator<Item = (&TokenId, &Refusals)> {
         self.tokens.iter().filter_map(|(token, used)| used.refused.as_ref().map(|refusals| (token, refusals)))
     }
@@ -477,7 +333,7 @@ impl Ledger {
         self.history(client).into_iter().filter(|snapshot| !self.is_forgotten(snapshot)).collect()
     }
 
-    /// The same with the forgotten ones.
+    /// A client's snapshots in all repositories, oldest first, including the forgotten ones.
     pub fn history(&self, client: &ClientId) -> Vec<&SnapshotRecord> {
         let mut snapshots: Vec<_> = self.chains(client).flat_map(|chain| chain.snapshots.values()).collect();
         snapshots.sort_by_key(|snapshot| (snapshot.at, snapshot.commit.lease));
@@ -498,7 +354,7 @@ impl Ledger {
     pub fn last_taken(&self, client: &ClientId) -> Option<UnixMillis> {
         let of_chain = |chain: &Chain| {
             // Imports that were committed before the newest backup were also taken before it.
-            let own = chain.newest_whole();
+            let own = chain.newest_complete_backup();
             let later = chain.visible().rev().take_while(|it| own.is_none_or(|own| own.id != it.id));
             later.filter(|it| it.commit.complete).chain(own).map(SnapshotRecord::taken_at).max()
         };
@@ -507,7 +363,9 @@ impl Ledger {
 
     /// The newest complete snapshot of a client that is not an import.
     pub fn snapshot_newest(&self, client: &ClientId) -> Option<&SnapshotRecord> {
-        self.chains(client).filter_map(Chain::newest_whole).max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
+        self.chains(client)
+            .filter_map(Chain::newest_complete_backup)
+            .max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
     }
 
     /// Whether members of a domain have stored anything in a repository.

@@ -56,6 +56,7 @@ impl Ledger {
         if self.prune_orders.get(&repository).is_some_and(|orders| orders.last == signed.hash()) {
             return Ok(());
         }
+
         let (statements, mut schedule) = self.prune_schedule(&repository);
         let position = self.lease_id(log_position)?;
         if number != statements + 1 {
@@ -69,6 +70,7 @@ impl Ledger {
                 "a prune run is deleting at this moment: run this again when `nuthatch cluster status` shows that it has ended",
             ));
         }
+
         match action {
             PruneAction::Enable(options) => {
                 schedule = Some(PruneOptions { now: false, ignore_unknown: false, ..options })
@@ -77,6 +79,7 @@ impl Ledger {
             PruneAction::Run(_) | PruneAction::Measure(_) | PruneAction::Reindex => {}
         }
         self.prune_orders.insert(repository, PruneOrders { statements: number, last: signed.hash(), schedule });
+
         for (_, reuse) in self.reuse.iter_mut().filter(|((stored_in, _), _)| *stored_in == repository) {
             let state = &mut reuse.pruning.state;
             match action {
@@ -94,6 +97,7 @@ impl Ledger {
                 }
             }
         }
+
         if !matches!(action, PruneAction::Measure(_)) {
             self.record_act(Act::Pruning { by, repository, action });
         }

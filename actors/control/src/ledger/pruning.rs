@@ -349,6 +349,7 @@ impl Ledger {
         let is_ordered = self.prune_options(repository, domain).is_some();
         let packs_max = self.prune_batch_max();
         let open: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
+
         let reuse = self.pruned_mut(repository, domain)?;
         if reuse.pruning.run() != Some(*run) {
             return Err(Failure::fenced("another prune run has taken over"));
@@ -360,6 +361,7 @@ impl Ledger {
         if !is_ordered && removes {
             return Err(Failure::fenced("pruning was disabled"));
         }
+
         let pruning = &mut reuse.pruning;
         match step {
             PruneStep::Purge { .. } | PruneStep::Abandon { .. } if pruning.batch().is_some() => {

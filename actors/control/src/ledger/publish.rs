@@ -2,8 +2,7 @@
 //! repository.
 //!
 //! Invariant: a segment is published only under the current claim, and replaces only live segments of the same scope,
-//! so a client can still find every chunk that it could find before. New backups never reuse a suspect object, but the
-//! ledger remembers it and uses it again as soon as it reappears in the storage (I16).
+//! so a client can still find every chunk that it could find before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +10,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, LeaseId, NodeId, RepositoryId},
     limits,
-    names::{ObjectKey, ObjectName, ObjectPrefix},
+    names::{ObjectKey, ObjectName},
     replicated::{NewSegment, Publication, SharedSegment, Suspect, View, ledger::Item},
 };
 use serde::{Deserialize, Serialize};
@@ -124,6 +123,7 @@ impl Reuse {
     pub(super) fn view(&self, client: &ClientId, epoch: u64, index: u64, left: &[LeaseId]) -> View {
         let mut own: Vec<ObjectName> = self.own_of(client).copied().collect();
         own.drain(..own.len().saturating_sub(limits::VIEW_SEGMENTS_MAX));
+
         let usable = self.published.iter().filter(|(_, segment)| segment.scope.is_none_or(|scope| scope == *client));
         let shared = usable.map(|(name, segment)| SharedSegment {
             name: *name,
@@ -131,6 +131,7 @@ impl Reuse {
             last: segment.last,
             private: segment.scope.is_some(),
         });
+
         let uses = |name: &ObjectName| {
             // A pruned domain withdraws a lost segment, but keeps it suspect.
             let published = self.published.get(name);
@@ -213,17 +214,19 @@ impl Reuse {
         if let Some(name) = names.iter().find(|name| self.suspects.has_segment(name)) {
             return invalid(format!("segment {name} is suspected to be damaged, so it cannot be published"));
         }
-        let ours = |holder: &ClientId| scope.is_none_or(|scope| scope == *holder);
-        if let Some((_, name)) = covers_own.iter().find(|own| !ours(&own.0) || !self.own.contains(own)) {
+
+        let is_in_scope = |holder: &ClientId| scope.is_none_or(|scope| scope == *holder);
+        if let Some((_, name)) = covers_own.iter().find(|own| !is_in_scope(&own.0) || !self.own.contains(own)) {
             return invalid(format!("segment {name} is not waiting to be published for these members"));
         }
-        let replaceable = |name: &ObjectName| self.published.get(name).is_some_and(|old| old.scope == *scope);
-        if let Some(name) = covers.iter().find(|name| !replaceable(name)) {
+        let is_replaceable = |name: &ObjectName| self.published.get(name).is_some_and(|old| old.scope == *scope);
+        if let Some(name) = covers.iter().find(|name| !is_replaceable(name)) {
             return invalid(format!("segment {name} is not published for these members"));
         }
-        if let Some((_, lease)) = repairs.iter().find(|lost| !ours(&lost.0) || !self.lost.contains(lost)) {
+        if let Some((_, lease)) = repairs.iter().find(|lost| !is_in_scope(&lost.0) || !self.lost.contains(lost)) {
             return invalid(format!("no segment of lease {lease} is lost"));
         }
+
         // Merges are exempt from the limit, because they are how the number of segments falls.
         if covers.is_empty() && self.usable_with(scope.as_ref(), segments.len()) > limits::SHARED_SEGMENTS_MAX {
             return invalid(format!("a client may use at most {} published segments", limits::SHARED_SEGMENTS_MAX));
@@ -291,12 +294,15 @@ impl Ledger {
             probe::sometimes("segments are published under a claim that has ended");
             return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
         }
+
         // If all its segments are present, this is a retry of a committed publication.
-        let there = |segment: &NewSegment| reuse.published.get(&segment.name).is_some_and(|old| old.scope == *scope);
-        if !segments.is_empty() && segments.iter().all(there) {
+        let is_published =
+            |segment: &NewSegment| reuse.published.get(&segment.name).is_some_and(|old| old.scope == *scope);
+        if !segments.is_empty() && segments.iter().all(is_published) {
             return Ok(());
         }
         reuse.check(publication)?;
+
         covers_own.iter().for_each(|own| _ = reuse.own.remove(own));
         for (name, segment) in covers.iter().filter_map(|name| reuse.published.remove_entry(name)) {
             reuse.pruning.keep_replaced(name, segment);
@@ -305,6 +311,7 @@ impl Ledger {
             reuse.lost.remove(&(*client, *lease));
             reuse.suspects.mark_reindexed(*client, *lease);
         }
+
         for NewSegment { name, rows, first, last } in segments {
             let published = Published { scope: *scope, run, rows: *rows, first: *first, last: *last };
             reuse.published.insert(*name, published);
@@ -312,113 +319,5 @@ impl Ledger {
         reuse.forget_replaced();
         self.review(repository, domain);
         Ok(())
-    }
-
-    /// Marks objects as suspect. Returns an epoch that covers all of them.
-    pub(super) fn mark_suspect(
-        &mut self,
-        repository: &RepositoryId,
-        domain: &DomainId,
-        objects: &[Suspect],
-    ) -> Result<u64, Failure> {
-        let reuse = self.reuse.entry((*repository, *domain)).or_default();
-        // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
-        let is_segment =
-            |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
-        let damaged = objects.iter().filter(|suspect| !suspect.is_missing);
-        damaged.for_each(|suspect| reuse.suspects.mark_corrupt(&suspect.key));
-        let fresh = objects.iter().filter(|suspect| !reuse.is_suspect(&suspect.key) && !is_segment(&suspect.key));
-        let fresh = fresh.filter(|suspect| !reuse.may_be_deleted(&suspect.key));
-        let fresh: BTreeMap<ObjectKey, Suspect> = fresh.map(|suspect| (suspect.key, *suspect)).collect();
-        if fresh.is_empty() {
-            return Ok(reuse.epoch);
-        }
-        let is_fresh = |name: &ObjectName| fresh.contains_key(&ObjectPrefix::Index(*domain).object(*name));
-        let lost: BTreeSet<(ClientId, ObjectName)> =
-            reuse.own.iter().filter(|(_, name)| is_fresh(name)).copied().collect();
-        // Clients' own segments and commits do not count against the limit: they are in no other client's view, and an
-        // emptied storage loses some for every backup ever made.
-        let shared = fresh.keys().filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
-        // After a rebuild, two dishonest clients may have claimed the same segment.
-        let own = lost.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
-        if reuse.suspects.shared() + shared.count() - own > limits::SUSPECT_OBJECTS_MAX {
-            return Err(Failure::invalid(format!(
-                "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
-                 create a new domain and enroll the clients in it with new data directories. Keep the old data \
-                 directories: their keys decrypt everything that can still be restored",
-                limits::SUSPECT_OBJECTS_MAX
-            )));
-        }
-        probe::sometimes("an object is in doubt");
-        reuse.epoch += 1;
-        let epoch = reuse.epoch;
-        let published = reuse.published.iter().filter(|(name, _)| is_fresh(name));
-        let scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
-        fresh.into_values().for_each(|suspect| reuse.suspects.insert(SuspectEntry { suspect, epoch, own: None }));
-        for (client, name) in lost {
-            reuse.own.remove(&(client, name));
-            let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
-            let sources = chain.into_iter().flat_map(|chain| chain.sources(name.lease));
-            reuse.lost.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
-            reuse.suspects.segment_mut(&name).into_iter().for_each(|segment| segment.own = Some(client));
-        }
-        for scope in scopes {
-            self.requeue_segments(repository, domain, &scope);
-        }
-        Ok(epoch)
-    }
-
-    /// Returns suspect objects to use after they were found intact.
-    pub(super) fn clear_suspect(&mut self, repository: &RepositoryId, domain: &DomainId, objects: &[ObjectKey]) {
-        let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
-        for key in objects {
-            let Some(entry) = reuse.suspects.remove(key) else { continue };
-            probe::sometimes("an object is in use again that was in doubt");
-            // It may hold chunks or rows that the published index lacks.
-            match (entry.own, key.prefix) {
-                (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
-                // Its packs may have been deleted since, so those that are left are indexed instead.
-                (Some(client), _) if reuse.pruning.is_pruned() => {
-                    let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
-                    let sources = chain.into_iter().flat_map(|chain| chain.sources(key.name.lease));
-                    reuse.lost.extend(sources.map(|lease| (client, lease)));
-                }
-                // The index was rebuilt without it, and the packs that it names may have come back as well.
-                (None, ObjectPrefix::Index(_))
-                    if reuse.pruning.is_pruned() && !reuse.published.contains_key(&key.name) =>
-                {
-                    reuse.pruning.state.reindex = Some(key.name.lease);
-                }
-                (own, _) => reuse.own.extend(own.map(|client| (client, key.name))),
-            }
-        }
-        self.review(repository, domain);
-    }
-
-    /// Queues all client segments of a scope for publication again after a published segment became suspect, because
-    /// the ledger does not record which ones it covered. Lost ones are reindexed from their packs again. Rows may then
-    /// be duplicated until the next merge. A pruned domain no longer has those segments, and is indexed from its packs.
-    fn requeue_segments(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
-        let reuse = self.reuse.get_mut(&(*repository, *domain));
-        let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else {
-            return;
-        };
-        let members = self
-            .clients
-            .iter()
-            .filter(|(id, client)| client.enrollment.domain == *domain && scope.is_none_or(|scope| scope == **id));
-        for (id, client) in members {
-            let Some(chain) = client.chains.get(repository) else { continue };
-            for name in chain.segments() {
-                match reuse.suspects.segment_mut(&name) {
-                    None => _ = reuse.own.insert((*id, name)),
-                    Some(entry) => {
-                        // If the segment reappears, it may be the only index of these packs.
-                        entry.own = Some(*id);
-                        reuse.lost.extend(chain.sources(name.lease).map(|lease| (*id, lease)));
-                    }
-                }
-            }
-        }
     }
 }

@@ -230,10 +230,12 @@ impl Ledger {
                     summaries.map(|summary| Item::Summary { client: *id, repository: *repository, summary });
                 snapshots.chain(dispositions).chain(left).chain(floor).chain(summaries)
             });
+
             let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
             let custody = client.custody.map(|custody| Item::Custody(*id, custody));
             std::iter::once(first).chain(tenures).chain(custody).chain(rest)
         });
+
         let reuse = self.reuse.iter().flat_map(|((repository, domain), reuse)| reuse.items(*repository, *domain));
         clients.chain(reuse).chain(self.time.items())
     }

@@ -40,6 +40,7 @@ impl Ledger {
                 "token {name} was not created by a current admin of this cluster: ask an admin for a new one"
             )));
         }
+
         let enrollment = self.enrollment(&recovery.client).filter(|enrollment| enrollment.domain == terms.domain);
         let enrollment = enrollment.ok_or_else(|| {
             Failure::denied(format!("token {name} is not for a client of this cluster: ask an admin for a new one"))

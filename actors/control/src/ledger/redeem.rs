@@ -94,36 +94,41 @@ impl Ledger {
         if redemption.cluster != self.cluster {
             return Err(Failure::denied("the enrollment request was signed for another cluster"));
         }
+
         let client = ClientId::of_key(&redemption.keys.tls);
         // Check this before the terms, so that an enrolled client can retry after the token has expired.
         if let Some(enrollment) = self.enrollment(&client) {
             probe::sometimes("a token is redeemed again by the same keys");
             return same_answer(enrollment, &redemption.token, &redemption.keys);
         }
+
         if self.has_role(&redemption.keys.tls) {
             return Err(Failure::denied("this key belongs to an orchestrator or an admin: a client needs its own"));
         }
         if self.later_keys.contains_key(&redemption.keys.tls) {
             return Err(Failure::denied("these keys are already enrolled: to enroll again, create new keys"));
         }
+
         let kit = self.read_key_certificate(&redemption.key_certificate, &client, &redemption.keys)?;
         let terms = self.read_terms(terms, &redemption.token)?;
-        let decided = self.cluster_time();
+        let now = self.cluster_time();
         let name = redemption.token.short();
-        if terms.expires <= decided {
-            return Err(self.expired(&name, terms.expires, decided));
+        if terms.expires <= now {
+            return Err(self.expired(&name, terms.expires, now));
         }
+
         let Some(token) = self.tokens.get_mut(&redemption.token) else {
             return Err(Failure::internal(format!("the terms of token {name} were not stored: this is a bug")));
         };
         if token.redeemed >= terms.uses {
             probe::sometimes("a token is shown by more keys than it has uses");
-            token.refuse(decided, &redemption);
+            token.refuse(now, &redemption);
             return Err(Failure::denied(format!(
                 "token {name} is spent: it was valid for {} and has no uses left; ask an admin for a new one",
                 if terms.uses == 1 { "one client".into() } else { format!("{} clients", terms.uses) }
             )));
         }
+
         token.redeemed = token.redeemed.saturating_add(1);
         let enrollment = Enrollment {
             client,
@@ -134,7 +139,7 @@ impl Ledger {
             token: redemption.token,
             domain: terms.domain,
             tags: terms.tags,
-            at: decided,
+            at: now,
             former: None,
             more: Default::default(),
         };
@@ -209,6 +214,7 @@ impl Ledger {
                 token.short()
             )));
         }
+
         if terms.token != *token {
             return Err(Failure::invalid("these are the terms of another token"));
         }
@@ -222,6 +228,7 @@ impl Ledger {
                 terms.uses
             )));
         }
+
         let rank = TermsRank::of(&record);
         match self.tokens.get_mut(token) {
             None => {

@@ -98,6 +98,7 @@ impl Ledger {
             let may_resume = abandoned.binary_search(&client).is_err();
             pending.extend(chain.left.iter().filter(|_| may_resume));
             pending.extend(reuse.own_of(&client).flat_map(|segment| chain.sources(segment.lease)));
+
             let root = |snapshot: &SnapshotRecord| {
                 let sequence = snapshot.commit.sequence;
                 let object = snapshot.commit.object;
@@ -115,6 +116,7 @@ impl Ledger {
                 roots: chain.snapshots.values().filter_map(root).collect(),
             });
         }
+
         let next = super::LogPosition { index: self.applied.unwrap_or_default() + 1, position: 0 };
         Some(MarkInput { members, horizon: self.lease_id(next).ok()?, pending, committed: reuse.measured.committed })
     }
@@ -160,6 +162,7 @@ impl Ledger {
             }
             left.extend(uncommitted.into_iter().map(|lease| (client, lease)));
         }
+
         let mut strays = StrayCommits::default();
         for key in listed.iter().filter(|key| unmatched.contains(&key.name) && !self.is_below_floor(repository, key)) {
             let ObjectPrefix::Snapshot(client) = key.prefix else { continue };

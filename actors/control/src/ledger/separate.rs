@@ -67,6 +67,7 @@ impl Ledger {
         let separation: Separation = codec::decode(WHAT, &signed.body).map_err(refused)?;
         separation.more.understood(WHAT, &[]).map_err(refused)?;
         let Separation { cluster, client: from, marker, keys, key_certificate, name, warrant, .. } = separation;
+
         if (cluster, from, signed.author) != (self.cluster, *client, keys.tls) {
             return Err(Failure::denied(
                 "the separation request is for another client, or is not signed with its new key",
@@ -75,6 +76,7 @@ impl Ledger {
         let old = &self.enrollment(client).ok_or_else(|| not_enrolled(client))?.keys;
         sign::verify(WHAT, sign::WARRANT, &old.commit, &keys.tls.0, &warrant).map_err(refused)?;
         check_name(&name)?;
+
         let id = ClientId::of_key(&keys.tls);
         if self.enrollment(&id).is_some() {
             return self.separate_again(log_position, &from, (&id, keys), marker);
@@ -82,11 +84,12 @@ impl Ledger {
         if self.is_taken(&keys.tls) {
             return Err(Failure::denied("this key is already in use: a client needs its own"));
         }
+
         let kit = self.read_key_certificate(&key_certificate, &id, &keys)?;
-        let eldest = self.original_client(&from);
+        let original = self.original_client(&from);
         let separated = self
             .enrollments()
-            .filter(|one| one.former.is_some() && self.original_client(&one.client) == eldest)
+            .filter(|enrollment| enrollment.former.is_some() && self.original_client(&enrollment.client) == original)
             .count();
         let until = self.lease_id(log_position)?;
         let old = self.clients.get_mut(&from).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
@@ -97,6 +100,7 @@ impl Ledger {
                 old.enrollment.name
             )));
         }
+
         marker.iter().for_each(|marker| old.machines.leave(marker));
         let former = Some(Former { client: from, until });
         let enrollment = Enrollment {
@@ -129,9 +133,10 @@ impl Ledger {
         let until = self.lease_id(log_position)?;
         let new = self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(|| not_enrolled(id))?;
         let former = new.enrollment.former.as_mut().filter(|former| former.client == *from);
-        let (Some(former), true) = (former, new.enrollment.keys == keys) else {
+        let Some(former) = former.filter(|_| new.enrollment.keys == keys) else {
             return Err(Failure::denied("these keys belong to another client: separate with new ones"));
         };
+
         if !has_begun {
             former.until = until;
         }

@@ -39,6 +39,7 @@ impl Ledger {
         let Offer { client, number, guest, share, more } = signed.open(WHAT, sign::OFFER).map_err(refused)?;
         more.understood(WHAT, &[]).map_err(refused)?;
         self.signer(&client, signed)?;
+
         if share.as_ref().is_some_and(|share| share.sealed.0.len() > limits::SHARE_BYTES_MAX) {
             return Err(Failure::invalid(
                 "the description of this share is too large: share the parent directory instead",
@@ -47,6 +48,7 @@ impl Ledger {
         if self.guests.get(&guest) != Some(&client) && self.is_taken(&guest) {
             return Err(Failure::denied("a share needs a key of its own"));
         }
+
         let now = self.cluster_time();
         let mut shares = self.holder(&client)?.shares.clone();
         if shares.by_guest.get(&guest) == share.as_ref() {
@@ -57,6 +59,7 @@ impl Ledger {
                 "this client's shares were changed in the meantime: run the command again",
             ));
         }
+
         shares.by_guest.retain(|other, share| *other != guest && share.expires > now);
         shares.by_guest.extend(share.map(|share| (guest, share)));
         if shares.by_guest.len() > limits::SHARES_MAX {
@@ -65,6 +68,7 @@ impl Ledger {
                 limits::SHARES_MAX
             )));
         }
+
         if self.cluster_version() >= cluster_version::RETENTION {
             let shared = &mut self.holder(&client)?.holds.shared;
             shared.remove(&guest);

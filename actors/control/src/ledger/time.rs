@@ -234,6 +234,7 @@ impl Ledger {
         if !self.time.is_ahead() {
             return Ok(self.cluster_time());
         }
+
         let from = self.cluster_time();
         let time = self.time.clone();
         self.clients.values_mut().for_each(|client| correct(client, &time));
@@ -242,6 +243,7 @@ impl Ledger {
         });
         self.reuse.values_mut().for_each(|reuse| reuse.pruning.correct(|date| time.corrected(date)));
         self.locations.values_mut().for_each(|state| super::locations::correct(state, |date| time.corrected(date)));
+
         self.time.set_back();
         self.record_act(Act::TimeSet { from, to: self.cluster_time() });
         Ok(self.cluster_time())
@@ -260,10 +262,12 @@ fn correct(client: &mut Arc<Client>, time: &Time) {
     if dates.chain([client.enrollment.at]).chain(client.machines.last()).all(|date| time.corrected(date) == date) {
         return;
     }
+
     let client = Arc::make_mut(client);
     client.enrollment.at = time.corrected(client.enrollment.at);
     client.machines.correct(|date| time.corrected(date));
     client.holds.recovered = client.holds.recovered.map(|date| time.corrected(date));
+
     for chain in client.chains.values_mut() {
         for disposition in chain.dispositions.values_mut() {
             if let Disposition::Forgotten(forgotten) = disposition {

@@ -60,7 +60,7 @@ pub struct Plan {
 struct Tally {
     /// Bytes of all chunks.
     all: u32,
-    /// Bytes of the copies that count.
+    /// Bytes of the chunk copies that must be kept.
     useful: u32,
     /// Whether it holds a needed chunk that the index has nowhere. Repacking it repairs that.
     is_unindexed: bool,
@@ -76,7 +76,7 @@ impl Tally {
     }
 }
 
-/// Calls `visit` with each copy of a needed chunk that counts, and whether the index lacks the chunk.
+/// Calls `visit` with each copy of a needed chunk that must be kept, and whether the index lacks the chunk.
 pub fn each_useful(copies: &[Row], packs: &[Pack], mut visit: impl FnMut(&Row, bool)) {
     let pack = |row: &Row| &packs[row.pack as usize];
     let is_known = |pack: &Pack| pack.indexed != Indexed::No || pack.is_pending;
@@ -114,6 +114,7 @@ impl Tallies {
             let tally = &mut self.tallies[row.pack as usize];
             tally.all = tally.all.saturating_add(row.len);
         }
+
         let Plan { usage, own_and_shared, .. } = &mut self.plan;
         for copies in chunks.needed() {
             each_useful(copies, packs, |row, is_unindexed| {
@@ -121,8 +122,13 @@ impl Tallies {
                 tally.useful = tally.useful.saturating_add(row.len);
                 tally.is_unindexed |= is_unindexed;
             });
+
             let len = len_of(copies);
-            *(if copies[0].is_kept() { &mut usage.live } else { &mut usage.forgotten }) += len;
+            if copies[0].is_kept() {
+                usage.live += len;
+            } else {
+                usage.forgotten += len;
+            }
             if let Some(client) = copies[0].only_client() {
                 let (own, shared) = &mut own_and_shared[client];
                 *own += len;
@@ -135,7 +141,7 @@ impl Tallies {
     pub fn plan(self, packs: &[Pack], repacking: Repacking, packs_max: usize) -> Plan {
         let Self { tallies, mut plan } = self;
         let usage = &mut plan.usage;
-        let mut partial = Vec::new();
+        let mut candidates = Vec::new();
         let mut useful = 0;
         for (number, (pack, tally)) in (0_u32..).zip(packs.iter().zip(&tallies)).filter(|(_, (it, _))| !it.is_absent) {
             usage.stored += u64::from(pack.len);
@@ -150,22 +156,25 @@ impl Tallies {
                 let unused_min = if repacking.spares_mostly_needed { tally.useful() } else { 1 };
                 if !pack.is_suspect && (tally.unused() >= unused_min || tally.is_unindexed) {
                     let useful_permille = (tally.useful() * 1000 / u64::from(tally.all)) as u16;
-                    partial.push((!tally.is_unindexed, useful_permille, number));
+                    candidates.push((!tally.is_unindexed, useful_permille, number));
                 }
             }
         }
+
         plan.more = plan.dead.len() > packs_max;
         plan.dead.truncate(packs_max);
+
         // The emptiest packs free the most for each byte that is copied.
-        partial.sort_unstable();
+        candidates.sort_unstable();
         let mut copied = 0;
-        for (_, _, number) in partial {
+        for (_, _, number) in candidates {
             let tally = tallies[number as usize];
             let is_tolerable =
                 u128::from(usage.unused) * 100 <= u128::from(useful + usage.unused) * u128::from(repacking.max_unused);
             if is_tolerable && !tally.is_unindexed {
                 break;
             }
+
             usage.unused -= tally.unused();
             usage.freeable += tally.unused();
             usage.to_copy += tally.useful();

@@ -3,36 +3,25 @@
 //! Invariant: equal ledgers have equal parts, and loading all parts into an empty ledger reproduces the original.
 //! Changed parts are found by comparing two states, so there is no dirty flag to forget.
 
+mod load;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use protocol::{
-    codec::{self, DecodeError},
-    ids::{ClientId, ClusterId, DomainId, Hash, LeaseId, OrderId, RepositoryId, SeriesId, TokenId},
+    codec,
+    ids::{ClientId, DomainId, Hash, OrderId, RepositoryId, SeriesId, TokenId},
     names::ObjectName,
     record::Slot,
-    replicated::{Comparison, Disposition, Enrollment, Extent, SnapshotRecord, audit::AuditEntry, cluster_version},
+    replicated::{audit::AuditEntry, cluster_version},
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Client, Ledger,
-    dispositions::Holds,
-    history::FailedDays,
-    keysets::Admitted,
-    lease::Chain,
-    pruning::Pruning,
-    publish::{Claim, Published, Reuse},
-    rebuild::Import,
-    results::Results,
-    shares::Shares,
+    Client, Ledger, dispositions::Holds, history::FailedDays, lease::Chain, pruning::Pruning, publish::Reuse,
+    results::Results, shares::Shares,
 };
-use crate::damage::SuspectEntry;
 
 /// Snapshots in one part. Each commit rewrites the newest part, which is half full on average.
 const SNAPSHOTS_PER_PART: u64 = 16;
@@ -99,7 +88,7 @@ pub enum OfClient {
     Shares,
     /// Its last run report. Level 4.
     Reported,
-    /// Marks of its snapshots in a repository, grouped by `sequence / MARKS_PER_PART`. Level 5.
+    /// Dispositions of its snapshots in a repository, grouped by `sequence / DISPOSITIONS_PER_PART`. Level 5.
     Dispositions(RepositoryId, u64),
     /// The statement about its snapshots that has this number. Level 5.
     Statement(u64),
@@ -143,7 +132,7 @@ pub enum OfReuse {
     Pruning,
     /// Packs of the open batch. Level 5.
     Retired(u8),
-    /// Packs that left it. Level 5.
+    /// Packs that were taken out of the open batch. Level 5.
     Spared(u8),
     /// Packs of the last condemned batch. Level 5.
     Condemned(u8),
@@ -170,149 +159,69 @@ impl Ledger {
         &'a self,
         before: Option<&'a Self>,
     ) -> impl Iterator<Item = (PartKey, Option<Vec<u8>>)> + 'a {
-        let tokens = each(before.map(|before| &before.tokens), &self.tokens, PartKey::Token);
+        let tokens = changed_entries(before.map(|before| &before.tokens), &self.tokens, PartKey::Token);
         let clients = differing(before.map(|before| &before.clients), &self.clients);
         let clients = clients.flat_map(|(id, before, now)| {
             let parts = |client: Option<&Arc<Client>>| client.map(|client| client.parts(*id)).unwrap_or_default();
             changed(parts(before), parts(now))
         });
+
         let reuse = differing(before.map(|before| &before.reuse), &self.reuse);
         let reuse = reuse.flat_map(|((repository, domain), before, now)| {
             let parts =
                 |reuse: Option<&Reuse>| reuse.map(|reuse| reuse.parts(*repository, *domain)).unwrap_or_default();
             changed(parts(before), parts(now))
         });
-        let of_cluster = before.map(Self::of_cluster).unwrap_or_default();
-        let of_keys = changed(before.map(Self::of_keys).unwrap_or_default(), self.of_keys());
-        let fleet = each(before.map(|before| &before.fleet.amendments), &self.fleet.amendments, PartKey::Amendment)
-            .chain(each(before.map(|before| &before.fleet.orders), &self.fleet.orders, PartKey::Order))
-            .chain(each(before.map(|before| &before.fleet.alerts), &self.fleet.alerts, PartKey::Alert))
-            .chain(each(before.map(|it| &it.fleet.reports_sent), &self.fleet.reports_sent, PartKey::ReportSent));
-        let first = changed(of_cluster, self.of_cluster()).into_iter().chain(tokens);
-        let prune_orders = each(before.map(|before| &before.prune_orders), &self.prune_orders, PartKey::PruneOrders);
-        let usage_days = each(before.map(|before| &before.usage_days), &self.usage_days, |(repository, domain)| {
-            PartKey::UsageDays(repository, domain)
-        });
-        let locations = each(before.map(|before| &before.locations), &self.locations, |(repository, slot)| {
-            PartKey::Location(repository, slot)
-        });
+
+        let cluster_parts = changed(before.map(Self::cluster_parts).unwrap_or_default(), self.cluster_parts());
+        let key_parts = changed(before.map(Self::key_parts).unwrap_or_default(), self.key_parts());
+
+        let fleet =
+            changed_entries(before.map(|before| &before.fleet.amendments), &self.fleet.amendments, PartKey::Amendment)
+                .chain(changed_entries(before.map(|before| &before.fleet.orders), &self.fleet.orders, PartKey::Order))
+                .chain(changed_entries(before.map(|before| &before.fleet.alerts), &self.fleet.alerts, PartKey::Alert))
+                .chain(changed_entries(
+                    before.map(|it| &it.fleet.reports_sent),
+                    &self.fleet.reports_sent,
+                    PartKey::ReportSent,
+                ));
+
+        let prune_orders =
+            changed_entries(before.map(|before| &before.prune_orders), &self.prune_orders, PartKey::PruneOrders);
+        let usage_days =
+            changed_entries(before.map(|before| &before.usage_days), &self.usage_days, |(repository, domain)| {
+                PartKey::UsageDays(repository, domain)
+            });
+        let locations =
+            changed_entries(before.map(|before| &before.locations), &self.locations, |(repository, slot)| {
+                PartKey::Location(repository, slot)
+            });
         let storages = prune_orders.chain(usage_days).chain(locations);
-        first.chain(clients).chain(reuse).chain(of_keys).chain(fleet).chain(storages)
-    }
 
-    /// Loads a part. Loading all parts into an empty ledger reproduces the original, if each client's come in order.
-    pub fn put_part(&mut self, key: &PartKey, bytes: &[u8]) -> Result<(), DecodeError> {
-        match *key {
-            PartKey::Core => {
-                let core: (ClusterId, u32, Option<u64>, Option<Admitted>, Option<Import>) = read(bytes)?;
-                if core.0 != self.cluster {
-                    return Err(misplaced("it belongs to another cluster"));
-                }
-                (_, self.incarnation, self.applied, self.keyset, self.import) = core;
-            }
-            PartKey::Later => self.later = read(bytes)?,
-            PartKey::Time => self.time = read(bytes)?,
-            PartKey::Audit(_) => self.audit.take(read(bytes)?),
-            PartKey::Token(token) => _ = self.tokens.insert(token, read(bytes)?),
-            PartKey::Client(id, OfClient::Enrollment) => {
-                let (enrollment, welcomed, machines): (Enrollment, _, _) = read(bytes)?;
-                if enrollment.client != id {
-                    return Err(misplaced("it belongs to another client"));
-                }
-                self.clients.insert(id, Arc::new(Client { machines, ..Client::new(enrollment, welcomed) }));
-            }
-            PartKey::Client(id, OfClient::Chain(repository)) => {
-                let chain: Chain = read_chain(bytes)?;
-                self.open.extend(chain.lease.iter().map(|lease| (lease.id, (id, repository))));
-                self.client_mut(&id)?.chains.insert(repository, chain);
-            }
-            PartKey::Client(id, OfClient::Snapshots(repository, _)) => {
-                let snapshots: Vec<SnapshotRecord> = read(bytes)?;
-                if snapshots.iter().any(|snapshot| (snapshot.client, snapshot.repository) != (id, repository)) {
-                    return Err(misplaced("its snapshots belong to another client or repository"));
-                }
-                let chain = self.chain_mut(&id, &repository)?;
-                chain.snapshots.extend(snapshots.into_iter().map(|snapshot| (snapshot.commit.sequence, snapshot)));
-            }
-            PartKey::Client(id, OfClient::Keeping) => self.client_mut(&id)?.keeping = read(bytes)?,
-            PartKey::Client(id, OfClient::Tenure(_)) => self.put_tenure(&id, read(bytes)?).ok_or_else(no_client)?,
-            PartKey::Client(id, OfClient::Approval(number)) => {
-                self.client_mut(&id)?.approvals.insert(number, read(bytes)?);
-            }
-            PartKey::Client(id, OfClient::Custody) => self.client_mut(&id)?.custody = Some(read(bytes)?),
-            PartKey::Client(id, OfClient::Shares) => self.put_shares(&id, read(bytes)?).ok_or_else(no_client)?,
-            PartKey::Client(id, OfClient::Readers) => self.put_readers(&id, read(bytes)?).ok_or_else(no_client)?,
-            PartKey::Client(id, OfClient::Reported) => self.client_mut(&id)?.reported = Some(read(bytes)?),
-            PartKey::Client(id, OfClient::Results) => self.client_mut(&id)?.results = read(bytes)?,
-            PartKey::Client(id, OfClient::Dispositions(repository, _)) => {
-                let dispositions: Vec<(u64, Disposition)> = read(bytes)?;
-                let chain = self.chain_mut(&id, &repository)?;
-                if dispositions.iter().any(|(sequence, _)| !chain.snapshots.contains_key(sequence)) {
-                    return Err(misplaced("it marks a snapshot that does not exist"));
-                }
-                chain.dispositions.extend(dispositions);
-            }
-            PartKey::Client(id, OfClient::Statement(number)) => {
-                self.client_mut(&id)?.statements.insert(number, read(bytes)?);
-            }
-            PartKey::Client(id, OfClient::Holds) => self.client_mut(&id)?.holds = read(bytes)?,
-            PartKey::Client(id, OfClient::Usage(repository)) => {
-                self.chain_mut(&id, &repository)?.usage = Some(read(bytes)?)
-            }
-            PartKey::Client(id, OfClient::FailedDays) => self.client_mut(&id)?.failed_days = read(bytes)?,
-            PartKey::Client(id, OfClient::Extents(repository, _)) => {
-                self.chain_mut(&id, &repository)?.extents.extend(read::<Vec<(u64, Extent)>>(bytes)?);
-            }
-            PartKey::Client(id, OfClient::Comparisons(repository, _)) => {
-                self.chain_mut(&id, &repository)?.comparisons.extend(read::<Vec<(u64, Comparison)>>(bytes)?);
-            }
-            PartKey::Client(id, OfClient::Floor(repository)) => {
-                self.chain_mut(&id, &repository)?.floor = Some(read(bytes)?);
-            }
-            PartKey::Client(id, OfClient::Summary(repository, series)) => {
-                self.chain_mut(&id, &repository)?.summaries.insert(series, read(bytes)?);
-            }
-            PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), read(bytes)?),
-            PartKey::Location(repository, slot) => _ = self.locations.insert((repository, slot), read(bytes)?),
-            PartKey::PruneOrders(repository) => _ = self.prune_orders.insert(repository, read(bytes)?),
-            PartKey::Amendment(entry) => _ = self.fleet.amendments.insert(entry, read(bytes)?),
-            PartKey::Order(id) => _ = self.fleet.orders.insert(id, read(bytes)?),
-            PartKey::Alert(key) => _ = self.fleet.alerts.insert(key, read(bytes)?),
-            PartKey::ReportSent(target) => _ = self.fleet.reports_sent.insert(target, read(bytes)?),
-            PartKey::KeyChanges => self.key_changes = read(bytes)?,
-            PartKey::Rotation(domain) => _ = self.rotations.insert(domain, read(bytes)?),
-            PartKey::Reuse(repository, domain, part) => {
-                self.reuse.entry((repository, domain)).or_default().put_part(part, bytes)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn client_mut(&mut self, id: &ClientId) -> Result<&mut Client, DecodeError> {
-        self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(no_client)
-    }
-
-    fn chain_mut(&mut self, id: &ClientId, repository: &RepositoryId) -> Result<&mut Chain, DecodeError> {
-        self.client_mut(id)?
-            .chains
-            .get_mut(repository)
-            .ok_or_else(|| misplaced("its snapshots come before their chain"))
+        cluster_parts
+            .into_iter()
+            .chain(tokens)
+            .chain(clients)
+            .chain(reuse)
+            .chain(key_parts)
+            .chain(fleet)
+            .chain(storages)
     }
 
     /// The cluster-wide parts.
-    fn of_cluster(&self) -> Parts {
+    fn cluster_parts(&self) -> Parts {
         let core = codec::encode(&(self.cluster, self.incarnation, self.applied, &self.keyset, &self.import));
         let mut parts = Parts::from([(PartKey::Core, core), (PartKey::Time, codec::encode(&self.time))]);
         if self.cluster_version() > cluster_version::FIRST {
             parts.insert(PartKey::Later, codec::encode(&self.later));
         }
         let audit = self.audit(0).map(|entry: &AuditEntry| (entry.number / AUDIT_ENTRIES_PER_PART, entry));
-        parts.extend(encoded(gathered(audit), PartKey::Audit));
+        parts.extend(encoded(grouped(audit), PartKey::Audit));
         parts
     }
 
     /// The cluster-wide parts about key changes. Level 3.
-    fn of_keys(&self) -> Parts {
+    fn key_parts(&self) -> Parts {
         let changes = (self.key_changes > 0).then(|| (PartKey::KeyChanges, codec::encode(&self.key_changes)));
         let rotations = self.rotations.iter().map(|(domain, last)| (PartKey::Rotation(*domain), codec::encode(last)));
         changes.into_iter().chain(rotations).collect()
@@ -343,6 +252,7 @@ impl Client {
         if !keeping.is_empty() {
             parts.insert(PartKey::Client(id, OfClient::Keeping), codec::encode(keeping));
         }
+
         let part = |of: OfClient, bytes| (PartKey::Client(id, of), bytes);
         parts.extend(tenures.iter().map(|tenure| part(OfClient::Tenure(tenure.number), codec::encode(tenure))));
         parts.extend(approvals.iter().map(|(number, terms)| part(OfClient::Approval(*number), codec::encode(terms))));
@@ -355,51 +265,53 @@ impl Client {
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
         let has_failed = *failed_days != FailedDays::default();
         parts.extend(has_failed.then(|| part(OfClient::FailedDays, codec::encode(failed_days))));
+
         for (repository, chain) in chains {
-            let Chain { lease, snapshots, left, attempts, dispositions, usage, extents, comparisons, floor, summaries } =
-                chain;
-            parts.extend(floor.iter().map(|floor| part(OfClient::Floor(*repository), codec::encode(floor))));
-            for (series, summary) in summaries {
-                parts.insert(PartKey::Client(id, OfClient::Summary(*repository, *series)), codec::encode(summary));
-            }
-            let comparisons = gathered(comparisons.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry)));
-            parts
-                .extend(encoded(comparisons, |number| PartKey::Client(id, OfClient::Comparisons(*repository, number))));
-            let extents = gathered(extents.iter().map(|extent| (extent.0 / EXTENTS_PER_PART, extent)));
-            parts.extend(encoded(extents, |number| PartKey::Client(id, OfClient::Extents(*repository, number))));
-            let dispositions =
-                dispositions.iter().map(|disposition| (disposition.0 / DISPOSITIONS_PER_PART, disposition));
-            parts.extend(encoded(gathered(dispositions), |number| {
-                PartKey::Client(id, OfClient::Dispositions(*repository, number))
-            }));
-            parts.extend(usage.iter().map(|usage| part(OfClient::Usage(*repository), codec::encode(usage))));
-            let chain = codec::encode(&(lease, left, attempts));
-            parts.insert(PartKey::Client(id, OfClient::Chain(*repository)), chain);
-            let snapshots = snapshots.iter().map(|(sequence, snapshot)| (sequence / SNAPSHOTS_PER_PART, snapshot));
-            let key = |number| PartKey::Client(id, OfClient::Snapshots(*repository, number));
-            parts.extend(encoded(gathered(snapshots), key));
+            parts.extend(chain.parts(id, *repository));
         }
         parts
     }
 }
 
-fn read_chain(bytes: &[u8]) -> Result<Chain, DecodeError> {
-    let (lease, left, attempts) = read(bytes)?;
-    Ok(Chain { lease, left, attempts, ..Chain::default() })
+impl Chain {
+    fn parts(&self, client: ClientId, repository: RepositoryId) -> Parts {
+        let Self { lease, snapshots, left, attempts, dispositions, usage, extents, comparisons, floor, summaries } =
+            self;
+        let key = |part| PartKey::Client(client, part);
+
+        let mut parts = Parts::from([(key(OfClient::Chain(repository)), codec::encode(&(lease, left, attempts)))]);
+        parts.extend(usage.iter().map(|usage| (key(OfClient::Usage(repository)), codec::encode(usage))));
+        parts.extend(floor.iter().map(|floor| (key(OfClient::Floor(repository)), codec::encode(floor))));
+        for (series, summary) in summaries {
+            parts.insert(key(OfClient::Summary(repository, *series)), codec::encode(summary));
+        }
+
+        let snapshots = snapshots.iter().map(|(sequence, snapshot)| (sequence / SNAPSHOTS_PER_PART, snapshot));
+        parts.extend(encoded(grouped(snapshots), |number| key(OfClient::Snapshots(repository, number))));
+        let dispositions = dispositions.iter().map(|entry| (entry.0 / DISPOSITIONS_PER_PART, entry));
+        parts.extend(encoded(grouped(dispositions), |number| key(OfClient::Dispositions(repository, number))));
+        let extents = extents.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry));
+        parts.extend(encoded(grouped(extents), |number| key(OfClient::Extents(repository, number))));
+        let comparisons = comparisons.iter().map(|entry| (entry.0 / EXTENTS_PER_PART, entry));
+        parts.extend(encoded(grouped(comparisons), |number| key(OfClient::Comparisons(repository, number))));
+        parts
+    }
 }
 
 impl Reuse {
     fn parts(&self, repository: RepositoryId, domain: DomainId) -> Parts {
         let key = |part| PartKey::Reuse(repository, domain, part);
         let mut parts = Parts::from([(key(OfReuse::Claim), codec::encode(&(self.epoch, &self.claim)))]);
-        let own = self.own.iter().map(|own| (of_object(&own.1), own));
-        parts.extend(encoded(gathered(own), |number| key(OfReuse::Own(number))));
-        let published = self.published.iter().map(|published| (of_object(published.0), published));
-        parts.extend(encoded(gathered(published), |number| key(OfReuse::Published(number))));
-        let suspects = self.suspects.all().map(|entry| (of_object(&entry.suspect.key.name), entry));
-        parts.extend(encoded(gathered(suspects), |number| key(OfReuse::Suspect(number))));
+
+        let own = self.own.iter().map(|own| (shard_of(&own.1), own));
+        parts.extend(encoded(grouped(own), |number| key(OfReuse::Own(number))));
+        let published = self.published.iter().map(|published| (shard_of(published.0), published));
+        parts.extend(encoded(grouped(published), |number| key(OfReuse::Published(number))));
+        let suspects = self.suspects.all().map(|entry| (shard_of(&entry.suspect.key.name), entry));
+        parts.extend(encoded(grouped(suspects), |number| key(OfReuse::Suspect(number))));
         let lost = self.lost.iter().map(|lost| (lost.0.0[0], lost));
-        parts.extend(encoded(gathered(lost), |number| key(OfReuse::Lost(number))));
+        parts.extend(encoded(grouped(lost), |number| key(OfReuse::Lost(number))));
+
         let Pruning { state, retired, spared, condemned, replaced, in_use, ignored } = &self.pruning;
         let sets = [
             (&**retired, OfReuse::Retired as fn(u8) -> OfReuse),
@@ -407,56 +319,38 @@ impl Reuse {
             (&**condemned, OfReuse::Condemned),
             (in_use, OfReuse::InUse),
         ];
-        for (names, of) in sets {
-            parts.extend(encoded(gathered(names.iter().map(|name| (of_object(name), name))), |number| key(of(number))));
+        for (names, part_of_shard) in sets {
+            parts.extend(encoded(grouped(names.iter().map(|name| (shard_of(name), name))), |number| {
+                key(part_of_shard(number))
+            }));
         }
-        let replaced = replaced.iter().map(|replaced| (of_object(replaced.0), replaced));
-        parts.extend(encoded(gathered(replaced), |number| key(OfReuse::Replaced(number))));
+        let replaced = replaced.iter().map(|replaced| (shard_of(replaced.0), replaced));
+        parts.extend(encoded(grouped(replaced), |number| key(OfReuse::Replaced(number))));
         parts.extend((*state != Default::default()).then(|| (key(OfReuse::Pruning), codec::encode(state))));
         parts.extend((!ignored.is_empty()).then(|| (key(OfReuse::Ignored), codec::encode(ignored))));
+
         let measured = &self.measured;
         parts.extend((*measured != Default::default()).then(|| (key(OfReuse::Usage), codec::encode(measured))));
         parts
     }
-
-    fn put_part(&mut self, part: OfReuse, bytes: &[u8]) -> Result<(), DecodeError> {
-        match part {
-            OfReuse::Claim => (self.epoch, self.claim) = read::<(u64, Option<Claim>)>(bytes)?,
-            OfReuse::Own(_) => self.own.extend(read::<BTreeSet<(ClientId, ObjectName)>>(bytes)?),
-            OfReuse::Published(_) => self.published.extend(read::<Vec<(ObjectName, Published)>>(bytes)?),
-            OfReuse::Suspect(_) => {
-                read::<Vec<SuspectEntry>>(bytes)?.into_iter().for_each(|entry| self.suspects.insert(entry));
-            }
-            OfReuse::Lost(_) => self.lost.extend(read::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
-            OfReuse::Pruning => self.pruning.state = read(bytes)?,
-            OfReuse::Retired(_) => Arc::make_mut(&mut self.pruning.retired).extend(read::<Vec<ObjectName>>(bytes)?),
-            OfReuse::Spared(_) => self.pruning.spared.extend(read::<Vec<ObjectName>>(bytes)?),
-            OfReuse::Condemned(_) => Arc::make_mut(&mut self.pruning.condemned).extend(read::<Vec<ObjectName>>(bytes)?),
-            OfReuse::InUse(_) => self.pruning.in_use.extend(read::<Vec<ObjectName>>(bytes)?),
-            OfReuse::Replaced(_) => self.pruning.replaced.extend(read::<Vec<(ObjectName, Published)>>(bytes)?),
-            OfReuse::Ignored => self.pruning.ignored = read(bytes)?,
-            OfReuse::Usage => self.measured = read(bytes)?,
-        }
-        Ok(())
-    }
 }
 
-fn of_object(name: &ObjectName) -> u8 {
+fn shard_of(name: &ObjectName) -> u8 {
     name.hash.0[0]
 }
 
 /// Groups values by key.
-fn gathered<N: Ord, T>(all: impl Iterator<Item = (N, T)>) -> BTreeMap<N, Vec<T>> {
-    let mut gathered: BTreeMap<N, Vec<T>> = BTreeMap::new();
-    all.for_each(|(number, one)| gathered.entry(number).or_default().push(one));
-    gathered
+fn grouped<N: Ord, T>(all: impl Iterator<Item = (N, T)>) -> BTreeMap<N, Vec<T>> {
+    let mut grouped: BTreeMap<N, Vec<T>> = BTreeMap::new();
+    all.for_each(|(number, value)| grouped.entry(number).or_default().push(value));
+    grouped
 }
 
 fn encoded<N, T: Serialize>(
-    gathered: BTreeMap<N, Vec<T>>,
+    grouped: BTreeMap<N, Vec<T>>,
     key: impl Fn(N) -> PartKey,
 ) -> impl Iterator<Item = (PartKey, Vec<u8>)> {
-    gathered.into_iter().map(move |(number, some)| (key(number), codec::encode(&some)))
+    grouped.into_iter().map(move |(number, group)| (key(number), codec::encode(&group)))
 }
 
 /// The entries that differ between two maps, as key, old value and new value.
@@ -466,12 +360,12 @@ fn differing<'a, K: Ord, V: PartialEq>(
 ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
     let gone = before.into_iter().flatten().filter(|(key, _)| !now.contains_key(key));
     let gone = gone.map(|(key, was)| (key, Some(was), None));
-    let there = now.iter().map(move |(key, is)| (key, before.and_then(|before| before.get(key)), Some(is)));
-    gone.chain(there.filter(|(_, was, is)| was != is))
+    let present = now.iter().map(move |(key, is)| (key, before.and_then(|before| before.get(key)), Some(is)));
+    gone.chain(present.filter(|(_, was, is)| was != is))
 }
 
 /// The changed parts of a map in which each entry is one part.
-fn each<'a, K: Ord + Copy, V: PartialEq + Serialize>(
+fn changed_entries<'a, K: Ord + Copy, V: PartialEq + Serialize>(
     before: Option<&'a BTreeMap<K, V>>,
     now: &'a BTreeMap<K, V>,
     key: fn(K) -> PartKey,
@@ -480,22 +374,8 @@ fn each<'a, K: Ord + Copy, V: PartialEq + Serialize>(
 }
 
 fn changed(mut before: Parts, now: Parts) -> Vec<(PartKey, Option<Vec<u8>>)> {
-    let is_other = |(key, bytes): &(PartKey, Vec<u8>)| before.remove(key).as_ref() != Some(bytes);
-    let mut changed: Vec<_> = now.into_iter().filter(is_other).map(|(key, bytes)| (key, Some(bytes))).collect();
+    let is_changed = |(key, bytes): &(PartKey, Vec<u8>)| before.remove(key).as_ref() != Some(bytes);
+    let mut changed: Vec<_> = now.into_iter().filter(is_changed).map(|(key, bytes)| (key, Some(bytes))).collect();
     changed.extend(before.into_keys().map(|key| (key, None)));
     changed
-}
-
-const WHAT: &str = "part of the ledger";
-
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    codec::decode(WHAT, bytes)
-}
-
-fn no_client() -> DecodeError {
-    misplaced("it refers to a client that does not exist")
-}
-
-fn misplaced(reason: &str) -> DecodeError {
-    DecodeError::Malformed { what: WHAT, reason: reason.into() }
 }

@@ -1,4 +1,4 @@
-use protocol::{limits, replicated::Command};
+use protocol::{ids::ClusterId, limits, replicated::Command};
 
 use super::*;
 use crate::testing::*;
@@ -36,7 +36,7 @@ fn removed_parts_are_reported_as_changed() {
     let name = object(grant(&mut ledger, 0, 1).id, 1);
     let repository = repository(1);
     let suspect = missing(name);
-    let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Suspect(of_object(&name)));
+    let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Suspect(shard_of(&name)));
     let objects = vec![suspect];
     assert!(changed_by(&mut ledger, Command::MarkSuspect { repository, domain: DOMAIN, objects }).contains(&part));
     let before = ledger.clone();

@@ -35,8 +35,9 @@ use protocol::{
         kit::{KeyCertificate, Kit},
     },
     ids::{AttemptId, LeaseId, SnapshotId},
+    limits,
     record::Payload,
-    replicated::{Redemption, Suspect},
+    replicated::{Applied, Command, Outcome, Redemption, Suspect},
 };
 
 use super::*;

@@ -1,0 +1,160 @@
+//! Applies log entries: checks each command, and passes it to the module that implements it.
+
+use protocol::{
+    failure::Failure,
+    limits,
+    replicated::{Applied, Command, Entry, Outcome},
+};
+
+use super::{Ledger, LogPosition, lease::LeaseRequest};
+
+impl Ledger {
+    /// Applies the log entry at `index` and returns one outcome per command, in order. A refused command changes only
+    /// bookkeeping: its token's newest terms and refusals, an import's progress, and which suspects are missing
+    /// objects.
+    pub fn apply(&mut self, index: u64, entry: &Entry) -> Vec<Outcome> {
+        if self.applied.is_some_and(|applied| index <= applied) {
+            let failure = Failure::internal(format!("log entry {index} was already applied: this is a bug"));
+            return vec![Err(failure); entry.commands.len()];
+        }
+
+        self.applied = Some(index);
+        self.advance_time(entry.at);
+        self.note_changed(index, entry);
+
+        let log_positions = (0..).map(|position| LogPosition { index, position });
+        log_positions
+            .zip(&entry.commands)
+            .map(|(log_position, command)| self.check_and_execute(log_position, command))
+            .collect()
+    }
+
+    fn check_and_execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
+        if log_position.position >= limits::COMMANDS_PER_ENTRY_MAX {
+            return Err(Failure::invalid(format!(
+                "a log entry holds at most {} commands: propose the rest in another entry",
+                limits::COMMANDS_PER_ENTRY_MAX
+            )));
+        }
+
+        self.check_cluster_version(command)?;
+        let is_part_of_rebuild =
+            matches!(command, Command::AdmitKeyset { .. } | Command::BeginRebuild { .. } | Command::ImportItems { .. });
+        if self.is_importing() && !is_part_of_rebuild {
+            return Err(Failure::retry("the ledger is being rebuilt from its backup: try again when that is done"));
+        }
+
+        match command {
+            Command::UseKeyCertificate { certificate_number, command } => {
+                self.execute(log_position, &self.unwrap_command(*certificate_number, command)?)
+            }
+            _ => self.check_first_keys(command).and_then(|()| self.execute(log_position, command)),
+        }
+    }
+
+    fn execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
+        match command {
+            Command::UseKeyCertificate { .. } => {
+                Err(Failure::invalid("a command cannot be wrapped in more than one key certificate"))
+            }
+            Command::AdmitKeyset { keyset } => self.admit(keyset).map(Applied::Admitted),
+            Command::RedeemToken { terms, redemption } => self.redeem(terms, redemption).map(Applied::Redeemed),
+            Command::GrantLease { client, repository, series, attempt, after } => self
+                .grant(log_position, LeaseRequest { client, repository, series, attempt, after })
+                .map(Applied::Granted),
+            Command::Commit { client, commit } => self.commit(client, commit, None).map(Applied::Committed),
+            Command::CommitImport { client, commit, original } => {
+                self.commit(client, commit, Some(*original)).map(Applied::Committed)
+            }
+            Command::CloseLease { client, lease } => self.close(log_position, client, lease).map(|()| Applied::Closed),
+            Command::AcknowledgeToken { client, token } => {
+                self.acknowledge(client, token).map(|()| Applied::Acknowledged)
+            }
+            Command::ClaimPublisher { node, repository, domain } => {
+                self.claim(log_position, node, repository, domain).map(Applied::Claimed)
+            }
+            Command::PublishSegments { publication } => {
+                self.publish(log_position, publication).map(|()| Applied::Published)
+            }
+            Command::MarkSuspect { repository, domain, objects } => {
+                self.mark_suspect(repository, domain, objects).map(Applied::SuspectMarked)
+            }
+            Command::BeginRebuild { charter } => self.begin_rebuild(charter).map(Applied::Imported),
+            Command::ImportItems { from, items } => self.import(*from, items).map(Applied::Imported),
+            Command::AppendAudit { record } => self.append_audit(record).map(|()| Applied::AuditAppended),
+            Command::RaiseVersion { level, statements } => {
+                self.raise_version(*level, statements).map(Applied::VersionRaised)
+            }
+            Command::ClearSuspect { repository, domain, objects } => {
+                self.clear_suspect(repository, domain, objects);
+                Ok(Applied::SuspectCleared)
+            }
+            Command::NoteBackup { backup } => {
+                self.note_backup(backup);
+                Ok(Applied::BackupNoted)
+            }
+            Command::SetTime { check } => self.set_time(check).map(Applied::TimeSet),
+            Command::RecordPresence { client, presence } => {
+                self.record_presence(client, presence).map(Applied::PresenceRecorded)
+            }
+            Command::SeparateClone { client, separation } => {
+                self.separate(log_position, client, separation).map(Applied::Separated)
+            }
+            Command::StoreKeeperKey { client, keeper } => {
+                self.store_keeper_key(client, keeper).map(|()| Applied::KeeperKeyStored)
+            }
+            Command::RecordAttest { client, repository, attest } => {
+                self.attest(client, repository, attest).map(|()| Applied::Attested)
+            }
+            Command::DepositKeyRing { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
+            Command::ReplaceKeys { succession } => self.replace_keys(succession, None).map(Applied::KeysReplaced),
+            Command::ReplaceKeysByToken { terms, succession } => {
+                self.replace_keys(succession, Some(terms)).map(Applied::KeysReplaced)
+            }
+            Command::AdmitReader { admission, terms } => {
+                self.admit_reader(admission, terms.as_ref()).map(|()| Applied::Noted)
+            }
+            Command::RotateSecrets { secrets } => self.rotate(secrets).map(Applied::Rotated),
+            Command::UpdateShare { offer } => self.update_share(offer).map(|()| Applied::ShareUpdated),
+            Command::AmendPolicies { after, index } => self.amend(*after, index).map(|()| Applied::Noted),
+            Command::RecordRuns { client, report } => self.record_runs(client, report).map(|()| Applied::Noted),
+            Command::AddOrder { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
+            Command::UpdateAlerts { changes } => {
+                changes.iter().for_each(|change| self.alert(log_position.index, change));
+                Ok(Applied::Noted)
+            }
+            Command::MarkSnapshots { statement, person } => {
+                self.change_disposition(statement, person.as_ref()).map(|()| Applied::Noted)
+            }
+            Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
+            Command::RecordExtent { client, repository, sequence, extent } => {
+                self.record_extent(client, repository, *sequence, extent, None).map(|()| Applied::Noted)
+            }
+            Command::RecordComparison { client, repository, sequence, extent, comparison } => {
+                self.record_extent(client, repository, *sequence, extent, Some(comparison)).map(|()| Applied::Noted)
+            }
+            Command::RequestCopy { repository, slot, request } => {
+                self.request_copy(repository, *slot, *request).map(Applied::CopyRequested)
+            }
+            Command::ClaimLocation { repository, slot } => {
+                self.claim_location(log_position, repository, *slot).map(Applied::Claimed)
+            }
+            Command::Copy { repository, slot, claim, step } => {
+                self.copy_step((repository, *slot), claim, step).map(|()| Applied::Noted)
+            }
+            Command::OrderPrune { statement } => self.order_prune(log_position, statement).map(|()| Applied::Noted),
+            Command::BeginPrune { repository, domain } => {
+                self.begin_prune(log_position, repository, domain).map(Applied::Claimed)
+            }
+            Command::Prune { repository, domain, run, step } => {
+                self.prune(log_position, (repository, domain), run, step).map(|()| Applied::Noted)
+            }
+            Command::RecordUsage { repository, domain, measurement } => {
+                self.record_usage(repository, domain, measurement).map(|()| Applied::Noted)
+            }
+            Command::Reindexed { repository, domain, claim, request, segments } => {
+                self.reindexed((repository, domain), claim, *request, segments).map(|()| Applied::Noted)
+            }
+        }
+    }
+}
