@@ -250,42 +250,45 @@ impl<'a> MissingChunkFinder<'a> {
         missing: &mut Missing,
         on_chunk: &mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send),
     ) -> Result<(), Failure> {
-        let mut homes = Homes::new();
-        for home in self.homes(nodes, missing).await? {
-            homes.entry(home.id).or_default().push(home);
+        let mut locations = Homes::new();
+        for location in self.homes(nodes, missing).await? {
+            locations.entry(location.id).or_default().push(location);
         }
-        while !homes.is_empty() {
+
+        while !locations.is_empty() {
             // Try one location per node in each pass.
-            let mut now: Vec<Location> = homes.values_mut().filter_map(Vec::pop).collect();
-            now.sort_unstable_by_key(|home| (home.pack.name, home.offset));
-            let ranges = self.plan_ranges(&now).await?;
+            let mut this_pass: Vec<Location> = locations.values_mut().filter_map(Vec::pop).collect();
+            this_pass.sort_unstable_by_key(|location| (location.pack.name, location.offset));
+            let ranges = self.plan_ranges(&this_pass).await?;
             let mut read = stream::iter(ranges).map(|range| self.read(range)).buffered(RANGES_IN_FLIGHT);
-            let mut false_packs = BTreeSet::new();
-            while let Some(some) = read.next().await {
-                for (home, needs) in some? {
+
+            let mut mismatched_packs = BTreeSet::new();
+            while let Some(nodes_read) = read.next().await {
+                for (location, needs) in nodes_read? {
                     match needs {
                         Read::Needs(needs) => {
-                            homes.remove(&home.id);
+                            locations.remove(&location.id);
                             self.reads.spend((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
-                            on_chunk(home.id, needs)?;
+                            on_chunk(location.id, needs)?;
                         }
                         // Any other copy has the same bytes, so do not try it.
-                        Read::Closed => missing.chunks += u64::from(homes.remove(&home.id).is_some()),
+                        Read::Closed => missing.chunks += u64::from(locations.remove(&location.id).is_some()),
                         Read::Other if self.has_own_segments => {}
                         Read::Other => {
                             // Its scrub holds the whole pack in memory.
-                            if false_packs.insert(home.pack.name) {
-                                self.reads.spend(home.pack.len as usize)?;
+                            if mismatched_packs.insert(location.pack.name) {
+                                self.reads.spend(location.pack.len as usize)?;
                             }
                         }
                     }
                 }
             }
             drop(read);
-            self.judge(false_packs).await?;
-            let before = homes.len();
-            homes.retain(|_, left| !left.is_empty());
-            missing.chunks += (before - homes.len()) as u64;
+
+            self.judge(mismatched_packs).await?;
+            let unread_count = locations.len();
+            locations.retain(|_, untried| !untried.is_empty());
+            missing.chunks += (unread_count - locations.len()) as u64;
         }
         Ok(())
     }

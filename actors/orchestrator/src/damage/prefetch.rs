@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     crowds::Crowds,
-    inventory::{self, PACKS},
+    inventory::{self, PACKS_CHECKED},
 };
 use crate::{
     context::Context,
@@ -130,15 +130,15 @@ impl Prefetcher {
         Prefetched { period: Some(began..store.env.clock.monotonic() + LIFETIME), lengths, packs, is_crowded: false }
     }
 
-    /// Returns the newest packs of a segment. A segment that is `known` is read again all the same, because the check
+    /// Returns the newest packs of a segment. A segment that is `cached` is read again all the same, because the check
     /// must notice if it has become unreadable, but its parts can be requested together.
     async fn read_segment(
         &self,
         store: &DomainStore,
         name: ObjectName,
-        known: Option<NewestPacks>,
+        cached: Option<NewestPacks>,
     ) -> Option<(ObjectName, Vec<PackRow>)> {
-        if let Some(NewestPacks { packs, reads }) = known {
+        if let Some(NewestPacks { packs, reads }) = cached {
             let mut comparisons = Vec::new();
             for (range, hash) in reads {
                 comparisons.push(self.is_unchanged(store, name, range, hash));
@@ -149,9 +149,11 @@ impl Prefetcher {
             }
             return Some((name, packs));
         }
-        let _turn = self.requests.acquire().await.ok()?;
+
+        let _permit = self.requests.acquire().await.ok()?;
         let NewestPacks { packs, reads } = lookup::peek_newest_packs(store, name).await?;
-        let packs: Vec<PackRow> = packs.into_iter().rev().take(PACKS).collect();
+        let packs: Vec<PackRow> = packs.into_iter().rev().take(PACKS_CHECKED).collect();
+
         let mut segments = self.segments();
         if segments.len() >= SEGMENTS_MAX {
             segments.clear();

@@ -24,7 +24,7 @@ const SUSPECTS_CHECKED: usize = 4;
 const TURNS: usize = 16;
 
 /// Clears the missing objects that are back. It first probes a random sample, or the share for this `turn`.
-pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Failure> {
+pub async fn clear_reappeared(store: &DomainStore, turn: Option<usize>) -> Result<(), Failure> {
     let missing: Vec<ObjectKey> =
         store.suspects().into_iter().filter(|suspect| suspect.is_missing).map(|suspect| suspect.key).collect();
     let (start, count) = match turn {
@@ -35,60 +35,72 @@ pub async fn review(store: &DomainStore, turn: Option<usize>) -> Result<(), Fail
         None => (usize::from_le_bytes(store.env.rng.array()), SUSPECTS_CHECKED),
     };
     let Some(start) = start.checked_rem(missing.len()) else { return Ok(()) };
-    let some = missing.iter().cycle().skip(start).take(count.min(missing.len())).copied().collect();
-    if there(store, some).await?.is_empty() {
+    let sample = missing.iter().cycle().skip(start).take(count.min(missing.len())).copied().collect();
+
+    if present_objects(store, sample).await?.is_empty() {
         return Ok(());
     }
-    store.clear_suspect(&there(store, missing).await?).await
+    store.clear_suspect(&present_objects(store, missing).await?).await
 }
 
 /// Clears the damaged or unreadable objects that are intact again. It reads the others only if a random one is.
-pub async fn reread(store: &DomainStore) -> Result<(), Failure> {
+pub async fn clear_intact(store: &DomainStore) -> Result<(), Failure> {
     let mut damaged: Vec<ObjectKey> =
         store.suspects().into_iter().filter(|suspect| !suspect.is_missing).map(|suspect| suspect.key).collect();
     let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
     damaged.rotate_left(first);
-    let mut sound = Vec::new();
+
+    let mut intact = Vec::new();
     let clock = &store.env.clock;
-    let give_up = clock.monotonic() + REREAD_TIMEOUT;
+    let deadline = clock.monotonic() + REREAD_TIMEOUT;
     // Publishing waits for this, so leave the rest to the next hourly run.
-    for key in damaged.into_iter().take_while(|_| clock.monotonic() < give_up) {
+    for key in damaged.into_iter().take_while(|_| clock.monotonic() < deadline) {
         match store.judge(key).await {
-            Ok(None) => sound.push(key),
+            Ok(None) => intact.push(key),
             // Only a failure of the first object ends the loop, so that one bad object cannot keep the rest suspect.
-            Ok(Some(_)) | Err(_) if sound.is_empty() => break,
+            Ok(Some(_)) | Err(_) if intact.is_empty() => break,
             Ok(Some(_)) | Err(_) => {}
         }
     }
-    store.clear_suspect(&sound).await
+    store.clear_suspect(&intact).await
 }
 
 /// Returns the objects that exist and look intact, without reading them in full.
-async fn there(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKey>, Failure> {
-    let checks = stream::iter(keys).map(|key| async move {
-        let there = match store.objects.head(&key.to_string()).await {
-            Ok(len) => match (key.prefix, u32::try_from(len)) {
-                // Reading it may have shown that it came back damaged.
-                (ObjectPrefix::Pack(_), Ok(len)) => match repair::locations(store, key, len).await {
-                    Ok(Ok(rows)) => !rows.is_empty() && !store.is_damaged(&key),
-                    Ok(Err(damaged)) => {
-                        store.mark_suspect(&[damaged]).await?;
-                        false
-                    }
-                    // This program does not understand the pack's format, which is not damage.
-                    Err(failure) if failure.code == Code::Invalid => true,
-                    Err(failure) => return Err(failure),
-                },
-                _ => len > 0,
-            },
-            Err(StoreError::NotFound { .. }) => false,
-            Err(error) => match store.objects.head(MARKER).await {
-                Ok(_) => false,
-                Err(_) => return Err(unanswered(&error)),
-            },
-        };
-        Ok(there.then_some(key))
-    });
+async fn present_objects(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKey>, Failure> {
+    let checks = stream::iter(keys)
+        .map(|key| async move { is_present(store, key).await.map(|is_present| is_present.then_some(key)) });
     let found: Vec<Option<ObjectKey>> = checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
     Ok(found.into_iter().flatten().collect())
+}
+
+async fn is_present(store: &DomainStore, key: ObjectKey) -> Result<bool, Failure> {
+    let len = match store.objects.head(&key.to_string()).await {
+        Ok(len) => len,
+        Err(StoreError::NotFound { .. }) => return Ok(false),
+        Err(error) => {
+            // The failure concerns only this object if the storage otherwise responds.
+            store.objects.head(MARKER).await.map_err(|_| unanswered(&error))?;
+            return Ok(false);
+        }
+    };
+
+    match (key.prefix, u32::try_from(len)) {
+        (ObjectPrefix::Pack(_), Ok(len)) => has_intact_table(store, key, len).await,
+        _ => Ok(len > 0),
+    }
+}
+
+/// Reads a pack's table, and records it if the pack has come back damaged.
+async fn has_intact_table(store: &DomainStore, key: ObjectKey, len: u32) -> Result<bool, Failure> {
+    match repair::locations(store, key, len).await {
+        // Reading it may have shown that it came back damaged.
+        Ok(Ok(rows)) => Ok(!rows.is_empty() && !store.is_damaged(&key)),
+        Ok(Err(damaged)) => {
+            store.mark_suspect(&[damaged]).await?;
+            Ok(false)
+        }
+        // This program does not understand the pack's format, which is not damage.
+        Err(failure) if failure.code == Code::Invalid => Ok(true),
+        Err(failure) => Err(failure),
+    }
 }

@@ -24,7 +24,7 @@ use protocol::{
 pub const TIMEOUT: Duration = Duration::from_secs(300);
 const ATTEMPTS: u32 = 3;
 const BEFORE_LAST: u32 = ATTEMPTS - 1;
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The time for which an archived object is reported. The leader tries a suspect object again every hour.
 const ARCHIVED_REPORT: Duration = Duration::from_secs(6 * 3600);
 
@@ -42,7 +42,7 @@ pub enum Verdict {
 /// Scrubs objects. Clones share the record of failures.
 #[derive(Debug, Clone, Default)]
 pub struct Scrubber {
-    unread: UnreadableObjects,
+    unreadable: UnreadableObjects,
     /// The object that was last found in an archive class against the admin's will, and when, by the monotonic clock.
     archived: Arc<Mutex<Option<(ObjectKey, Duration)>>>,
 }
@@ -64,20 +64,20 @@ impl Scrubber {
                 self.was_read(key);
                 let key = *key;
                 let index = index.clone();
-                run_blocking(&*env.blocking, move || judge_bytes(&key, &bytes, &index)).await
+                run_blocking(&*env.blocking, move || verify_content(&key, &bytes, &index)).await
             }
-            Err(Failed::NotFound) => bad(true, "it is not in the storage".into()),
-            Err(Failed::TooLong(reason)) => bad(false, reason),
-            Err(Failed::Archived { is_intended: true }) => {
+            Err(ReadFailure::NotFound) => bad(true, "it is not in the storage".into()),
+            Err(ReadFailure::TooLong(reason)) => bad(false, reason),
+            Err(ReadFailure::Archived { is_intended: true }) => {
                 self.was_read(key);
                 Verdict::Sound
             }
-            Err(Failed::Archived { is_intended: false }) => {
+            Err(ReadFailure::Archived { is_intended: false }) => {
                 *self.last_archived() = Some((*key, env.clock.monotonic()));
                 bad(false, "it is in an archive storage class".into())
             }
-            Err(Failed::Unclear(reason)) => Verdict::Unknown { reason, again: None },
-            Err(Failed::Alone(reason)) => match self.unread.note(key, env.clock.monotonic()).left() {
+            Err(ReadFailure::Unclear(reason)) => Verdict::Unknown { reason, again: None },
+            Err(ReadFailure::OnlyThisObject(reason)) => match self.unreadable.note(key, env.clock.monotonic()).left() {
                 None => {
                     bad(false, format!("the storage cannot read this object, although it can read others: {reason}"))
                 }
@@ -88,7 +88,7 @@ impl Scrubber {
 
     /// Clears the recorded failures of an object that was read.
     pub fn was_read(&self, key: &ObjectKey) {
-        self.unread.was_read(key);
+        self.unreadable.was_read(key);
         self.last_archived().take_if(|(archived, _)| archived == key);
     }
 
@@ -103,64 +103,65 @@ impl Scrubber {
 }
 
 /// A failure to read an object.
-enum Failed {
+enum ReadFailure {
     NotFound,
     TooLong(String),
     Archived {
         is_intended: bool,
     },
     /// Only this object is unreadable, as with a bad sector or a changed server-side encryption key.
-    Alone(String),
+    OnlyThisObject(String),
     Unclear(String),
 }
 
-async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[ObjectKey]) -> Result<Bytes, Failed> {
+async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[ObjectKey]) -> Result<Bytes, ReadFailure> {
     let path = key.to_string();
     for attempt in 1.. {
         let read = tokio::time::timeout(TIMEOUT, store.get(&path, limits::OBJECT_BYTES_MAX));
-        let (reason, is_refused) = match read.await.map_err(|_| Failed::Unclear("the storage timed out".into()))? {
+        let (reason, is_refused) = match read.await.map_err(|_| ReadFailure::Unclear("the storage timed out".into()))? {
             Ok(bytes) => return Ok(bytes),
-            Err(StoreError::NotFound { .. }) => return Err(Failed::NotFound),
-            Err(StoreError::Archived { is_intended, .. }) => return Err(Failed::Archived { is_intended }),
-            Err(error @ StoreError::TooLong { .. }) => return Err(Failed::TooLong(error.to_string())),
+            Err(StoreError::NotFound { .. }) => return Err(ReadFailure::NotFound),
+            Err(StoreError::Archived { is_intended, .. }) => return Err(ReadFailure::Archived { is_intended }),
+            Err(error @ StoreError::TooLong { .. }) => return Err(ReadFailure::TooLong(error.to_string())),
             Err(error @ StoreError::Unclear { .. }) => (error.to_string(), false),
             Err(error @ StoreError::Refused { .. }) => (error.to_string(), true),
-            Err(error) => return Err(Failed::Unclear(error.to_string())),
+            Err(error) => return Err(ReadFailure::Unclear(error.to_string())),
         };
+
         match attempt {
-            ATTEMPTS => return Err(Failed::Alone(reason)),
+            ATTEMPTS => return Err(ReadFailure::OnlyThisObject(reason)),
             // Probe before the last attempt, so that an outage that ends meanwhile is not blamed on the object.
             BEFORE_LAST => {
                 let others = if is_refused { others } else { &[] };
-                gives_any(store, others).await.map_err(|error| Failed::Unclear(error.to_string()))?;
+                check_any_readable(store, others).await.map_err(|error| ReadFailure::Unclear(error.to_string()))?;
             }
             _ => {}
         }
-        env.clock.sleep(PAUSE).await;
+        env.clock.sleep(RETRY_DELAY).await;
     }
-    Err(Failed::Unclear("no read was attempted".into()))
+    Err(ReadFailure::Unclear("no read was attempted".into()))
 }
 
 /// Checks that one of these objects is readable, or the marker if there are none. The marker is weaker evidence,
 /// because access to a whole domain may be denied.
-async fn gives_any(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), StoreError> {
-    let mut given = store.get(MARKER, limits::MARKER_BYTES_MAX).await.map(drop);
+async fn check_any_readable(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), StoreError> {
+    let mut result = store.get(MARKER, limits::MARKER_BYTES_MAX).await.map(drop);
     for other in others {
-        given = store.get_range(&other.to_string(), 0..1).await.map(drop);
-        if given.is_ok() {
+        result = store.get_range(&other.to_string(), 0..1).await.map(drop);
+        if result.is_ok() {
             break;
         }
     }
-    given
+    result
 }
 
-fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
+fn verify_content(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
     let bad = |reason| Verdict::Bad { suspect: Suspect { key: *key, is_missing: false }, reason };
     if Sha256::of(bytes) != key.name.hash {
         return bad("its content does not match the hash in its name".into());
     }
     match key.prefix {
-        ObjectPrefix::Pack(_) => match false_chunks(bytes, index) {
+        ObjectPrefix::Pack(_) => match count_mismatched_chunks(bytes, index) {
             Ok(0) => Verdict::Sound,
             Ok(count) => bad(format!("{count} chunks listed in its table of contents are not in it")),
             // The hash matches, and a newer program may understand the format.
@@ -172,11 +173,11 @@ fn judge_bytes(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
 }
 
 /// Counts the chunks in a pack's table that do not hash to their ids.
-fn false_chunks(bytes: &[u8], index: &IndexKeys) -> Result<usize, DecodeError> {
+fn count_mismatched_chunks(bytes: &[u8], index: &IndexKeys) -> Result<usize, DecodeError> {
     let (rows, _) = pack::open(index, bytes)?;
-    let is_false = |row: &&pack::Row| {
-        let sealed = bytes.get(row.offset as usize..row.offset as usize + row.len as usize);
-        sealed.is_none_or(|sealed| *blake3::hash(sealed).as_bytes() != row.id.0)
+    let is_mismatched = |row: &&pack::Row| {
+        let encrypted = bytes.get(row.offset as usize..row.offset as usize + row.len as usize);
+        encrypted.is_none_or(|encrypted| *blake3::hash(encrypted).as_bytes() != row.id.0)
     };
-    Ok(rows.iter().filter(is_false).count())
+    Ok(rows.iter().filter(is_mismatched).count())
 }

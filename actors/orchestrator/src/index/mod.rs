@@ -139,11 +139,15 @@ impl Work {
         if self.memory(|memory| is_due(&memory.review_at)) {
             self.memory(|memory| memory.review_at.insert(domain_key, now + REVIEW_INTERVAL));
             let turn = (now.as_secs() / REVIEW_INTERVAL.as_secs()) as usize;
-            crate::damage::recheck::review(&DomainStore::open(&self.context, repository, domain)?, Some(turn)).await?;
+            crate::damage::recheck::clear_reappeared(
+                &DomainStore::open(&self.context, repository, domain)?,
+                Some(turn),
+            )
+            .await?;
         }
         if self.memory(|memory| is_due(&memory.reread_at)) {
             self.memory(|memory| memory.reread_at.insert(domain_key, now + REREAD_INTERVAL));
-            crate::damage::recheck::reread(&DomainStore::open(&self.context, repository, domain)?).await?;
+            crate::damage::recheck::clear_intact(&DomainStore::open(&self.context, repository, domain)?).await?;
         }
         if self.memory(|memory| is_due(&memory.compare_at)) || probe::buggify(Point::ComparisonEarly) {
             self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_AGAIN));

@@ -63,7 +63,7 @@ pub async fn publish(
         if let Ok(Own::Bad(suspect)) = read {
             fresh.insert(name, suspect);
         }
-        if !charged.charge(&publisher.eldest(&client), &fresh.keys().copied().collect::<Vec<_>>()) {
+        if !charged.charge(&publisher.original_client(&client), &fresh.keys().copied().collect::<Vec<_>>()) {
             let key = publisher.segment(name);
             tracing::error!(
                 %key,

@@ -57,7 +57,7 @@ pub async fn repair(
             Ok((more, damaged)) => {
                 rows.extend(more);
                 let names: Vec<ObjectName> = damaged.iter().map(|suspect| suspect.key.name).collect();
-                if charged.charge(&publisher.eldest(&client), &names) {
+                if charged.charge(&publisher.original_client(&client), &names) {
                     publisher.mark_suspect(&damaged).await?;
                 } else {
                     tracing::error!(%client, %lease, "a client has uploaded too many invalid objects; ignoring them");

@@ -156,7 +156,7 @@ impl DomainStore {
     }
 
     /// The original client of a clone. All its clones share one limit of suspect objects.
-    pub fn eldest(&self, client: &ClientId) -> ClientId {
+    pub fn original_client(&self, client: &ClientId) -> ClientId {
         self.log().ledger().read().original_client(client)
     }
 

@@ -108,6 +108,7 @@ pub async fn take(
 ) -> Result<Census, Failure> {
     context.log.sync().await?;
     let (input, mut usage) = roots(context, store, preview)?;
+
     activity.begin("listing the storage", 0);
     let mark = with_retries(&store.env, || list_packs(store)).await?.into_mark().await?;
     let segments = store.list("index").await?;
@@ -123,6 +124,7 @@ pub async fn take(
     let cache = archive.is_none().then(|| cache_name(&store.repository, &store.domain));
     usage.unreadable = mark.load(source, &store.index, cache, activity).await?;
     classify(store, &input, &mark).await?;
+
     activity.begin("finding the data that snapshots need", input.members.len());
     let mut walk = Walk::new(&mark);
     for member in &input.members {
@@ -131,15 +133,24 @@ pub async fn take(
         activity.advance(1);
     }
     let results = walk.finish().await?;
+
     let mut broken = Vec::new();
-    let mut lacking = Vec::new();
+    let mut missing_data = Vec::new();
     for (member, found) in input.members.iter().zip(results) {
         for (root, found) in member.roots.iter().zip(found) {
             // After a rebuild, a snapshot that was purged can count as merely forgotten.
-            broken.extend((found.is_broken && !root.was_purged).then(|| (member.name.clone(), root.id)));
-            lacking.extend((found.is_missing_data && !root.is_forgotten).then(|| (member.name.clone(), root.id)));
-            *(if root.is_forgotten { &mut usage.snapshots_forgotten } else { &mut usage.snapshots }) += 1;
-            usage.referenced = usage.referenced.saturating_add(if root.is_forgotten { 0 } else { found.bytes });
+            if found.is_broken && !root.was_purged {
+                broken.push((member.name.clone(), root.id));
+            }
+            if root.is_forgotten {
+                usage.snapshots_forgotten += 1;
+                continue;
+            }
+            if found.is_missing_data {
+                missing_data.push((member.name.clone(), root.id));
+            }
+            usage.snapshots += 1;
+            usage.referenced = usage.referenced.saturating_add(found.bytes);
         }
     }
     usage.blocked = (!broken.is_empty()).then(|| {
@@ -152,18 +163,20 @@ pub async fn take(
             named(&broken)
         )
     });
+
     let (in_use, claim) = store.reuse(|reuse| (reuse.segments_in_use(), reuse.claim())).unwrap_or_default();
     let is_stale = |name: &ObjectName| {
         let is_current = name.lease >= input.horizon || claim.is_some_and(|(claim, _)| claim == name.lease);
         !in_use.contains(name) && !input.pending.contains(&name.lease) && !is_current
     };
-    let stale = segments.iter().filter(|(name, _)| is_stale(name)).map(|(_, len)| len).sum();
+    let stale_bytes = segments.iter().filter(|(name, _)| is_stale(name)).map(|(_, len)| len).sum();
+
     let clients = input.members.iter().map(|member| (member.client, member.through)).collect();
     Ok(Census {
         mark,
         usage,
-        segments: (segments.iter().map(|(_, len)| len).sum(), stale),
-        missing_data: lacking,
+        segments: (segments.iter().map(|(_, len)| len).sum(), stale_bytes),
+        missing_data,
         clients,
     })
 }
@@ -217,6 +230,7 @@ async fn classify(store: &DomainStore, input: &MarkInput, mark: &Mark) -> Result
         pack.is_suspect = suspect_keys.contains(&ObjectPrefix::Pack(domain).object(name));
     })
     .await?;
+
     let segments: Vec<(ObjectName, Option<Indexed>)> = store
         .reuse(|reuse| {
             let scope = |is_private| Some(if is_private { Indexed::Privately } else { Indexed::ForAll });
@@ -224,6 +238,7 @@ async fn classify(store: &DomainStore, input: &MarkInput, mark: &Mark) -> Result
             published.chain(reuse.own().iter().map(|(_, name)| (*name, None))).collect()
         })
         .unwrap_or_default();
+
     let reads = stream::iter(segments).map(|(name, indexed)| async move {
         (name, indexed, with_retries(&store.env, || lookup::packs(store, name)).await)
     });

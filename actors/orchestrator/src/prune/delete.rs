@@ -28,12 +28,12 @@ use crate::index::{
 
 /// Chunks whose copies are looked up together.
 const CHUNKS_AT_ONCE: usize = 64 << 10;
-/// Objects that are deleted between two checks that this run is still current, and at the same time.
+/// The number of objects that are deleted between two checks that this run is still current.
 const DELETES_PER_CHECK: usize = 128;
 const DELETES_IN_FLIGHT: usize = 8;
 
 /// Needed chunks of retired packs: the lowest index key among those packs, and their names.
-type Wanted = BTreeMap<ChunkId, (u32, Vec<ObjectName>)>;
+type NeededChunks = BTreeMap<ChunkId, (u32, Vec<ObjectName>)>;
 
 impl Run<'_> {
     /// Deletes the packs of the fenced batch that are still unneeded, and the segments that nothing uses.
@@ -43,11 +43,14 @@ impl Run<'_> {
         check_deletion(context, &store.repository, options).await?;
         let strays = strays::find(context, store).await?;
         strays::check_known(context, &strays, options)?;
+
         let mut census = census::take(context, store, None, self.activity).await?;
         census.check_complete()?;
         let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
         let unneeded = self.unneeded(&census.mark, &retired).await?;
-        self.spare(&retired.iter().filter(|name| !unneeded.contains_key(name)).copied().collect::<Vec<_>>()).await?;
+        let still_needed: Vec<_> = retired.iter().filter(|name| !unneeded.contains_key(name)).copied().collect();
+        self.spare(&still_needed).await?;
+
         self.write_records(&strays, true).await?;
         let segments = store.list("index").await?;
         // The checks above say nothing about a location that was promoted meanwhile.
@@ -59,6 +62,7 @@ impl Run<'_> {
         let segment_bytes: u64 = segments.iter().map(|(_, len)| len).sum();
         let segments: Vec<_> = segments.into_iter().map(|(name, len)| (store.segment(name), len)).collect();
         let packs: Vec<_> = unneeded.iter().map(|(name, len)| (store.pack(*name), *len)).collect();
+
         self.activity.begin("deleting", segments.len() + packs.len());
         let mut ending = Ending { is_recorded: true, more: more && !packs.is_empty(), ..Ending::default() };
         if let Err(failure) = self.write_deletion_records(&segments, &packs).await {
@@ -69,6 +73,7 @@ impl Run<'_> {
                 return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;
             }
         }
+
         census.mark.update(unneeded.into_keys().collect(), |pack| pack.is_absent = true).await;
         census.segments = (census.segments.0.saturating_sub(segment_bytes), 0);
         let plan = census.plan(store, options).await?;
@@ -88,25 +93,27 @@ impl Run<'_> {
         self.retain_confirmed(&mut packs).await?;
         let mut unneeded: BTreeMap<ObjectName, u64> =
             packs.values().map(|it| (it.row.name, it.row.len.into())).collect();
+
         let sources: Vec<_> = packs.into_values().filter(|pack| !pack.offsets.is_empty()).collect();
         self.activity.begin("verifying the copies of needed data", sources.len());
-        let mut wanted = Wanted::new();
+        let mut needed = NeededChunks::new();
         for (number, source) in sources.iter().enumerate() {
             match self.stored_table(source.row).await? {
                 None => _ = unneeded.remove(&source.row.name),
                 Some(rows) => {
                     for row in rows.iter().filter(|row| source.has(row.offset)) {
-                        let (key, holders) = wanted.entry(row.id).or_insert((source.state.key, Vec::new()));
+                        let (key, holders) = needed.entry(row.id).or_insert((source.state.key, Vec::new()));
                         *key = source.state.key.min(*key);
                         holders.push(source.row.name);
                     }
                 }
             }
-            if wanted.len() >= CHUNKS_AT_ONCE || number + 1 == sources.len() {
-                for id in self.without_copy(&wanted, mark).await? {
-                    wanted.get(&id).into_iter().flat_map(|(_, holders)| holders).for_each(|it| _ = unneeded.remove(it));
+
+            if needed.len() >= CHUNKS_AT_ONCE || number + 1 == sources.len() {
+                for id in self.chunks_without_copy(&needed, mark).await? {
+                    needed.get(&id).into_iter().flat_map(|(_, holders)| holders).for_each(|it| _ = unneeded.remove(it));
                 }
-                wanted.clear();
+                needed.clear();
             }
             self.activity.advance(1);
         }
@@ -141,27 +148,30 @@ impl Run<'_> {
     }
 
     /// The chunks among these that cannot be read from a pack that stays.
-    async fn without_copy(&self, wanted: &Wanted, mark: &Mark) -> Result<Vec<ChunkId>, Failure> {
+    async fn chunks_without_copy(&self, needed: &NeededChunks, mark: &Mark) -> Result<Vec<ChunkId>, Failure> {
         let store = &self.store;
-        let ids = wanted.keys().copied().collect::<Vec<_>>();
+        let ids = needed.keys().copied().collect::<Vec<_>>();
         let segments = store.published(|scope| scope.is_none());
         let (found, _) = seek(store, segments, &ids, &Heads::default()).await?;
+
         let withdrawn = self.reuse(|reuse| reuse.pruning().withdrawn());
         let suspect_keys = store.suspect_keys();
         let mut names: BTreeSet<ObjectName> = found.iter().map(|location| location.pack.name).collect();
         names.retain(|name| !withdrawn.contains(name) && !suspect_keys.contains(&store.pack(*name)));
         let mut packs = mark.select_named(names.into_iter().collect(), Selection::Nothing).await?;
         self.retain_confirmed(&mut packs).await?;
+
         let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
         for location in found {
             let name = location.pack.name;
-            let is_old_enough =
-                packs.get(&name).zip(wanted.get(&location.id)).is_some_and(|(it, (key, _))| it.state.key <= *key);
-            if is_old_enough {
+            let has_old_enough_key =
+                packs.get(&name).zip(needed.get(&location.id)).is_some_and(|(it, (key, _))| it.state.key <= *key);
+            if has_old_enough_key {
                 let home = Home { pack: location.pack, offset: location.offset, len: location.len };
                 homes.entry(location.id).or_default().push(home);
             }
         }
+
         let unread = mark::read_chunks(store, homes.clone(), &mut |_, _| Ok(())).await?;
         // Unless a bad copy becomes suspect, backups reuse it, and every later run retires and spares the same source.
         let bad: BTreeSet<ObjectName> =
@@ -177,9 +187,9 @@ impl Run<'_> {
 
     async fn delete_all(&self, objects: Vec<(ObjectKey, u64)>, ending: &mut Ending) -> Result<(), Failure> {
         let store = &self.store;
-        for some in objects.chunks(DELETES_PER_CHECK).map(<[_]>::to_vec) {
+        for batch in objects.chunks(DELETES_PER_CHECK).map(<[_]>::to_vec) {
             self.check_current().await?;
-            let deletes = stream::iter(some).map(|(key, len)| async move {
+            let deletes = stream::iter(batch).map(|(key, len)| async move {
                 let path = key.to_string();
                 let delete = || async { store.objects.delete(&path).await.map_err(|error| unanswered(&error)) };
                 with_retries(&store.env, delete).await.map(|()| len)

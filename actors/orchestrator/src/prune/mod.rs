@@ -68,6 +68,7 @@ impl<'a> Run<'a> {
         if let Some(claim) = claim.filter(|claim| Some(*claim) == current) {
             return Ok(Self { context, store, primary, claim, activity });
         }
+
         // This ends the publisher's claim, which should not happen in the middle of its work.
         let _publishing = context.publishing.lock().await;
         match context.log.propose(Command::BeginPrune { repository, domain }).await? {
@@ -142,6 +143,7 @@ pub async fn check_deletion(
             archive::CANNOT_PRUNE
         )));
     }
+
     match context.secrets.store(repository)?.deletion().await.map_err(|error| unanswered(&error))? {
         Deletion::Delayed => Ok(()),
         Deletion::Immediate(_) if options.irreversible => Ok(()),

@@ -80,11 +80,13 @@ impl Run<'_> {
         let is_full = !sources.is_empty() && self.store.objects.is_full().await.unwrap_or(false);
         let in_flight = if is_full { 1 } else { PACKS_IN_FLIGHT };
         let gap = if is_bucket(&self.store).await { BUCKET_GAP_BYTES } else { RangeLimits::ORCHESTRATOR.gap };
+
         sources.sort_by_key(group_of);
         let unread = Unread { sources: sources.into_iter().peekable(), copied: BTreeSet::new(), gap };
         let filled = stream::try_unfold(unread, |unread| self.fill_pack(unread)).boxed();
         // The results must arrive in order, because a source may rely on chunks in an earlier pack.
         let mut stored = filled.map_ok(|pack| self.store_pack(pack).boxed()).try_buffered(in_flight).boxed();
+
         let mut copies = Copies::default();
         while let Some(stored) = stored.try_next().await? {
             let Some(Copies { rows, sources, bytes, .. }) = stored else {
@@ -99,6 +101,7 @@ impl Run<'_> {
                 self.publish_copies(&mut copies).await?;
             }
         }
+
         // This cancels the remaining uploads to a full storage.
         drop(stored);
         self.publish_copies(&mut copies).await?;
@@ -176,6 +179,7 @@ impl Run<'_> {
         if writer.is_empty() {
             return Ok(Some(Copies { sources, ..Copies::default() }));
         }
+
         let store = &self.store;
         let index = IndexKeys::of(vec![store.index.get("pack", key)?.clone()]);
         let index = index.ok_or_else(|| Failure::internal("a pack has no index key"))?;
@@ -185,6 +189,7 @@ impl Run<'_> {
         };
         let (hash, pack::Pack { bytes, rows, tail }) = store.run(finish).await;
         let pack = PackRow { name: ObjectName { lease: self.claim, hash }, len: bytes.len() as u32, tail };
+
         let path = store.pack(pack.name).to_string();
         let bytes = Bytes::from(bytes);
         let put = || async {
@@ -195,6 +200,7 @@ impl Run<'_> {
             }
         };
         let is_stored = with_retries(&store.env, put).await?;
+
         let rows = rows.into_iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len });
         Ok(is_stored.then(|| Copies { rows: rows.collect(), sources, bytes: pack.len.into(), is_full: false }))
     }

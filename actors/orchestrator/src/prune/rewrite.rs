@@ -29,6 +29,7 @@ impl Run<'_> {
             if runs.is_empty() || retired.is_empty() {
                 return self.step(PruneStep::Fence).await;
             }
+
             self.activity.begin("removing unneeded packs from the index", runs.len());
             for (scope, names) in runs {
                 if self.named_by(&names).await?.is_disjoint(&retired) {
@@ -75,15 +76,17 @@ impl Run<'_> {
 
     /// Takes packs out of the batch, and publishes the rows of all that have left it.
     pub(super) async fn spare(&self, packs: &[ObjectName]) -> Result<(), Failure> {
-        for some in packs.chunks(limits::MARKS_AT_ONCE) {
+        for batch in packs.chunks(limits::MARKS_AT_ONCE) {
             let _publishing = self.context.publishing.lock().await;
-            self.step(PruneStep::Spare { packs: some.to_vec() }).await?;
+            self.step(PruneStep::Spare { packs: batch.to_vec() }).await?;
         }
+
         let (spared, replaced): (BTreeSet<ObjectName>, BTreeMap<ObjectName, Published>) =
             self.reuse(|reuse| (reuse.pruning().spared().clone(), reuse.pruning().replaced().clone()));
         if spared.is_empty() {
             return Ok(());
         }
+
         self.activity.begin("returning needed packs to the index", replaced.len());
         let store = &self.store;
         let mut unindexed = spared.clone();
@@ -105,6 +108,7 @@ impl Run<'_> {
                 publish_rows(&self.publisher().await?, segment.scope, rows).await?;
             }
         }
+
         if is_any_lost {
             unindexed = spared;
         } else if !unindexed.is_empty() {
@@ -117,6 +121,7 @@ impl Run<'_> {
         if unindexed.is_empty() {
             return Ok(());
         }
+
         let mut packs = store.list("pack").await?;
         packs.retain(|(name, _)| unindexed.contains(name));
         let _publishing = self.context.publishing.lock().await;

@@ -27,6 +27,7 @@ impl Run<'_> {
         let drop_times = self.drop_times();
         let strays = strays::find(context, store).await?;
         strays::check_known(context, &strays, options)?;
+
         self.purge().await?;
         self.write_records(&strays, false).await?;
         Box::pin(self.merge_records()).await;
@@ -42,12 +43,14 @@ impl Run<'_> {
         {
             tracing::warn!(%failure, "cannot check the storage for the objects that snapshots lack");
         }
-        let complete = census.check_complete();
+
+        let completeness = census.check_complete();
         let has_stale_segments = census.segments.1 > 0;
         let plan = census.plan(store, options).await?;
-        // Also while a run is blocked, people see current figures.
+        // Record the usage before failing, so that people see current figures while a run is blocked.
         census.record(context, store, 0, &plan).await?;
-        complete?;
+        completeness?;
+
         let dead = census.mark.select(plan.dead, Selection::Nothing).await?;
         let sources = census.mark.select(plan.sources, Selection::Useful).await?;
         drop(census);
@@ -57,11 +60,12 @@ impl Run<'_> {
             let problem = is_full.then(|| NO_SPACE.into());
             return self.finish(Ending { is_recorded: true, problem, ..Ending::default() }).await;
         }
+
         let _publishing = context.publishing.lock().await;
         let (first, rest) = packs.split_at(packs.len().min(limits::MARKS_AT_ONCE));
         self.step(PruneStep::Retire { packs: first.to_vec(), copied, more: plan.more }).await?;
-        for some in rest.chunks(limits::MARKS_AT_ONCE) {
-            self.step(PruneStep::Retire { packs: some.to_vec(), copied: 0, more: plan.more }).await?;
+        for batch in rest.chunks(limits::MARKS_AT_ONCE) {
+            self.step(PruneStep::Retire { packs: batch.to_vec(), copied: 0, more: plan.more }).await?;
         }
         Ok(())
     }
@@ -76,6 +80,7 @@ impl Run<'_> {
             let members = ledger.enrollments().filter(|it| it.domain == self.store.domain).map(|it| it.client);
             members.filter(|client| !ledger.purgeable(client, repository, now).is_empty()).collect()
         };
+
         self.activity.begin("purging forgotten snapshots", clients.len());
         for client in clients {
             let evaluated =
@@ -86,21 +91,23 @@ impl Run<'_> {
                         "expired snapshots stay until retention can be evaluated"
                     );
                 });
-            let confirmed = evaluated.ok().and_then(|evaluation| evaluation.history.purge_policy());
+            let confirmed_policy = evaluated.ok().and_then(|evaluation| evaluation.history.purge_policy());
+
             let (policy, due): (u64, Vec<u64>) = {
                 let ledger = context.log.ledger().read();
                 let mut due = ledger.purgeable(&client, repository, now);
                 for snapshot in ledger.history(&client).into_iter().filter(|it| it.repository == *repository) {
                     let forgotten =
                         ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
-                    if confirmed.is_none() && forgotten.is_some_and(|it| is_expired(&it)) {
+                    if confirmed_policy.is_none() && forgotten.is_some_and(|it| is_expired(&it)) {
                         due.remove(&snapshot.commit.sequence);
                     }
                 }
-                (confirmed.unwrap_or_else(|| ledger.policy_entry()), due.into_iter().collect())
+                (confirmed_policy.unwrap_or_else(|| ledger.policy_entry()), due.into_iter().collect())
             };
-            for some in due.chunks(limits::MARKS_AT_ONCE) {
-                self.step(PruneStep::Purge { client, policy, snapshots: some.to_vec() }).await?;
+
+            for batch in due.chunks(limits::MARKS_AT_ONCE) {
+                self.step(PruneStep::Purge { client, policy, snapshots: batch.to_vec() }).await?;
             }
             self.activity.advance(1);
         }
@@ -109,11 +116,11 @@ impl Run<'_> {
 
     /// Gives up interrupted backups. Their commit objects are noted first, or they would count as unknown afterwards.
     async fn abandon(&self, commits: Vec<LeaseId>, clients: Vec<ClientId>) -> Result<(), Failure> {
-        for some in commits.chunks(limits::MARKS_AT_ONCE) {
-            self.step(PruneStep::Abandon { clients: Vec::new(), commits: some.to_vec() }).await?;
+        for batch in commits.chunks(limits::MARKS_AT_ONCE) {
+            self.step(PruneStep::Abandon { clients: Vec::new(), commits: batch.to_vec() }).await?;
         }
-        for some in clients.chunks(limits::MARKS_AT_ONCE) {
-            self.step(PruneStep::Abandon { clients: some.to_vec(), commits: Vec::new() }).await?;
+        for batch in clients.chunks(limits::MARKS_AT_ONCE) {
+            self.step(PruneStep::Abandon { clients: batch.to_vec(), commits: Vec::new() }).await?;
         }
         Ok(())
     }

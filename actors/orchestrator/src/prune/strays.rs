@@ -57,14 +57,15 @@ async fn list_unmatched(context: &Context, store: &DomainStore) -> Result<Vec<Ob
 /// Judges a commit whose lease ended without it. One that cannot be read at present may be complete.
 async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: ObjectKey) -> Result<bool, Failure> {
     let read = with_retries(&store.env, || store.read(key)).await?;
-    let (Read::Sound(bytes), ObjectPrefix::Snapshot(client)) = (read, key.prefix) else { return Ok(true) };
+    let Read::Sound(bytes) = read else { return Ok(true) };
+    let ObjectPrefix::Snapshot(client) = key.prefix else { return Ok(true) };
     let Ok(body) = CommitObject::open(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
     let now = context.now();
-    let made = body.at;
+    let created_at = body.at;
     let commit = body.facts(key.name);
     let ledger = context.log.ledger().read();
     Ok(commit.lease == key.name.lease
-        && ledger.may_be_lost_snapshot((&client, &store.repository), (&commit, made), now))
+        && ledger.may_be_lost_snapshot((&client, &store.repository), (&commit, created_at), now))
 }
 
 /// Fails if there are unknown commits, because their data would look unneeded.

@@ -23,19 +23,19 @@ use crate::{
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 const FETCH_ATTEMPTS: u32 = 3;
 /// Commit objects that are read at the same time.
-const AT_ONCE: usize = 8;
+const READS_IN_FLIGHT: usize = 8;
 
 /// Limits concurrent reads of commit objects, which can be large.
 #[derive(Clone)]
 pub struct Reading {
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The clients with a read in progress.
     clients: Busy,
 }
 
 impl Default for Reading {
     fn default() -> Self {
-        Self { turns: Arc::new(Semaphore::new(AT_ONCE)), clients: Busy::default() }
+        Self { permits: Arc::new(Semaphore::new(READS_IN_FLIGHT)), clients: Busy::default() }
     }
 }
 
@@ -53,29 +53,28 @@ pub async fn commit(
     };
     context.log.check_clock()?;
     checked(context, || check_lease(context, &client, &call)).await?;
+
     let path = protocol::names::ObjectPrefix::Snapshot(client).object(call.commit.object).to_string();
-    if !is_open(context, &call) {
+    if !is_lease_open(context, &call) {
+        // This replica may not have applied the grant yet.
         context.log.sync().await?;
-        if !is_open(context, &call) {
-            // An ended lease never reopens, so the ledger already has the answer.
-            let snapshot = context.log.ledger().read().late_commit_outcome(&client, &call.commit)?;
-            // A retried commit must not succeed if its object has been lost since.
-            let store = context.secrets.store(&call.repository)?;
-            // A power loss may have left an empty object.
-            return if ask(|| store.head(&path)).await? > 0 { Ok(snapshot) } else { Err(gone()) };
+        if !is_lease_open(context, &call) {
+            return late_commit(context, &client, &call, &path).await;
         }
     }
+
     let store = context.secrets.store(&call.repository)?;
     let read = {
-        // Of each client one at a time, so that a noisy one leaves others their turn.
-        let _own = reading.clients.begin(client)?;
-        let ended = |_| Failure::retry("this orchestrator is shutting down");
-        let _turn = reading.turns.acquire().await.map_err(ended)?;
-        let bytes = ask(|| store.get(&path, limits::COMMIT_BYTES_MAX)).await?;
+        // Read one commit at a time for each client, so that a single client cannot take all permits.
+        let _client_guard = reading.clients.begin(client)?;
+        let shutting_down = |_| Failure::retry("this orchestrator is shutting down");
+        let _permit = reading.permits.acquire().await.map_err(shutting_down)?;
+        let bytes = with_retries(|| store.get(&path, limits::COMMIT_BYTES_MAX)).await?;
         ReadCommit::of(&bytes, &[commit_key])?
     };
     let expected = check::Expected { client: &client, repository: &call.repository, claimed: &call.commit };
     check::agree(expected, &read)?;
+
     let command = match read.imported {
         None => Command::Commit { client, commit: call.commit },
         Some(original) => {
@@ -89,7 +88,23 @@ pub async fn commit(
     }
 }
 
-fn is_open(context: &Context, call: &wire::Commit) -> bool {
+/// Answers a commit whose lease has ended. An ended lease never reopens, so the ledger already has the answer.
+async fn late_commit(
+    context: &Context,
+    client: &ClientId,
+    call: &wire::Commit,
+    path: &str,
+) -> Result<SnapshotId, Failure> {
+    let snapshot = context.log.ledger().read().late_commit_outcome(client, &call.commit)?;
+
+    // A retried commit must not succeed if its object has been lost since.
+    let store = context.secrets.store(&call.repository)?;
+    let len = with_retries(|| store.head(path)).await?;
+    // A power loss may have left an empty object.
+    if len > 0 { Ok(snapshot) } else { Err(commit_missing()) }
+}
+
+fn is_lease_open(context: &Context, call: &wire::Commit) -> bool {
     context.log.ledger().read().open_lease(&call.commit.lease).is_some()
 }
 
@@ -107,19 +122,19 @@ fn check_lease(context: &Context, client: &ClientId, call: &wire::Commit) -> Res
 
 /// Asks the storage for a commit object. A request that gets no clear answer is sent again: it
 /// may have been lost.
-async fn ask<T, A: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> A) -> Result<T, Failure> {
-    let mut last = Failure::retry("the storage timed out");
+async fn with_retries<T, A: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> A) -> Result<T, Failure> {
+    let mut last_failure = Failure::retry("the storage timed out");
     for _ in 0..FETCH_ATTEMPTS {
         match tokio::time::timeout(FETCH_TIMEOUT, request()).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(StoreError::NotFound { .. })) => return Err(gone()),
-            Ok(Err(error)) => last = Failure::retry(format!("cannot read the commit object: {error}")),
+            Ok(Err(StoreError::NotFound { .. })) => return Err(commit_missing()),
+            Ok(Err(error)) => last_failure = Failure::retry(format!("cannot read the commit object: {error}")),
             Err(_) => {}
         }
     }
-    Err(last)
+    Err(last_failure)
 }
 
-fn gone() -> Failure {
+fn commit_missing() -> Failure {
     Failure::new(Code::NotFound, "the commit object is missing from the storage: run the backup again")
 }

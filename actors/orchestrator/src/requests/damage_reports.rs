@@ -26,19 +26,19 @@ use crate::{
     consensus::unexpected,
     context::Context,
     damage::{
-        client_reports::Charged, in_copies, inventory, inventory::Compared, prefetch::Prefetcher, scrub::Verdict,
+        client_reports::Charged, in_copies, inventory, inventory::CheckHistory, prefetch::Prefetcher, scrub::Verdict,
     },
     index::store::DomainStore,
     requests::{Busy, Caller, check_repository, checked, not_here_yet},
 };
 
 /// The limit on concurrent scrubs.
-const AT_ONCE: usize = 2;
+const SCRUBS_IN_FLIGHT: usize = 2;
 
 /// Running scrubs and earlier results. Clones share them.
 #[derive(Clone)]
 pub struct ReportScrubs {
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The clients with a report in progress.
     clients: Busy,
     /// The clients for whose report the copies are being checked.
@@ -58,9 +58,16 @@ pub struct ReportScrubs {
 
 impl Default for ReportScrubs {
     fn default() -> Self {
-        let turns = Arc::new(Semaphore::new(AT_ONCE));
-        let (clients, charged, unsettled, checks, prefetcher, tasks) = Default::default();
-        Self { turns, clients, checking_copies: Busy::default(), charged, unsettled, checks, prefetcher, tasks }
+        Self {
+            permits: Arc::new(Semaphore::new(SCRUBS_IN_FLIGHT)),
+            clients: Busy::default(),
+            checking_copies: Busy::default(),
+            charged: Arc::default(),
+            unsettled: Arc::default(),
+            checks: Checks::default(),
+            prefetcher: Prefetcher::default(),
+            tasks: Tasks::default(),
+        }
     }
 }
 
@@ -73,37 +80,42 @@ pub async fn check_storage(
 ) -> Result<wire::SuspectSummary, Failure> {
     let client = caller.client()?;
     check_repository(context, &client, &repository)?;
+
     let prefetch = Box::pin(async { Ok(scrubs.prefetcher.run(context, repository, client).await) });
-    let ((), early) = try_join(inventory::require_marker(context, &repository), prefetch).await?;
+    let ((), prefetched) = try_join(inventory::require_marker(context, &repository), prefetch).await?;
     context.log.sync().await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let domain = domain.ok_or_else(not_here_yet)?;
+
     let domain_key = (repository, domain);
-    let shared = scrubs.checks.turn(domain_key, None);
-    let own = scrubs.checks.turn(domain_key, Some(client));
-    let checking = context.clone();
+    let shared = scrubs.checks.history(domain_key, None);
+    let own = scrubs.checks.history(domain_key, Some(client));
+    let task_context = context.clone();
     let charged = scrubs.charged.clone();
     let (answer, answered) = oneshot::channel();
-    let asked = context.env.clock.monotonic();
+    let requested_at = context.env.clock.monotonic();
     scrubs.tasks.spawn(async move {
-        let mut compared = shared.lock_owned().await;
+        let mut shared_history = shared.lock_owned().await;
         if answer.is_closed() {
             return;
         }
-        let mut checked = inventory::check(&checking, domain_key, asked, &early, &mut compared).await;
-        drop(compared);
+        let mut checked =
+            inventory::check_shared(&task_context, domain_key, requested_at, &prefetched, &mut shared_history).await;
+        drop(shared_history);
+
         if checked.is_ok() {
             // Checking one client's own segments must not block other clients.
-            let eldest = checking.log.ledger().read().original_client(&client);
-            let believe = |objects: &[ObjectName]| lock(&charged).charge(&eldest, objects);
+            let original_client = task_context.log.ledger().read().original_client(&client);
+            let charge = |objects: &[ObjectName]| lock(&charged).charge(&original_client, objects);
             let mut own = own.lock().await;
             if answer.is_closed() {
                 return;
             }
-            checked = inventory::check_own(&checking, domain_key, client, &early, &mut own, &believe).await;
+            checked = inventory::check_own(&task_context, domain_key, client, &prefetched, &mut own, &charge).await;
         }
         let _ = answer.send(checked);
     });
+
     answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))??;
     let view = context.log.ledger().read().current_view(&client, &repository);
     view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_here_yet)
@@ -135,34 +147,44 @@ pub async fn report(
     checked(context, || tickets::may_report(&context.log.ledger().read(), &client, &call)).await?;
     let domain = context.log.ledger().read().enrollment(&client).map(|enrollment| enrollment.domain);
     let domain_key = (call.repository, domain.ok_or_else(not_here_yet)?);
-    // One at a time for each client, so that a noisy one leaves others their turn.
-    let turn = scrubs.clients.begin(client)?;
-    let turns = scrubs.turns.clone();
+
+    // Scrub one report at a time for each client, so that a single client cannot take all permits.
+    let client_guard = scrubs.clients.begin(client)?;
+    let permits = scrubs.permits.clone();
     let charged = scrubs.charged.clone();
     let checks = scrubs.checks.clone();
     let checking_copies = scrubs.checking_copies.clone();
-    let scrub =
-        ReportScrub { context: context.clone(), client, domain_key, turns, charged, waiting: scrubs.unsettled.clone() };
+    let scrub = ReportScrub {
+        context: context.clone(),
+        client,
+        domain_key,
+        permits,
+        charged,
+        waiting: scrubs.unsettled.clone(),
+    };
+
     let (answer, answered) = oneshot::channel();
     scrubs.tasks.spawn(async move {
-        let mut found = scrub.at(&call.objects).await;
-        drop(turn);
-        let unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
-        let sound = found.as_mut().map(|found| std::mem::take(&mut found.sound)).unwrap_or_default();
-        let decided = scrub.mark_suspect(found).await;
-        let more_missing = decided.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
-        let _ = answer.send(decided.map(|(bad, _)| bad));
+        let mut findings = scrub.scrub_objects(&call.objects).await;
+        drop(client_guard);
+        let unsettled = findings.as_mut().map(|findings| std::mem::take(&mut findings.unsettled)).unwrap_or_default();
+        let intact = findings.as_mut().map(|findings| std::mem::take(&mut findings.intact)).unwrap_or_default();
+        let marked = scrub.mark_suspect(findings).await;
+        let more_missing = marked.as_ref().is_ok_and(|(_, more_missing)| *more_missing);
+        let _ = answer.send(marked.map(|(bad, _)| bad));
+
+        // The client has its answer, and does not wait for the remaining work.
         if more_missing {
             checks.compare(&scrub.context, domain_key).await;
         }
-        if scrub.again(unsettled).await {
+        if scrub.recheck(unsettled).await {
             checks.compare(&scrub.context, domain_key).await;
         }
-        if !sound.is_empty()
-            && let Ok(_turn) = checking_copies.begin(client)
+        if !intact.is_empty()
+            && let Ok(_permit) = checking_copies.begin(client)
             && let Ok(primary) = DomainStore::open(&scrub.context, domain_key.0, domain_key.1)
         {
-            Box::pin(in_copies::request_repairs(&scrub.context, &primary, &client, &sound)).await;
+            Box::pin(in_copies::request_repairs(&scrub.context, &primary, &client, &intact)).await;
         }
     });
     answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?
@@ -173,87 +195,91 @@ struct ReportScrub {
     context: Context,
     client: ClientId,
     domain_key: (RepositoryId, DomainId),
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     charged: Arc<Mutex<Charged>>,
     /// Objects with a scheduled recheck.
     waiting: Arc<Mutex<BTreeSet<ObjectKey>>>,
 }
 
 #[derive(Default)]
-struct Found {
+struct Findings {
     /// Newly found bad objects.
     suspects: Vec<Suspect>,
     /// Objects that were already suspect.
-    known: Vec<ObjectKey>,
+    already_suspect: Vec<ObjectKey>,
     /// Objects that the primary has intact.
-    sound: Vec<ObjectKey>,
+    intact: Vec<ObjectKey>,
     /// Objects to recheck, with their delays.
     unsettled: BTreeMap<ObjectKey, Duration>,
 }
 
 impl ReportScrub {
     /// Scrubs these objects.
-    async fn at(&self, objects: &[ObjectKey]) -> Result<Found, Failure> {
+    async fn scrub_objects(&self, objects: &[ObjectKey]) -> Result<Findings, Failure> {
         let Self { context, client, domain_key: (repository, domain), .. } = self;
         let store = DomainStore::open(context, *repository, *domain)?;
-        let mut found = Found::default();
+        let mut findings = Findings::default();
         for key in objects {
             // An earlier scrub may have finished after its caller left. Repeating it could take minutes.
             if store.is_damaged(key) {
-                found.known.push(*key);
+                findings.already_suspect.push(*key);
                 continue;
             }
-            let _turn = self.turns.acquire().await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
+            let _permit =
+                self.permits.acquire().await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
             match store.scrub(*key).await {
                 Verdict::Sound => {
                     tracing::info!(%key, client = client.short(), "an object that was reported as damaged is intact");
-                    found.sound.push(*key);
+                    findings.intact.push(*key);
                 }
                 Verdict::Bad { suspect, reason } => {
                     tracing::warn!(%key, reason, client = client.short(), "an object is suspect");
-                    found.suspects.push(suspect);
+                    findings.suspects.push(suspect);
                 }
                 Verdict::Unknown { reason, again } => {
                     tracing::warn!(%key, reason, "cannot check an object");
-                    found.unsettled.extend(again.map(|again| (*key, again)));
+                    findings.unsettled.extend(again.map(|again| (*key, again)));
                 }
             }
         }
-        let eldest = store.eldest(client);
-        let charge = |object| lock(&self.charged).charge(&eldest, &[object]);
-        found.suspects = inventory::known(context, self.domain_key, client, found.suspects, charge).await?;
-        Ok(found)
+
+        let original_client = store.original_client(client);
+        let charge = |object| lock(&self.charged).charge(&original_client, &[object]);
+        findings.suspects =
+            inventory::retain_reusable(context, self.domain_key, client, findings.suspects, charge).await?;
+        Ok(findings)
     }
 
     /// Marks the findings as suspect. Returns the bad objects, and whether packs or segments are newly missing.
-    async fn mark_suspect(&self, found: Result<Found, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
-        let Found { suspects, known, .. } = found?;
-        let bad = suspects.iter().map(|suspect| suspect.key).chain(known).collect();
+    async fn mark_suspect(&self, findings: Result<Findings, Failure>) -> Result<(Vec<ObjectKey>, bool), Failure> {
+        let Findings { suspects, already_suspect, .. } = findings?;
+        let bad = suspects.iter().map(|suspect| suspect.key).chain(already_suspect).collect();
         if suspects.is_empty() {
             return Ok((bad, false));
         }
+
         let is_shared = |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_));
         let is_missing = suspects.iter().any(|suspect| suspect.is_missing && is_shared(&suspect.key));
         let log = &self.context.log;
         let (repository, domain) = self.domain_key;
         let epoch = log.ledger().read().reuse(&repository, &domain).map_or(0, |reuse| reuse.epoch());
         match log.propose(Command::MarkSuspect { repository, domain, objects: suspects }).await? {
-            Applied::SuspectMarked(now) => Ok((bad, is_missing && now > epoch)),
+            Applied::SuspectMarked(new_epoch) => Ok((bad, is_missing && new_epoch > epoch)),
             other => Err(unexpected(&other)),
         }
     }
 
     /// Rechecks possibly transient failures until they are settled. Returns whether more objects are missing.
-    async fn again(&self, mut unsettled: BTreeMap<ObjectKey, Duration>) -> bool {
+    async fn recheck(&self, mut unsettled: BTreeMap<ObjectKey, Duration>) -> bool {
         unsettled.retain(|key, _| lock(&self.waiting).insert(*key));
         let waiting: Vec<ObjectKey> = unsettled.keys().copied().collect();
         let mut more_missing = false;
         while let Some(wait) = unsettled.values().max() {
             self.context.env.clock.sleep(*wait).await;
             let objects: Vec<ObjectKey> = unsettled.into_keys().collect();
-            let mut found = self.at(&objects).await;
-            unsettled = found.as_mut().map(|found| std::mem::take(&mut found.unsettled)).unwrap_or_default();
-            match self.mark_suspect(found).await {
+            let mut findings = self.scrub_objects(&objects).await;
+            unsettled = findings.as_mut().map(|findings| std::mem::take(&mut findings.unsettled)).unwrap_or_default();
+            match self.mark_suspect(findings).await {
                 Ok((_, more)) => more_missing |= more,
                 Err(failure) => tracing::warn!(%failure, "cannot recheck unreadable objects"),
             }
@@ -270,20 +296,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Serializes inventory checks: one at a time for a domain's shared objects, and one for each member's own.
 #[derive(Clone, Default)]
 struct Checks {
-    turns: Arc<Mutex<Turns>>,
+    histories: Arc<Mutex<Histories>>,
     /// Domains with a queued full comparison.
     waiting: Arc<Mutex<BTreeSet<(RepositoryId, DomainId)>>>,
 }
 
-type Turns = BTreeMap<(RepositoryId, DomainId, Option<ClientId>), Arc<tokio::sync::Mutex<Compared>>>;
+type Histories = BTreeMap<(RepositoryId, DomainId, Option<ClientId>), Arc<tokio::sync::Mutex<CheckHistory>>>;
 
 impl Checks {
-    fn turn(
+    fn history(
         &self,
         (repository, domain): (RepositoryId, DomainId),
         client: Option<ClientId>,
-    ) -> Arc<tokio::sync::Mutex<Compared>> {
-        lock(&self.turns).entry((repository, domain, client)).or_default().clone()
+    ) -> Arc<tokio::sync::Mutex<CheckHistory>> {
+        lock(&self.histories).entry((repository, domain, client)).or_default().clone()
     }
 
     /// Runs a full comparison, since one missing object suggests more. The next backup waits for it.
@@ -291,7 +317,7 @@ impl Checks {
         if !lock(&self.waiting).insert(domain_key) {
             return;
         }
-        let _turn = self.turn(domain_key, None).lock_owned().await;
+        let _guard = self.history(domain_key, None).lock_owned().await;
         // This comparison may miss later losses, so allow another to be queued.
         lock(&self.waiting).remove(&domain_key);
         let (repository, domain) = domain_key;

@@ -17,6 +17,7 @@ use crate::{
     requests::{Caller, check_storage_of, checked, not_here_yet},
 };
 
+/// Grants a lease, unless the client's storage, version or quota forbids a backup.
 pub async fn grant(
     context: &Context,
     caller: &Caller<'_>,
@@ -26,6 +27,7 @@ pub async fn grant(
     check_storage_of(context, &client, &call.repository)?;
     checked(context, || check_version(context, &client, &call.repository)).await?;
     checked(context, || check_quota(context, &client)).await?;
+
     let wire::Grant { repository, series, attempt, after } = call;
     match caller.propose(context, Command::GrantLease { client, repository, series, attempt, after }).await? {
         Applied::Granted(lease) => Ok(lease),
@@ -49,9 +51,10 @@ fn check_quota(context: &Context, client: &ClientId) -> Result<(), Failure> {
     let ledger = context.log.ledger().read();
     let enrollment = ledger.enrollment(client).ok_or_else(not_here_yet)?;
     let selection = Selection::of(&records, enrollment)?;
-    let own = selection.only("quota").quota;
-    let domain = selection.only("domain_quota").domain_quota;
-    match quota::exceeded((&*records, &*ledger), enrollment, own, domain) {
+    let client_quota = selection.only("quota").quota;
+    let domain_quota = selection.only("domain_quota").domain_quota;
+
+    match quota::exceeded((&*records, &*ledger), enrollment, client_quota, domain_quota) {
         Some(quota::Exceeded { text, advice }) => {
             Err(Failure::denied(format!("the backup is refused. {text} {}", advice.trim_end_matches('.'))))
         }
@@ -59,6 +62,7 @@ fn check_quota(context: &Context, client: &ClientId) -> Result<(), Failure> {
     }
 }
 
+/// Ends a lease without a snapshot.
 pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) -> Result<(), Failure> {
     let client = caller.client()?;
     match context.log.propose(Command::CloseLease { client, lease: call.lease }).await? {
@@ -67,6 +71,7 @@ pub async fn close(context: &Context, caller: &Caller<'_>, call: wire::Close) ->
     }
 }
 
+/// Records that a machine uses the client's keys, and returns the clones that use them too.
 pub async fn record_presence(
     context: &Context,
     caller: &Caller<'_>,
@@ -74,11 +79,12 @@ pub async fn record_presence(
 ) -> Result<Clones, Failure> {
     let client = caller.client()?;
     match caller.propose(context, Command::RecordPresence { client, presence: call.presence }).await? {
-        Applied::PresenceRecorded(company) => Ok(company),
+        Applied::PresenceRecorded(clones) => Ok(clones),
         other => Err(unexpected(&other)),
     }
 }
 
+/// Enrolls a clone as a client of its own.
 pub async fn separate(context: &Context, caller: &Caller<'_>, call: wire::Separate) -> Result<Enrollment, Failure> {
     let client = caller.client()?;
     match caller.propose(context, Command::SeparateClone { client, separation: call.separation }).await? {

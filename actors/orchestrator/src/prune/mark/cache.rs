@@ -58,10 +58,13 @@ impl TableCache {
                 return Ok(false);
             };
             let (pack, tail) = entry[LENGTH_LEN..entry.len() - blake3::OUT_LEN].split_at(Listed::LEN);
-            match keep(Listed::decode(pack), tail)? {
-                true if self.end == self.next => self.end += entry.len() as u64,
-                true => self.write_entry(&entry),
-                false => probe::sometimes("a cached table is dropped"),
+            if !keep(Listed::decode(pack), tail)? {
+                probe::sometimes("a cached table is dropped");
+            } else if self.end == self.next {
+                // No earlier entry was dropped, so this one need not move.
+                self.end += entry.len() as u64;
+            } else {
+                self.write_entry(&entry);
             }
             self.next += entry.len() as u64;
         }

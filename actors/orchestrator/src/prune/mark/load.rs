@@ -80,6 +80,7 @@ impl Mark {
         if let Some(cache) = &cache {
             while self.add_cached(cache.clone(), index.clone()).await? {}
         }
+
         let count = |packs: &Packs| (packs.listing.blocks(), packs.states.len() - packs.rows.count());
         let (blocks, absent) = count(&self.data.read().packs);
         activity.begin("reading the tables of packs", absent);
@@ -101,6 +102,7 @@ impl Mark {
             self.add_downloaded(tables, cache.clone()).await?;
         }
         drop(cache);
+
         self.pass((), |data, number, _| data.sort(number)).await?;
         self.run(|data| {
             data.packs.rows.flush(&mut data.scratch)?;

@@ -112,7 +112,7 @@ impl Mark {
         data.packs.number(name).map(|number| data.packs.states[number]).filter(|pack| !pack.is_absent)
     }
 
-    /// The places that may hold each of these chunks, with damaged packs last.
+    /// The pack locations that may hold each of these chunks, with damaged packs last.
     pub async fn homes(&self, ids: Vec<ChunkId>) -> Result<BTreeMap<ChunkId, Vec<Home>>, Failure> {
         self.run(move |data| ids.into_iter().map(|id| data.homes(&id).map(|homes| (id, homes))).collect()).await
     }

@@ -115,7 +115,7 @@ impl Partitions {
         partition.rows.replace(&mut self.scratch, chunks.rows())
     }
 
-    /// The places that may hold a chunk, with damaged packs last. Only the hash of the bytes there proves that they do.
+    /// The pack locations that may hold a chunk, with damaged packs last. Only the hash of the bytes there proves that they do.
     pub fn homes(&self, id: &ChunkId) -> Result<Vec<Home>, Failure> {
         let prefix = prefix(id);
         let Partition { rows, pages, .. } = &self.partitions[self.partition_of(prefix)];

@@ -111,7 +111,7 @@ pub async fn read_chunks(
     read_chunks_across(RangeLimits::ORCHESTRATOR.gap, source, wanted, visit).await
 }
 
-/// The same, but one request spans at most `gap` unwanted bytes between two chunks.
+/// Works like [`read_chunks`], but one request spans at most `gap` unwanted bytes between two chunks.
 pub async fn read_chunks_across(
     gap: u32,
     source: &dyn PackSource,
@@ -126,6 +126,7 @@ pub async fn read_chunks_across(
         let limits = RangeLimits { gap, ..RangeLimits::ORCHESTRATOR };
         let ranges = join_ranges(homes, limits, |(home, _)| (home.pack.name, home.offset, home.len, 0));
         let Some(longest) = ranges.iter().map(|chunks| extent(chunks).len() as u32).max() else { break };
+
         let in_flight = (RANGE_BYTES_IN_FLIGHT / longest.max(1)).clamp(1, RANGES_IN_FLIGHT);
         let reads = stream::iter(ranges).map(|chunks| async move {
             let Range { start, end } = extent(&chunks);
@@ -135,10 +136,12 @@ pub async fn read_chunks_across(
         while let Some((bytes, start, chunks)) = reads.next().await {
             let bytes = bytes?.unwrap_or_default();
             for (home, id) in chunks {
-                let at = (home.offset - start) as usize;
-                if let Some(sealed) = bytes.get(at..at + home.len as usize).filter(|it| chunk::id_of(it) == id) {
+                let offset = (home.offset - start) as usize;
+                if let Some(encrypted) =
+                    bytes.get(offset..offset + home.len as usize).filter(|it| chunk::id_of(it) == id)
+                {
                     wanted.remove(&id);
-                    visit(&id, sealed)?;
+                    visit(&id, encrypted)?;
                 } else if !bytes.is_empty() {
                     corrupt.insert(home.pack.name);
                 }
@@ -146,6 +149,7 @@ pub async fn read_chunks_across(
             tokio::task::yield_now().await;
         }
     }
+
     for pack in corrupt {
         source.report_corrupt(pack).await;
     }

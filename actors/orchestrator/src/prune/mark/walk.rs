@@ -74,6 +74,7 @@ impl Graph {
             found.iter().for_each(|found| worst.add(Found { bytes: 0, ..*found }));
             found.iter_mut().for_each(|found| found.add(worst));
         }
+
         self.edges.sort_unstable();
         let edges = &self.edges;
         let mut is_entered = vec![false; found.len()];
@@ -81,6 +82,7 @@ impl Graph {
             let later = &edges[edges.partition_point(|(parent, _)| *parent < node)..];
             later.iter().take_while(move |(parent, _)| *parent == node).map(|(_, child)| *child)
         };
+
         let mut stack: Vec<(u32, bool)> = (0..found.len() as u32).map(|node| (node, false)).collect();
         while let Some((node, are_children_done)) = stack.pop() {
             if are_children_done {
@@ -93,6 +95,7 @@ impl Graph {
                 stack.extend(children(node).map(|child| (child, false)));
             }
         }
+
         let sum = |nodes: &[u32]| {
             let mut sum = Found::default();
             nodes.iter().for_each(|node| sum.add(found[*node as usize]));
@@ -166,10 +169,12 @@ impl<'a> Walk<'a> {
         if self.waiting_bytes > WAITING_BUDGETS_MAX * self.mark.memory_bytes {
             self.settle().await?;
         }
+
         let client = (self.results.len() + self.waiting.len()) as u32;
         let first = self.found.len();
         let mut nodes = Nodes::default();
         nodes.graph.roots = vec![None; trees.len()];
+
         // Kept snapshots come first, because a node is read only once.
         for is_kept in [true, false] {
             for (number, tree) in trees.iter().enumerate() {
@@ -182,6 +187,7 @@ impl<'a> Walk<'a> {
                 self.read_some(source, keepers, &mut nodes, first, Need { client, is_kept, is_node: false }).await?;
             }
         }
+
         self.waiting_bytes += size_of_val(&self.found[first..]) + size_of_val(&nodes.graph.edges[..]);
         self.waiting.push(nodes.graph);
         Ok(self.found[first..].iter().all(|node| !node.is_broken))
@@ -197,8 +203,8 @@ impl<'a> Walk<'a> {
         need: Need,
     ) -> Result<(), Failure> {
         self.found.resize(first + nodes.graph.nodes, Found::BROKEN);
-        let some = nodes.unread.split_off(nodes.unread.len().saturating_sub(NODES_AT_ONCE));
-        let mut wanted = self.mark.homes(some).await?;
+        let batch = nodes.unread.split_off(nodes.unread.len().saturating_sub(NODES_AT_ONCE));
+        let mut wanted = self.mark.homes(batch).await?;
         let mut bytes = 0;
         wanted.retain(|id, homes| {
             let fits = bytes < NODE_BYTES_AT_ONCE;
@@ -206,11 +212,12 @@ impl<'a> Walk<'a> {
             nodes.unread.extend((!fits).then_some(*id));
             fits
         });
+
         let found = &mut self.found;
         let mut references = Vec::new();
-        read_chunks(source, wanted, &mut |id, sealed| {
+        read_chunks(source, wanted, &mut |id, encrypted| {
             // A node that no keeper key opens stays broken.
-            let needs = keepers.iter().find_map(|keeper| node::needs(keeper, sealed).ok());
+            let needs = keepers.iter().find_map(|keeper| node::needs(keeper, encrypted).ok());
             let Some((needs, number)) = needs.zip(nodes.numbers.get(id).copied()) else { return Ok(()) };
             let node = first as u32 + number;
             found[node as usize] = Found::default();
@@ -219,6 +226,7 @@ impl<'a> Walk<'a> {
             needs.nodes.into_iter().try_for_each(|child| nodes.link(number, child))
         })
         .await?;
+
         if self.mark.run(move |data| data.queue(&references)).await? {
             self.join().await?;
         }
