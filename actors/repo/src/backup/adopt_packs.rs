@@ -53,16 +53,18 @@ pub async fn recover(
     let view = &job.lease.view;
     let suspects: BTreeSet<ObjectName> = view.suspects.iter().map(|suspect| suspect.name).collect();
     let is_bad = |name: &ObjectName| suspects.contains(name) || context.damaged.has(name);
-    let allowed = |left: &&StoredPack| view.left.contains(&left.pack.name.lease) && !is_bad(&left.pack.name);
-    if let Some(barred) = needed.iter().find(|needed| !allowed(needed)) {
-        return Err(lost(context, barred));
+    let is_allowed = |left: &&StoredPack| view.left.contains(&left.pack.name.lease) && !is_bad(&left.pack.name);
+    if let Some(forbidden) = needed.iter().find(|needed| !is_allowed(needed)) {
+        return Err(lost(context, forbidden));
     }
+
     let needed_names: BTreeSet<ObjectName> = needed.iter().map(|needed| needed.pack.name).collect();
     // The newest packs are the most useful if the limit is reached.
-    let others = |left: &&StoredPack| allowed(left) && !needed_names.contains(&left.pack.name);
-    let mut left: Vec<StoredPack> = job.left.iter().filter(others).copied().collect();
+    let is_optional = |left: &&StoredPack| is_allowed(left) && !needed_names.contains(&left.pack.name);
+    let mut left: Vec<StoredPack> = job.left.iter().filter(is_optional).copied().collect();
     left.sort_unstable_by_key(|found| std::cmp::Reverse(found.pack.name));
     left.dedup();
+
     let mut tables = stream::iter(needed.iter().copied().chain(left))
         .map(|left| async move { (left, table(context, &left).await) })
         .buffered(TABLES_IN_FLIGHT);
@@ -85,6 +87,7 @@ pub async fn recover(
             }
             Err(error) => return Err(error),
         };
+
         if left.trees && recovered.trees.len() + rows.len() <= limits::LEFT_TREES_MAX {
             recovered.trees.extend(rows.iter().map(|row| row.id));
         }
@@ -97,6 +100,7 @@ pub async fn recover(
             recovered.write(context, job, index, std::mem::take(&mut packs)).await?;
         }
     }
+
     if !packs.is_empty() {
         recovered.write(context, job, index, packs).await?;
     }

@@ -1,6 +1,6 @@
 //! The parts of a policy's default exclusions that patterns cannot express.
 
-/// The default exclusions among the rules of one place in a policy.
+/// The default exclusions among the rules of one path section in a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BuiltIn {
     /// The patterns that are defaults.

@@ -25,7 +25,7 @@ use crate::{
     backup::{
         BackupJob,
         assembly::{Assembly, AssemblyArguments},
-        holes_since,
+        baseline::suspects_since,
         journal::StoredPack,
         known_chunks::KnownChunks,
         memory::Memory,
@@ -91,7 +91,7 @@ impl Checkpoint {
     }
 
     /// Resumes under the job's lease.
-    pub(super) fn go_on(
+    pub(super) fn resume(
         &mut self,
         job: &BackupJob,
         parents: Vec<Vec<Directory>>,
@@ -101,8 +101,8 @@ impl Checkpoint {
         if self.is_committed(&job.lease) {
             self.assembly.count_anew();
         }
-        self.scanner.go_on(parents, (suspects, known), job.wind_up.clone());
-        self.assembly.go_on(assembling, &self.unstored);
+        self.scanner.resume(parents, (suspects, known), job.wind_up.clone());
+        self.assembly.resume(assembling, &self.unstored);
     }
 
     /// The data that must still exist for the walk to resume.
@@ -129,12 +129,12 @@ impl Reliance<'_> {
         trees: &TreeReader,
         lease: &Lease,
     ) -> Result<(), RepoError> {
-        let Some(mut news) = holes_since(self.epoch, lease, &context.damaged) else { return Err(lost()) };
-        news.retain(|name| !self.known.contains(name));
-        if news.is_empty() {
+        let Some(mut new_suspects) = suspects_since(self.epoch, lease, &context.damaged) else { return Err(lost()) };
+        new_suspects.retain(|name| !self.known.contains(name));
+        if new_suspects.is_empty() {
             return Ok(());
         }
-        let Some(mut suspects) = index.suspects(&news).await? else { return Err(lost()) };
+        let Some(mut suspects) = index.suspects(&new_suspects).await? else { return Err(lost()) };
         let packs = self.unstored.iter().filter_map(|ready| match &ready.kind {
             ReadyKind::Pack { rows, .. } => Some(rows),
             _ => None,
@@ -148,23 +148,25 @@ impl Reliance<'_> {
         if suspects.is_empty() {
             return Ok(false);
         }
-        let here = self.unstored_trees();
+
+        let unstored = self.unstored_trees();
         let keeper = context.keys.secrets.own.nodes.keeper();
-        let is_hit = |needs: &Needs| needs.chunks.iter().chain(&needs.nodes).any(|id| suspects.has(id));
-        if is_hit(&self.needs) {
+        let needs_suspect = |needs: &Needs| needs.chunks.iter().chain(&needs.nodes).any(|id| suspects.has(id));
+        if needs_suspect(&self.needs) {
             return Ok(true);
         }
+
         let mut seen = BTreeSet::new();
         while let Some(id) = self.needs.nodes.pop() {
             if !seen.insert(id) {
                 continue;
             }
-            let needs = match here.get(&id) {
-                Some(sealed) => node::needs(keeper, sealed).map_err(|error| RepoError::decoding(id, error)),
+            let needs = match unstored.get(&id) {
+                Some(encrypted) => node::needs(keeper, encrypted).map_err(|error| RepoError::decoding(id, error)),
                 None => trees.needs(&id).await,
             };
             match needs {
-                Ok(needs) if is_hit(&needs) => return Ok(true),
+                Ok(needs) if needs_suspect(&needs) => return Ok(true),
                 Ok(needs) => self.needs.nodes.extend(needs.nodes),
                 // The node cannot be checked, and the next commit would need it.
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(true),

@@ -103,17 +103,18 @@ impl Actor for EncryptWorker {
 impl EncryptWorkerArguments {
     async fn seal(
         &self,
-        sealer: ChunkEncryptor,
+        encryptor: ChunkEncryptor,
         batch: Batch,
         mut credit: OwnedSemaphorePermit,
     ) -> Result<(ChunkEncryptor, EncryptedBatch), RepoError> {
         let mut sealed = self.sealed_buffers.take();
         sealed.clear();
         let chunks = Vec::with_capacity(batch.chunks.len());
-        let mut work = Work { encryptor: sealer, batch, sealed, chunks, unconfirmed: Vec::new(), learned: Vec::new() };
+        let mut work = Work { encryptor, batch, sealed, chunks, unconfirmed: Vec::new(), learned: Vec::new() };
         let keys = self.context.keys.clone();
         let known = self.known.clone();
         work = self.context.run(move || work.seal_unknown(&keys, &known).map(|()| work)).await?;
+
         let refuted = self.resolve(&mut work).await?;
         if !refuted.is_empty() {
             let keys = self.context.keys.clone();
@@ -123,19 +124,16 @@ impl EncryptWorkerArguments {
             let chunk = &work.chunks[number];
             self.known.insert(chunk.reference, false);
         }
-        let Work { encryptor: sealer, batch, sealed, chunks, .. } = work;
+
+        let Work { encryptor, batch, sealed, chunks, .. } = work;
         // The plaintext is not needed any more: its memory goes to the next batch.
-        let keep = (sealed.len() + batch.items_len).min(credit.num_permits());
-        let keep = credit.split(keep);
-        drop(std::mem::replace(
-            &mut credit,
-            keep.ok_or_else(|| RepoError::internal("cannot split the memory budget"))?,
-        ));
+        let kept_bytes = (sealed.len() + batch.items_len).min(credit.num_permits());
+        credit = credit.split(kept_bytes).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
         if !batch.data.is_empty() {
             self.buffers.give(batch.data);
         }
         let Batch { number, last, items, items_len, problems, .. } = Batch { data: Vec::new(), ..batch };
-        Ok((sealer, EncryptedBatch { number, last, sealed, chunks, items, items_len, problems, credit }))
+        Ok((encryptor, EncryptedBatch { number, last, sealed, chunks, items, items_len, problems, credit }))
     }
 
     /// Looks up new and unconfirmed chunks in the index. Returns the unconfirmed ones that must be encrypted after all.

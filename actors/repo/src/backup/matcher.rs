@@ -31,7 +31,7 @@ pub struct Matcher {
     allow_inconsistent: FilePatterns,
 }
 
-/// A list of patterns that selects files, for each of `rules.path_rules`. It is empty if no place has a pattern.
+/// A list of patterns that selects files, for each of `rules.path_rules`. It is empty if no section has a pattern.
 struct FilePatterns(Vec<Patterns>);
 
 impl FilePatterns {
@@ -216,8 +216,8 @@ impl Matcher {
         [Cow::Borrowed(path)].into_iter().chain(others)
     }
 
-    /// The index of the deepest place for each spelling of a path. A place includes the rules of its parents, and may
-    /// relax them, so a parent of another spelling's place is dropped.
+    /// The index of the deepest section for each spelling of a path. A section includes the rules of its parents, and may
+    /// relax them, so a parent of another spelling's section is dropped.
     fn path_rules_at(&self, path: &Path) -> impl Iterator<Item = usize> {
         let path_rules = &self.rules.path_rules;
         let deepest = |path: &Path| {

@@ -9,6 +9,7 @@
 
 mod adopt_packs;
 mod assembly;
+mod baseline;
 mod batch;
 mod built_in;
 mod checkpoint;
@@ -59,6 +60,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     assembly::{Assembly, AssemblyArguments},
+    baseline::Baseline,
     known_chunks::KnownChunks,
     memory::Memory,
     plan::Plan,
@@ -84,12 +86,11 @@ pub use self::{
 use crate::{
     chunker::Cutter,
     context::Context,
-    damage::DamagedObjects,
     error::{Kind, RepoError},
     index::{Index, Segments, Suspects},
     problems::Problems,
     progress::Progress,
-    view::{snapshot, trees::TreeReader},
+    view::trees::TreeReader,
 };
 
 /// The sources and settings of a backup.
@@ -155,9 +156,9 @@ pub struct Outcome {
 }
 
 /// Ends the actors of a backup when its caller goes away.
-struct Guard(ActorCell);
+struct KillOnDrop(ActorCell);
 
-impl Drop for Guard {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         self.0.kill();
     }
@@ -172,16 +173,16 @@ pub async fn backup(
     progress: Arc<Progress>,
 ) -> Result<Outcome, RepoError> {
     let cancel = job.cancel.clone();
-    let done = tokio::select! {
+    let result = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
         result = Box::pin(run(context, job, checkpoint, progress)) => result,
     };
-    if matches!(&done, Err(error) if error.kind == Kind::Poisoned) {
-        // Something that the trees name is lost.
+    if matches!(&result, Err(error) if error.kind == Kind::Poisoned) {
+        // The checkpoint's trees refer to lost data, so the next lease must start the walk again.
         *checkpoint = None;
     }
-    done
+    result
 }
 
 async fn run(
@@ -190,50 +191,47 @@ async fn run(
     checkpoint: &mut Option<Checkpoint>,
     progress: Arc<Progress>,
 ) -> Result<Outcome, RepoError> {
-    check(&context, &job, checkpoint.is_some(), &progress).await?;
+    check_job(&context, &job, checkpoint.is_some(), &progress).await?;
     let index = Arc::new(Index::new(context.clone(), Segments::of_view(&job.lease.view)));
-    let parent = Parent::load(&context, &job, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
-    progress.expect(parent.bytes);
+    let baseline = Baseline::load(&context, &job, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
+    progress.expect(baseline.bytes);
+
     let needed = checkpoint.as_ref().map_or(&[][..], |checkpoint| checkpoint.left(&job.lease));
     let recovered = adopt_packs::recover(&context, &job, needed, &index).await?;
     if recovered.segments.len() >= limits::SEGMENTS_WIND_UP {
         // The commit is full already.
         job.wind_up.cancel();
     }
+
     let known = Arc::new(KnownChunks::default());
     let known_trees = Arc::new(KnownChunks::default());
-    let assembling = AssemblyArguments {
+    let assembly_arguments = AssemblyArguments {
         keys: context.keys.clone(),
         cache: context.cache.clone(),
         known_trees: known_trees.clone(),
         left_trees: recovered.trees.clone(),
     };
+
     let trees = TreeReader::new(context.clone(), index.clone());
-    let suspects = parent.suspects;
-    let parent_commit = parent.newest;
-    let cloud_counts = parent.cloud_counts;
+    let suspects = baseline.suspects;
+    let parent_commit = baseline.newest;
+    let cloud_counts = baseline.cloud_counts;
     let warnings = progress.clone();
-    let goes_on = checkpoint.is_some();
-    let distrust = context.damaged.clone();
-    let distrusted: BTreeSet<ObjectName> = distrust.keys().into_iter().map(|key| key.name).collect();
+    let is_resumed = checkpoint.is_some();
+    let damaged = context.damaged.clone();
+    let damaged_at_start: BTreeSet<ObjectName> = damaged.keys().into_iter().map(|key| key.name).collect();
     let lease = job.lease.clone();
     let job = Arc::new(job);
+
     if let Some(checkpoint) = checkpoint {
         checkpoint.reliance().check(&context, &index, &trees, &lease).await?;
-        let parents = checkpoint::along(&trees, parent.roots, &checkpoint.assembly.path()).await?;
-        checkpoint.go_on(&job, parents, (suspects.clone(), known.clone()), assembling);
+        let parents = checkpoint::along(&trees, baseline.roots, &checkpoint.assembly.path()).await?;
+        checkpoint.resume(&job, parents, (suspects.clone(), known.clone()), assembly_arguments);
     } else {
-        *checkpoint = Some(
-            begin(
-                &context,
-                &job,
-                (parent.roots, parent.volumes, parent.disks),
-                (suspects.clone(), known.clone()),
-                assembling,
-                &progress,
-            )
-            .await?,
-        );
+        let from_parents = (baseline.roots, baseline.volumes, baseline.disks);
+        let chunks = (suspects.clone(), known.clone());
+        *checkpoint =
+            Some(first_checkpoint(&context, &job, from_parents, chunks, assembly_arguments, &progress).await?);
     }
     let start = checkpoint.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
     let Checkpoint { scanner, assembly, memory, unstored, .. } = start;
@@ -274,31 +272,33 @@ async fn run(
         }),
         result: report,
     };
+
     let (root, _) = Actor::spawn(None, Root, arguments)
         .await
         .map_err(|error| RepoError::internal(format!("the backup could not start: {error}")))?;
-    let _guard = Guard(root.get_cell());
-    let lost = |_| Err(RepoError::internal("the backup ended without a result"));
-    let (scanner, ended) = result.await.unwrap_or_else(lost)?;
+    let _guard = KillOnDrop(root.get_cell());
+    let no_result = |_| Err(RepoError::internal("the backup ended without a result"));
+    let (scanner, ended) = result.await.unwrap_or_else(no_result)?;
+
     let result = ended.result.clone();
-    if result.is_ok() && goes_on && distrust.keys().iter().any(|key| !distrusted.contains(&key.name)) {
+    if result.is_ok() && is_resumed && damaged.keys().iter().any(|key| !damaged_at_start.contains(&key.name)) {
         // Damage was found after the dependencies of earlier leases were checked, and may affect them.
         return Err(checkpoint::lost());
     }
     if let (Some(before), Ok(outcome)) = (cloud_counts, &result) {
         before.warn_of_dropped_files(outcome, &warnings);
     }
-    *checkpoint = Some(Checkpoint::new(scanner, ended, memory, &lease, distrusted));
+    *checkpoint = Some(Checkpoint::new(scanner, ended, memory, &lease, damaged_at_start));
     result
 }
 
 /// Creates the initial checkpoint.
-async fn begin(
+async fn first_checkpoint(
     context: &Context,
     job: &Arc<BackupJob>,
     (parents, volumes, mut disks): (Vec<Directory>, Vec<Blob>, Disks),
     (suspects, known): (Arc<Suspects>, Arc<KnownChunks>),
-    assembling: AssemblyArguments,
+    assembly_arguments: AssemblyArguments,
     progress: &Arc<Progress>,
 ) -> Result<Checkpoint, RepoError> {
     let plan = match job.stream {
@@ -308,12 +308,15 @@ async fn begin(
     let keys = context.keys.clone();
     disks.linked = job.rules.aliases.iter().map(|(target, _)| target.clone()).collect();
     let memory = Memory::new(context.memory_budget(job.memory_bytes));
+
     let files = context.files.clone();
     let rules = job.rules.clone();
-    let watched = progress.clone();
-    let walked = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
-    let (matcher, protected) = context.run(move || sources::prepare(&*files, &walked, &rules, &watched)).await?;
-    let scanning = ScannerArguments {
+    let walk_progress = progress.clone();
+    let walked_sources = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
+    let (matcher, protected) =
+        context.run(move || sources::prepare(&*files, &walked_sources, &rules, &walk_progress)).await?;
+
+    let scanner_arguments = ScannerArguments {
         blocking: context.blocking.clone(),
         files: context.files.clone(),
         clock: context.clock.clone(),
@@ -331,142 +334,39 @@ async fn begin(
         known,
         wind_up: job.wind_up.clone(),
     };
+
     let stream = job.stream.clone();
     let sources = job.sources.clone();
-    // Even its start lists a directory, so it is made on a thread.
+    // Creating the scanner lists a directory, which blocks.
     let scanner = context
         .run(move || {
-            let mut scanner = Scanner::new(scanning);
+            let mut scanner = Scanner::new(scanner_arguments);
             if let Some(stream) = stream {
                 stream.start(&mut scanner, sources)?;
             }
             Ok::<_, RepoError>(scanner)
         })
         .await?;
-    let assembly = Assembly::new(assembling, memory.encrypted_buffers.clone())?;
+
+    let assembly = Assembly::new(assembly_arguments, memory.encrypted_buffers.clone())?;
     Ok(Checkpoint::at_start(scanner, assembly, memory))
 }
 
 /// Rejects a mismatched lease or unusable sources.
-async fn check(context: &Context, job: &BackupJob, goes_on: bool, progress: &Arc<Progress>) -> Result<(), RepoError> {
+async fn check_job(
+    context: &Context,
+    job: &BackupJob,
+    is_resumed: bool,
+    progress: &Arc<Progress>,
+) -> Result<(), RepoError> {
     if job.lease.repository != context.keys.repository || job.lease.domain != context.keys.domain.id {
         return Err(RepoError::invalid("the lease is for another repository or domain"));
     }
-    if job.stream.is_some() || goes_on {
+    if job.stream.is_some() || is_resumed {
         return Ok(());
     }
     let files = context.files.clone();
     let job = job.clone();
     let progress = progress.clone();
     context.run(move || sources::check(&*files, &job.sources, &job.rules, &progress)).await
-}
-
-/// The counts of cloud-only items in a parent snapshot.
-#[derive(Clone, Copy)]
-struct CloudCounts {
-    snapshot: SnapshotId,
-    not_stored: NotStored,
-}
-
-impl CloudCounts {
-    /// Warns if files that the parent has kept seem to be left out now, because no later backup brings them back.
-    fn warn_of_dropped_files(self, outcome: &Outcome, progress: &Progress) {
-        let before = self.not_stored;
-        let now = outcome.not_stored;
-        if outcome.facts.complete && now.cloud_kept < before.cloud_kept && now.cloud_only > before.cloud_only {
-            progress.warn(format!(
-                "This backup keeps fewer cloud-only files than snapshot {}, and leaves out more. That snapshot may be \
-                 the last one that has them. To back them up again, make them available offline.",
-                self.snapshot.short()
-            ));
-        }
-    }
-}
-
-/// The data taken from the parent snapshots.
-#[derive(Default)]
-struct Parent {
-    /// The root directories, the newest snapshot's first.
-    roots: Vec<Directory>,
-    /// The mount points of the newest snapshot's volumes.
-    volumes: Vec<Blob>,
-    /// The mount points of the complete one, if it has the same sources and exclusions.
-    disks: Disks,
-    /// Bytes of the files of the complete one.
-    bytes: u64,
-    /// The counts of the complete one, if it has the same sources.
-    cloud_counts: Option<CloudCounts>,
-    /// The newest commit that is built upon.
-    newest: Option<ObjectName>,
-    /// Chunks that may have been lost since. Files that need them are read and stored again.
-    suspects: Arc<Suspects>,
-}
-
-impl Parent {
-    /// Loads the pinned parents, except this walk's own last part, which has no entries ahead of the walk. A damaged or
-    /// missing parent is skipped, and its files are read again.
-    async fn load(
-        context: &Context,
-        job: &BackupJob,
-        index: &Index,
-        own: Option<SnapshotId>,
-    ) -> Result<Self, RepoError> {
-        let suspects = match holes(&job.lease, &context.damaged) {
-            Some(holes) => index.suspects(&holes).await?,
-            None => None,
-        };
-        let Some(suspects) = suspects else {
-            tracing::warn!("cannot determine which chunks the storage has lost; reading every file again");
-            let mut none = Self::default();
-            none.disks.has_unread_parent = job.lease.parent.is_some();
-            return Ok(none);
-        };
-        let mut all = Self { suspects: Arc::new(suspects), ..Self::default() };
-        let parents = [job.lease.parent, job.lease.parent_complete].into_iter().flatten();
-        for parent in parents {
-            if Some(parent.id) == own {
-                all.newest.get_or_insert(parent.object);
-                continue;
-            }
-            match snapshot::show(context, parent.object).await {
-                Ok(snapshot) => {
-                    all.newest.get_or_insert(parent.object);
-                    if all.roots.is_empty() {
-                        all.volumes.clone_from(&snapshot.manifest.volumes);
-                    }
-                    if snapshot.commit.complete {
-                        all.bytes = snapshot.manifest.stats.bytes_source;
-                    }
-                    if snapshot.commit.series == job.lease.series {
-                        all.disks.expect_from(&snapshot, &context.keys, &job.rules);
-                        if snapshot.commit.complete {
-                            let not_stored = snapshot.manifest.not_stored();
-                            all.cloud_counts = Some(CloudCounts { snapshot: parent.id, not_stored });
-                        }
-                    }
-                    all.roots.push(snapshot.manifest.directory());
-                }
-                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                    tracing::warn!(%error, "cannot read a parent snapshot; reading its files again");
-                    all.disks.has_unread_parent = true;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(all)
-    }
-}
-
-/// The objects that became suspect after the parents were made, and that the parents may therefore reference.
-fn holes(lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
-    let parents = [lease.parent, lease.parent_complete].into_iter().flatten();
-    parents.map(|parent| parent.epoch).min().map_or(Some(BTreeSet::new()), |known| holes_since(known, lease, distrust))
-}
-
-/// The objects that became suspect after the epoch `known`, plus those that this backup found damaged. `None` if an
-/// index segment is suspect, because the affected chunks are then unknown.
-fn holes_since(known: u64, lease: &Lease, distrust: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
-    let holes = lease.view.suspects.iter().filter(|suspect| suspect.epoch > known);
-    let found = distrust.keys().into_iter().map(|key| Some(key.name));
-    holes.map(|suspect| (!suspect.is_segment).then_some(suspect.name)).chain(found).collect()
 }

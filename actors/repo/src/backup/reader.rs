@@ -96,7 +96,8 @@ impl Actor for Reader {
             writer,
             root,
         } = arguments;
-        let mut sealers = WorkerPool::new();
+
+        let mut encrypt_workers = WorkerPool::new();
         for _ in 0..context.cores() {
             let load = Load::default();
             let arguments = EncryptWorkerArguments {
@@ -108,9 +109,10 @@ impl Actor for Reader {
                 writer: writer.clone(),
                 load: load.clone(),
             };
-            let (sealer, _) = Actor::spawn_linked(None, EncryptWorker, arguments, myself.get_cell()).await?;
-            sealers.add(sealer, load);
+            let (worker, _) = Actor::spawn_linked(None, EncryptWorker, arguments, myself.get_cell()).await?;
+            encrypt_workers.add(worker, load);
         }
+
         myself.send_message(Go).map_err(|_| RepoError::internal("the reader cannot start"))?;
         Ok(ReaderState {
             read_ahead: ReadAhead::new(context.clone())?,
@@ -123,7 +125,7 @@ impl Actor for Reader {
             credit: credit.permits.clone(),
             part,
             held: None,
-            encrypt_workers: sealers,
+            encrypt_workers,
             root,
         })
     }
@@ -146,21 +148,22 @@ impl Actor for Reader {
 }
 
 impl ReaderState {
-    /// Makes one step; false after the last, when the walk was handed back.
+    /// Advances the walk by one step. Returns false after the last, when the scanner has gone back to the supervisor.
     async fn step(&mut self) -> Result<bool, RepoError> {
         let mut scanner =
             self.scanner.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
         if self.held.is_none() {
             // Credit for the plaintext and, at worst, as much ciphertext.
-            let most = u32::try_from(2 * scanner.batch_len_max()).unwrap_or(u32::MAX);
+            let bytes_max = u32::try_from(2 * scanner.batch_len_max()).unwrap_or(u32::MAX);
             let credit = tokio::select! {
                 biased;
-                credit = self.credit.clone().acquire_many_owned(most) => credit,
+                credit = self.credit.clone().acquire_many_owned(bytes_max) => credit,
                 // Pausing needs no credit, and none may be released before the next lease.
                 () = self.part.wind_up.cancelled() => self.credit.clone().acquire_many_owned(0).await,
             };
             self.held = Some(credit.map_err(|_| RepoError::internal("the memory budget was closed"))?);
         }
+
         let walk = self.context.run(move || {
             let step = scanner.step();
             (scanner, step)
@@ -178,6 +181,7 @@ impl ReaderState {
                 more
             }
         };
+
         if more {
             self.scanner = Some(scanner);
         } else {

@@ -71,9 +71,11 @@ impl IgnoreFile {
         if bytes.len() > limits::EXCLUDES_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large for an ignore file"));
         }
+
         let converted = from_utf16(bytes);
         let bytes = converted.as_ref().map_or(bytes, String::as_bytes);
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+
         let mut list = Vec::new();
         let mut errors = Vec::new();
         for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
@@ -92,6 +94,7 @@ impl IgnoreFile {
                 Err(reason) => errors.push(format!("line {number} is ignored: {reason}")),
             }
         }
+
         let patterns = Patterns::new(list).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))?;
         Ok((Self { directory: path.into(), name: name.into(), len: bytes.len(), patterns }, errors))
     }

@@ -14,17 +14,17 @@ use super::{
 };
 use crate::{error::RepoError, patterns::Pattern, spelling::Speller};
 
-/// The exclusion rules of a backup, or of one place in a policy.
+/// The exclusion rules of a backup, or of one path section in a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Gitignore patterns. Those of a backup are relative to each outermost source, and one that starts with `/` also
-    /// matches as an absolute path. Those of a place are relative to the root directory.
+    /// matches as an absolute path. Those of a section are relative to the root directory.
     pub patterns: Vec<String>,
     /// Patterns of a backup that ignore letter case. They follow `patterns`.
     pub caseless_patterns: Vec<String>,
-    /// Whether all patterns, places and ignore files ignore letter case. A backup sets this by its system.
+    /// Whether all patterns, sections and ignore files ignore letter case. A backup sets this by its system.
     pub ignores_case: bool,
-    /// The patterns of a place that take precedence over ignore files: fixed by an admin, or given with `--set`.
+    /// The patterns of a section that take precedence over ignore files: fixed by an admin, or given with `--set`.
     pub overriding: Vec<String>,
     /// Excludes other file systems than that of the source. A mount point is kept as an empty directory.
     pub one_file_system: bool,
@@ -38,11 +38,11 @@ pub struct Rules {
     pub ignore_file_names: Vec<OsString>,
     /// Excludes files that are longer than this, in bytes.
     pub largest_file: Option<u64>,
-    /// The patterns of a place for files that are read even if their metadata is unchanged.
+    /// The patterns of a section for files that are read even if their metadata is unchanged.
     pub always_read: Vec<String>,
-    /// The patterns of a place for files that are not reported if they change while they are read.
+    /// The patterns of a section for files that are not reported if they change while they are read.
     pub allow_inconsistent: Vec<String>,
-    /// The policy's rules at and below some paths, parents first. The deepest place applies.
+    /// The policy's rules at and below some paths, parents first. The deepest such section applies.
     pub path_rules: Vec<(PathBuf, Rules)>,
     /// Sources that were reached through a symbolic link, each with the path of the link. Rules apply under both.
     pub aliases: Vec<(PathBuf, PathBuf)>,
@@ -52,7 +52,7 @@ pub struct Rules {
     pub series: Option<Vec<PathBuf>>,
     /// The sources of a policy that were not found. The commit records them, so that retention holds their snapshots.
     pub missing_sources: Vec<PathBuf>,
-    /// The default exclusions of a place.
+    /// The default exclusions of a section.
     pub built_in: BuiltIn,
     /// Warns of sources that are backed up although an exclusion matches them.
     pub reports_excluded_sources: bool,

@@ -39,6 +39,7 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
             SOURCES_BYTES_MAX >> 20
         )));
     }
+
     let protected = identify(files, rules)?;
     let refusal = |source: &PathBuf| {
         progress.access(Some(source));
@@ -47,11 +48,11 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
             return Some(RepoError::invalid(format!("{path} cannot be backed up: {}", protection.reason())));
         }
         // A directory that cannot be listed would be stored as an empty one.
-        let seen = files.stat(source).and_then(|found| match found.kind {
+        let access = files.stat(source).and_then(|found| match found.kind {
             files::Kind::Directory => files.directory(source)?.names().map(drop),
             _ => Ok(()),
         });
-        seen.err().map(|error| match error.kind() {
+        access.err().map(|error| match error.kind() {
             io::ErrorKind::NotFound => {
                 RepoError::new(Kind::NotFound, format!("none of the paths to back up exists: {path}"))
             }
@@ -60,6 +61,7 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
             }
         })
     };
+
     let refusals: Option<Vec<RepoError>> = sources.iter().map(refusal).collect();
     progress.access(None);
     refusals.into_iter().flatten().next().map_or(Ok(()), Err)

@@ -91,6 +91,7 @@ impl UploadArguments {
         if let Some(size) = turn.smaller_size(ready.bytes.len()) {
             ready = self.split(ready, size, pieces).await?;
         }
+
         let len = ready.bytes.len();
         let name = name(&self.context, self.lease, ready.bytes.clone()).await;
         let transfer = turn.transfer(len);
@@ -101,6 +102,7 @@ impl UploadArguments {
             put = put => Some(put),
             () = transfer.too_large(), if ready.can_split() => None,
         };
+
         let Some(put) = put else {
             // The pack gets smaller each time, so this ends even if the measured rate jumps up and down.
             let size = turn.smaller_size(len).unwrap_or(len).min(len / 2);
@@ -109,6 +111,7 @@ impl UploadArguments {
             self.uplink.abandoned();
             return Ok(());
         };
+
         turn.finish(put.is_ok().then_some(len as u64));
         self.load.done(len as u64);
         match put {

@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// The problem reported when the suspect set is full, so that further losses may be untracked.
-const LOST_MORE: &str = "the storage has lost more objects than can be tracked, so unchanged files may refer to \
+const TOO_MANY_SUSPECTS: &str = "the storage has lost more objects than can be tracked, so unchanged files may refer to \
                          missing data. Run `nuthatch verify` to list them. If the objects cannot be recovered, \
                          create a new domain and enroll the clients in it with new data directories. Keep the old \
                          data directories: their keys decrypt everything that can still be restored";
@@ -90,25 +90,25 @@ pub struct WriterState {
     uploads: WorkerPool<Ready>,
     /// `None` while in use on a blocking thread, and after it was returned to the supervisor.
     assembly: Option<Assembly>,
-    /// Batches that came before their turn; bounded by credit.
-    early: BTreeMap<u64, EncryptedBatch>,
+    /// Batches that arrived before their predecessors. Memory credit bounds their number.
+    out_of_order: BTreeMap<u64, EncryptedBatch>,
     next: u64,
     in_flight: usize,
     /// Packs that are stored and in no segment yet, and how many rows they have.
     rows: Vec<PackContents>,
     rows_count: usize,
     /// Rows of all packs that were made, stored or not.
-    rows_made: usize,
+    rows_total: usize,
     segments: Vec<ExpectedObject>,
     /// The number of segments written for adopted packs.
-    segments_left: usize,
+    adopted_segments: usize,
     parent: Option<ObjectName>,
     bytes_stored: u64,
     /// Packs that no commit names yet, and how many of them were there at the start.
     packs: Vec<StoredPack>,
-    packs_left: usize,
+    adopted_packs: usize,
     /// Whether the last batch has come.
-    is_last: bool,
+    has_last_batch: bool,
     assembled: Option<Assembled>,
     /// The error that ended the lease. Objects then collect in `unstored`.
     fenced: Option<RepoError>,
@@ -138,6 +138,7 @@ impl Actor for Writer {
             progress,
             root,
         } = arguments;
+
         let mut uploads = WorkerPool::new();
         let window = Window::new(job.uploads, context.objects.retries());
         let uplink = Uplink::new(&context, progress.clone(), window, credit);
@@ -154,6 +155,7 @@ impl Actor for Writer {
             let (upload, _) = Actor::spawn_linked(None, Upload, arguments, myself.get_cell()).await?;
             uploads.add(upload, load);
         }
+
         let mut state = WriterState {
             context,
             job,
@@ -162,19 +164,19 @@ impl Actor for Writer {
             root,
             uploads,
             assembly: Some(assembly),
-            early: BTreeMap::new(),
+            out_of_order: BTreeMap::new(),
             next,
             in_flight: 0,
             rows: Vec::new(),
             rows_count: 0,
-            rows_made: 0,
-            segments_left: recovered.segments.len(),
+            rows_total: 0,
+            adopted_segments: recovered.segments.len(),
             segments: recovered.segments,
             parent,
             bytes_stored: recovered.bytes_stored,
-            packs_left: recovered.packs.len(),
+            adopted_packs: recovered.packs.len(),
             packs: recovered.packs,
-            is_last: false,
+            has_last_batch: false,
             assembled: None,
             fenced: None,
             unstored: Vec::new(),
@@ -191,8 +193,8 @@ impl Actor for Writer {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             WriterMessage::Encrypted(batch) => {
-                state.early.insert(batch.number, batch);
-                while let Some(batch) = state.early.remove(&state.next) {
+                state.out_of_order.insert(batch.number, batch);
+                while let Some(batch) = state.out_of_order.remove(&state.next) {
                     state.next += 1;
                     state.assemble(batch).await?;
                 }
@@ -205,7 +207,8 @@ impl Actor for Writer {
                 state.fence(error);
             }
         }
-        match state.go_on().await {
+
+        match state.advance().await {
             Err(error) if error.kind == Kind::Fenced => state.fence(error),
             done => done?,
         }
@@ -224,15 +227,15 @@ impl Actor for Writer {
 }
 
 impl WriterState {
-    /// Does what is due next: a segment, or the commit.
-    async fn go_on(&mut self) -> Result<(), RepoError> {
+    /// Uploads an index segment or writes the commit, if one of them is due.
+    async fn advance(&mut self) -> Result<(), RepoError> {
         if self.fenced.is_some() {
             return Ok(());
         }
         if self.assembled.is_some() && self.in_flight == 0 {
-            if self.rows.is_empty() { self.commit().await } else { self.segment().await }
+            if self.rows.is_empty() { self.commit().await } else { self.upload_segment().await }
         } else if self.rows_count >= segments::rows_max() {
-            self.segment().await
+            self.upload_segment().await
         } else {
             Ok(())
         }
@@ -246,7 +249,9 @@ impl WriterState {
 
     /// After the lease has ended and the pipeline has drained, returns the state to the supervisor.
     fn end_if_fenced(&mut self) -> Result<(), RepoError> {
-        let Some(error) = self.fenced.clone().filter(|_| self.is_last && self.in_flight == 0) else { return Ok(()) };
+        let Some(error) = self.fenced.clone().filter(|_| self.has_last_batch && self.in_flight == 0) else {
+            return Ok(());
+        };
         if let Some(assembly) = &mut self.assembly {
             self.unstored.extend(assembly.suspend());
         }
@@ -264,8 +269,8 @@ impl WriterState {
     }
 
     async fn assemble(&mut self, batch: EncryptedBatch) -> Result<(), RepoError> {
-        let defect = || RepoError::internal("a batch arrived after the final batch");
-        let mut assembly = self.assembly.take().ok_or_else(defect)?;
+        let after_last_batch = || RepoError::internal("a batch arrived after the final batch");
+        let mut assembly = self.assembly.take().ok_or_else(after_last_batch)?;
         let last = batch.last;
         let (assembly, ready) = self
             .context
@@ -275,7 +280,8 @@ impl WriterState {
             })
             .await;
         self.upload_all(ready?)?;
-        self.is_last = last;
+
+        self.has_last_batch = last;
         if last && self.fenced.is_none() {
             let (assembly, assembled) = self
                 .context
@@ -303,13 +309,13 @@ impl WriterState {
         for ready in ready {
             self.in_flight += 1;
             if let ReadyKind::Pack { rows, .. } = &ready.kind {
-                self.rows_made += rows.len();
+                self.rows_total += rows.len();
             }
             let len = ready.bytes.len() as u64;
             self.uploads.give(ready, len)?;
         }
         // Pause early enough that the data in flight still fits in this commit.
-        if self.segments_left + self.rows_made / segments::rows_max() >= limits::SEGMENTS_WIND_UP {
+        if self.adopted_segments + self.rows_total / segments::rows_max() >= limits::SEGMENTS_WIND_UP {
             self.job.wind_up.cancel();
         }
         Ok(())
@@ -335,7 +341,7 @@ impl WriterState {
     }
 
     /// Makes an index segment of packs stored so far and uploads it.
-    async fn segment(&mut self) -> Result<(), RepoError> {
+    async fn upload_segment(&mut self) -> Result<(), RepoError> {
         if self.segments.len() >= limits::SEGMENTS_PER_COMMIT_MAX {
             return Err(RepoError::internal("the backup continued although its commit was full"));
         }
@@ -354,16 +360,16 @@ impl WriterState {
         let Assembled { root, mut stats, not_stored, volumes, coverage, owners, held, mut problems, complete, .. } =
             assembled;
         if self.job.lease.view.suspects.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX {
-            problems.add(Path::new("/"), LOST_MORE);
+            problems.add(Path::new("/"), TOO_MANY_SUSPECTS);
             stats.problems += 1;
         }
+
         self.index.check_sample().await?;
         self.index.check_trust()?;
+        self.recheck_uploads().await?;
+
         let keys = &self.context.keys;
         let job = &self.job;
-        let expected = |it: &StoredPack| ExpectedObject { key: keys.pack(it.pack.name), len: Some(it.pack.len.into()) };
-        let stored: Vec<_> = self.packs.iter().map(expected).chain(self.segments.iter().copied()).collect();
-        recheck::recheck(&self.context, &stored).await?;
         let import = job.stream.as_ref().and_then(Stream::as_import);
         let files = self.context.files.clone();
         let imported = import.cloned();
@@ -373,9 +379,10 @@ impl WriterState {
         };
         let ((users, groups), readings) = self.context.run(look_up).await;
         let readings = readings.map_err(RepoError::invalid)?;
+
         let sources = import.and_then(|import| import.sources.get()).unwrap_or(&job.sources);
         stats.bytes_stored = self.bytes_stored;
-        stats.packs = (self.packs.len() - self.packs_left) as u64;
+        stats.packs = (self.packs.len() - self.adopted_packs) as u64;
         let finished = self.context.clock.now();
         let mut manifest = Manifest {
             host: job.host.clone(),
@@ -400,6 +407,7 @@ impl WriterState {
             manifest.set_origin(self.context.files.system(), not_stored);
             manifest.set_cloud_kept(not_stored);
         }
+
         let (manifest, nodes) =
             ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &job.lease.id, &manifest);
         let WrappedRing { key_certificate, ring, .. } = keys.for_kit()?.clone();
@@ -425,6 +433,7 @@ impl WriterState {
         }
         .with_coverage(&coverage)
         .with_imported(import.map(|import| import.origin.taken_at));
+
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));
         let name = upload::name(&self.context, job.lease.id, bytes.clone()).await;
         self.context.objects.put(keys.commit(name), bytes).await?;
@@ -433,9 +442,18 @@ impl WriterState {
         let parent = self.parent.map(|parent| ExpectedObject { key: keys.commit(parent), len: None });
         let newest = self.segments.last().copied().or(parent);
         recheck::recheck(&self.context, newest.as_slice()).await?;
+
         let snapshot = SnapshotId(name.hash.0);
         let outcome = Outcome { facts: body.facts(name), snapshot, stats, not_stored, problems, readings };
         self.end(Ok(outcome))
+    }
+
+    /// Checks that the storage still has the packs and segments that the commit will name.
+    async fn recheck_uploads(&self) -> Result<(), RepoError> {
+        let keys = &self.context.keys;
+        let expected = |it: &StoredPack| ExpectedObject { key: keys.pack(it.pack.name), len: Some(it.pack.len.into()) };
+        let stored: Vec<_> = self.packs.iter().map(expected).chain(self.segments.iter().copied()).collect();
+        recheck::recheck(&self.context, &stored).await
     }
 }
 

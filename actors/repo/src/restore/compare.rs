@@ -104,6 +104,7 @@ impl Comparer {
             }
             Piece::List(_) => return Ok(false),
         };
+
         // Without the key the chunk can be neither compared nor restored. The fetch reports the error.
         let Ok((cipher, chunk_key)) = self.keys.opening(reference.under) else { return Ok(false) };
         source.seek(at.offset);
@@ -111,6 +112,7 @@ impl Comparer {
         if !read_full(source, &mut self.buffer)? {
             return Ok(false);
         }
+
         if let Some(chunk_key) = chunk_key {
             return Ok(chunk_key.of(&self.buffer) == reference.key);
         }

@@ -38,6 +38,7 @@ impl DataDirGuard {
         if self.0.is_empty() {
             return Ok(());
         }
+
         // The target may not exist yet, and its real parents differ from those in its path if that has symbolic links.
         let existing = target.ancestors().find(|path| directory_at(files, path).is_some());
         let mut path = existing.unwrap_or(target).to_path_buf();
@@ -51,6 +52,7 @@ impl DataDirGuard {
             previous = Some(Identity::of(&parent));
             parents.push(parent);
         }
+
         match parents.iter().find_map(|found| self.find(found)) {
             None => Ok(()),
             Some(data_dir) => Err(RepoError::invalid(format!(

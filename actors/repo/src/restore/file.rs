@@ -41,7 +41,7 @@ pub struct PartWriter {
     /// Locks that must wait until all hard links exist.
     pub locks: Vec<Lock>,
     /// Whether this is a retry, whose bytes the progress has counted already.
-    pub is_again: bool,
+    pub is_retry: bool,
 }
 
 /// Immutable or append-only flags to set on a restored entry.
@@ -104,10 +104,10 @@ struct Failure {
 }
 
 impl Writing {
-    fn new(placed: &PlannedPart) -> Self {
+    fn new(planned: &PlannedPart) -> Self {
         Self {
-            destination: placed.destination.clone(),
-            is_new: matches!(placed.target_state, TargetState::New),
+            destination: planned.destination.clone(),
+            is_new: matches!(planned.target_state, TargetState::New),
             handle: None,
             temporary: None,
             source: None,
@@ -144,8 +144,8 @@ impl Writing {
 }
 
 /// Sets the inode flags that a new file needs before the first write.
-fn begun(mut handle: Box<dyn TargetFile>, placed: &PlannedPart) -> Box<dyn TargetFile> {
-    let flags = placed.part.attributes.flags & FLAGS;
+fn begun(mut handle: Box<dyn TargetFile>, planned: &PlannedPart) -> Box<dyn TargetFile> {
+    let flags = planned.part.attributes.flags & FLAGS;
     if flags != 0 {
         handle.begin(flags);
     }
@@ -165,35 +165,38 @@ pub fn not_restored_message(is_new: bool, reason: &str) -> String {
 
 impl PartWriter {
     /// Writes a part, in order.
-    pub fn part(&mut self, placed: PlannedPart) {
-        let mut writing = match self.open.take_if(|_| !placed.part.first) {
+    pub fn part(&mut self, planned: PlannedPart) {
+        let mut writing = match self.open.take_if(|_| !planned.part.first) {
             Some(open) => open,
-            None => self.begin(&placed),
+            None => self.begin(&planned),
         };
-        for at in &placed.part.pieces {
-            if !self.is_again {
+
+        for at in &planned.part.pieces {
+            if !self.is_retry {
                 self.progress.bytes.add(at.piece.len());
             }
             if writing.failed.is_none() {
-                self.piece(&placed, &mut writing, at);
+                self.write_piece(&planned, &mut writing, at);
             }
         }
-        if let Some(error) = &placed.part.damaged {
+        if let Some(error) = &planned.part.damaged {
             writing.lost = writing.lost.max(1);
             writing.has_damage = true;
             writing.reason.get_or_insert_with(|| error.full_message());
         }
-        if placed.part.last {
-            self.catch_up(&placed, &mut writing);
+
+        if planned.part.last {
+            self.catch_up(&planned, &mut writing);
         }
-        if placed.part.last && writing.failed.is_none() {
-            self.finish(&placed, &mut writing);
+        if planned.part.last && writing.failed.is_none() {
+            self.finish(&planned, &mut writing);
         }
+
         // Retry later: a larger file written in parallel may have used up the space, and frees it if it fails.
-        if placed.part.first && placed.partial.is_none() && writing.refusal().is_some() {
-            self.retries.push((placed, writing));
+        if planned.part.first && planned.partial.is_none() && writing.refusal().is_some() {
+            self.retries.push((planned, writing));
         } else {
-            self.put_aside(writing, placed.part.last);
+            self.put_aside(writing, planned.part.last);
         }
     }
 
@@ -218,20 +221,20 @@ impl PartWriter {
         }
     }
 
-    fn begin(&self, placed: &PlannedPart) -> Writing {
-        let mut writing = Writing::new(placed);
-        if let Some(partial) = &placed.partial {
+    fn begin(&self, planned: &PlannedPart) -> Writing {
+        let mut writing = Writing::new(planned);
+        if let Some(partial) = &planned.partial {
             writing.handle = partial.take_writer();
-            writing.temporary = Some(placed.destination.temporary());
+            writing.temporary = Some(planned.destination.temporary());
             writing.resumed_len = Some(0);
             return writing;
         }
-        match placed.target_state {
-            TargetState::New if placed.part.last && self.rights.modes => match placed.destination.create_file() {
-                Ok(handle) => writing.handle = Some(begun(handle, placed)),
+        match planned.target_state {
+            TargetState::New if planned.part.last && self.rights.modes => match planned.destination.create_file() {
+                Ok(handle) => writing.handle = Some(begun(handle, planned)),
                 Err(error) => writing.give_up(&error, 0),
             },
-            TargetState::New | TargetState::Replace(_) => self.create_temporary(placed, &mut writing, 0),
+            TargetState::New | TargetState::Replace(_) => self.create_temporary(planned, &mut writing, 0),
             // The temporary file is created at the first difference.
             TargetState::Amend(_) => {}
         }
@@ -239,22 +242,22 @@ impl PartWriter {
     }
 
     /// Creates the temporary file and copies the first `same` bytes of the existing file into it.
-    fn create_temporary(&self, placed: &PlannedPart, writing: &mut Writing, same: u64) {
-        let temporary = placed.destination.temporary();
+    fn create_temporary(&self, planned: &PlannedPart, writing: &mut Writing, same: u64) {
+        let temporary = planned.destination.temporary();
         match temporary.clear().and_then(|()| temporary.create_file()) {
             Ok(mut handle) => {
                 handle.claim();
-                writing.handle = Some(begun(handle, placed));
+                writing.handle = Some(begun(handle, planned));
                 writing.temporary = Some(temporary);
             }
             Err(error) => writing.give_up(&error, 0),
         }
         if same > 0 && writing.failed.is_none() {
-            self.copy(placed, writing, 0..same);
+            self.copy(planned, writing, 0..same);
         }
     }
 
-    fn piece(&self, placed: &PlannedPart, writing: &mut Writing, at: &PieceAt) {
+    fn write_piece(&self, planned: &PlannedPart, writing: &mut Writing, at: &PieceAt) {
         let PieceAt { offset, ref piece, same, is_resumed } = *at;
         let end = offset + piece.len();
         if is_resumed {
@@ -262,21 +265,23 @@ impl PartWriter {
             writing.written += if at.is_hole() { 0 } else { piece.len() };
             return;
         }
+
         if writing.handle.is_none() {
             if same {
                 return;
             }
-            self.create_temporary(placed, writing, offset);
+            self.create_temporary(planned, writing, offset);
         }
         if same {
             let start = writing.unchanged.take().map_or(offset, |earlier| earlier.start);
             writing.unchanged = Some(start..end);
             if end - start >= UNCHANGED_BYTES_MAX {
-                self.catch_up(placed, writing);
+                self.catch_up(planned, writing);
             }
             return;
         }
-        self.catch_up(placed, writing);
+
+        self.catch_up(planned, writing);
         let Some(handle) = &mut writing.handle else { return };
         let plain = match piece {
             Piece::Hole(_) => return,
@@ -285,7 +290,7 @@ impl PartWriter {
             Piece::List(_) => None,
         };
         let lost = match plain {
-            Some(Ok(plain)) if placed.part.is_image && is_zeros(plain) => return,
+            Some(Ok(plain)) if planned.part.is_image && is_zeros(plain) => return,
             Some(Ok(plain)) => match handle.write_at(offset, plain) {
                 Ok(()) => {
                     writing.written += plain.len() as u64;
@@ -300,25 +305,26 @@ impl PartWriter {
             }
             None => "a chunk was not fetched".into(),
         };
+
         writing.lost += piece.len();
         writing.reason.get_or_insert(lost);
     }
 
     /// Completes the file up to the next piece: cuts off unverified bytes, and copies the unchanged ones.
-    fn catch_up(&self, placed: &PlannedPart, writing: &mut Writing) {
+    fn catch_up(&self, planned: &PlannedPart, writing: &mut Writing) {
         if let Some((len, handle)) = writing.resumed_len.take().zip(writing.handle.as_mut())
             && let Err(error) = handle.truncate(len)
         {
             writing.give_up(&error, 0);
         }
         if let Some(range) = writing.unchanged.take().filter(|_| writing.failed.is_none()) {
-            self.copy(placed, writing, range);
+            self.copy(planned, writing, range);
         }
     }
 
     /// Copies a range of the existing file, skipping holes.
-    fn copy(&self, placed: &PlannedPart, writing: &mut Writing, range: Range<u64>) {
-        if let Err(error) = self.try_copy(placed, writing, range.clone()) {
+    fn copy(&self, planned: &PlannedPart, writing: &mut Writing, range: Range<u64>) {
+        if let Err(error) = self.try_copy(planned, writing, range.clone()) {
             if write_failures::is_final(&error) {
                 return writing.give_up(&error, copy::BUFFER_BYTES as u64);
             }
@@ -327,10 +333,10 @@ impl PartWriter {
         }
     }
 
-    fn try_copy(&self, placed: &PlannedPart, writing: &mut Writing, range: Range<u64>) -> io::Result<()> {
-        let TargetState::Amend(found) = &placed.target_state else { return Ok(()) };
+    fn try_copy(&self, planned: &PlannedPart, writing: &mut Writing, range: Range<u64>) -> io::Result<()> {
+        let TargetState::Amend(found) = &planned.target_state else { return Ok(()) };
         if writing.source.is_none() {
-            writing.source = compare::open_as_found(&placed.destination, found);
+            writing.source = compare::open_as_found(&planned.destination, found);
         }
         let (Some(source), Some(handle)) = (&mut writing.source, &mut writing.handle) else {
             return Err(io::Error::other("it changed during the restore"));
@@ -338,140 +344,158 @@ impl PartWriter {
         copy::copy_range(&mut **source, &mut **handle, range, &mut writing.written)
     }
 
-    fn finish(&mut self, placed: &PlannedPart, writing: &mut Writing) {
-        if let (None, TargetState::Amend(found)) = (&writing.handle, &placed.target_state) {
+    fn finish(&mut self, planned: &PlannedPart, writing: &mut Writing) {
+        if let (None, TargetState::Amend(found)) = (&writing.handle, &planned.target_state) {
             if let Some(reason) = writing.reason.take() {
-                return self.damaged(placed, writing, &reason);
+                return self.finish_damaged(planned, writing, &reason);
             }
-            match self.settle(placed, found) {
+            match self.adjust_in_place(planned, found) {
                 Ok(true) => {
                     self.outcome.unchanged += 1;
                     self.progress.files.add(1);
                     return;
                 }
-                Ok(false) => self.create_temporary(placed, writing, placed.part.len.min(found.len)),
-                Err(error) => return self.problem(&placed.destination.path, error.to_string()),
+                Ok(false) => self.create_temporary(planned, writing, planned.part.len.min(found.len)),
+                Err(error) => return self.problem(&planned.destination.path, error.to_string()),
             }
         }
-        if let Err(error) = writing.handle.as_mut().map_or(Ok(()), |handle| handle.end(placed.part.len)) {
+
+        if let Err(error) = writing.handle.as_mut().map_or(Ok(()), |handle| handle.end(planned.part.len)) {
             if write_failures::is_final(&error) {
                 return writing.give_up(&error, 0);
             }
             writing.reason.get_or_insert_with(|| error.to_string());
         }
         let Some(mut handle) = writing.handle.take() else { return };
-        if let (Some(source), TargetState::Amend(found)) = (writing.source.take(), &placed.target_state)
+        if let (Some(source), TargetState::Amend(found)) = (writing.source.take(), &planned.target_state)
             && !source.metadata().is_ok_and(|now| compare::is_unchanged(&now, found))
         {
             writing.reason.get_or_insert_with(|| "the existing file changed while it was being copied".into());
         }
-        let dressed = handle.set_attributes(&placed.part.attributes);
-        let made = handle.metadata();
+
+        let attributes_result = handle.set_attributes(&planned.part.attributes);
+        let metadata = handle.metadata();
         // An open handle prevents reuse of the inode number, but Windows file systems rename only closed files.
         let _held = self.rights.modes.then_some(handle);
         match writing.reason.take() {
-            None => self.whole(placed, writing, made, dressed),
-            Some(reason) => self.damaged(placed, writing, &reason),
+            None => self.finish_complete(planned, writing, metadata, attributes_result),
+            Some(reason) => self.finish_damaged(planned, writing, &reason),
         }
     }
 
     /// Restores the immutable and append-only flags. This is deferred if hard links may follow.
-    fn lock(&mut self, placed: &PlannedPart, made: Identity) {
-        let flags = placed.part.attributes.flags & LOCKS;
+    fn lock(&mut self, planned: &PlannedPart, metadata: Identity) {
+        let flags = planned.part.attributes.flags & LOCKS;
         if flags == 0 {
             return;
         }
-        let lock =
-            Lock { what: Locked::File(placed.destination.clone(), made), path: placed.destination.path.clone(), flags };
-        if placed.part.links > 1 { self.locks.push(lock) } else { lock.set(&mut self.outcome) }
+        let lock = Lock {
+            what: Locked::File(planned.destination.clone(), metadata),
+            path: planned.destination.path.clone(),
+            flags,
+        };
+        if planned.part.links > 1 { self.locks.push(lock) } else { lock.set(&mut self.outcome) }
     }
 
     /// Sets the attributes of a file whose pieces all match. Returns false if it must be rewritten instead.
-    fn settle(&mut self, placed: &PlannedPart, found: &Metadata) -> io::Result<bool> {
-        if found.len != placed.part.len {
+    fn adjust_in_place(&mut self, planned: &PlannedPart, found: &Metadata) -> io::Result<bool> {
+        if found.len != planned.part.len {
             return Ok(false);
         }
-        let held = placed.destination.hold_found(found)?;
-        let wanted = &placed.part.attributes;
-        let adjusted = match destination::has_attributes(&*held, &self.rights, found, wanted)? {
-            true => Ok(()),
+        let held = planned.destination.hold_found(found)?;
+        let wanted = &planned.part.attributes;
+        let adjusted = if destination::has_attributes(&*held, &self.rights, found, wanted)? {
+            Ok(())
+        } else if destination::is_unsafe_in_place(found, wanted, planned.part.links) {
             // A foreign file, or one with unexpected hard links, is replaced rather than modified.
-            false if destination::is_unsafe_in_place(found, wanted, placed.part.links) => return Ok(false),
-            false => held.set_attributes(wanted),
+            return Ok(false);
+        } else {
+            held.set_attributes(wanted)
         };
-        let settled = Identity::of(&held.metadata()?);
-        if let Some(first) = &placed.part.first_name {
-            first.is(&placed.destination, settled);
+
+        let identity = Identity::of(&held.metadata()?);
+        if let Some(first) = &planned.part.first_name {
+            first.is(&planned.destination, identity);
         }
-        self.lock(placed, settled);
-        self.outcome.attributes_set(&placed.destination.path, adjusted);
+        self.lock(planned, identity);
+        self.outcome.attributes_set(&planned.destination.path, adjusted);
         Ok(true)
     }
 
-    fn whole(&mut self, placed: &PlannedPart, writing: &Writing, made: io::Result<Metadata>, dressed: io::Result<()>) {
-        let made = made.map(|made| Identity::of(&made));
+    fn finish_complete(
+        &mut self,
+        planned: &PlannedPart,
+        writing: &Writing,
+        metadata: io::Result<Metadata>,
+        attributes_result: io::Result<()>,
+    ) {
+        let identity = metadata.map(|metadata| Identity::of(&metadata));
         if let Some(temporary) = &writing.temporary {
             // A concurrent restore to the same target may have replaced the temporary file.
-            let held = made.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
-            if let Err(error) = held.and_then(|made| temporary.hold(*made)) {
+            let held = identity.as_ref().map_err(|error| io::Error::new(error.kind(), error.to_string()));
+            if let Err(error) = held.and_then(|identity| temporary.hold(*identity)) {
                 let what = "it was skipped because another restore is writing it: ";
-                return self.outcome.failed(&placed.destination.path, &error, what);
+                return self.outcome.failed(&planned.destination.path, &error, what);
             }
-            if let Err(error) = self.rename(temporary, placed) {
+            if let Err(error) = self.rename(temporary, planned) {
                 let _ = temporary.remove();
-                return self.outcome.failed(&placed.destination.path, &error, "");
+                return self.outcome.failed(&planned.destination.path, &error, "");
             }
         }
-        if let Ok(made) = made {
-            placed.part.first_name.iter().for_each(|first| first.is(&placed.destination, made));
-            self.lock(placed, made);
+
+        if let Ok(identity) = identity {
+            planned.part.first_name.iter().for_each(|first| first.is(&planned.destination, identity));
+            self.lock(planned, identity);
         }
+
         if !writing.is_new {
             self.write_failures.freed();
         }
         self.outcome.files += 1;
         self.outcome.bytes += writing.written;
         self.progress.files.add(1);
-        self.outcome.attributes_set(&placed.destination.path, dressed);
+        self.outcome.attributes_set(&planned.destination.path, attributes_result);
     }
 
-    fn rename(&self, temporary: &Destination, placed: &PlannedPart) -> io::Result<()> {
-        if let TargetState::Replace(Kind::Directory) = placed.target_state {
-            placed.destination.remove().map_err(destination::in_the_way)?;
+    fn rename(&self, temporary: &Destination, planned: &PlannedPart) -> io::Result<()> {
+        if let TargetState::Replace(Kind::Directory) = planned.target_state {
+            planned.destination.remove().map_err(destination::in_the_way)?;
         }
-        match placed.target_state {
-            TargetState::New => temporary.rename_new(&placed.destination),
-            TargetState::Amend(_) | TargetState::Replace(_) => temporary.rename(&placed.destination),
+        match planned.target_state {
+            TargetState::New => temporary.rename_new(&planned.destination),
+            TargetState::Amend(_) | TargetState::Replace(_) => temporary.rename(&planned.destination),
         }
     }
 
     /// Keeps a partly restored file under another name, or discards it if the destination existed before.
-    fn damaged(&mut self, placed: &PlannedPart, writing: &Writing, reason: &str) {
+    fn finish_damaged(&mut self, planned: &PlannedPart, writing: &Writing, reason: &str) {
         self.outcome.has_damage |= writing.has_damage;
-        let at = match &writing.temporary {
+        let partial = match &writing.temporary {
             Some(temporary) => temporary,
-            None if writing.is_new => &placed.destination,
-            None => return self.problem(&placed.destination.path, writing.not_restored_message(reason)),
+            None if writing.is_new => &planned.destination,
+            None => return self.problem(&planned.destination.path, writing.not_restored_message(reason)),
         };
         if !writing.is_new || writing.written == 0 {
             // The next restore replaces a leftover temporary file.
-            let _ = at.remove();
-            return self.problem(&placed.destination.path, writing.not_restored_message(reason));
+            let _ = partial.remove();
+            return self.problem(&planned.destination.path, writing.not_restored_message(reason));
         }
-        let damaged = placed.destination.damaged();
-        let kept = at.rename_new(&damaged);
+
+        let damaged = planned.destination.damaged();
+        let kept = partial.rename_new(&damaged);
         if kept.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
             // The earlier partial copy may be more complete, or may have been edited.
-            let _ = at.remove();
-            let before = damaged.path.display();
+            let _ = partial.remove();
+            let earlier_copy = damaged.path.display();
             let message = format!(
-                "it cannot be restored completely, and the earlier partial copy {before} was kept; remove that \
+                "it cannot be restored completely, and the earlier partial copy {earlier_copy} was kept; remove that \
                      copy to get a new one: {reason}"
             );
-            return self.problem(&placed.destination.path, message);
+            return self.problem(&planned.destination.path, message);
         }
+
         self.problem(
-            &placed.destination.path,
+            &planned.destination.path,
             match kept {
                 Ok(()) => format!(
                     "it was only partly restored, as {}: {} missing bytes were filled with zeros: {reason}",
@@ -479,7 +503,10 @@ impl PartWriter {
                     writing.lost
                 ),
                 Err(error) => {
-                    format!("it was only partly restored, and remains at {}: {reason} ({error})", at.path.display())
+                    format!(
+                        "it was only partly restored, and remains at {}: {reason} ({error})",
+                        partial.path.display()
+                    )
                 }
             },
         );

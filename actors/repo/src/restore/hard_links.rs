@@ -92,10 +92,12 @@ impl Links {
         if attributes.links < 2 {
             return Relation::Alone;
         }
+
         let Attributes { uid, gid, .. } = attributes;
         let mut hash = [0; 16];
         blake3::Hasher::new().update(&codec::encode(&(what, uid, gid))).finalize_xof().fill(&mut hash);
         let key = (attributes.volume, attributes.inode, hash);
+
         match self.groups.get_mut(&key) {
             Some(group) => {
                 let first = group.first.clone();

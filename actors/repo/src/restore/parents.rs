@@ -28,6 +28,7 @@ pub async fn restore(
     let rights = prepared.rights;
     let created: Vec<_> = std::mem::take(&mut prepared.created).into_iter().rev().zip(job.target.ancestors()).collect();
     let mut outcome = RestoreOutcome::default();
+
     for (directory, path) in created.into_iter().rev() {
         let is_target = path == job.target;
         let mut parents = start.ancestors().skip(1).take(if is_target { is_single_file.into() } else { usize::MAX });
@@ -38,6 +39,7 @@ pub async fn restore(
             }
             continue;
         };
+
         let mut entry = view.lookup(snapshot, parent).await?;
         owners.adapt(&mut entry);
         let mut wanted = rights.attributes(Kind::Directory, &entry.attributes, 0, entry.xattrs, &mut outcome.left);

@@ -210,11 +210,12 @@ impl Planner {
         let options = &job.options;
         let rights = prepared.rights;
         let mut kept = None;
-        let mut is_given = false;
+        let mut is_given_away = false;
         if found.as_ref().is_none_or(|entry| !matches!(entry.what, What::Directory { .. })) {
             prepared.check_owner(None, options, target)?;
             prepared.set_own_mode(options);
         }
+
         let start = match found {
             None => Start::Directory(Walk::new(target.clone(), snapshot.manifest.directory()), None),
             Some(mut entry) => match entry.what.clone() {
@@ -226,17 +227,18 @@ impl Planner {
                     let wanted = rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut left);
                     prepared.check_owner(Some(&wanted), options, target)?;
                     kept = prepared.keep(&wanted, job.path.as_deref(), options, target)?;
-                    is_given = kept.is_none() && rights.gives_away(&wanted);
+                    is_given_away = kept.is_none() && rights.gives_away(&wanted);
                     let stays = kept.as_ref().is_some_and(|kept| kept.problem.is_none());
                     Start::Directory(walk, (!stays).then_some(wanted))
                 }
                 _ => Start::Single(Some(Box::new((paths::join(target, &entry.name), entry)))),
             },
         };
+
         let sets_target_mode = kept.is_none() && matches!(start, Start::Directory(_, Some(_)));
         let listing = options.dry_run.clone();
         let survey =
-            Survey::new(target.clone(), (kept, is_given), prepared, options.overwrite, listing, progress.clone());
+            Survey::new(target.clone(), (kept, is_given_away), prepared, options.overwrite, listing, progress.clone());
         let dry = options.dry_run.clone().map(|listing| DryRun { listing, rights, is_reported: false });
         Ok(Self {
             reader: WaveReader::new(
@@ -269,20 +271,23 @@ impl Planner {
         if survey.continuing_file().is_some_and(|path| self.write_failures.is_given_up(path)) {
             self.skip_rest(&mut survey);
         }
+
         let walked = self.reader.next(&self.trees, self.wave_len).await?;
         self.done = walked.last;
         let (mut survey, mut wave) = self
             .context
             .run(move || {
-                let wave = survey.take(walked);
+                let wave = survey.plan_wave(walked);
                 (survey, wave)
             })
             .await;
+
         wave.parts = compare::compare(&self.context, wave.parts).await?;
         if survey.rest_skipped {
             self.skip_rest(&mut survey);
         }
         self.survey = Some(survey);
+
         if let Some(mut dry) = self.dry.take() {
             let reported = self.context.run(move || {
                 dry.report(&mut wave);
@@ -312,6 +317,7 @@ impl DryRun {
             let differing = part.pieces.iter().filter(|at| !at.same).map(|at| at.piece.len());
             let bytes: u64 = differing.sum();
             wave.outcome.bytes += bytes;
+
             let action = match &target_state {
                 TargetState::New | TargetState::Replace(_) => Some(RestoreAction::Replaced),
                 TargetState::Amend(found) if bytes > 0 || found.len != part.len => Some(RestoreAction::Replaced),
@@ -325,6 +331,7 @@ impl DryRun {
                 }
                 TargetState::Amend(_) => None,
             };
+
             if let Some(action) = action.filter(|_| !self.is_reported) {
                 self.is_reported = true;
                 wave.outcome.files += 1;

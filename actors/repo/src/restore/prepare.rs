@@ -90,6 +90,7 @@ impl Prepared {
     ) -> Result<Option<Kept>, RepoError> {
         // This is a dry run, and the target does not exist.
         let Some(held) = self.directory.as_deref() else { return Ok(None) };
+
         // Changing the owner of an empty directory exposes nothing.
         let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
         let found = self.found.as_ref();
@@ -97,11 +98,13 @@ impl Prepared {
         let stays =
             |found| toctou_guard::keeps_attributes(options.overwrite, held, &self.rights, (found, wanted), target);
         let stays = found.is_some_and(stays);
+
         let kept = swap_risk.keep(held, &self.rights, wanted, target, stays || is_another);
         let mut kept = kept.map_err(|error| refused(target, error))?;
         if let Some(kept) = kept.as_mut().filter(|_| is_another && options.overwrite != Overwrite::Never) {
             kept.problem = Some(ANOTHER);
         }
+
         match (&kept, &options.dry_run) {
             (Some(_), None) if stays => {
                 found.into_iter().for_each(|it| toctou_guard::warn_if_exposed(it, wanted, target))
@@ -166,10 +169,12 @@ pub fn prepare(
     let fail = |error| refused(target, error);
     let protected = DataDirGuard::new(&**files, &options.data_dirs);
     protected.check_target(&**files, target)?;
+
     let trusts_directories = options.trust_directories;
     // On Windows, files inherit their owner and rights even if an administrator restores them.
     let all = files.may_set_owner() && platform.target != System::Windows;
     let assumed = Rights { all, own: (0, 0), modes: true, trusts_directories, platform };
+
     let Way { mut directory, mut swap_risk, mut within, missing } = match open(&**files, target) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(RepoError::invalid(format!(
@@ -179,6 +184,7 @@ pub fn prepare(
         }
         way => way.map_err(fail)?,
     };
+
     let mut found = None;
     let mut is_empty = true;
     let mut is_fresh = true;
@@ -231,6 +237,7 @@ pub fn prepare(
         }
         within = within.made();
     }
+
     // A dry run cannot create the probe file, so it does not know the owner of new files.
     let is_anybodys = !is_dry && has_world_writable_parent(&**files, target);
     let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
@@ -267,6 +274,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
     if files.may_set_owner() {
         return toctou_guard::resolve(files, target);
     }
+
     let opened = match (link, target.file_name()) {
         (Some(link), _) if link.uid != 0 && Some(link.uid) != files.own_user() => {
             let reason = "it is a symbolic link that belongs to another user: name the directory to which it leads";
@@ -275,6 +283,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
         (Some(_), _) | (_, None) => files.directory(target),
         (None, Some(_)) => files.open_parent(target).and_then(|(above, name)| above.directory(name)),
     };
+
     // A process that cannot change owners needs no guard against swaps.
     let swap_risk = SwapRisk::Nobody;
     let within = EntrySwapRisk::NOBODY;

@@ -74,6 +74,7 @@ impl Rights {
         // The backup may have stored the marker of an interrupted restore, which does not apply to this one.
         xattrs.retain(|xattr| xattr.name.0 != BEGUN_AT);
         let flags = if matches!(kind, Kind::File | Kind::Directory) { flags & known_flags } else { 0 };
+
         if self.platform.target == System::Windows {
             // A finer time would never compare as unchanged.
             let mtime = files::FileTime { nanos: mtime.nanos - mtime.nanos % WINDOWS_TICK_NANOS, ..mtime };
@@ -84,6 +85,7 @@ impl Rights {
         if self.all {
             return files::Attributes { kind, mode, owner: Some((uid, gid)), mtime, xattrs, flags };
         }
+
         left.locks += u64::from(flags & LOCKS != 0);
         let (own_uid, own_gid) = self.own;
         left.owners += u64::from((uid, gid) != self.own);
@@ -95,6 +97,7 @@ impl Rights {
             mode &= !SETGID;
         }
         left.set_ids += u64::from(mode != before);
+
         let count = xattrs.len();
         xattrs.retain(|xattr| self.may_set(&xattr.name));
         left.xattrs += (count - xattrs.len()) as u64;

@@ -118,7 +118,8 @@ impl Chooser {
 
     /// Fails if the restore starts at a single file, and the patterns do not select that file.
     pub fn check_single_file(&self) -> Result<(), RepoError> {
-        let (Some(parent), Some(name)) = (self.start.parent(), self.start.file_name()) else { return Ok(()) };
+        let Some(parent) = self.start.parent() else { return Ok(()) };
+        let Some(name) = self.start.file_name() else { return Ok(()) };
         let in_parent = Self { start: parent.into(), paths: Vec::new(), except: Vec::new(), ..self.clone() };
         if in_parent.evaluate(name.as_ref(), false, false).0 == Verdict::In {
             return Ok(());

@@ -100,14 +100,16 @@ impl SwapRisk {
         let Some((owner, _)) = wanted.owner.filter(|_| is_guarded) else {
             return if stays { kept(None) } else { Ok(None) };
         };
-        let is_his_own = self == Self::One(found.uid) && owner == found.uid;
-        let as_old = Metadata { mtime: wanted.mtime, ..found.clone() };
-        if is_his_own
-            || destination::has_attributes(held, rights, &as_old, wanted)?
+
+        let only_owner_can_swap = self == Self::One(found.uid) && owner == found.uid;
+        let ignoring_mtime = Metadata { mtime: wanted.mtime, ..found.clone() };
+        if only_owner_can_swap
+            || destination::has_attributes(held, rights, &ignoring_mtime, wanted)?
             || super::is_begun(&found) && found.uid == rights.own.0 && is_begun_at(held, path)?
         {
             return if stays { kept(None) } else { Ok(None) };
         }
+
         // A different owner is always refused. Wider permissions are accepted if the directory is to stay as it is.
         if owner != found.uid {
             let reason = format!(
@@ -137,20 +139,21 @@ pub fn set_attributes_early(held: &dyn Directory, rights: &Rights, wanted: &Attr
 /// directories for their own during the restore.
 pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
     let (Some((uid, gid)), Ok(found)) = (wanted.owner.filter(|_| rights.all), held.metadata()) else { return };
-    let as_old = Metadata { mtime: wanted.mtime, ..found.clone() };
-    if destination::has_attributes(held, rights, &as_old, wanted).unwrap_or(false) {
+    let ignoring_mtime = Metadata { mtime: wanted.mtime, ..found.clone() };
+    if destination::has_attributes(held, rights, &ignoring_mtime, wanted).unwrap_or(false) {
         return;
     }
-    let Ok(mut had) = attributes(held, &found, rights) else { return };
+
+    let Ok(mut current) = attributes(held, &found, rights) else { return };
     let owner = if found.uid == uid { uid } else { rights.own.0 };
     let mut mode = found.mode & (wanted.mode | !0o077);
-    if found.gid != gid || access_list(&had.xattrs) != access_list(&wanted.xattrs) {
+    if found.gid != gid || access_list(&current.xattrs) != access_list(&wanted.xattrs) {
         // The group bits apply to a different group, or are the mask of a different ACL.
         mode &= !0o070;
     }
-    had.xattrs.retain(|xattr| xattr.name.0 != BEGUN_AT);
-    had.xattrs.push(begun_at(path));
-    let _ = held.set_attributes(&Attributes { mode, owner: Some((owner, found.gid)), ..had });
+    current.xattrs.retain(|xattr| xattr.name.0 != BEGUN_AT);
+    current.xattrs.push(begun_at(path));
+    let _ = held.set_attributes(&Attributes { mode, owner: Some((owner, found.gid)), ..current });
 }
 
 /// Whether the overwrite policy keeps a directory's attributes. It never does if a restore left it unfinished.
@@ -244,33 +247,35 @@ pub struct Way {
 
 /// Resolves an absolute path one component at a time, refusing untrusted symbolic links.
 pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
-    let mut above: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
+    let mut stack: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
     let mut names = split(path);
     let mut links = 0;
-    let mut at = PathBuf::new();
+    let mut resolved = PathBuf::new();
     loop {
-        let Some((directory, swap_risk, within)) = above.last().cloned() else {
+        let Some((directory, swap_risk, within)) = stack.last().cloned() else {
             let root = files.directory("/".as_ref())?;
             let within = SwapRisk::Nobody.within(&*root, &root.metadata()?);
-            above.push((root, SwapRisk::Nobody, within));
+            stack.push((root, SwapRisk::Nobody, within));
             continue;
         };
+
         let Some(name) = names.pop_front() else {
             return Ok(Way { directory, within, swap_risk, missing: Vec::new() });
         };
         match name.as_bytes() {
             b"/" => {
-                above.truncate(1);
-                at = PathBuf::from("/");
+                stack.truncate(1);
+                resolved = PathBuf::from("/");
                 continue;
             }
             b".." => {
-                above.truncate((above.len() - 1).max(1));
-                at.pop();
+                stack.truncate((stack.len() - 1).max(1));
+                resolved.pop();
                 continue;
             }
             _ => {}
         }
+
         let found = match directory.stat(Name::new(&name)?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 names.push_front(name);
@@ -283,15 +288,16 @@ pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
             let found = next.metadata()?;
             let swap_risk = within.of(&found);
             let within = swap_risk.within(&*next, &found);
-            above.push((next, swap_risk, within));
-            at.push(name);
+            stack.push((next, swap_risk, within));
+            resolved.push(name);
             continue;
         }
+
         if found.uid != 0 || within.sticky || within.all != SwapRisk::Nobody {
             let reason = format!(
                 "{} is a symbolic link that a user other than root could have created: restore to the link's target \
                  instead",
-                at.join(name).display()
+                resolved.join(name).display()
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
@@ -299,9 +305,10 @@ pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
         if links > LINKS_MAX {
             return Err(io::Error::other("it has too many levels of symbolic links"));
         }
-        let mut leads_to = split(Path::new(&directory.read_link(Name::new(&name)?)?));
-        leads_to.append(&mut names);
-        names = leads_to;
+
+        let mut link_target = split(Path::new(&directory.read_link(Name::new(&name)?)?));
+        link_target.append(&mut names);
+        names = link_target;
     }
 }
 

@@ -70,7 +70,7 @@ struct DirectoryFrame {
     /// Whether the patterns include it.
     chosen: bool,
     /// Whether its `Step::Enter` has been emitted.
-    ordered: bool,
+    is_entered: bool,
     /// Whether the target cannot hold its name, and that has been reported.
     is_refused: bool,
 }
@@ -136,9 +136,10 @@ impl WaveReader {
             if filling.len >= len_max || filling.walked.steps.len() >= STEPS_MAX || filling.pieces >= PIECES_MAX {
                 return Ok(filling.walked);
             }
+
             match &mut self.start {
                 Start::Single(single) => match single.take() {
-                    Some(single) => self.other(&mut filling, single.0, single.1).await,
+                    Some(single) => self.add_entry(&mut filling, single.0, single.1).await,
                     None => return Ok(self.end(filling, None)),
                 },
                 Start::Directory(walk, attributes) => match walk.next(trees).await? {
@@ -176,7 +177,7 @@ impl WaveReader {
             Event::Enter(path, entry) => self.enter(filling, path, entry),
             Event::Leave(path) => {
                 if let Some(level) = self.levels.pop_if(|level| level.path == path)
-                    && level.ordered
+                    && level.is_entered
                 {
                     filling.walked.steps.push(Step::Leave(level.attributes));
                 }
@@ -192,10 +193,10 @@ impl WaveReader {
                 filling.walked.outcome.problems.add(&path, reason);
             }
             Event::Other(path, entry) => {
-                let above = self.levels.last().is_some_and(|level| level.chosen);
+                let is_parent_chosen = self.levels.last().is_some_and(|level| level.chosen);
                 let below = path.strip_prefix(&self.target).unwrap_or(&path);
-                if self.chooser.evaluate(below, false, above).0 == Verdict::In {
-                    self.other(filling, path, entry).await;
+                if self.chooser.evaluate(below, false, is_parent_chosen).0 == Verdict::In {
+                    self.add_entry(filling, path, entry).await;
                 }
             }
         }
@@ -203,20 +204,21 @@ impl WaveReader {
 
     fn enter(&mut self, filling: &mut Filling, path: PathBuf, mut entry: Entry) {
         self.owners.adapt(&mut entry);
-        let above = self.levels.last().is_some_and(|level| level.chosen);
+        let is_parent_chosen = self.levels.last().is_some_and(|level| level.chosen);
         let below = path.strip_prefix(&self.target).unwrap_or(&path);
-        let (verdict, chosen) = self.chooser.evaluate(below, true, above);
+        let (verdict, chosen) = self.chooser.evaluate(below, true, is_parent_chosen);
         if verdict == Verdict::Out {
             return self.skip_directory();
         }
         if self.chooser.is_within_paths(below) {
             filling.walked.outcome.cloud_only.add(&entry, &path);
         }
+
         let mut left = Left::default();
         let flags = entry.flags_on(self.rights.platform.target);
         let attributes = self.rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut left);
-        self.levels.push(DirectoryFrame { path, attributes, left, chosen, ordered: false, is_refused: false });
-        if verdict == Verdict::In && !self.order(filling) {
+        self.levels.push(DirectoryFrame { path, attributes, left, chosen, is_entered: false, is_refused: false });
+        if verdict == Verdict::In && !self.enter_pending(filling) {
             self.skip_directory();
         }
     }
@@ -229,9 +231,9 @@ impl WaveReader {
 
     /// Emits `Step::Enter` for each directory on the stack that has none yet. Returns false if the target cannot hold
     /// one of their names.
-    fn order(&mut self, filling: &mut Filling) -> bool {
-        let made = self.levels.iter().rposition(|level| level.ordered).map_or(0, |at| at + 1);
-        for level in &mut self.levels[made..] {
+    fn enter_pending(&mut self, filling: &mut Filling) -> bool {
+        let first_pending = self.levels.iter().rposition(|level| level.is_entered).map_or(0, |at| at + 1);
+        for level in &mut self.levels[first_pending..] {
             let path = match self.rights.platform.destination(&self.target, &level.path) {
                 Ok(path) => path,
                 Err(error) => {
@@ -242,7 +244,7 @@ impl WaveReader {
                     return false;
                 }
             };
-            level.ordered = true;
+            level.is_entered = true;
             filling.walked.outcome.left.merge(level.left);
             filling.len += weight(&level.path, &level.attributes);
             filling.walked.steps.push(Step::Enter(path, level.attributes.clone()));
@@ -250,10 +252,11 @@ impl WaveReader {
         true
     }
 
-    async fn other(&mut self, filling: &mut Filling, path: PathBuf, mut entry: Entry) {
-        if !self.order(filling) {
+    async fn add_entry(&mut self, filling: &mut Filling, path: PathBuf, mut entry: Entry) {
+        if !self.enter_pending(filling) {
             return;
         }
+
         let platform = self.rights.platform;
         let outcome = &mut filling.walked.outcome;
         let path = match platform.destination(&self.target, &path) {
@@ -270,6 +273,7 @@ impl WaveReader {
                 &format!("the extended attribute {:?}", String::from_utf8_lossy(&xattr.name.0)),
             );
         }
+
         let flags = entry.flags_on(platform.target);
         let link = entry.windows().link;
         self.owners.adapt(&mut entry);
@@ -280,6 +284,7 @@ impl WaveReader {
         let left = &mut filling.walked.outcome.left;
         let attributes = self.rights.attributes(kind, &entry.attributes, flags, entry.xattrs, left);
         filling.len += weight(&path, &attributes);
+
         let mut first_name = None;
         if entry.attributes.links > 1 && !self.is_kept(&path, &attributes).await {
             match self.links.relate(&path, &entry.attributes, &entry.what) {
@@ -291,6 +296,7 @@ impl WaveReader {
                 }
             }
         }
+
         match entry.what {
             What::File { len, content } => {
                 let links = entry.attributes.links;
@@ -344,6 +350,7 @@ impl WaveReader {
                 Err(error) => return Err(error),
             }
         };
+
         let part = Part {
             first_name: file.first_name.clone(),
             attributes: file.attributes.clone(),

@@ -74,7 +74,7 @@ impl Target {
         crowded.sort_by_key(|(placed, _)| placed.part.len);
         crowded.into_iter().for_each(|(placed, _)| writer.part(placed));
         after.into_iter().for_each(|step| self.after(step));
-        writer.is_again = false;
+        writer.is_retry = false;
         begins.into_iter().for_each(|placed| writer.part(placed));
         let failed = std::mem::take(&mut writer.retries);
         failed.into_iter().for_each(|(placed, writing)| writer.put_aside(writing, placed.part.last));
@@ -108,6 +108,7 @@ impl Target {
                 (path, done)
             }
         };
+
         if let Err(error) = done {
             self.outcome.failed(&path, &error, "");
         }
@@ -123,6 +124,7 @@ impl Target {
             self.outcome.kept += 1;
             return Ok(());
         }
+
         let (first, identity) = link.first.there().ok_or_else(|| io::Error::other("that file was not restored"))?;
         match found {
             Some(found) if Identity::of(&found) == identity => {}
@@ -131,19 +133,19 @@ impl Target {
             }
             found => {
                 let existing = first.hold(identity)?;
-                let made =
-                    destination::replace(destination, found.map(|found| found.kind), |destination| match destination
-                        .directory
-                        .hard_link(destination.name()?, &*existing)
-                    {
-                        Err(error) if copy::has_to_copy(&error) => {
-                            copy::copy(&first, identity, destination, &link.attributes).map(Some)
-                        }
-                        linked => linked.map(|()| None),
-                    })?;
+                let link_or_copy = |destination: &Destination| match destination
+                    .directory
+                    .hard_link(destination.name()?, &*existing)
+                {
+                    Err(error) if copy::has_to_copy(&error) => {
+                        copy::copy(&first, identity, destination, &link.attributes).map(Some)
+                    }
+                    linked => linked.map(|()| None),
+                };
+                let made_copy = destination::replace(destination, found.map(|found| found.kind), link_or_copy)?;
                 // Later entries of the group are linked to the copy, if possible.
-                if let Some((copied, set)) = made {
-                    self.outcome.attributes_set(&destination.path, set);
+                if let Some((copied, attributes_result)) = made_copy {
+                    self.outcome.attributes_set(&destination.path, attributes_result);
                     link.first.is(destination, copied);
                     self.outcome.copied += 1;
                 }
@@ -173,7 +175,7 @@ pub async fn write(
     let rights = target.rights;
     let write_failures = target.write_failures.clone();
     let fetched = Arc::new(fetched);
-    let new_writer = |open, is_again| PartWriter {
+    let new_writer = |open, is_retry| PartWriter {
         rights,
         fetched: fetched.clone(),
         progress: progress.clone(),
@@ -182,7 +184,7 @@ pub async fn write(
         write_failures: write_failures.clone(),
         retries: Vec::new(),
         locks: Vec::new(),
-        is_again,
+        is_retry,
     };
     let mut open = target.open.take();
     let begins = parts.pop_if(|placed| placed.part.first && !placed.part.last);

@@ -11,8 +11,9 @@ impl Assembly {
         if self.complete && self.directories.len() != 1 {
             return Err(RepoError::internal("a directory was not closed"));
         }
-        let open = self.directories.clone();
-        let before = self.stats;
+
+        let open_directories = self.directories.clone();
+        let stats_before = self.stats;
         while self.directories.len() > 1 {
             self.item(Item::Leave)?;
         }
@@ -21,9 +22,11 @@ impl Assembly {
         let held = self.hold()?;
         self.close_pack(false);
         self.close_pack(true);
+
         let stats = Stats { problems: self.problems.count, ..self.stats };
-        self.directories = open;
-        self.stats = Stats { chunks_new: stats.chunks_new, bytes_new: stats.bytes_new, ..before };
+        self.directories = open_directories;
+        self.stats = Stats { chunks_new: stats.chunks_new, bytes_new: stats.bytes_new, ..stats_before };
+
         let problems = self.problems.clone();
         let ready = std::mem::take(&mut self.ready);
         let volumes = std::mem::take(&mut self.volumes);
@@ -74,7 +77,7 @@ impl Assembly {
     }
 
     /// Resumes under a new lease. `unstored` holds the objects that the previous one did not upload.
-    pub fn go_on(&mut self, arguments: AssemblyArguments, unstored: &[Ready]) {
+    pub fn resume(&mut self, arguments: AssemblyArguments, unstored: &[Ready]) {
         self.arguments = arguments;
         self.complete = true;
         // Uploaded chunks are now found through the index.

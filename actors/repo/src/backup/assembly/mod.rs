@@ -226,8 +226,14 @@ impl Assembly {
             Item::Chunk => {}
             Item::Hole(len) => self.piece(Piece::Hole(len))?,
             Item::Abort => self.file = ListBuilder::default(),
-            Item::Pause(volumes) => (self.volumes, self.complete) = (volumes, false),
-            Item::End(volumes, coverage) => (self.volumes, self.coverage) = (volumes, coverage),
+            Item::Pause(volumes) => {
+                self.volumes = volumes;
+                self.complete = false;
+            }
+            Item::End(volumes, coverage) => {
+                self.volumes = volumes;
+                self.coverage = coverage;
+            }
             Item::Read { entry, linked } => self.end_file(entry, linked)?,
             Item::Whole { entry, linked } => self.whole(entry, linked)?,
             Item::Link(entry) => self.link(entry)?,

@@ -195,6 +195,7 @@ impl SnapshotFiles {
         // A backup whose snapshots are optional starts again by itself.
         let advice = if self.is_required { ". Run the backup again, or set fs_snapshot=auto" } else { "" };
         self.redirects.check().map_err(|loss| loss + advice)?;
+
         let missed = Volume::Failed("it was not known to be in the backup when the snapshots were taken".into());
         let noted = self.redirects.noted();
         let mut readings = Vec::new();
@@ -221,6 +222,7 @@ impl SnapshotFiles {
             };
             readings.push(reading(path, method, reason));
         }
+
         // A long list is cut short, so the paths that lack a snapshot come first, and those that need none last.
         readings.sort_by_key(|reading| reading.method != Reading::LIVE);
         readings.extend(noted.cloned.iter().map(|path| reading(path, Reading::REFLINK, "")));

@@ -98,6 +98,7 @@ impl Redirects {
     ) -> Self {
         let unneeded =
             volumes.iter().filter(|(_, it)| **it == Volume::Unneeded).map(|(path, _)| path.clone()).collect();
+
         let mut table = BTreeMap::new();
         for (path, volume) in volumes {
             let mut redirect = None;
@@ -111,6 +112,7 @@ impl Redirects {
             }
             table.insert(path.clone(), redirect);
         }
+
         if table.values().all(Option::is_none) {
             table.clear();
         }
@@ -133,12 +135,14 @@ impl Redirects {
         if self.volumes.is_empty() || path.is_relative() {
             return open_live(path);
         }
+
         let root = match self.volumes.get(Path::new("/")) {
             Some(Some((location, renumbering))) => {
                 self.wrap("/".into(), open_exact(&*self.live, location)?, Some(*renumbering))
             }
             _ => open_live(Path::new("/"))?,
         };
+
         let mut waiting: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
         let mut opened: Vec<Arc<dyn Directory>> = Vec::new();
         let mut links = 0;

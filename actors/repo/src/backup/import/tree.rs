@@ -87,12 +87,14 @@ impl Tree {
         if self.inodes.len() >= ENTRIES_MAX {
             return Err(refuse(&path, "is one entry more than an import can have"));
         }
+
         let mut names = components(&path)?;
         let mut problems = Vec::new();
         metadata.mode &= 0o7777;
         if !normalize(&mut metadata.xattrs) {
             problems.push((path.clone(), "its extended attributes are too large or invalid, and were left out".into()));
         }
+
         let name = names.pop();
         let parent = self.make_directories(&names, &mut problems);
         let existing = name.as_ref().map_or(Some(parent), |name| self.child(parent, name));
@@ -109,6 +111,7 @@ impl Tree {
                 return Ok(problems);
             }
         }
+
         let name = name.ok_or_else(|| refuse(&path, "names the root but is not a directory"))?;
         let linked = match &body {
             Body::Link(target) => self.find(&components(target)?).filter(|inode| self.children(*inode).is_none()),

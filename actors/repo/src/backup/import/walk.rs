@@ -89,6 +89,7 @@ impl Walk {
         let links = u64::from(self.names[index]).max(1);
         let unused = self.numbers.len() as u64 + 1;
         let inode = if links > 1 { *self.numbers.entry(index).or_insert(unused) } else { 0 };
+
         let Inode { metadata, body } = &mut self.inodes[index];
         let mode = metadata.mode;
         let uid = metadata.uid;
@@ -100,6 +101,7 @@ impl Walk {
             xattrs: metadata.xattrs.clone(),
             ..Entry::new(name, attributes, what)
         };
+
         match body {
             Body::Directory { children, .. } => {
                 self.open.push(std::mem::take(children).into_iter().peekable());

@@ -74,6 +74,7 @@ impl Scanner {
         if !self.fits(&path) {
             return;
         }
+
         let (opened, names, is_queued) = match detail {
             Detail::Directory(listed) => (Ok(listed.opened), Some(listed.names), listed.is_queued),
             _ => (paths::name(&name).and_then(|name| OpenDirectory::new(here, name, &self.latency)), None, false),
@@ -82,12 +83,14 @@ impl Scanner {
             Ok(opened) => opened,
             Err(error) => return self.unopened(path, name, plan, before, &error),
         };
+
         let depth = self.stack.len() + 1;
         let is_source = self.within.last().is_some_and(|within| within.depth == depth);
         if let Some(source) = self.within.last_mut().filter(|_| is_source) {
             // Opening triggers an automount but stat does not, so the device may have changed.
             source.device = metadata.device;
         }
+
         let listed = self.list(&path, &*directory, &metadata, names);
         let is_listed = listed.is_ok();
         let (names, has_all) = match listed {
@@ -106,6 +109,7 @@ impl Scanner {
         if has_all && (!names.is_empty() || self.disks.is_expected(&path)) {
             self.record_mount(here, &path, &metadata);
         }
+
         // Report an emptied directory in every backup, because one report from an unattended machine is easily missed.
         let attributes = self.attributes_at(&path, &metadata);
         let unsettled = names.is_empty()
@@ -126,6 +130,7 @@ impl Scanner {
                 ),
             );
         }
+
         let xattrs = self.xattrs(&path, xattrs);
         // Windows marks the root of a drive as hidden, which would hide the directory to which it is restored.
         let flags = if self.system == System::Windows && self.stack.len() == 1 { 0 } else { flags };

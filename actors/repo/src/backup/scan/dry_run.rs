@@ -88,6 +88,7 @@ pub async fn dry_run(
     let wind_up = cancel.clone();
     let series = parents.as_ref().map(|(series, ..)| *series);
     let (commits, view) = parents.map(|(_, commits, segments)| (commits, View::new(context.clone(), segments))).unzip();
+
     let start = move |parents: Vec<Snapshot>| {
         let mut disks = Disks::default();
         let of_series = parents.iter().filter(|parent| Some(parent.commit.series) == series);
@@ -117,11 +118,13 @@ pub async fn dry_run(
             Some(Dry { listener, outcome: DryRunOutcome::default() }),
         )))
     };
+
     let walk = Box::pin(async {
         let mut parents = Vec::new();
         for commit in commits.unwrap_or_default() {
             parents.extend(unless_damaged(crate::show(&context, commit).await)?);
         }
+
         let mut scanner = context.run(move || start(parents)).await?;
         let mut problems = Problems::default();
         while !scanner.ended {
@@ -186,7 +189,8 @@ impl Scanner {
         if self.dry.is_none() {
             return;
         }
-        let (Ok(name), Ok(parent)) = (Name::last_of(path), here.metadata()) else { return };
+        let Ok(name) = Name::last_of(path) else { return };
+        let Ok(parent) = here.metadata() else { return };
         let is_directory = here.stat_cached(name).is_ok_and(|found| found.kind == Kind::Directory);
         let bytes = self.measure(here, name, parent.device, 0);
         self.report(DryRunEntry { path: path.into(), is_directory, bytes, excluded: Some(reason.into()) });

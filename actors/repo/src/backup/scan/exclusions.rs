@@ -56,10 +56,12 @@ impl Scanner {
         if let Some(names) = self.list_skeleton(path, directory, metadata) {
             return Ok((names?, false));
         }
+
         let mut names = match prefetched {
             Some(names) => names,
             None => self.latency.sorted_names(directory, usize::MAX)?,
         };
+
         let report = |name: &OsStr, error: &io::Error| {
             let marker = path.join(name);
             let reason = describe(error);
@@ -75,6 +77,7 @@ impl Scanner {
             self.report_emptied(path, Some((directory, &others)), &reason);
             names = [marker].into_iter().collect();
         }
+
         for name in IgnoreFile::names(&self.matcher, path).iter().filter(|name| names.has(name)) {
             self.read_ignore_file(path, name, directory, metadata);
         }
@@ -171,6 +174,7 @@ impl Scanner {
                 decided.text
             ));
         }
+
         let pattern = decided.filter(|pattern| !pattern.is_negated)?;
         let mut default = None;
         let reason = match ignored.filter(|(_, own)| std::ptr::eq(*own, pattern)) {

@@ -79,6 +79,7 @@ impl Scanner {
             self.item(Item::Root(root), 0);
             return Ok(Importing::Walking(walk));
         };
+
         if let ImportKind::File { len, holes } = &entry.kind {
             let file = ImportedFile::new(import.clone(), *len, holes)
                 .map_err(|reason| RepoError::invalid(format!("the entry {:?} {reason}", entry.path)))?;
@@ -102,6 +103,7 @@ impl Scanner {
             Some(Before::Found(entries)) => entries,
             None => Vec::new(),
         };
+
         match walk.step()? {
             Visit::Enter(entry) => {
                 let directory =

@@ -238,6 +238,7 @@ impl Scanner {
             dry,
             wind_up: arguments.wind_up,
         };
+
         scanner.start(plan, parents);
         scanner.progress.access(None);
         scanner
@@ -276,10 +277,7 @@ impl Scanner {
                 if let Some(step) = self.read(open) {
                     return step;
                 }
-            } else if self.ended
-                || self.filled >= probe::limit(Limit::BatchBytes, limits::BATCH_BYTES)
-                || self.filling.items.len() >= probe::limit(Limit::BatchItems, limits::BATCH_ITEMS_MAX)
-            {
+            } else if self.ended || self.is_batch_full() {
                 return Step::Batch(self.end_batch(0));
             } else if self.importing.is_some() {
                 if let Some(step) = self.import_next() {
@@ -289,6 +287,11 @@ impl Scanner {
                 return step;
             }
         }
+    }
+
+    fn is_batch_full(&self) -> bool {
+        self.filled >= probe::limit(Limit::BatchBytes, limits::BATCH_BYTES)
+            || self.filling.items.len() >= probe::limit(Limit::BatchItems, limits::BATCH_ITEMS_MAX)
     }
 
     /// Pauses the walk, even in the middle of a file, and returns the part's last batch.
@@ -306,7 +309,7 @@ impl Scanner {
 
     /// Resumes under a new lease. `parents` holds each open directory's versions in that lease's parent snapshots, from
     /// the root down.
-    pub fn go_on(
+    pub fn resume(
         &mut self,
         parents: Vec<Vec<Directory>>,
         (suspects, known): (Arc<Suspects>, Arc<KnownChunks>),

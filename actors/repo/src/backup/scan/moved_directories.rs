@@ -162,6 +162,7 @@ impl Scanner {
         if self.moves.vanished.is_empty() {
             return;
         }
+
         self.moves.visited.sort_unstable();
         // Those that an earlier backup has seen are less likely to be temporary.
         self.moves.vanished.sort_by_key(|gone| gone.identity.is_none());
@@ -171,6 +172,7 @@ impl Scanner {
             None => !moves.seems_renamed(gone),
         });
         let (listed, unlisted): (Vec<&Vanished>, Vec<&Vanished>) = missing.partition(|gone| gone.was_listed);
+
         if let Some(names) = name_some(&listed) {
             self.progress.warn(format!(
                 "These directories were gone when the backup came to them: {names}. If one was moved during the \
@@ -198,6 +200,7 @@ impl Scanner {
         let Some(watch) = &mut frame.watch else { return };
         let may_pick_up = watch.relistings < RELISTINGS_MAX;
         watch.relistings += 1;
+
         let (ahead, late): (Vec<_>, Vec<_>) = moved
             .into_iter()
             .partition(|moved| may_pick_up && !frame.waiting.is_past(OsStr::from_bytes(&moved.name.0)));
@@ -210,10 +213,12 @@ impl Scanner {
             let names: Names = ahead.iter().map(|moved| OsStr::from_bytes(&moved.name.0)).collect();
             frame.waiting.add_directories(&names);
         }
+
         watch.is_stale = frame.waiting.peek().is_some();
         if watch.is_stale {
             return;
         }
+
         late.iter().for_each(|moved| frame.omitted.visit(&moved.name));
         for moved in late {
             let path = paths::join(&self.path, &moved.name);
@@ -229,7 +234,8 @@ impl Scanner {
     /// The unvisited directories that are older than the walk, and that the current directory did not list before.
     fn moved_here(&self) -> Vec<Moved> {
         let Some(frame) = self.stack.last() else { return Vec::new() };
-        let (Some(here), Some(watch)) = (&frame.directory, &frame.watch) else { return Vec::new() };
+        let Some(here) = &frame.directory else { return Vec::new() };
+        let Some(watch) = &frame.watch else { return Vec::new() };
         // The vanished directories are named even if this listing fails.
         let mut names = here.names().unwrap_or_default();
         names.sort();

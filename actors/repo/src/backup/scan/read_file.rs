@@ -162,12 +162,14 @@ impl Scanner {
             }
             Err(error) => return self.unvisited(&path, &error),
         };
+
         if self.dry.is_some() {
             return self.pretend_read(name, &open.metadata);
         }
         if self.is_live_database(&mut open) {
             return self.start_database(&open, former);
         }
+
         let is_busy = open.metadata.ctime.secs.saturating_add(BUSY_SECS) >= (self.clock.now().0 / 1000).cast_signed();
         let is_long = open.metadata.len > BUSY_BYTES_MAX;
         if is_long
@@ -223,7 +225,7 @@ impl Scanner {
         self.open = Some(open);
     }
 
-    /// Reads more of a file. Some if the step ends here.
+    /// Reads more of a file. Returns `Some` if the step ends here.
     pub(super) fn read(&mut self, mut open: Open) -> Option<Step> {
         // A stream may be silent for any length of time.
         self.progress.access((!open.is_stream).then_some(&open.path));
@@ -236,6 +238,7 @@ impl Scanner {
             }
             return None;
         }
+
         if let Some(need) = self.remember(&mut open) {
             self.open = Some(open);
             return Some(Step::Need(need));
@@ -245,17 +248,21 @@ impl Scanner {
         {
             return self.unreadable(open, &error);
         }
-        let left = open.metadata.len - open.read;
-        if left > 0 && self.filling.data.is_empty() {
+
+        let remaining = open.metadata.len - open.read;
+        if remaining > 0 && self.filling.data.is_empty() {
             self.start_batch();
         }
-        let room = self.filling.data.len() - self.filled;
-        // A file that fits a batch of its own is not torn in two.
-        let unbegun = open.read == 0 && self.filled > 0;
-        if left > 0 && (room == 0 || unbegun && room as u64 <= left.min(self.cutter.max() as u64)) {
+        let batch_space = self.filling.data.len() - self.filled;
+        // Do not split a file that would fit into the next batch.
+        let can_start_in_next_batch = open.read == 0 && self.filled > 0;
+        if remaining > 0
+            && (batch_space == 0
+                || can_start_in_next_batch && batch_space as u64 <= remaining.min(self.cutter.max() as u64))
+        {
             return Some(Step::Batch(self.break_off(open)));
         }
-        if left == 0 {
+        if remaining == 0 {
             if is_said_to_be_empty(&mut open) {
                 self.problem(&open.path, "it reports a size of 0 but is not empty, so it was not backed up");
                 self.forget(&open);
@@ -264,10 +271,11 @@ impl Scanner {
             }
             return None;
         }
-        let want = left.min(open.data_end - open.read);
-        let most = if probe::buggify(Point::ReadsLittle) { 1000 } else { usize::MAX };
-        let want = usize::try_from(want).unwrap_or(usize::MAX).min(room).min(most);
-        match open.file.read(&mut self.filling.data[self.filled..self.filled + want]) {
+
+        let read_len = remaining.min(open.data_end - open.read);
+        let read_len_max = if probe::buggify(Point::ReadsLittle) { 1000 } else { usize::MAX };
+        let read_len = usize::try_from(read_len).unwrap_or(usize::MAX).min(batch_space).min(read_len_max);
+        match open.file.read(&mut self.filling.data[self.filled..self.filled + read_len]) {
             Ok(0) => self.end_file(open),
             Ok(len) => {
                 if let Some(digest) = &mut open.digest {
@@ -400,6 +408,7 @@ impl Scanner {
         if open.is_stream || after.as_ref().is_some_and(is_same) {
             return self.store_file(open, Change::None);
         }
+
         let has_grown = open.read == before.len && after.is_some_and(|after| after.len > open.read);
         if !open.is_clone
             && let Some(clone) = self.open_clone(&open.path, &open.name)
@@ -407,6 +416,7 @@ impl Scanner {
             self.forget(&open);
             return self.begin(Open { former: Some(PreviousChunks::default()), ..clone });
         }
+
         let is_short = open.read <= RETRY_BYTES_MAX;
         if open.retries_left > 0 && (is_short || has_grown) {
             self.forget(&open);
@@ -436,6 +446,7 @@ impl Scanner {
             self.item(Item::ImportedContent(content), len);
             return self.progress.files.add(1);
         }
+
         let xattrs = open.file.xattrs();
         if change == Change::Modified {
             self.report_torn(&open);
@@ -446,6 +457,7 @@ impl Scanner {
             self.problem_of_xattrs(&open.path, &error);
             Vec::new()
         });
+
         let attributes = self.attributes(&open.metadata);
         let pieces = open.read / self.cutter.average() as u64 + 1;
         let len = xattrs_len(&xattrs) + content.iter().map(|piece| piece.len() as usize).sum::<usize>();
@@ -454,6 +466,7 @@ impl Scanner {
             .with_flags(self.system, open.file.flags())
             .with_windows(|metadata| metadata.has_streams = open.file.has_streams());
         let entry = self.with_change_tracking(entry, open.file, &open.metadata);
+
         let linked = self.links.remember(&entry, pieces);
         if linked {
             self.links.note_read(&entry.attributes);

@@ -99,6 +99,7 @@ impl Scanner {
                 return Some(Step::Need(Need::Pieces(list)));
             }
         }
+
         if taking.is_cloud_only {
             self.count_kept_file(&taking.entry);
         }
@@ -110,6 +111,7 @@ impl Scanner {
             more_len += content.len() * size_of::<Piece>();
             linked = self.links.remember(&entry, content.len() as u64);
         }
+
         self.item(Item::Whole { entry, linked }, more_len);
         self.progress.files.add(1);
         self.progress.files_unchanged.add(1);

@@ -32,8 +32,8 @@ pub(super) const UNREACHABLE: &str = "it cannot be opened; check that its disk o
 impl Scanner {
     /// Opens the root directory.
     pub(super) fn start(&mut self, plan: Plan, parents: Vec<tree::Directory>) {
-        let mut is_whole = true;
-        let mut listed_whole = None;
+        let mut has_all_names = true;
+        let mut fully_listed = None;
         let (directory, waiting) = if plan.is_source {
             let path = self.path.clone();
             let listed = self.files.directory(&path).and_then(|directory| {
@@ -43,35 +43,36 @@ impl Scanner {
             });
             match listed {
                 Ok(((names, has_all), directory, metadata)) => {
-                    is_whole = has_all;
+                    has_all_names = has_all;
                     let xattrs = self.xattrs(&path, directory.xattrs());
                     let attributes = self.attributes(&metadata);
                     let flags = directory.flags();
                     let root = Entry { attributes, xattrs, ..Entry::default() }.with_flags(self.system, flags);
                     self.item(Item::Root(root), 0);
-                    listed_whole = has_all.then_some(metadata);
+                    fully_listed = has_all.then_some(metadata);
                     (Some(directory), Waiting::listed(names, plan.names))
                 }
                 Err(error) => {
                     self.problem(&path, describe(&error));
-                    is_whole = false;
+                    has_all_names = false;
                     (None, Waiting::named(plan.names))
                 }
             }
         } else {
             (None, Waiting::named(plan.names))
         };
+
         self.push_frame(directory, waiting, parents);
-        self.note_listing(is_whole);
-        if let Some(metadata) = listed_whole {
+        self.note_listing(has_all_names);
+        if let Some(metadata) = fully_listed {
             self.watch_for_moves(&metadata);
             self.allow_prefetch(metadata.device, false);
         }
     }
 
     /// Records whether the walk visits all names of the directory that it has just entered.
-    pub(super) fn note_listing(&mut self, is_whole: bool) {
-        if let Some(frame) = self.stack.last_mut().filter(|_| !is_whole) {
+    pub(super) fn note_listing(&mut self, has_all_names: bool) {
+        if let Some(frame) = self.stack.last_mut().filter(|_| !has_all_names) {
             frame.omitted.set_unknown();
         }
     }
@@ -84,7 +85,7 @@ impl Scanner {
         }
     }
 
-    /// Takes the next name. Some if the step ends here.
+    /// Visits the next name of the current directory. Returns `Some` if the step ends here.
     pub(super) fn walk(&mut self) -> Option<Step> {
         if self.stack.last()?.is_kept {
             return self.keep_next();
@@ -92,6 +93,7 @@ impl Scanner {
         if let Some(branch) = self.note_removed_directories() {
             return self.request_names(branch);
         }
+
         self.adjust_prefetcher();
         let frame = self.stack.last_mut()?;
         let Some(name) = frame.waiting.peek() else {
@@ -100,6 +102,7 @@ impl Scanner {
             }
             return None;
         };
+
         // Do not advance past the name until its parent nodes have been supplied.
         let before = match frame.parents.lookup(&name) {
             Before::Found(entries) => entries,
@@ -110,6 +113,7 @@ impl Scanner {
         let path = paths::join(&self.path, &name);
         self.progress.access(Some(&path));
         let Prefetched { metadata: prefetched, detail } = self.take_prefetched(&path);
+
         let here = self.here();
         let is_named =
             named_source.as_ref().is_some_and(|named_source| named_source.plan.is_source || !named_source.is_listed);
@@ -128,6 +132,7 @@ impl Scanner {
                 return None;
             }
         }
+
         let stat_result =
             here.and_then(|here| self.stat_entry(&*here, &name, prefetched).map(|metadata| (here, metadata)));
         match (stat_result, named_source) {
@@ -179,20 +184,22 @@ impl Scanner {
         if unfound.is_empty() {
             return;
         }
-        let mut there = unfound.clone();
+
+        let mut still_listed = unfound.clone();
         // A file that is often recreated may hit this race once, but is unlikely to do so twice.
         for _ in 0..2 {
-            if there.is_empty() {
+            if still_listed.is_empty() {
                 break;
             }
             let listed = self.here().and_then(|here| here.names().map(|names| (here, names)));
             let Ok((here, mut names)) = listed else { break };
             names.sort();
-            there
+            still_listed
                 .retain(|name| paths::name(name).is_ok_and(|name| names.has(name.as_os()) && here.stat(name).is_err()));
         }
-        self.skipped.vanished += (unfound.len() - there.len()) as u64;
-        for name in there {
+
+        self.skipped.vanished += (unfound.len() - still_listed.len()) as u64;
+        for name in still_listed {
             let reason = "its directory lists it, and nothing is found by that name: is the disk damaged, or mounted \
                           with another character set than it was written with?";
             self.problem(&paths::join(&self.path, &name), reason);
@@ -209,6 +216,7 @@ impl Scanner {
             let len = if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
             self.item(Item::Omitted(omissions), len);
         }
+
         self.drop_closed_rules();
         if self.stack.is_empty() {
             self.report_unmatched();
@@ -219,6 +227,7 @@ impl Scanner {
             self.ended = true;
             return;
         }
+
         self.path.pop();
         self.item(Item::Leave, 0);
         self.progress.directories.add(1);
@@ -234,8 +243,8 @@ impl Scanner {
         metadata: Metadata,
         before: Vec<Entry>,
     ) {
-        let above = self.stack.last().is_some_and(|above| above.is_left_out);
-        let is_left_out = above || self.is_ignored(&path, metadata.kind == Kind::Directory);
+        let is_parent_left_out = self.stack.last().is_some_and(|parent| parent.is_left_out);
+        let is_left_out = is_parent_left_out || self.is_ignored(&path, metadata.kind == Kind::Directory);
         if plan.is_source {
             if self.refuse_protected(&path) {
                 return;
@@ -252,6 +261,7 @@ impl Scanner {
             self.drop_closed_rules();
             return;
         }
+
         if !matches!(metadata.kind, Kind::Directory | Kind::Symlink) {
             return self.report_missing_sources(plan.sources(path), "it does not exist");
         }
@@ -262,6 +272,7 @@ impl Scanner {
             self.record_mount(here, &path, &metadata);
         }
         self.check_named(here, &path, &metadata, false);
+
         let mut attributes = self.attributes_at(&path, &metadata);
         let mut xattrs = Vec::new();
         if metadata.kind == Kind::Symlink {
@@ -270,6 +281,7 @@ impl Scanner {
         } else {
             xattrs = self.xattrs_of(here, &name, &path);
         }
+
         let entry = Entry { name, attributes, xattrs, ..Entry::default() };
         self.enter(path, None, entry, Waiting::named(plan.names), before);
         if let Some(frame) = self.stack.last_mut() {
@@ -298,11 +310,13 @@ impl Scanner {
             );
             below.iter().for_each(|source| self.problem(source, &*reason));
         }
+
         if metadata.kind == Kind::Symlink
             && let Detail::Link { target, xattrs } = detail
         {
             return self.store_special(here, name, &metadata, What::Symlink { target }, xattrs);
         }
+
         let what = match metadata.kind {
             Kind::File => return self.file(path, name, metadata, before, detail),
             Kind::Directory => return self.directory(here, path, name, plan, before, detail),
@@ -357,6 +371,7 @@ impl Scanner {
             return self.cloud_only_file(&path, &metadata, before);
         }
         self.check_journals_in_snapshot(&path, &name, &metadata);
+
         let attributes = self.attributes(&metadata);
         let was_read = attributes.links > 1 && self.links.was_read(&attributes);
         if attributes.links > 1
@@ -370,6 +385,7 @@ impl Scanner {
             self.progress.files.add(1);
             return;
         }
+
         if let Some(at) = before.iter().position(|entry| self.is_unchanged(entry, &metadata))
             && !self.must_store_as_pinned(&name)
             && !self.may_hide_writes(&name, &metadata)
@@ -382,6 +398,7 @@ impl Scanner {
             entry.attributes = tree::Attributes { inode, ..attributes };
             return self.start_taking(entry, false);
         }
+
         match detail {
             Detail::File(file) if before.is_empty() => self.read_prefetched(path, name, *file),
             _ => self.start_reading(path, name, before),

@@ -255,6 +255,7 @@ impl Examiner {
         if is_source {
             frame.inherited.enter_source(&path);
         }
+
         let listed = match &stored {
             Some(stored) if frame.inherited.source.is_none() => Ok(stored.entries.keys().collect()),
             _ => frame.directory.names(),
@@ -264,6 +265,7 @@ impl Examiner {
             Err(error) => self.fail(&mut frame, None, &error),
         }
         frame.names.sort();
+
         let is_listed = frame.inherited.source.is_some();
         let own = own_directories::recognize(&*frame.directory, is_listed.then_some(&frame.names));
         let marked = self.marked(&path, |name| is_listed && frame.names.has(name));
@@ -276,6 +278,7 @@ impl Examiner {
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
             frame.hold = stored.as_ref().and_then(|stored| reason_to_keep(&frame, stored, is_source));
         }
+
         frame.stored = stored;
         self.stack.push(frame);
     }
@@ -310,6 +313,7 @@ impl Examiner {
             Some(entry) => entry.take(),
             None => None,
         };
+
         let relative = frame.relative.join(name);
         let valid_name = Name::new(name)?;
         let path = self.in_snapshot(&relative);
@@ -321,6 +325,7 @@ impl Examiner {
         if verdict == Verdict::Out || entry.is_some() && !is_dir {
             return Ok(Decision::Ignore);
         }
+
         let mut following = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
         let leads_to_source = entry.is_some() && following.next().is_some_and(|source| source.starts_with(&path));
         let is_mount = is_dir && cached.device != above.device || self.scope.mount_points.contains(&relative);
@@ -331,18 +336,18 @@ impl Examiner {
         if self.scope.data_dirs.find(&found).is_some() {
             return Ok(Decision::Spare("it is the data directory in use".into()));
         }
+
         let mut hold = self.hold_at(above, &path, is_dir);
         if entry.is_none() {
             let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted.as_ref());
-            let reason = match () {
-                () if omitted.is_some_and(|omitted| omitted.contains(&Omissions::digest(name.as_bytes()))) => {
-                    Some("the backup excluded it or could not read it")
-                }
-                () if self.scope.replay.is_too_large(&path, &found) => Some("it exceeds the backup's size limit"),
-                () if self.is_journal_of_kept_database(frame, &relative) => {
-                    Some("it is the journal of a database that the restore may keep")
-                }
-                () => frame.hold,
+            let reason = if omitted.is_some_and(|omitted| omitted.contains(&Omissions::digest(name.as_bytes()))) {
+                Some("the backup excluded it or could not read it")
+            } else if self.scope.replay.is_too_large(&path, &found) {
+                Some("it exceeds the backup's size limit")
+            } else if self.is_journal_of_kept_database(frame, &relative) {
+                Some("it is the journal of a database that the restore may keep")
+            } else {
+                frame.hold
             };
             if let Some(reason) = hold.or(reason.map(String::from)) {
                 return Ok(Decision::Spare(reason));
@@ -355,6 +360,7 @@ impl Examiner {
             }
             hold = None;
         }
+
         if self.stack.len() >= limits::TREE_DEPTH_MAX - 1 || path.as_os_str().len() > limits::PATH_BYTES_MAX {
             return Ok(Decision::Spare("it is nested too deeply to be backed up".into()));
         }
@@ -371,6 +377,7 @@ impl Examiner {
             // It only leads to a source. If it is one, the hold ends there.
             hold = hold.or(Some("it is on another file system".into()));
         }
+
         let inherited = Inherited { device, hold, is_chosen, ..above.clone() };
         let is_doomed = entry.is_none() && verdict == Verdict::In;
         Ok(Decision::Enter(Subdirectory { directory, identity: (device, inode), inherited, entry, is_doomed }))

@@ -56,12 +56,14 @@ impl DeletionPlan {
         if self.steps.is_empty() {
             return Ok(outcome);
         }
+
         let open = |opened, identity, path: &PathBuf, problems: &mut Problems| {
             Open::new(opened, identity).inspect_err(|error| problems.add(path, error.to_string())).ok()
         };
         let mut path = self.target;
         // A directory that could not be opened is `None`, and the steps in it are skipped.
         let mut stack = vec![open(files.directory(&path), self.identity, &path, &mut outcome.problems)];
+
         for step in self.steps {
             if cancel.is_cancelled() {
                 return Err(RepoError::cancelled());
@@ -83,6 +85,7 @@ impl DeletionPlan {
                     (name, None)
                 }
             };
+
             let Some(Some(parent)) = stack.last_mut() else { continue };
             match parent.remove(&name, file.as_ref()) {
                 Ok(()) => outcome.add(file.map_or(0, |file| file.bytes())),

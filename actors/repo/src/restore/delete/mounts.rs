@@ -56,6 +56,7 @@ impl StoredMounts {
                     found.kind == Kind::Directory && parent.is_ok_and(|parent| parent.device != found.device)
                 })
             };
+
             if found.is_some_and(|found| !self.was_mounted(path, entry, found.inode)) {
                 return Err(RepoError::invalid(format!(
                     "--delete cannot be used in {}: {MAYBE_UNMOUNTED}. Nothing was changed. Choose a snapshot that \

@@ -24,6 +24,7 @@ pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'s
     };
     // The built-in storage appends `=` to the name of each object.
     let markers = [MARKER.to_owned(), format!("{MARKER}=")];
+
     if has("buckets", Kind::Directory) && has("drafts", Kind::Directory) || has("storage-id", Kind::File) {
         Some("it belongs to a built-in storage")
     } else if markers.iter().any(|name| has(name, Kind::File) && is_marker(name)) {

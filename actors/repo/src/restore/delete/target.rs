@@ -23,6 +23,7 @@ pub fn refuse_parent(
 ) -> Result<(), RepoError> {
     let identity = |path: &Path| files.directory(path).ok()?.metadata().ok().map(|found| (found.device, found.inode));
     let Some(own) = identity(target) else { return Ok(()) };
+
     // A restore of the root has put `/C:/Users` at `C/Users`.
     let restored = Path::new("/").join(paths::with_drive_directory(below_root(start)));
     for start in [start, &resolve(files, start), &restored] {

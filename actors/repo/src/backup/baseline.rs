@@ -1,0 +1,135 @@
+//! Loads the parent snapshots that a backup builds on, and finds the chunks that they may have lost since.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use protocol::{
+    codec::blob::Blob,
+    format::{platform::NotStored, tree::Directory},
+    ids::SnapshotId,
+    names::ObjectName,
+    replicated::Lease,
+};
+
+use super::{BackupJob, Outcome, scan::Disks};
+use crate::{
+    context::Context,
+    damage::DamagedObjects,
+    error::{Kind, RepoError},
+    index::{Index, Suspects},
+    progress::Progress,
+    view::snapshot,
+};
+
+/// The data taken from the parent snapshots.
+#[derive(Default)]
+pub struct Baseline {
+    /// The root directories, the newest snapshot's first.
+    pub roots: Vec<Directory>,
+    /// The mount points of the newest snapshot's volumes.
+    pub volumes: Vec<Blob>,
+    /// The mount points of the complete parent, if it has the same sources and exclusions.
+    pub disks: Disks,
+    /// The total size of the complete parent's files.
+    pub bytes: u64,
+    /// The cloud-only counts of the complete parent, if it has the same sources.
+    pub cloud_counts: Option<CloudCounts>,
+    /// The newest commit that is built upon.
+    pub newest: Option<ObjectName>,
+    /// Chunks that may have been lost since. Files that need them are read and stored again.
+    pub suspects: Arc<Suspects>,
+}
+
+impl Baseline {
+    /// Loads the pinned parents, except this walk's own last part, which has no entries ahead of the walk. A damaged or
+    /// missing parent is skipped, and its files are read again.
+    pub async fn load(
+        context: &Context,
+        job: &BackupJob,
+        index: &Index,
+        own_part: Option<SnapshotId>,
+    ) -> Result<Self, RepoError> {
+        let suspects = match suspects_since_parents(&job.lease, &context.damaged) {
+            Some(objects) => index.suspects(&objects).await?,
+            None => None,
+        };
+        let Some(suspects) = suspects else {
+            tracing::warn!("cannot determine which chunks the storage has lost; reading every file again");
+            let mut baseline = Self::default();
+            baseline.disks.has_unread_parent = job.lease.parent.is_some();
+            return Ok(baseline);
+        };
+
+        let mut baseline = Self { suspects: Arc::new(suspects), ..Self::default() };
+        let parents = [job.lease.parent, job.lease.parent_complete].into_iter().flatten();
+        for parent in parents {
+            if Some(parent.id) == own_part {
+                baseline.newest.get_or_insert(parent.object);
+                continue;
+            }
+            match snapshot::show(context, parent.object).await {
+                Ok(snapshot) => {
+                    baseline.newest.get_or_insert(parent.object);
+                    if baseline.roots.is_empty() {
+                        baseline.volumes.clone_from(&snapshot.manifest.volumes);
+                    }
+                    if snapshot.commit.complete {
+                        baseline.bytes = snapshot.manifest.stats.bytes_source;
+                    }
+                    if snapshot.commit.series == job.lease.series {
+                        baseline.disks.expect_from(&snapshot, &context.keys, &job.rules);
+                        if snapshot.commit.complete {
+                            let not_stored = snapshot.manifest.not_stored();
+                            baseline.cloud_counts = Some(CloudCounts { snapshot: parent.id, not_stored });
+                        }
+                    }
+                    baseline.roots.push(snapshot.manifest.directory());
+                }
+                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
+                    tracing::warn!(%error, "cannot read a parent snapshot; reading its files again");
+                    baseline.disks.has_unread_parent = true;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(baseline)
+    }
+}
+
+/// The objects that became suspect after the parents were made, and that the parents may therefore reference.
+fn suspects_since_parents(lease: &Lease, damaged: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
+    let parents = [lease.parent, lease.parent_complete].into_iter().flatten();
+    parents
+        .map(|parent| parent.epoch)
+        .min()
+        .map_or(Some(BTreeSet::new()), |epoch| suspects_since(epoch, lease, damaged))
+}
+
+/// The objects that became suspect after the epoch `epoch`, plus those that this backup found damaged. `None` if an
+/// index segment is suspect, because the affected chunks are then unknown.
+pub fn suspects_since(epoch: u64, lease: &Lease, damaged: &DamagedObjects) -> Option<BTreeSet<ObjectName>> {
+    let newer = lease.view.suspects.iter().filter(|suspect| suspect.epoch > epoch);
+    let found = damaged.keys().into_iter().map(|key| Some(key.name));
+    newer.map(|suspect| (!suspect.is_segment).then_some(suspect.name)).chain(found).collect()
+}
+
+/// The counts of cloud-only items in a parent snapshot.
+#[derive(Clone, Copy)]
+pub struct CloudCounts {
+    snapshot: SnapshotId,
+    not_stored: NotStored,
+}
+
+impl CloudCounts {
+    /// Warns if files that the parent has kept seem to be left out now, because no later backup brings them back.
+    pub fn warn_of_dropped_files(self, outcome: &Outcome, progress: &Progress) {
+        let before = self.not_stored;
+        let now = outcome.not_stored;
+        if outcome.facts.complete && now.cloud_kept < before.cloud_kept && now.cloud_only > before.cloud_only {
+            progress.warn(format!(
+                "This backup keeps fewer cloud-only files than snapshot {}, and leaves out more. That snapshot may be \
+                 the last one that has them. To back them up again, make them available offline.",
+                self.snapshot.short()
+            ));
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The survey of directories: opens or creates each one, and tracks who could swap its entries.
+
+use std::io;
+
+use env::files::{Attributes, Kind};
+use protocol::path::{Path, PathBuf};
+
+use super::{DirectoryFrame, DirectoryState, Inspection, Survey};
+use crate::restore::{
+    RestoreAction,
+    case_sensitivity::{self, CaseSensitivity},
+    destination::Destination,
+    journals::Journals,
+    read_only::OWNER_BITS,
+    steps::After,
+    toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk},
+};
+
+impl Survey {
+    /// Enters a directory. If it cannot be opened or created, its subtree is skipped.
+    pub(super) fn enter(&mut self, path: PathBuf, wanted: &Attributes) {
+        let (state, kept, within) = self.open_or_create(&path, wanted).unwrap_or_else(|error| {
+            self.outcome.failed(&path, &error, "nothing in it was restored: ");
+            (DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)
+        });
+        if !matches!(state, DirectoryState::Blocked) {
+            self.outcome.directories += 1;
+            self.progress.directories.add(1);
+        }
+
+        let is_given_away = self.is_given_away()
+            || matches!(state, DirectoryState::Found(_)) && kept.is_none() && self.rights.gives_away(wanted);
+        self.stack.push(DirectoryFrame {
+            path,
+            state,
+            kept,
+            case_sensitivity: CaseSensitivity::default(),
+            journals: Journals::default(),
+            within,
+            is_given_away,
+        });
+    }
+
+    fn is_given_away(&self) -> bool {
+        self.stack.last().is_some_and(|frame| frame.is_given_away)
+    }
+
+    /// The users who could swap entries of the current directory.
+    fn swap_risk_here(&self) -> EntrySwapRisk {
+        self.stack.last().map_or(EntrySwapRisk::SEVERAL, |frame| frame.within)
+    }
+
+    /// Opens or creates a directory. Returns its state, any attributes that it keeps, and the swap risk of its entries.
+    fn open_or_create(
+        &mut self,
+        path: &Path,
+        wanted: &Attributes,
+    ) -> io::Result<(DirectoryState, Option<Kept>, EntrySwapRisk)> {
+        let mut action = RestoreAction::Made;
+        let destination = match self.inspect(path, None)? {
+            Inspection::Blocked => return Ok((DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)),
+            Inspection::Taken(destination, found) if found.kind == Kind::Directory => {
+                return self.open_existing(&destination, wanted);
+            }
+            Inspection::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
+                self.report_if_dry_run(RestoreAction::Kept, path);
+                let reason = "what has its name is kept, and is not a directory";
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+            }
+            // Keep the link, which may lead to the real data: /home to another disk, /lib to /usr/lib.
+            Inspection::Taken(destination, found) if found.kind == Kind::Symlink => {
+                let link_target = destination.directory.read_link(destination.name()?)?;
+                let reason = format!(
+                    "a symbolic link to {} is in the way of a directory: remove the link, or restore to its target",
+                    Path::new(&link_target).display()
+                );
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+            }
+            Inspection::Taken(destination, _) => {
+                action = RestoreAction::Replaced;
+                if self.dry_run.is_none() {
+                    destination.remove()?;
+                }
+                Some(destination)
+            }
+            Inspection::Free(destination) => destination,
+        };
+
+        match destination {
+            Some(destination) if !self.report_if_dry_run(action, path) => {
+                let made = destination.directory.create_dir(destination.name()?).map_err(case_sensitivity::explain)?;
+                if self.rights.all && (self.swap_risk_here().all != SwapRisk::Nobody || self.is_given_away()) {
+                    toctou_guard::begin_at(&*made, &destination.path);
+                }
+                Ok((DirectoryState::Made(made), None, self.swap_risk_here().made()))
+            }
+            _ => Ok((DirectoryState::Absent, None, self.swap_risk_here())),
+        }
+    }
+
+    fn open_existing(
+        &mut self,
+        destination: &Destination,
+        wanted: &Attributes,
+    ) -> io::Result<(DirectoryState, Option<Kept>, EntrySwapRisk)> {
+        let path = &destination.path;
+        let mut directory = destination.directory.directory(destination.name()?)?;
+        let found = directory.metadata()?;
+        let current_attributes = || toctou_guard::attributes(&*directory, &found, &self.rights);
+
+        let swap_risk = self.swap_risk_here().of(&found);
+        let within = if self.rights.all { swap_risk.within(&*directory, &found) } else { EntrySwapRisk::NOBODY };
+        let keeps = toctou_guard::keeps_attributes(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
+        let kept = swap_risk.keep(&*directory, &self.rights, wanted, path, keeps)?;
+        match (&kept, &self.dry_run) {
+            (None, None) => toctou_guard::close(&*directory, &self.rights, wanted, path),
+            (Some(_), None) if keeps => toctou_guard::warn_if_exposed(&found, wanted, path),
+            _ => {}
+        }
+
+        // It must be writable for as long as something is restored into it; root needs no permission.
+        if !self.rights.all && self.dry_run.is_none() && found.mode & OWNER_BITS != OWNER_BITS {
+            let opened = current_attributes().and_then(|current_attributes| {
+                directory
+                    .set_attributes(&Attributes { mode: current_attributes.mode | OWNER_BITS, ..current_attributes })?;
+                destination.directory.directory(destination.name()?)
+            });
+            // If chmod fails, group permissions may still allow writing. Otherwise each file reports an error.
+            directory = opened.unwrap_or(directory);
+        }
+        Ok((DirectoryState::Found(directory), kept, within))
+    }
+
+    /// Leaves the current directory, and returns the step that sets its attributes once its files are written.
+    pub(super) fn leave(&mut self, wanted: Attributes) -> Option<After> {
+        let DirectoryFrame { path, state, kept, mut journals, .. } = self.stack.pop()?;
+        self.outcome.stale_journals.extend(journals.take_stale());
+        let (DirectoryState::Found(directory) | DirectoryState::Made(directory)) = state else { return None };
+        if let Some(problem) = kept.as_ref().and_then(|kept| kept.problem) {
+            self.outcome.problems.add(&path, problem);
+        }
+        self.dry_run.is_none().then(|| After::Leave(directory, path, kept.map_or(wanted, |kept| kept.attributes)))
+    }
+}

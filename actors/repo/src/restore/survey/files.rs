@@ -1,0 +1,127 @@
+//! The survey of regular files: decides whether each one is kept, created, replaced or compared.
+
+use std::io;
+
+use env::files::{Kind, LOCKS, Metadata};
+use protocol::path::{Path, PathBuf};
+
+use super::{DirectoryFrame, DirectoryState, Inspection, Survey};
+use crate::restore::{
+    Overwrite, RestoreAction,
+    destination::{self, Destination},
+    partial::PartialFile,
+    steps::{Part, PlannedPart, TargetState},
+};
+
+/// A file whose write-back was interrupted ends at a multiple of this size.
+const PAGE_BYTES: u64 = 4096;
+
+impl Survey {
+    /// Plans a part of a file. Returns `None` if the file is skipped.
+    pub(super) fn plan_part(&mut self, path: PathBuf, part: Part) -> Option<PlannedPart> {
+        if part.first {
+            self.continuing = self.target_state(&path, &part).unwrap_or_else(|error| {
+                self.outcome.failed(&path, &error, "");
+                None
+            });
+            self.rest_skipped = self.continuing.is_none() && !part.last;
+            let is_in_existing_directory =
+                matches!(self.stack.last(), Some(DirectoryFrame { state: DirectoryState::Found(_), .. }));
+            let written = self.continuing.as_ref().filter(|_| is_in_existing_directory && self.dry_run.is_none());
+            self.partial =
+                written.and_then(|(destination, _)| PartialFile::take_over(destination, &part, &self.rights));
+        }
+
+        let (destination, target_state) = if part.last { self.continuing.take()? } else { self.continuing.clone()? };
+        let partial = if part.last { self.partial.take() } else { self.partial.clone() };
+        Some(PlannedPart { destination, target_state, partial, part })
+    }
+
+    /// Returns a file's destination and its state, or `None` if nothing needs to be written.
+    fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
+        let inspection = self.inspect(path, part.first_name.as_deref())?;
+        if !self.admit(&inspection, part) {
+            self.keep(path, part.len);
+            return Ok(None);
+        }
+
+        match inspection {
+            Inspection::Blocked => Ok(None),
+            Inspection::Taken(destination, found) => {
+                let target_state = self.target_state_of(&destination, part, found)?;
+                if target_state.is_none() && !part.last && self.dry_run.is_none() {
+                    // No later restore would resume or remove the large temporary file of an interrupted one.
+                    let _ = destination.temporary().remove();
+                }
+                Ok(target_state.map(|target_state| (destination, target_state)))
+            }
+            Inspection::Free(destination) => {
+                if self.report_if_dry_run(RestoreAction::Made, path) {
+                    self.outcome.files += 1;
+                    self.outcome.bytes += part.len;
+                    return Ok(None);
+                }
+                Ok(destination.map(|destination| (destination, TargetState::New)))
+            }
+        }
+    }
+
+    /// Tracks databases and their journals. Returns false for a journal that must not be restored.
+    fn admit(&mut self, inspection: &Inspection, part: &Part) -> bool {
+        let Some(DirectoryFrame { state: DirectoryState::Found(_), journals, .. }) = self.stack.last_mut() else {
+            return true;
+        };
+        match inspection {
+            Inspection::Taken(file, found) => {
+                let kept = keeps_file(self.overwrite, found, part).then_some(found);
+                journals.admit(file, kept, part)
+            }
+            Inspection::Free(Some(file)) => journals.admit(file, None, part),
+            Inspection::Free(None) | Inspection::Blocked => true,
+        }
+    }
+
+    fn target_state_of(
+        &mut self,
+        destination: &Destination,
+        part: &Part,
+        found: Metadata,
+    ) -> io::Result<Option<TargetState>> {
+        let wanted = &part.attributes;
+        if keeps_file(self.overwrite, &found, part) {
+            self.keep(&destination.path, part.len);
+            return Ok(None);
+        }
+        if found.kind != Kind::File {
+            if found.kind == Kind::Directory && !destination.is_empty_directory()? {
+                return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
+            }
+            return Ok(Some(TargetState::Replace(found.kind)));
+        }
+
+        // Immutable and append-only flags are set by the write stage, so such files must be compared.
+        let seems_same = found.len == part.len && found.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
+        // A foreign file, or one with unexpected hard links, is replaced rather than modified.
+        let is_unsafe_in_place = destination::is_unsafe_in_place(&found, wanted, part.links);
+        if self.overwrite == Overwrite::IfChanged
+            && seems_same
+            && (!is_unsafe_in_place || destination.has_attributes(&self.rights, &found, wanted)?)
+        {
+            self.outcome.unchanged += 1;
+            self.progress.files.add(1);
+            self.progress.bytes.add(part.len);
+            return self.adjust(destination, &found, wanted, part.first_name.as_deref()).map(|()| None);
+        }
+        Ok(Some(TargetState::Amend(Box::new(found))))
+    }
+}
+
+/// Whether the entry `found` stays in place of a file of the snapshot.
+fn keeps_file(overwrite: Overwrite, found: &Metadata, part: &Part) -> bool {
+    // After a power failure, a restored file may have the right mtime but be truncated.
+    let is_truncated = found.kind == Kind::File
+        && found.len < part.len
+        && found.len.is_multiple_of(PAGE_BYTES)
+        && found.mtime == part.attributes.mtime;
+    !is_truncated && overwrite.keeps(found, &part.attributes)
+}
