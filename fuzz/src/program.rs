@@ -38,11 +38,11 @@ pub fn generation() -> Generation {
 /// A member's keys.
 pub fn keys() -> repo::Keys {
     let client = ClientId::of_key(&PublicKey([3; 32]));
-    let authority = Kit(KEY).authorize(PublicKey([3; 32]), client, signer().public());
+    let key_certificate = Kit(KEY).authorize(PublicKey([3; 32]), client, signer().public());
     let author = repo::Author {
         signer: signer(),
         own: vec![OwnSecret { number: 1, secret: KEY }],
-        authority,
+        key_certificate,
         ring_key: Kit(KEY).first_ring_key(),
     };
     repo::Keys::new(domain(), author, &[generation()], index_keys()).expect("the keys fit the domain")

@@ -10,7 +10,7 @@ use super::{
     fleet::{Fleet, Node, nuthatch, put, run},
 };
 
-fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -18,11 +18,11 @@ fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
 }
 
 /// A storage beside the fleet's own that speaks TLS.
-fn tls_storage(fleet: &Fleet, authority: &CertifiedIssuer<'static, KeyPair>) -> Node {
+fn tls_storage(fleet: &Fleet, ca: &CertifiedIssuer<'static, KeyPair>) -> Node {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
     let key = KeyPair::generate().unwrap();
-    put(&fleet.path("certificate.pem"), &params.signed_by(&key, authority).unwrap().pem());
+    put(&fleet.path("certificate.pem"), &params.signed_by(&key, ca).unwrap().pem());
     put(&fleet.path("certificate-key.pem"), &key.serialize_pem());
     let config = format!(
         "data_dir = {:?}\nroles = [\"storage\"]\n[storage]\nlisten = \"127.0.0.1:0\"\nbucket = \"bucket\"\ncertificate_file = {:?}\ncertificate_key_file = {:?}\naccess_key_file = {:?}\nsecret_key_file = {:?}\n",
@@ -44,8 +44,8 @@ fn text(path: &Path) -> &str {
 fn storage_with_a_private_ca_works_for_all_nodes() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
-    let right = authority("right");
-    let wrong = authority("wrong");
+    let right = new_ca("right");
+    let wrong = new_ca("wrong");
     let storage = tls_storage(&fleet, &right);
     let endpoint = storage.said[0].as_str();
     assert!(endpoint.starts_with("https://127.0.0.1:"), "{endpoint}");

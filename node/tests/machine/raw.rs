@@ -18,8 +18,8 @@ impl HttpRaw {
             .retry_policy(RetryPolicy::disabled())
             .redirect_policy(RedirectPolicy::none())
             .default_status_policy(StatusPolicy::Response);
-        for authority in &storage.ca_certificates {
-            client = client.tls_root_store(TlsRootStore::Specific).tls_root_ca_der(authority.clone());
+        for ca in &storage.ca_certificates {
+            client = client.tls_root_store(TlsRootStore::Specific).tls_root_ca_der(ca.clone());
         }
         Self(client.build().unwrap())
     }

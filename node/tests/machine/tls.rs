@@ -17,11 +17,11 @@ use crate::{
 type Ca = CertifiedIssuer<'static, KeyPair>;
 type Change<'a> = &'a dyn Fn(&mut CertificateParams);
 
-fn authority() -> Ca {
-    named_authority("test authority")
+fn new_ca() -> Ca {
+    named_ca("test authority")
 }
 
-fn named_authority(name: &str) -> Ca {
+fn named_ca(name: &str) -> Ca {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -43,9 +43,9 @@ fn write(directory: &Path, certificate: &rcgen::Certificate, key: &KeyPair) -> T
 }
 
 /// A storage that shows a certificate of these terms.
-async fn serve(directory: &Path, authority: &Ca, params: CertificateParams) -> Running {
+async fn serve(directory: &Path, ca: &Ca, params: CertificateParams) -> Running {
     let key = KeyPair::generate().unwrap();
-    let certificate = params.signed_by(&key, authority).unwrap();
+    let certificate = params.signed_by(&key, ca).unwrap();
     start_tls(directory, write(directory, &certificate, &key)).await
 }
 
@@ -57,8 +57,8 @@ async fn start_tls(directory: &Path, files: TlsFiles) -> Running {
     running
 }
 
-fn trusting(running: &Running, authority: &Ca) -> Storage {
-    Storage { ca_certificates: vec![authority.der().to_vec()], ..running.storage.clone() }
+fn trusting(running: &Running, ca: &Ca) -> Storage {
+    Storage { ca_certificates: vec![ca.der().to_vec()], ..running.storage.clone() }
 }
 
 /// Asserts that all storage operations fail with the same error, and returns it.
@@ -90,20 +90,20 @@ async fn failure(storage: &Storage) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_built_in_storage_conforms_over_tls() {
     let directory = TempDir::new().unwrap();
-    let authority = authority();
-    let running = serve(directory.path(), &authority, params("127.0.0.1")).await;
-    suite::run(trusting(&running, &authority), credential()).await;
+    let ca = new_ca();
+    let running = serve(directory.path(), &ca, params("127.0.0.1")).await;
+    suite::run(trusting(&running, &ca), credential()).await;
     running.stop().await;
 }
 
 #[tokio::test]
 async fn only_the_configured_ca_is_trusted() {
     let directory = TempDir::new().unwrap();
-    let right = authority();
-    let wrong = named_authority("another");
+    let right = new_ca();
+    let wrong = named_ca("another");
     let running = serve(directory.path(), &right, params("127.0.0.1")).await;
     // One of another name, and one that was made anew under the old name.
-    for wrong in [&wrong, &authority()] {
+    for wrong in [&wrong, &new_ca()] {
         let error = failure(&trusting(&running, wrong)).await;
         assert!(error.contains("storage's CA did not sign") && error.contains("--adopt"), "{error}");
     }
@@ -119,7 +119,7 @@ async fn only_the_configured_ca_is_trusted() {
 
 #[tokio::test]
 async fn a_certificate_is_for_a_name_and_a_time() {
-    let authority = authority();
+    let ca = new_ca();
     let expired = |params: &mut CertificateParams| {
         params.not_before = date_time_ymd(2001, 1, 1);
         params.not_after = date_time_ymd(2002, 1, 1);
@@ -135,8 +135,8 @@ async fn a_certificate_is_for_a_name_and_a_time() {
         let directory = TempDir::new().unwrap();
         let mut params = params(address);
         change(&mut params);
-        let running = serve(directory.path(), &authority, params).await;
-        let error = failure(&trusting(&running, &authority)).await;
+        let running = serve(directory.path(), &ca, params).await;
+        let error = failure(&trusting(&running, &ca)).await;
         assert!(words.iter().all(|word| error.contains(word)), "{error}");
         assert!(error.contains(&running.storage.endpoint), "{error}");
         running.stop().await;
@@ -148,10 +148,10 @@ async fn ca_certificate_is_refused_as_a_server_certificate() {
     let directory = TempDir::new().unwrap();
     let mut params = params("127.0.0.1");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    let files = write(directory.path(), authority.as_ref(), authority.key());
+    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let files = write(directory.path(), ca.as_ref(), ca.key());
     let running = start_tls(directory.path(), files).await;
-    let error = failure(&trusting(&running, &authority)).await;
+    let error = failure(&trusting(&running, &ca)).await;
     assert!(error.contains("issue a server certificate"), "{error}");
     running.stop().await;
 }
@@ -180,9 +180,9 @@ async fn peer_without_tls_gives_a_clear_error() {
 #[tokio::test]
 async fn files_that_cannot_be_used_are_named() {
     let directory = TempDir::new().unwrap();
-    let authority = authority();
+    let ca = new_ca();
     let key = KeyPair::generate().unwrap();
-    let certificate = params("127.0.0.1").signed_by(&key, &authority).unwrap();
+    let certificate = params("127.0.0.1").signed_by(&key, &ca).unwrap();
     let good = write(directory.path(), &certificate, &key);
     let other = directory.path().join("other.pem");
     std::fs::write(&other, KeyPair::generate().unwrap().serialize_pem()).unwrap();

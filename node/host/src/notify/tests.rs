@@ -23,13 +23,13 @@ impl Identity {
     /// A certificate like that of `openssl req -x509`.
     pub(super) fn self_signed(name: &str) -> Self {
         let key = KeyPair::generate().unwrap();
-        let own = authority(name).self_signed(&key).unwrap();
+        let own = ca_params(name).self_signed(&key).unwrap();
         Self::new(own.der().to_vec(), own.der().to_vec(), &key)
     }
 
     fn signed_by_ca(name: &str) -> Self {
         let ca_key = KeyPair::generate().unwrap();
-        let mut ca = authority("ca.example.org");
+        let mut ca = ca_params("ca.example.org");
         ca.distinguished_name.push(rcgen::DnType::CommonName, "CA");
         let trusted = ca.self_signed(&ca_key).unwrap().der().to_vec();
         let key = KeyPair::generate().unwrap();
@@ -48,7 +48,7 @@ impl Identity {
     }
 }
 
-fn authority(name: &str) -> CertificateParams {
+fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params

@@ -13,7 +13,7 @@ pub fn reason(location: &BucketLocation, error: &(dyn Error + 'static)) -> Optio
     let own = !location.ca_certificates.is_empty();
     Some(match tls_error(error)? {
         rustls::Error::InvalidCertificate(error) => match error {
-            // The signature is bad if an authority was made anew under its old name.
+            // The signature is bad if a CA was created again under its old name.
             CertificateError::UnknownIssuer | CertificateError::BadSignature if own => format!(
                 "{endpoint} presents a certificate that the storage's CA did not sign. If the server has a new CA, \
                  run `nuthatch storage add` with --adopt and --ca-file; otherwise a different server is answering at \

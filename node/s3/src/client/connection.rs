@@ -319,7 +319,7 @@ fn client(location: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_ma
     location
         .ca_certificates
         .iter()
-        .fold(builder, |builder, authority| builder.tls_root_ca_der(authority.clone()))
+        .fold(builder, |builder, certificate| builder.tls_root_ca_der(certificate.clone()))
         .build()
 }
 

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn authorities_are_certificates_for_tls() {
+    fn ca_certificates_must_be_valid_and_need_tls() {
         let with = |endpoint: &str, ca_certificates: Vec<Vec<u8>>| {
             BucketLocation::of(&Storage { ca_certificates, ..storage(endpoint, "", false) })
         };

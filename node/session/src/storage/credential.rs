@@ -28,7 +28,7 @@ pub fn read_credential(args: &CredentialArgs) -> Result<StorageCredential, CliEr
     })
 }
 
-/// The certificates of the authorities in a file.
+/// The CA certificates in a file.
 pub fn read_ca_certificates(path: &Path) -> Result<Vec<Vec<u8>>, CliError> {
     certificates(&input::read_bytes(path)?)
         .map_err(|reason| CliError::invalid(format!("{} cannot be used: {reason}", path.display())))

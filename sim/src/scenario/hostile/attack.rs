@@ -103,7 +103,7 @@ pub async fn as_orchestrator(env: &Env, peer: &Peer, own: SocketAddr) -> anyhow:
     send(peer, &vec![0; limits::FRAME_BYTES_MAX + 1]).await
 }
 
-/// Sends well-formed messages that the sender has no key certificate for: a replacement for the storage credential, and a
+/// Sends well-formed messages that the sender has no right to send: a replacement for the storage credential, and a
 /// forged vote in the name of each other voter.
 pub async fn for_others(peer: &Peer, identity: &Identity) -> anyhow::Result<()> {
     let welcome = peer.call(wire::Hello { agent: "orchestrator".into() }, TIMEOUT).await?;

@@ -172,9 +172,9 @@ pub async fn lose_kit(me: Player<Script>) -> anyhow::Result<()> {
     me.script().is_forgetful_ready = true;
 
     me.until(|script| script.step >= Step::Rebuilt).await;
-    let number = Profile::enrolled(&*me.env.disk)?.1.key_certificate;
+    let number = Profile::enrolled(&*me.env.disk)?.1.certificate_number;
     Box::pin(replace_kit(&me)).await?;
-    if Profile::enrolled(&*me.env.disk)?.1.key_certificate == number {
+    if Profile::enrolled(&*me.env.disk)?.1.certificate_number == number {
         ensure!(kit_lost == KitLost::BeforeLoss, "I3: the ledger's backup lacks a replacement by token");
         sometimes("rebuilds: a replacement by token is lost with the ledger");
     }

@@ -207,10 +207,10 @@ async fn replace_through_escrow(me: &Player<Script>) -> anyhow::Result<()> {
     Ok(client.close().await?)
 }
 
-/// Obtains key certificate number `key_certificate`, backs up, and restores every snapshot with an empty cache.
+/// Obtains this key certificate, backs up, and restores every snapshot with an empty cache.
 async fn hold(me: &Player<Script>, certificate_number: u64) -> anyhow::Result<()> {
     let work = async {
-        succeed(me, key_certificate).await?;
+        succeed(me, certificate_number).await?;
         let mut client = person::open(me).await?;
         back_up_under_newest(me, &mut client).await?;
         client.close().await?;
@@ -224,13 +224,13 @@ async fn hold(me: &Player<Script>, certificate_number: u64) -> anyhow::Result<()
         }
         Ok(client.close().await?)
     };
-    me.once(Step::Held(key_certificate), Box::pin(work)).await
+    me.once(Step::Held(certificate_number), Box::pin(work)).await
 }
 
-/// Runs `recover` or `key rotate` until this machine has key certificate number `key_certificate`.
+/// Runs `recover` or `key rotate` until this machine has this key certificate.
 async fn succeed(me: &Player<Script>, certificate_number: u64) -> anyhow::Result<()> {
     let words = me.script().kit.0.clone().context("the laptop has a kit")?;
-    person::take_over(me, &words, key_certificate).await
+    person::take_over(me, &words, certificate_number).await
 }
 
 /// The company's machine, which is off for a year.

@@ -64,7 +64,7 @@ fn keep_keys<S>(me: &Player<S>, client: &ClientId) -> std::io::Result<()> {
     me.info.copies.keep(&client.to_string(), copy)
 }
 
-/// Runs `recover` or `key rotate` until this machine has key certificate number `key_certificate`, and saves a key copy.
+/// Runs `recover` or `key rotate` until this machine has this key certificate, and saves a key copy.
 pub async fn take_over<S>(me: &Player<S>, words: &KitWords, certificate_number: u64) -> anyhow::Result<()> {
     let addresses: Vec<String> = (0..ORCHESTRATORS).map(|number| candidate(number).address).collect();
     let attempt = || async {
@@ -72,7 +72,7 @@ pub async fn take_over<S>(me: &Player<S>, words: &KitWords, certificate_number: 
             sometimes("rotations: a succession is gone on with after an interruption");
         }
         if Profile::enrolled(&*me.env.disk)
-            .is_ok_and(|(_, enrollment, _)| enrollment.certificate_number >= key_certificate)
+            .is_ok_and(|(_, enrollment, _)| enrollment.certificate_number >= certificate_number)
         {
             return Ok(());
         }

@@ -273,9 +273,9 @@ fn lagging_orchestrator_cannot_commit_for_replaced_keys() {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(0, 1, None)).unwrap();
     let keep = Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([1; 32]) };
-    for (key_certificate, old, new) in [(1, 0, 7), (2, 7, 8)] {
+    for (certificate_number, old, new) in [(1, 0, 7), (2, 7, 8)] {
         let lagging = ledger.clone();
-        decide(&mut ledger, succeed(&KITS[0], key_certificate, keys(new), &KITS[0])).unwrap();
+        decide(&mut ledger, succeed(&KITS[0], certificate_number, keys(new), &KITS[0])).unwrap();
         let taken = lagging.with_key_certificate(&keys(old).tls, keep.clone()).unwrap();
         assert_eq!(code(decide(&mut ledger, taken)), Code::Retry);
         ledger.with_key_certificate(&keys(old).tls, keep.clone()).unwrap_err();

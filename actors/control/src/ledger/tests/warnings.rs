@@ -79,8 +79,8 @@ fn a_half_full_ledger_backup_names_the_steps_that_are_left() {
 fn a_machine_that_runs_out_of_key_certificates_is_named_until_it_is_revoked() {
     let mut records = with_storage();
     let mut ledger = ledger();
-    for (key_certificate, expected) in [(47, 0), (48, 1)] {
-        ledger.holder(&client(0)).unwrap().enrollment.certificate_number = key_certificate;
+    for (certificate_number, expected) in [(47, 0), (48, 1)] {
+        ledger.holder(&client(0)).unwrap().enrollment.certificate_number = certificate_number;
         assert_eq!(of_cluster((&records, &ledger), 0).len(), expected);
     }
     records.insert(revocation(ADMINS[0], 0));

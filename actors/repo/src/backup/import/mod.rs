@@ -135,7 +135,7 @@ pub struct ImportOrigin {
     pub taken_at: UnixMillis,
     /// Identifies the original, as in `restic snapshot 4f1c…`. The manifest records it.
     pub name: String,
-    /// Imports with the same series, host and sources share a series. No backup shares it.
+    /// Imports with the same value here, the same host and the same sources form a series. No backup shares it.
     pub series: String,
 }
 

@@ -207,7 +207,7 @@ impl History {
             let target = director.objects(|key, _| key.name == record.commit.object).pop();
             let bytes = target.and_then(|it| director.stage.world.store().object(&it)).context("a commit is stored")?;
             decided.push((record.at.0, record.id));
-            signed.push((CommitBody::with_authority(&bytes, &self.member.id)?.0.at.0, record.id));
+            signed.push((CommitBody::with_key_certificate(&bytes, &self.member.id)?.0.at.0, record.id));
         }
         let pinned = snapshots.iter().filter(|it| it.disposition == Some(Disposition::Pinned));
         let mut kept: BTreeSet<SnapshotId> = pinned.chain(snapshots.last()).map(|it| it.record.id).collect();
