@@ -35,7 +35,7 @@ pub type Listing = Arc<[ListedSnapshot]>;
 
 /// A client's snapshots, and the views that read them. All methods can be called concurrently.
 pub struct Catalog {
-    /// `None` after [`Catalog::close`]. The lock is never held while trees or files are read for a view.
+    /// `None` after [`Catalog::close`]. A view reads trees and files without this lock.
     reader: tokio::sync::Mutex<Option<BoxedReader>>,
     filter: SnapshotFilter,
     clock: Arc<dyn Clock>,
@@ -156,7 +156,7 @@ impl Catalog {
         let mut reader = self.reader().await.map_err(SelectError::Access)?;
         let records = self.records_from(&**reader).await.map_err(SelectError::Access)?;
         let listing = self.snapshots();
-        let scope = Scope::of(&records).with_filter(self.filter.clone()).with_listing(&listing);
+        let scope = self.scope(&records, &listing);
         Box::pin(select(&mut **reader, &scope, address, focus)).await
     }
 
@@ -165,8 +165,16 @@ impl Catalog {
         let mut reader = self.reader().await?;
         let records = self.records_from(&**reader).await?;
         let listing = self.snapshots();
-        let scope = Scope::of(&records).with_filter(self.filter.clone()).with_listing(&listing);
+        let scope = self.scope(&records, &listing);
         Ok(Box::pin(overview(&mut **reader, &scope, focus)).await)
+    }
+
+    fn scope<'a>(&self, records: &'a [SnapshotRecord], listing: &'a [ListedSnapshot]) -> Scope<'a> {
+        let mut scope = Scope::of(records).with_filter(self.filter.clone()).with_listing(listing);
+        let state = self.state();
+        let current = state.groups.iter().filter(|group| !group.is_behind);
+        scope.views = current.map(|group| (group.member.clone(), group.view.clone())).collect();
+        scope
     }
 
     /// The view that reads a snapshot.

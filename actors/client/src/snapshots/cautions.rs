@@ -24,21 +24,8 @@ pub(super) async fn of_snapshot(
     cautions.extend((!snapshot.commit.complete).then_some(Caution::Partial(snapshot.id)));
     cautions.extend(is_purged.then_some(Caution::Purged(snapshot.id)));
     cautions.extend(is_of_clone.then_some(Caution::OfClone(snapshot.id)));
-    cautions.extend(of_losses(reader, scope, snapshot, path).await);
+    cautions.extend(Box::pin(losses::find(reader, scope, snapshot, path)).await);
     cautions
-}
-
-/// The cautions that name earlier snapshots with more data.
-pub(super) async fn of_losses(
-    reader: &mut dyn Reader,
-    scope: &Scope<'_>,
-    snapshot: &SnapshotRecord,
-    path: Option<&Path>,
-) -> Vec<Caution> {
-    match Box::pin(losses::find(reader, scope, snapshot, path)).await {
-        Ok(losses) => losses.into_iter().map(|loss| Caution::Loss(Box::new(loss))).collect(),
-        Err(error) => vec![Caution::Uncompared { snapshot: snapshot.id, error: error.full_message() }],
-    }
 }
 
 /// One caution for each obstacle that hides newer snapshots than the selected one. Without one, all are newer.

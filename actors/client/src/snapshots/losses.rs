@@ -1,15 +1,20 @@
 //! Finds the earlier snapshots with data that a selected one lacks, by the rules of `control::snapshots`.
 
-use control::snapshots::{Contents, Loss, LossKind, ShrinkageSearch, last_before_replacement, series_up_to};
+use std::{sync::Arc, time::Duration};
+
+use control::snapshots::{Caution, Contents, Loss, LossKind, ShrinkageSearch, last_before_replacement, series_up_to};
 use protocol::{
     format::{manifest::Stats, tree::What},
     path::Path,
     replicated::SnapshotRecord,
 };
-use repo::{RepoError, Snapshot, View};
+use repo::{Kind, RepoError, Snapshot, View};
 
 use super::Scope;
 use crate::Reader;
+
+/// The time for which each step may delay a command. The job itself waits much longer for a storage that is offline.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The parts of a manifest that are compared.
 struct Figures {
@@ -24,41 +29,48 @@ impl Figures {
     }
 }
 
-/// The losses before `selected`. With a path, only those count that can affect it.
-///
-/// Other repositories are left out: a former storage may be offline, and its retries would delay a restore by minutes.
+/// The cautions about losses before `selected`. With a path, only those count that can affect it.
 pub(super) async fn find(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,
     selected: &SnapshotRecord,
     path: Option<&Path>,
-) -> Result<Vec<Loss>, RepoError> {
+) -> Vec<Caution> {
+    // A former storage may be offline, so its snapshots count only if a listing has already read them.
     let mut earlier = scope.own(reader);
-    earlier.retain(|snapshot| snapshot.repository == selected.repository);
+    earlier.retain(|snapshot| snapshot.repository == selected.repository || scope.contents(snapshot).is_some());
 
-    let mut losses = larger_or_held(reader, scope, &earlier, selected).await?;
-    if !reader.knows_holds()
-        && let Some(replaced) = replacement(reader, scope, &earlier, selected).await?
-        && losses.iter().all(|loss| loss.earlier.id != replaced.earlier.id)
-    {
-        losses.push(replaced);
-    }
-
-    match path {
-        Some(path) if path.parent().is_some() && !losses.is_empty() => {
-            Ok(Box::pin(affecting(reader, losses, selected, path)).await)
+    let mut search = ShrinkageSearch::new(earlier.clone(), selected);
+    for snapshot in &earlier {
+        if let Some(shown) = scope.contents(snapshot) {
+            search.record(snapshot.id, Figures::of(shown).map(|figures| figures.contents));
         }
-        _ => Ok(losses),
     }
+    let mut failure = read_sizes(reader, scope, &mut search, selected).await.err();
+    let mut losses = larger_or_held(&search, selected);
+
+    if failure.is_none() && !reader.knows_holds() {
+        match replacement(reader, scope, &earlier, selected).await {
+            Ok(Some(new)) if losses.iter().all(|loss| loss.earlier.id != new.earlier.id) => losses.push(new),
+            Ok(_) => {}
+            Err(error) => failure = Some(error),
+        }
+    }
+    if let Some(path) = path.filter(|path| path.parent().is_some() && !losses.is_empty() && failure.is_none()) {
+        losses = Box::pin(affecting(reader, scope, losses, selected, path)).await;
+    }
+
+    let uncompared = failure.map(|error| Caution::Uncompared { snapshot: selected.id, error: error.full_message() });
+    losses.into_iter().map(|loss| Caution::Loss(Box::new(loss))).chain(uncompared).collect()
 }
 
-async fn larger_or_held(
+/// Supplies the manifests that the search asks for.
+async fn read_sizes(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,
-    earlier: &[&SnapshotRecord],
+    search: &mut ShrinkageSearch<'_>,
     selected: &SnapshotRecord,
-) -> Result<Vec<Loss>, RepoError> {
-    let mut search = ShrinkageSearch::new(earlier.to_vec(), selected);
+) -> Result<(), RepoError> {
     let mut unread = search.unread();
     while !unread.is_empty() {
         let figures = read_figures(reader, scope, &unread, selected).await?;
@@ -67,7 +79,11 @@ async fn larger_or_held(
         }
         unread = search.unread();
     }
+    Ok(())
+}
 
+/// The findings of a search. It finds holds even if it has got no manifest.
+fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Vec<Loss> {
     let loss = |earlier: &SnapshotRecord| Loss {
         kind: if earlier.is_held() { LossKind::Held } else { LossKind::Shrank },
         earlier: earlier.clone(),
@@ -75,7 +91,7 @@ async fn larger_or_held(
         before: search.contents(earlier).cloned(),
         after: search.contents(selected).cloned(),
     };
-    Ok(search.finish().into_iter().map(loss).collect())
+    search.finish().into_iter().map(loss).collect()
 }
 
 /// Reads the manifests of the whole series. A reader without holds has already fetched their commits.
@@ -94,7 +110,7 @@ async fn replacement(
     Ok(earlier.map(|earlier| Loss { kind: LossKind::Replaced, earlier, later: selected.id, before: None, after: None }))
 }
 
-/// The figures of each wanted snapshot, or `None` for one that cannot be read.
+/// The figures of each wanted snapshot, or `None` for one that is damaged. An outage is an error.
 async fn read_figures(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,
@@ -111,22 +127,34 @@ async fn read_figures(
     let groups: Vec<_> = wanted.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
     let mut figures = Vec::new();
     for group in groups {
-        match reader.show_all(group).await {
-            Ok(shown) => figures.extend(shown.iter().map(Figures::of)),
-            Err(error) if group.iter().any(|snapshot| snapshot.id == selected.id) => return Err(error),
+        let has_selected = group.iter().any(|snapshot| snapshot.id == selected.id);
+        let shown = match within_timeout(reader.show_all(group)).await {
             // A snapshot under keys that this machine lacks must not hide the others.
-            Err(_) => figures.extend(group.iter().map(|_| None)),
+            Err(error) if !has_selected => vec![Err(error); group.len()],
+            shown => shown?,
+        };
+        for snapshot in shown {
+            match snapshot {
+                Err(error) if error.kind == Kind::Retry => return Err(error),
+                snapshot => figures.push(Figures::of(&snapshot)),
+            }
         }
     }
     Ok(figures)
 }
 
 /// Keeps the losses that can affect a path. A loss stays if the path cannot be looked up.
-async fn affecting(reader: &mut dyn Reader, losses: Vec<Loss>, selected: &SnapshotRecord, path: &Path) -> Vec<Loss> {
-    let Ok(after) = look_up(reader, selected, path).await else { return losses };
+async fn affecting(
+    reader: &mut dyn Reader,
+    scope: &Scope<'_>,
+    losses: Vec<Loss>,
+    selected: &SnapshotRecord,
+    path: &Path,
+) -> Vec<Loss> {
+    let Ok(after) = within_timeout(look_up(reader, scope, selected, path)).await else { return losses };
     let mut affecting = Vec::new();
     for loss in losses {
-        let before = look_up(reader, &loss.earlier, path).await;
+        let before = within_timeout(look_up(reader, scope, &loss.earlier, path)).await;
         if before.ok().is_none_or(|before| loss.affects(before.as_ref(), after.as_ref())) {
             affecting.push(loss);
         }
@@ -134,9 +162,25 @@ async fn affecting(reader: &mut dyn Reader, losses: Vec<Loss>, selected: &Snapsh
     affecting
 }
 
-async fn look_up(reader: &mut dyn Reader, record: &SnapshotRecord, path: &Path) -> Result<Option<What>, RepoError> {
-    let context = reader.reading(record).await?;
-    let view = View::new(context, reader.segments(record).await?);
-    let snapshot = view.snapshot(record.commit.object).await?;
+async fn look_up(
+    reader: &mut dyn Reader,
+    scope: &Scope<'_>,
+    record: &SnapshotRecord,
+    path: &Path,
+) -> Result<Option<What>, RepoError> {
+    let open = scope.views.iter().find(|(member, _)| reader.reads_alike(member, record));
+    let view = match open {
+        Some((_, view)) => view.clone(),
+        None => Arc::new(View::new(reader.reading(record).await?, reader.segments(record).await?)),
+    };
+    let snapshot = match scope.contents(record) {
+        Some(listed) => listed.clone()?,
+        None => view.snapshot(record.commit.object).await?,
+    };
     Ok(view.entry(&snapshot, path).await?.map(|entry| entry.what))
+}
+
+async fn within_timeout<T>(step: impl Future<Output = Result<T, RepoError>>) -> Result<T, RepoError> {
+    let done = tokio::time::timeout(TIMEOUT, Box::pin(step)).await;
+    done.unwrap_or_else(|_| Err(RepoError::new(Kind::Retry, "the storage or the orchestrators do not answer")))
 }

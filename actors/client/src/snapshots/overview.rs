@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use control::snapshots::{Caution, SnapshotRef, in_time_order};
 use protocol::{ids::SnapshotId, path::Path};
 
-use super::{Scope, cautions, select::choose};
+use super::{Scope, cautions, losses, select::choose};
 use crate::Reader;
 
 /// The newest series that are checked for lost data. Each check passes over all snapshots.
@@ -31,13 +31,14 @@ pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: O
 
     let mut newest = in_time_order(scope.own(reader));
     newest.reverse();
+    let newest_of_all = newest.first().copied();
     newest
         .retain(|snapshot| snapshot.commit.complete && (scope.filter.is_empty() || scope.contents(snapshot).is_some()));
     let mut series = BTreeSet::new();
     newest.retain(|snapshot| series.insert(snapshot.commit.series));
     newest.truncate(SERIES_COMPARED_MAX);
 
-    let unreadable = cautions::of_unlisted(reader, scope, newest.first().copied(), false);
+    let unreadable = cautions::of_unlisted(reader, scope, newest.first().copied().or(newest_of_all), false);
     let is_outdated = !unreadable.is_empty();
     cautions.extend(unreadable);
 
@@ -46,9 +47,13 @@ pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: O
     newest.retain(|snapshot| Some(snapshot.repository) == current || scope.contents(snapshot).is_some());
     let mut named = BTreeSet::new();
     for snapshot in newest {
-        let mut losses = cautions::of_losses(reader, scope, snapshot, path).await;
-        losses.retain(|caution| caution.loss().is_none_or(|loss| named.insert(loss.earlier.id)));
-        cautions.extend(losses);
+        let mut found = Box::pin(losses::find(reader, scope, snapshot, path)).await;
+        found.retain(|caution| caution.loss().is_none_or(|loss| named.insert(loss.earlier.id)));
+        cautions.extend(found);
+        // Each further series would wait for the same outage.
+        if matches!(cautions.last(), Some(Caution::Uncompared { .. })) {
+            break;
+        }
     }
     Overview { latest: latest.map(|snapshot| snapshot.id), cautions, is_outdated }
 }

@@ -1,10 +1,13 @@
 //! The snapshots among which a selection is made.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use control::snapshots::SnapshotFilter;
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
-use repo::{RepoError, Snapshot};
+use repo::{RepoError, Snapshot, View};
 
 use super::ListedSnapshot;
 use crate::Reader;
@@ -14,12 +17,21 @@ pub struct Scope<'a> {
     pub(super) snapshots: &'a [SnapshotRecord],
     pub(super) filter: SnapshotFilter,
     listed: BTreeMap<SnapshotId, &'a ListedSnapshot>,
+    /// Views that are already open, each with one of the snapshots that it reads.
+    pub(super) views: Vec<(SnapshotRecord, Arc<View>)>,
+    own: OnceLock<Vec<&'a SnapshotRecord>>,
 }
 
 impl<'a> Scope<'a> {
     /// All of these snapshots.
     pub fn of(snapshots: &'a [SnapshotRecord]) -> Self {
-        Self { snapshots, filter: SnapshotFilter::default(), listed: BTreeMap::new() }
+        Self {
+            snapshots,
+            filter: SnapshotFilter::default(),
+            listed: BTreeMap::new(),
+            views: Vec::new(),
+            own: OnceLock::new(),
+        }
     }
 
     /// Narrows the meaning of `latest`. An id is selected whether it matches or not.
@@ -44,6 +56,7 @@ impl<'a> Scope<'a> {
     /// The snapshots that no clone of this machine has made.
     pub(super) fn own(&self, reader: &dyn Reader) -> Vec<&'a SnapshotRecord> {
         let is_shared = reader.is_shared();
-        self.snapshots.iter().filter(|snapshot| !is_shared || reader.made(snapshot)).collect()
+        let own = || self.snapshots.iter().filter(|snapshot| !is_shared || reader.made(snapshot)).collect();
+        self.own.get_or_init(own).clone()
     }
 }

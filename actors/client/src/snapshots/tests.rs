@@ -214,9 +214,9 @@ async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits(
 async fn search_for_losses_leaves_out_other_repositories() {
     let mut all = [snapshot(1), snapshot(2)];
     all[0].more.set(SnapshotRecord::HELD, &());
-    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await.unwrap().len(), 1);
+    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await.len(), 1);
     all[0].repository = RepositoryId([2; 16]);
-    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await.unwrap(), []);
+    assert_eq!(losses::find(&mut FakeReader::default(), &Scope::of(&all), &all[1], None).await, []);
 }
 
 #[tokio::test]

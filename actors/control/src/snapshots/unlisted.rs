@@ -59,11 +59,12 @@ impl Unlisted {
         let has_import = record.imported().or(selected.imported()).is_some();
         let is_newer =
             if has_import { record.taken_at() > selected.taken_at() } else { self.lease > selected.commit.lease };
-        // The sources are unknown without the manifest, so the listed snapshots of its series stand in for it.
+        // Its sources are unknown without the manifest, so a snapshot of its series that was passed over stands in.
         let series = record.commit.series;
-        let is_other_series =
-            series != selected.commit.series && listed.iter().any(|snapshot| snapshot.commit.series == series);
-        let has_other_sources = is_other_series && (has_path || !filter.sources.is_empty());
+        let mut passed_over = listed.iter().filter(|it| it.commit.complete && it.commit.lease > selected.commit.lease);
+        let has_other_sources = (has_path || !filter.sources.is_empty())
+            && series != selected.commit.series
+            && passed_over.any(|snapshot| snapshot.commit.series == series);
         record.commit.complete && is_newer && filter.accepts_time(record) && !has_other_sources
     }
 }

@@ -14,7 +14,7 @@ use repo::{Kind, RepoError};
 
 pub use self::{
     filter::FilterArgs,
-    reporter::Reporter,
+    reporter::{NextStep, Reporter},
     wording::{Level, Wording},
 };
 use crate::error::CliError;

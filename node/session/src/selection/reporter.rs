@@ -13,13 +13,24 @@ use crate::{
     terminal::output::Output,
 };
 
+/// The way in which the user of a command gets the files of another snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NextStep {
+    /// They run `restore`.
+    Restore,
+    /// They repeat the command with the other id.
+    Repeat,
+    /// They also change the destination, because the files of the first attempt are in the way.
+    RepeatElsewhere,
+}
+
 /// The cautions that one command has shown.
 pub struct Reporter {
     output: Output,
     /// The options with which another command reads the same snapshots, each after a space.
     options: String,
-    /// Whether the command writes files, which would be in the way if it were repeated.
-    pub has_destination: bool,
+    /// The advice for the cautions of a selected snapshot.
+    pub next_step: NextStep,
     shown: Mutex<Shown>,
 }
 
@@ -35,7 +46,7 @@ impl Reporter {
     /// Starts without cautions. `options` are appended to the commands in its advice.
     pub fn new(output: Output, options: String) -> Self {
         output.attach("cautions", json!([]));
-        Self { output, options, has_destination: false, shown: Mutex::default() }
+        Self { output, options, next_step: NextStep::Restore, shown: Mutex::default() }
     }
 
     /// Shows the cautions of the selection for `reference`, and returns its snapshot.
@@ -45,9 +56,13 @@ impl Reporter {
             SnapshotRef::BeforeLatest(steps) => format!("`latest~{steps}`"),
             SnapshotRef::IdPrefix(prefix) => prefix.clone(),
         };
-        let elsewhere = if self.has_destination { ", and a new destination" } else { "" };
-        let advice =
-            |id: SnapshotId| format!("repeat this command with {} in place of {replaced}{elsewhere}", id.short());
+        let repeat = |id: SnapshotId| format!("repeat this command with {} in place of {replaced}", id.short());
+        let advice = |id| match self.next_step {
+            NextStep::Restore => self.restore_advice(id),
+            NextStep::Repeat => repeat(id),
+            NextStep::RepeatElsewhere => repeat(id) + ", and a new destination",
+        };
+
         selection.cautions.iter().for_each(|caution| self.show_with(caution, advice));
         self.shown().has_fallen_short |= selection.is_outdated;
         selection.snapshot
@@ -67,9 +82,11 @@ impl Reporter {
 
     /// Shows a caution of a command that names no snapshot.
     pub fn show(&self, caution: &Caution) {
-        self.show_with(caution, |id| {
-            format!("run `nuthatch restore {} DIRECTORY{}` with an empty directory", id.short(), self.options)
-        });
+        self.show_with(caution, |id| self.restore_advice(id));
+    }
+
+    fn restore_advice(&self, id: SnapshotId) -> String {
+        format!("run `nuthatch restore {} DIRECTORY{}` with an empty directory", id.short(), self.options)
     }
 
     fn show_with(&self, caution: &Caution, advice: impl Fn(SnapshotId) -> String) {

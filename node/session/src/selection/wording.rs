@@ -51,7 +51,7 @@ impl Wording {
             Caution::NewerUnreadable { count, obstacle } => warning(
                 "newer_unreadable",
                 format!(
-                    "These are not the newest files: {}. {}.",
+                    "These may not be the newest files: {}. {}.",
                     obstacle_text(*count, obstacle),
                     way_around(obstacle)
                 ),

@@ -14,7 +14,7 @@ use node_session::{
     options::paths,
     reader::{ReadArgs, ReaderSession},
     render::{job_result, job_result::FileError},
-    selection,
+    selection::{self, NextStep},
     terminal::{json_help, output, output::Output, signals::StopSignals},
 };
 use protocol::{
@@ -87,7 +87,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
         _ => {}
     }
     let mut session = Box::pin(args.read.open(output)).await?;
-    session.cautions.has_destination = args.target.is_some();
+    session.cautions.next_step = if args.target.is_some() { NextStep::RepeatElsewhere } else { NextStep::Repeat };
     let done = Box::pin(dump(&args, &session, output)).await;
     session.close(done).await
 }

@@ -24,7 +24,7 @@ use node_session::{
         target,
         target::OverwriteMode,
     },
-    selection::{address_parser, require_absolute, unreadable},
+    selection::{NextStep, address_parser, require_absolute, unreadable},
     terminal::{
         json_help,
         output::{Output, line},
@@ -186,7 +186,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
     allocator::reuse_restore_buffers();
     let mut session = args.read.open(output).await?;
-    session.cautions.has_destination = true;
+    session.cautions.next_step = NextStep::RepeatElsewhere;
     let done = Box::pin(restore(&session, &args, &target, output)).await;
     session.close(done).await
 }

@@ -13,7 +13,7 @@ use node_session::{
     keys::clones,
     lookup::choose,
     options::args::DataArgs,
-    selection::{self, Reporter},
+    selection::{self, NextStep, Reporter},
     settings::units,
     terminal::{
         json_help,
@@ -144,12 +144,14 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     let lifetime_ms = u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX);
     let expires = UnixMillis(session.env().clock.now().0.saturating_add(lifetime_ms));
     let path = args.source.path.clone().unwrap_or_else(|| "/".into());
+    let mut cautions = Reporter::new(output, String::new());
+    cautions.next_step = NextStep::Repeat;
     let made = async {
         let all = session.client.snapshots().await?;
         clones::warn(&session.client).await;
         let scope = Scope::of(&all).with_filter(filter.clone());
         let snapshot = match select(&mut session.client, &scope, &args.source, None).await {
-            Ok(selection) => Reporter::new(output, String::new()).accept(selection, &args.source.snapshot),
+            Ok(selection) => cautions.accept(selection, &args.source.snapshot),
             Err(error) => return Err(selection::explain(error, &mut session.client, &filter).await),
         };
         let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: args.follow, expires };

@@ -112,8 +112,9 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     ];
     // The first page of a snapshot stands for all of it, also for sources that it has lost.
     let focus = (!address.path.is_empty()).then_some(&*path);
+    let is_first_page = address.snapshot.is_empty() && focus.is_none() && listed.can_be_latest();
     render(&FolderPage {
-        frame: state.frame_of(&id, focus).await?,
+        frame: if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? },
         name: display::name(&path),
         crumbs: display::crumbs(&id, &path),
         address: here,

@@ -210,6 +210,8 @@ impl Locations {
         } else if falls_back && !storage.copies().is_empty() {
             Arc::new(FallbackObjects::new(self, storage, primary, commit_key(snapshot), damaged.clone()))
         } else {
+            // This job's findings are about the primary, even if an earlier job has turned to a copy.
+            self.outage.clear();
             Arc::new(primary)
         };
         Ok(Context { damaged, ..Context::new(&self.env, objects, Arc::new(keys)) })

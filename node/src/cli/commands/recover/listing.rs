@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
-use actors_client::{KitReader, Reader as _, Recovery, snapshots, snapshots::ListedSnapshot};
-use control::snapshots::{SnapshotFilter, in_time_order};
+use actors_client::{
+    KitReader, Reader as _, Recovery, snapshots,
+    snapshots::{ListedSnapshot, Scope},
+};
+use control::snapshots::{Caution, SnapshotFilter, SnapshotRef, in_time_order};
 use env::Env;
 use node_host::{
     human,
     text::{safe, safe_path},
 };
-use node_session::terminal::output::Output;
+use node_session::{selection::Wording, terminal::output::Output};
 use protocol::replicated::SnapshotRecord;
 use repo::RepoError;
 
@@ -30,9 +33,10 @@ pub async fn show(env: &Env, recovery: &Recovery, output: Output) {
         listed
     };
     let reason = match tokio::time::timeout(TIMEOUT, listed).await {
-        Ok(Ok(listed)) => {
+        Ok(Ok((listed, cautions))) => {
             let lines: Vec<String> = listed.iter().map(line).collect();
             output.note(&format!("Its newest snapshots (the audit log records this reading):\n{}", lines.join("\n")));
+            cautions.iter().for_each(|caution| output.note(&format!("Warning: {}", Wording::of(caution).text)));
             return;
         }
         Ok(Err(error)) => error.full_message(),
@@ -41,12 +45,16 @@ pub async fn show(env: &Env, recovery: &Recovery, output: Output) {
     output.note(&format!("Note: its snapshots cannot be listed before the takeover: {}", safe(&reason)));
 }
 
-async fn newest(reader: &mut KitReader) -> Result<Vec<ListedSnapshot>, RepoError> {
+/// The newest snapshots, and the cautions of the last one.
+async fn newest(reader: &mut KitReader) -> Result<(Vec<ListedSnapshot>, Vec<Caution>), RepoError> {
     let all = reader.snapshots().await?;
     let complete = in_time_order(all.iter().filter(|snapshot| snapshot.commit.complete));
     let older = complete.len().saturating_sub(LISTED_MAX);
     let newest: Vec<SnapshotRecord> = complete.into_iter().skip(older).cloned().collect();
-    snapshots::list(reader, &newest, &[], &SnapshotFilter::default()).await
+    let listed = snapshots::list(reader, &newest, &[], &SnapshotFilter::default()).await?;
+
+    let latest = Box::pin(snapshots::select(reader, &Scope::of(&all), &SnapshotRef::Latest.into(), None)).await;
+    Ok((listed, latest.map(|selection| selection.cautions).unwrap_or_default()))
 }
 
 fn line(listed: &ListedSnapshot) -> String {
