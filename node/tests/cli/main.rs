@@ -10,6 +10,7 @@ mod alone;
 mod attest;
 mod bad_input;
 mod browser;
+mod cautions;
 mod client_state;
 mod clocks;
 mod cloned;

@@ -36,16 +36,19 @@ const SPARSE_EXTENTS: u64 = 40;
 pub struct Mounted {
     child: Child,
     point: PathBuf,
+    /// The object that it printed when it was ready.
+    pub report: serde_json::Value,
 }
 
 impl Mounted {
     pub fn start(mut command: Command, point: PathBuf) -> Self {
         fs::create_dir_all(&point).unwrap();
         let child = command.arg(&point).arg("--json").stdout(Stdio::piped()).spawn().unwrap();
-        let mut mounted = Self { child, point };
+        let mut mounted = Self { child, point, report: Default::default() };
         let mut line = String::new();
         BufReader::new(mounted.child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         assert!(line.contains(r#""ok":true"#), "{line}");
+        mounted.report = serde_json::from_str(&line).unwrap();
         mounted
     }
 
@@ -55,7 +58,7 @@ impl Mounted {
     }
 
     /// Returns the exit code, after checking that the mount is gone.
-    fn stop(mut self, signal: Signal) -> Option<i32> {
+    pub fn stop(mut self, signal: Signal) -> Option<i32> {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
         let code = self.child.wait().unwrap().code();
         assert_eq!(fs::read_dir(&self.point).unwrap().count(), 0);

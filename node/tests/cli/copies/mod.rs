@@ -21,13 +21,13 @@ use super::{
 };
 
 /// A cluster with the client `a`, and a second storage that is not a copy yet.
-struct Sites {
+pub struct Sites {
     far: Node,
-    fleet: Fleet,
+    pub fleet: Fleet,
 }
 
 impl Sites {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let fleet = Fleet::ready();
         fleet.enroll("a", &fleet.token(&[])).well();
         let config = fleet.path("far.toml");
@@ -48,12 +48,12 @@ impl Sites {
     }
 
     /// The address of the copy, followed by the option for its credential.
-    fn far_location(&self) -> String {
+    pub fn far_location(&self) -> String {
         let credential = self.fleet.file("far/objects/access/credentials");
         format!("{}/nuthatch/copy --credentials-file {credential}", self.far.said[0])
     }
 
-    fn copy(&self, line: &str) -> Done {
+    pub fn copy(&self, line: &str) -> Done {
         admin(&self.fleet, &format!("storage copy {line}"))
     }
 
