@@ -91,7 +91,7 @@ def main():
     options = arguments()
     for program in (options.bin, options.sim):
         if not program.exists():
-            sys.exit(f"lab: there is no {program}: build it first (cargo build --release; cargo build -p sim)")
+            sys.exit(f"lab: there is no {program}: build it first (cargo build --release -p node; cargo build -p sim)")
     inside = os.environ.get(INSIDE)
     sys.exit(in_namespaces() if inside is None else 0 if lab(options, Path(inside)) else 1)
 
