@@ -36,9 +36,8 @@ pub fn a_clock_that_was_wrong_for_a_moment_is_undone() {
 
     // Only for as long as it takes one machine to join.
     let config = fleet.path("orchestrator.toml");
-    super::fleet::stay(&config, &fleet.orchestrator.said[0].clone());
     fleet.orchestrator.kill();
-    fleet.orchestrator = Node::start_at(&config, &["listening on ", "code "], AHEAD).expect("libfaketime is installed");
+    fleet.orchestrator = Node::start_at(&config, &["listening on ", "code "], AHEAD);
     fleet.enroll("meanwhile", &lasting).well();
     let status = fleet.operator(&["cluster", "status"]);
     status.fails(1, "retry", &["clocks must be right"]);

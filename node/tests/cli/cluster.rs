@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{
     agent::polls,
-    fleet::{Done, Fleet, Node, nuthatch, put, run, stay},
+    fleet::{Done, Fleet, Node, nuthatch, put, run},
 };
 
 /// A fleet whose cluster has several orchestrators.
@@ -43,7 +43,6 @@ impl Cluster {
         let data = self.fleet.path(name);
         put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
         let node = Node::start(&config, &["listening on ", "code "]);
-        stay(&config, &node.said[0]);
         let named = format!("{name}={}#{}", node.said[0], node.said[1]);
         self.nodes.push((name.to_owned(), node));
         named
@@ -83,7 +82,7 @@ impl Cluster {
     /// Starts a node that was stopped, with a clock that is off by so much.
     pub fn again_at(&mut self, name: &str, off: &str) {
         let config = self.fleet.path(&format!("{name}.toml"));
-        let node = Node::start_at(&config, &["listening on ", "code "], off).expect("libfaketime is installed");
+        let node = Node::start_at(&config, &["listening on ", "code "], off);
         self.nodes.push((name.to_owned(), node));
     }
 
@@ -94,7 +93,6 @@ impl Cluster {
         let data = self.fleet.path(name);
         put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
         let node = Node::start(&config, &["listening on ", "code "]);
-        stay(&config, &node.said[0]);
         let address = node.said[0].clone();
         self.nodes.push((name.to_owned(), node));
         address

@@ -13,7 +13,8 @@ use protocol::replicated::cluster_version;
 
 use super::{
     agent::eventually,
-    fleet::{Done, FAKETIME, Fleet, Node, nuthatch, put, run, stay},
+    fleet::{Done, FAKETIME, Fleet, Node, nuthatch, put, run},
+    host::split_line,
     shared::number,
     trees::{assert_same_content, copy_tree, put_noise, restored_path},
 };
@@ -82,7 +83,6 @@ impl Site {
         let mut site = Self { fleet, server, client, days: 0, purged: Vec::new(), kept: Vec::new() };
         site.start_orchestrator();
         let [address, code] = [0, 1].map(|line| &site.fleet.orchestrator.said[line]);
-        stay(&site.fleet.path("orchestrator.toml"), address);
         site.admin(&format!("cluster init --name test --orchestrator a={address}#{code} --passphrase-file passphrase"))
             .well();
         site.admin(&format!("storage add main --endpoint {} {BUCKET}", site.fleet.storage.said[0])).well();
@@ -113,17 +113,17 @@ impl Site {
     }
 
     fn admin(&self, line: &str) -> Done {
-        run(self.command(&self.server).args(line.split(' ')).args(["--json", "--home", "home"]))
+        run(self.command(&self.server).args(split_line(line)).args(["--json", "--home", "home"]))
     }
 
     fn client(&self, line: &str) -> Done {
-        run(self.command(&self.client).args(line.split(' ')).args(["--json", "--data-dir", "a"]))
+        run(self.command(&self.client).args(split_line(line)).args(["--json", "--data-dir", "a"]))
     }
 
     /// A command of the client's program that has only the kit and the storage's credential.
     fn by_kit(&self, line: &str) -> Done {
         let line = format!("{line} --json --kit-file kit --from-storage {} {BUCKET}", self.fleet.storage.said[0]);
-        run(self.command(&self.client).env("HOME", "/nowhere").args(line.split(' ')))
+        run(self.command(&self.client).env("HOME", "/nowhere").args(split_line(&line)))
     }
 
     fn start_orchestrator(&mut self) {

@@ -48,7 +48,7 @@ fn encrypted_keys_require_their_passphrase() {
     run(&mut fleet.client_command("a", &create)).fails(1, "internal", &[FILE, COMMAND]);
     with(FILE, &file("two"), &create).fails(1, "internal", &["wrong passphrase for client"]);
     with(COMMAND, "exit 3", &create).fails(1, "internal", &[COMMAND, "3"]);
-    with(COMMAND, &format!("cat {}", file("one")), &create).well();
+    with(COMMAND, &format!("cat {:?}", file("one")), &create).well();
 
     // One that runs has them.
     let config = fleet.path("client.toml");

@@ -1,7 +1,9 @@
 //! The test fixture: one orchestrator, a storage and any clients that a test needs, in the test's own directory.
 
 use std::{
+    fs::Permissions,
     io::Write as _,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -10,7 +12,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use testkit::Process;
 
-use super::trees::{assert_same_content, restored_path};
+use super::{
+    host::{isolated, reserve_port},
+    trees::{assert_same_content, restored_path},
+};
 
 /// The usual paths of libfaketime.
 pub const FAKETIME: [&str; 2] =
@@ -58,25 +63,7 @@ impl Done {
 /// The program that was built, or the one that `NUTHATCH_TEST_PROGRAM` names, such as an earlier release.
 pub fn nuthatch() -> Command {
     let program = std::env::var_os("NUTHATCH_TEST_PROGRAM");
-    let mut command = Command::new(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_nuthatch").into()));
-    for name in [
-        "NUTHATCH_HOME",
-        "NUTHATCH_DATA_DIR",
-        "NUTHATCH_LOG",
-        "NUTHATCH_SOCKET",
-        "NUTHATCH_PASSPHRASE_FILE",
-        "NUTHATCH_PASSPHRASE_COMMAND",
-        "AWS_ACCESS_KEY_ID",
-        "AWS_SECRET_ACCESS_KEY",
-        "AWS_SESSION_TOKEN",
-        "AWS_PROFILE",
-        "AWS_DEFAULT_PROFILE",
-        "AWS_SHARED_CREDENTIALS_FILE",
-    ] {
-        command.env_remove(name);
-    }
-    command.env("NUTHATCH_TEST_WEAK_KDF", "1").stdin(Stdio::null());
-    command
+    isolated(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_nuthatch").into()))
 }
 
 pub fn run(command: &mut Command) -> Done {
@@ -101,16 +88,17 @@ impl Node {
         Self::start_as(nuthatch(), config, words)
     }
 
-    /// Starts a node whose clock is off by so much (`+10d`). None on a machine that has no libfaketime.
-    pub fn start_at(config: &Path, words: &[&str], off: &str) -> Option<Self> {
-        let faketime = FAKETIME.iter().find(|path| Path::new(path).exists())?;
+    /// Starts a node whose clock is off by so much (`+10d`). It needs libfaketime.
+    pub fn start_at(config: &Path, words: &[&str], off: &str) -> Self {
+        let faketime = FAKETIME.iter().find(|path| Path::new(path).exists()).expect("libfaketime is installed");
         let mut program = nuthatch();
         program.env("LD_PRELOAD", faketime).env("FAKETIME", off).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        Some(Self::start_as(program, config, words))
+        Self::start_as(program, config, words)
     }
 
     /// The same with a program that was prepared.
     pub fn start_as(mut program: Command, config: &Path, words: &[&str]) -> Self {
+        pin_port(config);
         let (child, said) = Process::start_node(program.args(["node", "run"]), config, words).unwrap();
         Self { child, said }
     }
@@ -169,7 +157,6 @@ impl Fleet {
         );
         let orchestrator = Node::start(&at("orchestrator.toml"), &["listening on ", "code "]);
         let storage = Node::start(&at("storage.toml"), &["serving "]);
-        stay(&at("storage.toml"), storage.said[0].trim_start_matches("http://"));
         Self { orchestrator, storage, dir }
     }
 
@@ -301,15 +288,22 @@ impl Fleet {
     }
 }
 
-/// Writes `address` into a node's configuration, so that restarts keep it.
-pub fn stay(config: &Path, address: &str) {
-    let text = std::fs::OpenOptions::new().read(true).open(config).and_then(std::io::read_to_string).unwrap();
-    put(config, &text.replacen("127.0.0.1:0", address, 1));
+/// Replaces port 0 in a node's configuration by a reserved port, so that restarts keep the address.
+fn pin_port(config: &Path) {
+    const ANY_PORT: &str = "\nlisten = \"127.0.0.1:0\"";
+    let text = std::fs::read_to_string(config).unwrap();
+    if text.contains(ANY_PORT) {
+        put(config, &text.replacen(ANY_PORT, &format!("\nlisten = \"127.0.0.1:{}\"", reserve_port()), 1));
+    }
 }
 
-/// Makes a file as any program would.
+/// Writes a file, and creates its directory. A new file gets mode 644, whatever the umask is.
 pub fn put(path: &Path, text: &str) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-    let mut file = std::fs::OpenOptions::new().create(true).truncate(true).write(true).open(path).unwrap();
+    let is_new = !path.exists();
+    let mut file = std::fs::File::create(path).unwrap();
+    if is_new {
+        file.set_permissions(Permissions::from_mode(0o644)).unwrap();
+    }
     file.write_all(text.as_bytes()).unwrap();
 }

@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 use super::{
     fleet::{Done, Fleet, Node, nuthatch, put, run},
+    host::split_line,
     trees::paths_below,
 };
 
@@ -52,7 +53,7 @@ impl Sample {
 
     /// Runs a command in the sample's directory.
     fn run(&self, line: &str) -> Done {
-        run(nuthatch().current_dir(&self.dir).args(line.split(' ')).arg("--json"))
+        run(nuthatch().current_dir(&self.dir).args(split_line(line)).arg("--json"))
     }
 
     fn start_storage(&self, listen: &str) -> Node {

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{
     agent::eventually,
-    fleet::{Done, Fleet, Node, put, stay},
+    fleet::{Done, Fleet, Node, put},
     kits::{by_kit, keep},
     people::key_of,
     rebuild::{keep_ledger_backups, ledger_backups},
@@ -149,7 +149,6 @@ fn imports_keep_their_mark_through_a_rebuild_and_expire_only_once_accepted() {
     fleet.orchestrator.kill();
     fs::remove_dir_all(fleet.path("orchestrator")).unwrap();
     keep_ledger_backups(&fleet, &early);
-    stay(&fleet.path("orchestrator.toml"), &fleet.orchestrator.said[0]);
     fleet.orchestrator = Node::start(&fleet.path("orchestrator.toml"), &["listening on ", "code "]);
     let node = format!("a={}#{}", fleet.orchestrator.said[0], fleet.orchestrator.said[1]);
     let access = fleet.file("access");

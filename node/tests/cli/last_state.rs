@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use self::model::{Machine, Model, Tree, histories};
 use super::{
     fleet::{Fleet, put},
+    host::split_line,
     kits::words,
     recovery::recover,
     shared::plant,
@@ -150,8 +151,8 @@ fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files() {
     assert!(!desk.recovered().contains_key(Path::new("home/videos")));
     let mut notes = done["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
     let advice = notes.find_map(|note| note.split_once("To get them: nuthatch ")).unwrap().1;
-    let command = advice.replace("DIRECTORY", &desk.fleet.file("older"));
-    crate::fleet::run(crate::fleet::nuthatch().args(command.split(' ')).arg("--json")).well();
+    let command = advice.replace('\'', "").replace("DIRECTORY", &desk.fleet.file("older"));
+    crate::fleet::run(crate::fleet::nuthatch().args(split_line(&command)).arg("--json")).well();
     desk.fleet.assert_restored("source", "older");
 }
 

@@ -140,7 +140,10 @@ fn a_warning_that_cannot_be_written_stops_nothing() {
     let fleet = Fleet::ready();
     let path = fleet.path("token");
     // A token file that others can read causes a warning.
-    put(&path, &fleet.token(&[]));
+    put(&path, &fleet.token(&["--uses", "2"]));
+    let warned = fleet.client("b", &["enroll", "--name", "b", "--token-file", &fleet.file("token")]);
+    assert!(warned.stderr.contains("chmod 600"), "{warned:?}");
+
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let mut token = fleet.client_command("c", &["enroll", "--json"]);
     run(token.arg("--token-file").arg(&path).stderr(full)).well();

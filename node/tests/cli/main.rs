@@ -37,6 +37,7 @@ mod fs_snapshots;
 mod health;
 mod helpdesk;
 mod holds;
+mod host;
 mod hostile;
 mod imports;
 mod interrupted;

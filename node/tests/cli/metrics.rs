@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     agent::eventually,
-    fleet::{Fleet, Node, put, run, stay},
+    fleet::{Fleet, Node, put, run},
     shared::number,
 };
 
@@ -31,7 +31,6 @@ pub fn scrape(url: &str) -> String {
 /// Restarts the orchestrator with metrics, whose address is then the third thing that it has said.
 pub fn serve_metrics(fleet: &mut Fleet) {
     let config = fleet.path("orchestrator.toml");
-    stay(&config, &fleet.orchestrator.said[0]);
     put(&config, &(fs::read_to_string(&config).unwrap() + "metrics_listen = \"127.0.0.1:0\"\n"));
     fleet.orchestrator.kill();
     fleet.orchestrator = Node::start(&config, &["listening on ", "code ", "metrics "]);

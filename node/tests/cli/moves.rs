@@ -27,7 +27,7 @@ fn wait_at(cluster: &Cluster, addresses: &[(&str, &str)]) {
 fn back_up(cluster: &Cluster, content: &str) -> Done {
     let source = cluster.fleet.path("source/file");
     put(&source, content);
-    cluster.fleet.client("c", &["snapshot", "create", source.to_str().unwrap(), "--retry-for", "1s"])
+    cluster.fleet.client("c", &["snapshot", "create", source.to_str().unwrap(), "--retry-for", "2m"])
 }
 
 #[test]
@@ -58,7 +58,8 @@ pub fn all_move_at_once_and_one_new_address_is_enough() {
 
     ALL.iter().for_each(|name| cluster.stop(name));
     let addresses = ALL.map(|name| cluster.relocate(name));
-    back_up(&cluster, "second\n").fails(1, "retry", &["none of 3", "nuthatch reconnect HOST:PORT"]);
+    let unreachable = cluster.fleet.client("c", &["backup", &cluster.fleet.file("source/file"), "--retry-for", "1s"]);
+    unreachable.fails(1, "retry", &["none of 3", "nuthatch reconnect HOST:PORT"]);
     let status = cluster.fleet.operator(&["cluster", "status"]);
     status.fails(1, "retry", &["none of 3", "nuthatch cluster reconnect HOST:PORT"]);
 

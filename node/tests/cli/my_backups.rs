@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{Read as _, Write as _},
-    os::unix::net::UnixStream,
+    os::{fd::AsRawFd as _, unix::net::UnixStream},
     process::{Command, Stdio},
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     thread,
@@ -24,6 +24,7 @@ use super::{
     web::send,
 };
 
+/// The path of a socket has at most 107 bytes, so it is relative to the fleet's directory.
 pub const SOCKET: &str = "run/agent.sock";
 
 /// A fleet with the enrolled machine `c`, which backs up only when it is asked to.
@@ -37,7 +38,7 @@ pub fn start_agent(fleet: &Fleet, socket: &str) -> Node {
     let config = fleet.path("c.toml");
     put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n[client]\nrefresh = \"1s\"\n", fleet.path("c")));
     let mut program = nuthatch();
-    program.env("NUTHATCH_SOCKET", fleet.path(socket));
+    program.current_dir(&fleet.dir).env("NUTHATCH_SOCKET", socket);
     Node::start_as(program, &config, &["client "])
 }
 
@@ -47,7 +48,7 @@ pub fn user_command(fleet: &Fleet, args: &[&str]) -> Command {
     let mut command = nuthatch();
     command.args(args).env_remove("XDG_CONFIG_HOME").env_remove("XDG_DATA_HOME");
     command.env("HOME", fleet.path("ada")).env("PATH", fleet.path("actions"));
-    command.env("NUTHATCH_SOCKET", fleet.path(SOCKET));
+    command.current_dir(&fleet.dir).env("NUTHATCH_SOCKET", SOCKET);
     command
 }
 
@@ -184,7 +185,8 @@ fn flood_on_the_socket_does_not_disturb_a_backup() {
     let files = rustix::process::Rlimit { current: Some(200), maximum: Some(200) };
     let pid = rustix::process::Pid::from_raw(agent.id().try_into().unwrap());
     rustix::process::prlimit(pid, rustix::process::Resource::Nofile, files).unwrap();
-    let connect = || UnixStream::connect(fleet.path(SOCKET)).unwrap();
+    let directory = fs::File::open(&fleet.dir).unwrap();
+    let connect = || UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd())).unwrap();
 
     let is_answered = |stream: &mut UnixStream| {
         stream.write_all(&frame(&Request::Hello)).is_ok() && stream.read_exact(&mut [0; 5]).is_ok()

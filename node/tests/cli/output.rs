@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, ffi::OsStr, fs::File, os::unix::ffi::OsStrExt a
 
 use serde_json::Value;
 
-use super::fleet::{Fleet, nuthatch, put, run};
+use super::{
+    fleet::{Fleet, nuthatch, put, run},
+    host::split_line,
+};
 
 fn backed_up() -> Fleet {
     let fleet = Fleet::ready();
@@ -27,7 +30,7 @@ fn a_failed_write_is_an_error_and_a_closed_pipe_is_not() {
         "--help",
     ] {
         let mut command = nuthatch();
-        command.args(line.split(' ')).current_dir(fleet.dir.path());
+        command.args(split_line(line)).current_dir(fleet.dir.path());
         command.env("NUTHATCH_HOME", fleet.path("home")).env("NUTHATCH_DATA_DIR", fleet.path("a"));
         let done = run(command.stdout(File::options().write(true).open("/dev/full").unwrap()));
         assert!(done.code == 1 && done.stderr.contains("cannot write to standard output"), "{line}: {done:?}");

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{
     agent::eventually,
-    fleet::{Fleet, Node, put, stay},
+    fleet::{Fleet, Node, put},
 };
 
 /// Makes a directory with a key for somebody.
@@ -61,7 +61,6 @@ fn each_role_has_only_its_permissions_and_sees_no_secret() {
 fn people_are_served_at_an_address_of_their_own_and_clients_where_they_were() {
     let mut fleet = Fleet::waiting();
     let config = fleet.path("orchestrator.toml");
-    stay(&config, &fleet.orchestrator.said[0]);
     let public = std::fs::read_to_string(&config).unwrap();
     let restart = |fleet: &mut Fleet, admin_listen: &str| {
         fleet.orchestrator.kill();

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     fleet::{Done, Fleet, nuthatch, put, run},
+    host::split_line,
     people::key_of,
     web::Web,
 };
@@ -43,7 +44,7 @@ fn fleet_with_two_storages() -> Fleet {
 fn admin(fleet: &Fleet, line: &str) -> Done {
     let mut command = nuthatch();
     command.current_dir(fleet.dir.path()).env("VISUAL", "cp edited");
-    run(command.args(line.split_whitespace()).args(["--home", &fleet.file("home")]))
+    run(command.args(split_line(line)).args(["--home", &fleet.file("home")]))
 }
 
 fn has_all_effects(text: &str, verb: &str) -> bool {
@@ -149,6 +150,6 @@ fn predicted_refusals_happen_and_the_new_kit_restores_the_newest_file() {
     let printed = printed.split_once("</pre>").unwrap().0.replace("\\\n", " ");
     let filled = printed.replace("DIRECTORY", &fleet.file("back")).replace("CREDENTIAL", &fleet.file("credential"));
     let words: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("<li>")?.strip_suffix("</li>")).collect();
-    fleet.typing("replacement", &Vec::from_iter(filled.split_whitespace()), &words.join(" ")).well();
+    fleet.typing("replacement", &split_line(&filled), &words.join(" ")).well();
     fleet.assert_restored("source", "back");
 }

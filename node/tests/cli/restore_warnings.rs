@@ -11,7 +11,7 @@ use testkit::Process;
 
 use super::{
     agent::eventually,
-    fleet::{Fleet, Node, nuthatch, put, stay},
+    fleet::{Fleet, Node, nuthatch, put},
     kits::{by_kit, keep},
     retention::admin,
     shared::{plant, published, two_clients},
@@ -125,7 +125,6 @@ fn machine_sees_its_holds_until_an_admin_releases_them() {
 fn latest_of_a_kit_is_the_backup_after_a_rollback_of_the_orchestrator() {
     let mut fleet = fleet();
     let config = fleet.path("orchestrator.toml");
-    stay(&config, &fleet.orchestrator.said[0]);
     put(&fleet.path("source/file"), "before the image");
     let mut made = vec![back_up(&fleet)];
     fleet.orchestrator.kill();

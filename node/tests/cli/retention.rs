@@ -8,6 +8,7 @@ use super::{
     agent::{eventually, polls},
     cluster::Cluster,
     fleet::{Done, Fleet, put},
+    host::split_line,
     kits::{by_kit, keep},
     people::key_of,
     rebuild::{NAMES, keep_ledger_backups, ledger_backups, rebuild},
@@ -18,7 +19,7 @@ const MIB: u64 = 1 << 20;
 
 /// A command of the admin, given as one line.
 pub fn admin(fleet: &Fleet, line: &str) -> Done {
-    fleet.operator(&line.split(' ').collect::<Vec<_>>())
+    fleet.operator(&split_line(line))
 }
 
 /// Backs up 1 MiB that never changes and 2 MiB that depend on `seed`. Returns the snapshot's id.
@@ -196,7 +197,7 @@ fn an_owner_forgets_and_undeletes_only_on_the_own_machine() {
     two_clients(&fleet);
     let [own, other] = ["a", "b"].map(|client| back_up(&fleet, client, 1));
     admin(&fleet, &format!("person add owner {} --role owner --client a", key_of(&fleet, "owner"))).well();
-    let owner = |line: String| fleet.admin("owner", &line.split(' ').collect::<Vec<_>>());
+    let owner = |line: String| fleet.admin("owner", &split_line(&line));
     assert_ne!(owner(format!("snapshot forget --client b {other} --yes")).code, 0);
     owner(format!("snapshot forget --client a {own} --now --yes")).fails(1, "denied", &["only an admin"]);
     assert_ne!(owner("storage prune --now".into()).code, 0);

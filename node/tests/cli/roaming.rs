@@ -11,6 +11,7 @@ use serde_json::json;
 use super::{
     agent::eventually,
     fleet::{Done, Node, nuthatch, put, run},
+    host::{setup_ports, split_line},
     shared::plant,
     trees::assert_same_content,
 };
@@ -22,7 +23,7 @@ fn command(site: &Path, line: &str) -> Done {
 
 fn prepare(site: &Path, line: &str) -> std::process::Command {
     let mut command = nuthatch();
-    command.args(line.split(' ')).arg("--json").current_dir(site);
+    command.args(split_line(line)).arg("--json").current_dir(site);
     command.env("NUTHATCH_HOME", site.join("home")).env("NUTHATCH_DATA_DIR", site.join("client"));
     command
 }
@@ -32,7 +33,7 @@ fn server_and_client(site: &Path, host: &str) -> (Node, String) {
     put(&site.join("pass"), "correct horse battery staple\n");
     let source = site.join("source");
     plant(&source, 1, 1);
-    let flags = format!("--no-service --address {host} --port 0 --storage-port 0 --passphrase-file pass");
+    let flags = format!("--no-service --address {host} {} --passphrase-file pass", setup_ports());
     let made = command(site, &format!("setup --dir disk {flags} --source {}", source.display())).well();
     let server = Node::start(&site.join("home/server.toml"), &["serving "]);
     put(&site.join("token"), made["token"].as_str().unwrap());
@@ -49,10 +50,7 @@ fn an_unreachable_proxy_is_bypassed_and_a_refusing_one_is_named() {
     let _server = server_and_client(site, "127.0.0.2");
     let with_proxy = |proxy: &str, line: &str| {
         let mut command = prepare(site, line);
-        run(command
-            .env("HTTPS_PROXY", format!("http://ada:secret@{proxy}"))
-            .env_remove("NO_PROXY")
-            .env_remove("no_proxy"))
+        run(command.env("HTTPS_PROXY", format!("http://ada:secret@{proxy}")))
     };
 
     with_proxy("127.0.0.1:1", "snapshot create").well();
@@ -108,7 +106,7 @@ fn one_forwarded_tcp_port_serves_clients_and_obeys_admin_listen() {
     let command = |line: &str| command(site, line);
     put(&site.join("pass"), "correct horse battery staple\n");
     plant(&source, 1, 1);
-    let flags = "--no-service --address 127.0.0.1 --port 0 --storage-port 0 --passphrase-file pass";
+    let flags = format!("--no-service --address 127.0.0.1 {} --passphrase-file pass", setup_ports());
     let made = command(&format!("setup --dir disk {flags} --source {}", source.display())).well();
     let local = made["address"].as_str().unwrap();
     let mut server = Node::start(&config, &["serving "]);

@@ -13,12 +13,17 @@ use tempfile::TempDir;
 use super::{
     agent::polls,
     fleet::{Done, Node, nuthatch, put, run},
+    host::{reserve_port, setup_ports, split_line},
     shared::{number, plant},
     trees::assert_same_content,
 };
 
 /// A directory that stands for a server and one client.
-struct Site(TempDir);
+struct Site {
+    dir: TempDir,
+    /// The port options, which a repeated `setup` must not change.
+    ports: String,
+}
 
 /// A process that is killed at the end of the test.
 struct Running(Child);
@@ -32,20 +37,20 @@ impl Drop for Running {
 
 impl Site {
     fn new() -> Self {
-        let site = Self(tempfile::tempdir().unwrap());
+        let site = Self { dir: tempfile::tempdir().unwrap(), ports: setup_ports() };
         put(&site.path("passphrase"), "correct horse battery staple\n");
         plant(&site.path("source"), 1, 1);
         site
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// A command, given as one line, that runs in the site's directory.
     fn command(&self, line: &str) -> Command {
         let mut command = nuthatch();
-        command.args(line.split(' ')).current_dir(self.0.path());
+        command.args(split_line(line)).current_dir(self.dir.path());
         command.env("NUTHATCH_HOME", self.path("home")).env("NUTHATCH_DATA_DIR", self.path("client"));
         command
     }
@@ -55,7 +60,7 @@ impl Site {
     }
 
     fn setup(&self, storage: &str) -> Command {
-        let flags = "--no-service --address 127.0.0.1 --port 0 --storage-port 0 --passphrase-file passphrase";
+        let flags = format!("--no-service --address 127.0.0.1 {} --passphrase-file passphrase", self.ports);
         let mut command = self.command(&format!("setup {storage} {flags} --source"));
         command.arg(self.path("source"));
         command
@@ -64,7 +69,7 @@ impl Site {
     /// Starts the server that a setup has left, and enrolls the client.
     fn join(&self, made: &Value) -> Node {
         let mut server = nuthatch();
-        server.current_dir(self.0.path());
+        server.current_dir(self.dir.path());
         let first = if made["storage"].as_str().unwrap().starts_with('/') { "serving " } else { "listening on " };
         let server = Node::start_as(server, &self.path("home/server.toml"), &[first]);
         put(&self.path("token"), made["token"].as_str().unwrap());
@@ -125,7 +130,7 @@ fn setup_continues_after_a_failure_and_refuses_what_it_did_not_begin() {
     setup("http://127.0.0.1:1/bucket --credentials-file key").fails(1, "retry", &["again to continue"]);
     put(&site.path("disk/photo.jpg"), "not ours\n");
     // The sources of the first attempt still apply.
-    let made = site.run("setup --dir disk --storage-port 0").well();
+    let made = site.run(&format!("setup --dir disk --storage-port {}", reserve_port())).well();
     assert_eq!(made["storage"], site.path("disk/nuthatch").to_str().unwrap());
     setup("--dir other").fails(1, "invalid", &["another storage"]);
     let server = site.join(&made);
@@ -181,7 +186,10 @@ fn an_off_site_copy_by_rclone_restores_with_only_the_kit() {
     site.run("snapshot create").well();
     for arguments in ["--include /*/*/client/**", "--exclude /*/*/client/**"] {
         let mut rclone = Command::new("rclone");
-        rclone.args(["copy", "disk/nuthatch/buckets", "offsite"]).args(arguments.split(' ')).current_dir(site.0.path());
+        rclone
+            .args(["copy", "disk/nuthatch/buckets", "offsite"])
+            .args(arguments.split(' '))
+            .current_dir(site.dir.path());
         assert_eq!(run(&mut rclone).code, 0);
     }
     drop(server);
@@ -197,7 +205,7 @@ fn real_server(site: &Site) -> String {
 }
 
 fn unique_name(site: &Site) -> String {
-    format!("setup-{}", &blake3::hash(site.0.path().as_os_str().as_encoded_bytes()).to_hex()[..16])
+    format!("setup-{}", &blake3::hash(site.dir.path().as_os_str().as_encoded_bytes()).to_hex()[..16])
 }
 
 #[test]

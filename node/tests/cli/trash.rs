@@ -124,6 +124,7 @@ async fn empty_trash_previews_and_then_frees_while_the_storage_runs() {
 }
 
 #[tokio::test]
+#[ignore = "needs libfaketime"]
 async fn trash_expires_by_running_time_and_not_by_the_wall_clock() {
     let mut fleet = Fleet::waiting();
     let store = built_in(&fleet);
@@ -137,7 +138,7 @@ async fn trash_expires_by_running_time_and_not_by_the_wall_clock() {
         node.signal(Signal::TERM);
         assert_eq!(node.wait(), Some(0));
     };
-    stop(Node::start_at(&config, &["serving "], "+400d").unwrap_or_else(|| Node::start(&config, &["serving "])));
+    stop(Node::start_at(&config, &["serving "], "+400d"));
     assert_eq!(objects_in_trash(&fleet), 1);
     assert!(clock.exists());
     for (days, expected) in [(14, 1), (15, 0)] {

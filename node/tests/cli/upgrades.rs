@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::{
     agent::eventually,
     fleet::{Fleet, Node, nuthatch, put, run},
+    host::isolated,
     shared::number,
 };
 
@@ -75,7 +76,7 @@ impl Rollout {
         let data = self.fleet.path("a");
         put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\n{settings}"));
         self.resident = None;
-        self.resident = Some(Node::start_as(Command::new(self.fleet.path("bin/nuthatch")), &config, &["client "]));
+        self.resident = Some(Node::start_as(isolated(self.fleet.path("bin/nuthatch")), &config, &["client "]));
     }
 
     fn served(&self, version: &str) -> PathBuf {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{
     agent::{eventually, polls_every},
     fleet::{Done, Fleet, Node, nuthatch, run},
+    host::split_line,
     metrics::{scrape, serve_metrics},
     my_backups::{SOCKET, start_agent, user_command},
     trees::put_noise,
@@ -79,7 +80,7 @@ const STATES: [State; 9] = [
 ];
 
 fn set(fleet: &Fleet, changes: &str) {
-    fleet.set("cluster", &Vec::from_iter(changes.split(' ')));
+    fleet.set("cluster", &split_line(changes));
 }
 
 fn write_and_back_up(fleet: &Fleet, seed: u8) {

@@ -43,7 +43,9 @@ impl Reply {
 
 /// Sends one request with a form as its body.
 pub fn send(socket: &str, request: &str, headers: &[(&str, &str)], body: &str) -> Reply {
-    let mut text = format!("{request} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
+    let (method, target) = request.split_once(' ').unwrap();
+    let target = target.replace(' ', "%20");
+    let mut text = format!("{method} {target} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
     text.extend(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
     text += &format!("content-type: application/x-www-form-urlencoded\r\n\r\n{body}");
     let mut stream = TcpStream::connect(socket).unwrap();

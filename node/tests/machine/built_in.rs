@@ -6,13 +6,17 @@ use conformance::{Raw as _, body, hash, with_header};
 use env::{Storages as _, store::StoreError};
 use node_host::SystemClock;
 use node_s3::server::{StorageActor, StorageArguments, StorageMessage, StorageSettings};
-use protocol::record::{Storage, StorageCredential};
+use protocol::{
+    limits::STORAGE_CONNECTIONS_MAX,
+    record::{Storage, StorageCredential},
+};
 use ractor::{Actor as _, ActorRef, SpawnErr};
 use rustix::fs::{CWD, FileType, Mode};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpSocket, TcpStream},
+    sync::Mutex,
     task::JoinHandle,
 };
 
@@ -22,6 +26,9 @@ use crate::{
 };
 
 const BUCKET: &str = "backups";
+
+/// Tests that open hundreds of sockets take turns, because a process often has only 1,024 descriptors.
+static MANY_SOCKETS: Mutex<()> = Mutex::const_new(());
 
 pub struct Running {
     actor: ActorRef<StorageMessage>,
@@ -123,6 +130,7 @@ async fn rclone_lists_its_objects() {
 /// A read of a bad sector can hang for a minute, while the client retries.
 #[tokio::test]
 async fn an_object_that_hangs_holds_up_no_other() {
+    let _turn = MANY_SOCKETS.lock().await;
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let store = storages().store(&running.storage, &credential()).unwrap();
@@ -130,7 +138,8 @@ async fn an_object_that_hangs_holds_up_no_other() {
     let stuck = directory.path().join("buckets").join(BUCKET).join("fleet/one/stuck=");
     rustix::fs::mknodat(CWD, &stuck, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();
     let mut hanging = tokio::task::JoinSet::new();
-    for _ in 0..8 * std::thread::available_parallelism().unwrap().get() {
+    // The storage refuses further reads of one object from twice this number on.
+    for _ in 0..STORAGE_CONNECTIONS_MAX / 4 {
         let store = store.clone();
         hanging.spawn(async move { store.get("stuck", 10).await });
     }
@@ -246,6 +255,7 @@ async fn stopping_ends_all_connections() {
 
 #[tokio::test]
 async fn idle_connections_do_not_block_other_clients() {
+    let _turn = MANY_SOCKETS.lock().await;
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let mut idle = Vec::new();
@@ -283,6 +293,7 @@ async fn ask(stream: &mut TcpStream, path: &str, status: &str) -> io::Result<()>
 /// The peer that holds the connections once had a valid ticket.
 #[tokio::test]
 async fn formerly_authorized_connections_do_not_block_other_clients() {
+    let _turn = MANY_SOCKETS.lock().await;
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let store = storages().store(&running.storage, &credential()).unwrap();

@@ -130,7 +130,7 @@ fn only_regular_files_are_opened() {
     write(&files, &file, b"x", &attributes(Kind::File, 0o600, &files));
     files.symlink(OsStr::new("file"), &link).unwrap();
     rustix::fs::mknodat(CWD, &fifo, FileType::Fifo, Mode::RUSR, 0).unwrap();
-    let _socket = std::os::unix::net::UnixListener::bind(root.join("socket")).unwrap();
+    rustix::fs::mknodat(CWD, root.join("socket"), FileType::Socket, Mode::RUSR, 0).unwrap();
     // A pipe without a writer would keep a careless reader waiting for ever.
     for path in [&link, &fifo, &root, &root.join("socket"), Path::new("/dev/null")] {
         assert_eq!(files.open(path).err().unwrap().kind(), ErrorKind::InvalidInput, "{}", path.display());

@@ -121,9 +121,14 @@ impl LocalStream for Stream {
 mod tests {
     use super::*;
 
+    /// The path of a socket has at most 107 bytes, which `TMPDIR` alone may exceed.
+    fn short_directory() -> tempfile::TempDir {
+        tempfile::tempdir_in("/tmp").unwrap()
+    }
+
     #[tokio::test]
     async fn second_agent_is_refused_and_a_dead_agents_socket_is_replaced() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = short_directory();
         let address = directory.path().join("run/agent.sock");
         let first = listen(&address).unwrap();
         assert_eq!(listen(&address).err().unwrap().kind(), io::ErrorKind::AddrInUse);
@@ -138,7 +143,7 @@ mod tests {
 
     #[tokio::test]
     async fn file_at_the_address_is_kept() {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = short_directory();
         let address = directory.path().join("notes");
         fs::File::create(&address).unwrap();
         assert!(listen(&address).is_err());

@@ -1,12 +1,10 @@
 //! The fleet page as a service, over HTTPS and on a phone's screen.
 
-use std::net::TcpListener;
-
 use super::{Demo, chromium::Browser, open_tab, order_a_backup};
-use crate::{fleet::put, web_service::serve};
+use crate::{fleet::put, host::reserve_port, web_service::serve};
 
 pub(super) fn sign_in_on_a_phone(browser: &mut Browser, demo: &Demo) {
-    let socket = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let socket = format!("127.0.0.1:{}", reserve_port());
     let [directory, password] = ["web", "password"].map(|name| demo.work.join(name).to_str().unwrap().to_owned());
     put(password.as_ref(), "correct horse");
     let url = format!("https://{socket}");

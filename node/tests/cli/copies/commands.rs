@@ -5,7 +5,10 @@ use std::fs;
 use serde_json::json;
 
 use super::{Sites, files};
-use crate::fleet::{put, run};
+use crate::{
+    fleet::{put, run},
+    host::reserve_port,
+};
 
 #[test]
 fn unsuitable_locations_are_refused() {
@@ -74,7 +77,8 @@ fn a_disk_is_updated_while_it_is_mounted_and_restores_with_the_kit() {
     let usb = sites.fleet.file("usb");
     sites.back_up(1);
     fs::create_dir(&usb).unwrap();
-    let add = |name: &str| sites.copy(&format!("add {name} --dir {usb} --any-dir --no-service --port 0"));
+    let add =
+        |name: &str| sites.copy(&format!("add {name} --dir {usb} --any-dir --no-service --port {}", reserve_port()));
     add("usb").well();
     add("twice").fails(1, "invalid", &["already in use as \"usb\""]);
     assert_eq!(run(&mut fleet.client_command("a", &["key", "export", "--output", &fleet.file("kit")])).code, 0);

@@ -14,7 +14,8 @@ use std::fs;
 use serde_json::Value;
 
 use super::{
-    fleet::{Done, Fleet, Node, put, stay},
+    fleet::{Done, Fleet, Node, put},
+    host::split_line,
     retention::admin,
     shared::{plant, published},
     trees::files_below as files,
@@ -34,7 +35,6 @@ impl Sites {
         let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
         put(&config, &format!("data_dir = {:?}\nroles = [\"storage\"]\n{storage}", fleet.path("far")));
         let far = Node::start(&config, &["serving "]);
-        stay(&config, far.said[0].trim_start_matches("http://"));
         Self { far, fleet }
     }
 
@@ -71,7 +71,7 @@ impl Sites {
         let fleet = &self.fleet;
         let target = self.fleet.file("target");
         ["target", "a/cache"].iter().for_each(|stale| _ = fs::remove_dir_all(fleet.path(stale)));
-        let args: Vec<&str> = ["restore", "latest", &target].into_iter().chain(options.split_whitespace()).collect();
+        let args: Vec<&str> = ["restore", "latest", &target].into_iter().chain(split_line(options)).collect();
         let done = fleet.client("a", &args);
         done.well();
         plant(&fleet.path("source"), 1, seed);

@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::{Sites, files};
 use crate::{
     agent::eventually,
-    fleet::{Done, FAKETIME, Node, nuthatch, run, stay},
+    fleet::{Done, FAKETIME, Node, nuthatch, run},
+    host::split_line,
 };
 
 /// The program with a clock that is three days ahead.
@@ -31,14 +32,13 @@ fn a_copy_that_is_days_old_counts_as_just_promoted() {
     let directory = fleet.dir.path().to_owned();
     let start = |config: &str, words: &[&str]| Node::start_as(days_later(), &directory.join(config), words);
     let command = |line: &str, option: &str, name: &str| -> Done {
-        run(days_later().args(line.split(' ')).args(["--json", option]).arg(directory.join(name)))
+        run(days_later().args(split_line(line)).args(["--json", option]).arg(directory.join(name)))
     };
     let copy = |line: &str| command(&format!("storage copy {line}"), "--home", "home").well();
     let states = || -> Vec<Value> {
         let listed = command("snapshot list", "--data-dir", "a").json();
         listed["snapshots"].as_array().into_iter().flatten().map(|snapshot| snapshot["state"].clone()).collect()
     };
-    stay(&fleet.path("orchestrator.toml"), &fleet.orchestrator.said[0]);
     *far = start("far.toml", &["serving "]);
     fleet.orchestrator = start("orchestrator.toml", &["listening on ", "code "]);
 

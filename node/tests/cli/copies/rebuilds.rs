@@ -7,20 +7,20 @@ use serde_json::json;
 use super::{Sites, files};
 use crate::{
     agent::eventually,
-    fleet::{Done, Node, put, stay},
+    fleet::{Done, Node, put},
+    host::split_line,
     retention::admin,
 };
 
 impl Sites {
     fn rebuild(&self, options: &str) -> Done {
         let line = format!("cluster rebuild {options}");
-        self.fleet.rooted(&line.split(' ').collect::<Vec<_>>())
+        self.fleet.rooted(&split_line(&line))
     }
 
     /// Stops the orchestrator, so that it can be started again at its address.
     fn stop_orchestrator(&mut self) {
         self.fleet.orchestrator.kill();
-        stay(&self.fleet.path("orchestrator.toml"), &self.fleet.orchestrator.said[0]);
     }
 
     fn start_orchestrator(&mut self, words: &[&str]) {
@@ -44,7 +44,6 @@ fn a_rebuild_is_rehearsed_and_then_refuses_the_older_copy() {
     let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
     put(&config, &format!("data_dir = {:?}\nroles = [\"storage\"]\n{storage}", sites.fleet.path("near")));
     let mut near = Node::start(&config, &["serving "]);
-    stay(&config, near.said[0].trim_start_matches("http://"));
     let credential = sites.fleet.file("near/objects/access/credentials");
     let near_location = format!("{}/nuthatch/copy --credentials-file {credential}", near.said[0]);
     sites.copy(&format!("add near --endpoint {near_location}")).well();

@@ -6,7 +6,8 @@ use serde_json::json;
 
 use super::{Sites, files};
 use crate::{
-    fleet::{Node, put, stay},
+    fleet::{Node, put},
+    host::split_line,
     retention::admin,
     shared::{objects, published},
 };
@@ -73,14 +74,13 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
     let config = sites.fleet.path("new.toml");
     let address = sites.fleet.orchestrator.said[0].clone();
     let data_dir = sites.fleet.path("new");
-    put(&config, &format!("data_dir = {data_dir:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
-    stay(&config, &address);
+    put(&config, &format!("data_dir = {data_dir:?}\nroles = [\"orchestrator\"]\nlisten = \"{address}\"\n"));
     sites.fleet.orchestrator = Node::start(&config, &["listening on ", "code "]);
     let fleet = &sites.fleet;
     let code = &sites.fleet.orchestrator.said[1];
     let rebuild =
         format!("cluster rebuild --yes --orchestrator b={address}#{code} --endpoint {}", sites.far_location());
-    let rebuilt = fleet.rooted(&rebuild.split(' ').collect::<Vec<_>>()).well();
+    let rebuilt = fleet.rooted(&split_line(&rebuild)).well();
     assert_eq!(json!([rebuilt["promoted"], rebuilt["absent"]]), json!(["far", [lost]]));
     assert_eq!(sites.copy("list").well()["copies"], json!([]), "the old primary is dropped");
 

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::Sites;
 use crate::{
     fleet::{nuthatch, put, run},
+    host::split_line,
     kits::keep,
 };
 
@@ -18,7 +19,7 @@ fn a_new_kit_names_the_copy_that_it_opens_only_after_the_next_round() {
     let list = || {
         let mut command = nuthatch();
         command.env("HOME", "/nowhere").args(["snapshot", "list", "--json", "--kit-file", &sites.fleet.file("kit")]);
-        run(command.arg("--from-storage").args(sites.far_location().split(' ')))
+        run(command.arg("--from-storage").args(split_line(&sites.far_location())))
     };
 
     assert_ne!(list().code, 0);

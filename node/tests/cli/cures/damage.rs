@@ -8,7 +8,7 @@ use std::{
 use super::{advice::Issue, cluster, enroll};
 use crate::{
     agent::eventually,
-    fleet::{Fleet, Node, put, stay},
+    fleet::{Fleet, Node, put},
     retention::admin,
     shared::{objects, plant, published},
     trees::files_below,
@@ -23,7 +23,6 @@ pub fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
     let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
     put(&config, &format!("data_dir = {:?}\nroles = [\"storage\"]\n{storage}", fleet.path("far")));
     let mut far = Node::start(&config, &["serving "]);
-    stay(&config, far.said[0].trim_start_matches("http://"));
     let credential = fleet.file("far/objects/access/credentials");
     let location = format!("{}/nuthatch/copy --credentials-file {credential}", far.said[0]);
     admin(&fleet, &format!("storage copy add far --endpoint {location}")).well();

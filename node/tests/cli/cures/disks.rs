@@ -5,6 +5,7 @@ use std::fs;
 use super::{advice::Advice, cluster, enroll};
 use crate::{
     fleet::{Fleet, run},
+    host::reserve_port,
     hostile::SmallDisk,
     shared::{plant, published},
 };
@@ -25,8 +26,9 @@ fn back_up(fleet: &Fleet) -> String {
 
 fn add_disk(fleet: &Fleet, name: &str, more: &[&str]) {
     let usb = fleet.file("usb");
+    let port = reserve_port().to_string();
     fleet
-        .operator(&[&["storage", "copy", "add", name, "--dir", &usb, "--no-service", "--port", "0"], more].concat())
+        .operator(&[&["storage", "copy", "add", name, "--dir", &usb, "--no-service", "--port", &port], more].concat())
         .well();
 }
 

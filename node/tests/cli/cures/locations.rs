@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{advice::Issue, cluster, enroll};
 use crate::{
     agent::eventually,
-    fleet::{Fleet, Node, put, stay},
+    fleet::{Fleet, Node, put},
     hostile::SmallDisk,
     providers::proxy::{Proxy, Quirk},
     shared::{plant, published},
@@ -38,9 +38,7 @@ pub fn start_far(fleet: &Fleet) -> Node {
     let address = fleet.storage.said[0].trim_start_matches("http://");
     put(&config, &primary.replace(&fleet.file("storage"), &fleet.file("far")).replace(address, "127.0.0.1:0"));
     put(&fleet.path("key"), "aws_access_key_id = the-access-key\naws_secret_access_key = the-secret-key\n");
-    let far = Node::start(&config, &["serving "]);
-    stay(&config, far.said[0].trim_start_matches("http://"));
-    far
+    Node::start(&config, &["serving "])
 }
 
 /// Adds the copy `far` at this server, and fills it.

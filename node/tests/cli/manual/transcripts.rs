@@ -9,7 +9,7 @@ use std::{
     fs::Permissions,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
 };
 
 use tempfile::TempDir;
@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use super::{markdown_files, read, root};
 use crate::{
     fleet::{Node, put},
+    host::isolated,
     trees::{assert_same_content, restored_path},
 };
 
@@ -195,17 +196,14 @@ impl Walk {
         let path = format!("{}:{}", program.display(), std::env::var("PATH").unwrap());
         let command = self.here(machine, command);
         let once = || {
-            let done = Command::new("sh")
+            let done = isolated("sh")
                 .args(["-c", &format!("exec 2>&1; {command}")])
                 .current_dir(&home)
                 .env("PATH", &path)
                 .env("HOME", &home)
                 .env("USER", "you")
                 .env_remove("XDG_CONFIG_HOME")
-                .env_remove("NUTHATCH_HOME")
-                .env_remove("NUTHATCH_LOG")
                 .env("NUTHATCH_DATA_DIR", home.join("data"))
-                .stdin(Stdio::null())
                 .output()
                 .unwrap();
             (done.status.success(), String::from_utf8(done.stdout).unwrap())

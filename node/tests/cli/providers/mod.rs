@@ -76,7 +76,7 @@ fn backup_prune_and_restore_work_with_all_quirks_at_once() {
 
     // Nothing listens at this address: only the HTTP proxy knows the way.
     let mut restore = restore_by_kit(&fleet, "http://127.0.0.2:1");
-    run(restore.env("HTTP_PROXY", &proxy.endpoint).env_remove("NO_PROXY").env_remove("no_proxy")).well();
+    run(restore.env("HTTP_PROXY", &proxy.endpoint)).well();
     fleet.assert_restored("source", "by-kit");
 }
 

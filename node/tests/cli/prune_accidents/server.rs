@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use crate::{
     agent::polls,
     fleet::{Done, Node, nuthatch, put, run},
+    host::{setup_ports, split_line},
     hostile::SmallDisk,
     shared::plant,
     trees::{assert_same_content, files_below},
@@ -35,7 +36,7 @@ impl Server {
     fn set_up(mut self) -> Self {
         put(&self.path("passphrase"), "correct horse battery staple\n");
         fs::create_dir(self.path("source")).unwrap();
-        let flags = "--no-service --address 127.0.0.1 --port 0 --storage-port 0 --passphrase-file passphrase";
+        let flags = format!("--no-service --address 127.0.0.1 {} --passphrase-file passphrase", setup_ports());
         let made = self.run(&format!("setup --dir disk {flags} --source {}", self.path("source").display())).well();
         put(&self.path("token"), made["token"].as_str().unwrap());
         self.start();
@@ -52,7 +53,7 @@ impl Server {
     /// Runs a command, given as one line, in the server's directory.
     pub fn run(&self, line: &str) -> Done {
         let mut command = nuthatch();
-        command.args(line.split(' ')).arg("--json").current_dir(self.dir.path());
+        command.args(split_line(line)).arg("--json").current_dir(self.dir.path());
         run(command.env("NUTHATCH_HOME", self.path("home")).env("NUTHATCH_DATA_DIR", self.path("a")))
     }
 

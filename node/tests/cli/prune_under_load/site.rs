@@ -17,7 +17,8 @@ use testkit::Process;
 use super::proxy::Proxy;
 use crate::{
     agent::polls_every,
-    fleet::{Done, Fleet, Node, nuthatch, put, run, stay},
+    fleet::{Done, Fleet, Node, nuthatch, put, run},
+    host::split_line,
     trash::open_store,
 };
 
@@ -58,11 +59,10 @@ impl Site {
             let data = site.fleet.path(name);
             put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));
             let node = site.start_orchestrator(name);
-            stay(&config, &node.said[0]);
             init += &format!(" --orchestrator {name}={}#{}", node.said[0], node.said[1]);
             site.orchestrators.push(node);
         }
-        site.fleet.rooted(&init.split(' ').collect::<Vec<_>>()).well();
+        site.fleet.rooted(&split_line(&init)).well();
         let mut add = site.admin_command(&format!("storage add main --json --endpoint {}", site.proxy.endpoint));
         run(site.with_bucket(&mut add)).well();
         site.admin("domain create laptops --storage main").well();
@@ -86,7 +86,7 @@ impl Site {
     /// A command of the admin, given as one line.
     pub fn admin_command(&self, line: &str) -> Command {
         let mut command = nuthatch();
-        command.args(line.split(' ')).arg("--home").arg(self.fleet.path("home"));
+        command.args(split_line(line)).arg("--home").arg(self.fleet.path("home"));
         command
     }
 
