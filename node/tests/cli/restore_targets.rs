@@ -238,6 +238,7 @@ fn a_user_restores_into_a_read_only_directory_and_through_an_own_link() {
 }
 
 #[test]
+#[ignore = "needs extended attributes and ACLs"]
 fn a_user_restores_a_read_only_file_with_an_acl_and_extended_attributes() {
     const ACL: &str = "system.posix_acl_access";
     let user = User::new();

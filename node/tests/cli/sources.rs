@@ -85,7 +85,7 @@ fn excluded_paths_are_not_backed_up() {
 }
 
 #[test]
-fn links_as_sources_holes_and_labels() {
+fn links_as_sources_and_holes() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let real = fleet.path("real");
@@ -101,7 +101,6 @@ fn links_as_sources_holes_and_labels() {
     let sparse = real.join("sparse");
     let file = fs::OpenOptions::new().create_new(true).write(true).open(&sparse).unwrap();
     file.set_len(100 << 30).unwrap();
-    rustix::fs::lsetxattr(&sparse, "user.label", b"kept", rustix::fs::XattrFlags::empty()).unwrap();
     // With slashes behind it a directory is itself.
     let made = fleet.client("c", &["snapshot", "create", &format!("{}//", real.display())]).well();
     assert_eq!(made["bytes_source"], (100u64 << 30) + 7);
@@ -110,9 +109,6 @@ fn links_as_sources_holes_and_labels() {
     fleet.client("c", &["restore", &format!("latest:{}", real.display()), target.to_str().unwrap()]).well();
     let restored = fs::metadata(target.join("sparse")).unwrap();
     assert_eq!((restored.len(), restored.blocks() < 100), (100 << 30, true));
-    let mut value = [0; 16];
-    let len = rustix::fs::lgetxattr(target.join("sparse"), "user.label", &mut value).unwrap();
-    assert_eq!(&value[..len], b"kept");
 }
 
 #[test]

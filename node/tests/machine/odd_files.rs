@@ -50,6 +50,7 @@ fn acl() -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs extended attributes and ACLs"]
 fn extended_attributes_and_acls_replace_those_that_are_there() {
     let (_directory, root, files) = tree();
     let file = root.join("file");
@@ -157,6 +158,16 @@ fn create_nodes(nodes: [(&str, Kind, u64); 2]) {
 
 #[test]
 fn paths_may_be_longer_than_the_kernel_takes() {
+    use_long_paths(&[]);
+}
+
+#[test]
+#[ignore = "needs extended attributes"]
+fn files_with_long_paths_have_extended_attributes() {
+    use_long_paths(&[xattr("user.depth", b"great")]);
+}
+
+fn use_long_paths(labels: &[Xattr]) {
     let (_directory, root, files) = tree();
     for len in [4000, 4095, 4096, 20_000] {
         let mut deep = root.clone();
@@ -167,7 +178,7 @@ fn paths_may_be_longer_than_the_kernel_takes() {
             files.create_dir(&deep).unwrap();
             made.push(deep.clone());
         }
-        everything_works_in(&files, &deep);
+        everything_works_in(&files, &deep, labels);
         made.iter().rev().for_each(|path| files.remove(path).unwrap());
         assert!(files.read_dir(&root).unwrap().is_empty());
     }
@@ -176,7 +187,7 @@ fn paths_may_be_longer_than_the_kernel_takes() {
     assert_eq!(files.metadata(&Path::new("/").join("n/".repeat(3000))).unwrap_err().kind(), ErrorKind::NotFound);
 }
 
-fn everything_works_in(files: &ByPath, deep: &Path) {
+fn everything_works_in(files: &ByPath, deep: &Path, labels: &[Xattr]) {
     let file = deep.join("file");
     let other = deep.join("other");
     let link = deep.join("link");
@@ -191,9 +202,11 @@ fn everything_works_in(files: &ByPath, deep: &Path) {
     files.set_attributes(&link, &attributes(Kind::Symlink, 0, &[])).unwrap();
     assert_eq!(files.read_link(&link).unwrap(), Path::new("file"));
     files.create_node(&deep.join("pipe"), Kind::Fifo, 0).unwrap();
-    let labels = [xattr("user.depth", b"great")];
-    files.set_attributes(&file, &attributes(Kind::File, 0o600, &labels)).unwrap();
-    assert_eq!(files.xattrs(&file).unwrap(), labels);
+    files.set_attributes(&file, &attributes(Kind::File, 0o600, labels)).unwrap();
+    let mut found = files.xattrs(&file).unwrap();
+    // SELinux labels every file.
+    found.retain(|xattr| xattr.name.0.starts_with(b"user."));
+    assert_eq!(found, labels);
     assert_eq!(files.metadata(&file).unwrap().links, 2);
     let mut names = files.read_dir(deep).unwrap();
     names.sort();

@@ -119,6 +119,7 @@ fn assert_backup_stores_almost_nothing(fleet: &Fleet) {
 }
 
 #[test]
+#[ignore = "needs GNU tar, extended attributes and ACLs"]
 fn archives_of_gnu_tar_restore_identically_and_deduplicate() {
     let fleet = enrolled();
     let runs = 30;
