@@ -3,17 +3,19 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, ChildStderr, Stdio},
     time::Duration,
 };
 
 use rustix::process::Signal;
+use testkit::Process;
 
 use super::{
-    agent::polls_every,
+    agent::{eventually, polls_every},
     cluster::Cluster,
     fleet::{Fleet, put},
+    shared::{number, objects},
     trees::{assert_identical, assert_same_content, files_below, noise, put_noise, restored_path},
 };
 
@@ -47,6 +49,29 @@ fn killed_backup_resumes() {
     let second = fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]).well();
     let new = second["bytes_new"].as_u64().unwrap();
     assert!(new <= total - known * PACK + PACK / 2, "{known} packs were there, and {new} bytes were stored again");
+    restores_as_it_was(&fleet, "c", &source);
+}
+
+#[test]
+#[ignore = "needs a minute"]
+fn throttled_backup_that_is_killed_has_stored_something() {
+    // The file would fit into one pack, whose upload would take two and a half minutes.
+    const LEN: usize = 15 * MIB;
+    let fleet = Fleet::ready().with_source(&["bandwidth=100kB"]);
+    fleet.enroll("c", &fleet.token(&[])).well();
+    let source = fleet.path("source");
+    put_noise(&source.join("film"), "film", LEN);
+
+    // Packs go one at a time, so the second shows that the client knows the outcome of the first.
+    let mut backup = Process(start(&fleet, "c", &source, &[]));
+    let has_data = |pack: &&PathBuf| fs::metadata(pack).unwrap().len() > MIB as u64 / 2;
+    eventually(|| objects(&fleet, "/pack/").iter().filter(has_data).count(), |count| *count >= 2);
+    backup.kill();
+    assert_eq!(snapshots(&fleet, "c"), 0);
+
+    fleet.set("cluster", &["bandwidth=none"]);
+    let resumed = fleet.back_up("c").well();
+    assert!(number(&resumed, "bytes_new") < (LEN - MIB / 2) as u64, "{resumed}");
     restores_as_it_was(&fleet, "c", &source);
 }
 
@@ -318,7 +343,7 @@ fn has(bytes: &[u8], wanted: &[u8]) -> bool {
 /// Packs of contents that are stored.
 fn packs(fleet: &Fleet) -> u64 {
     let objects = fleet.path("storage/objects");
-    let large = |path: &std::path::PathBuf| fs::metadata(path).is_ok_and(|found| found.len() >= PACK - (1 << 20));
+    let large = |path: &PathBuf| fs::metadata(path).is_ok_and(|found| found.len() >= PACK - (1 << 20));
     files_below(&objects).iter().filter(|path| path.to_string_lossy().contains("/pack/") && large(path)).count() as u64
 }
 

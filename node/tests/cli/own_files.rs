@@ -35,7 +35,7 @@ use super::{
     agent::eventually,
     fleet::{Done, Fleet, Node, nuthatch, put, run},
     mount::Mounted,
-    trees::noise,
+    trees::{copy_tree, noise},
 };
 
 const SOCKET: &str = "run/agent.sock";
@@ -274,6 +274,38 @@ fn speak_to_the_socket(machine: &Machine) {
     for (sealed, branch) in chunks.into_iter().zip([anns, bobs]) {
         assert!(node::open(&sealed.unwrap().0, &branch.node).is_err(), "the stored node is readable");
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn user_of_a_cloned_machine_cannot_read_a_namesakes_files() {
+    let mut machine = Machine::new();
+    machine.back_up();
+    machine.agent.kill();
+    copy_tree(&machine.fleet.path("c"), &machine.fleet.path("clone"));
+    machine.agent = start_agent(&machine.fleet);
+    let Machine { ann, fleet, .. } = &machine;
+
+    // On the clone, another person uses the account with Ann's name, number and home.
+    let diary = ann.file("diary");
+    put(diary.as_ref(), &thesis_of("a namesake"));
+    ann.give(diary.as_ref());
+    let foreign = fleet.client("clone", &["backup", &fleet.file("people")]).well();
+    let foreign = foreign["snapshot"].as_str().unwrap();
+    fs::remove_file(&diary).unwrap();
+
+    // The agent fills its catalog first. The machines then take turns, which reveals the clone without a new snapshot.
+    eventually(|| ann.run(&["snapshots"]), |done| done.code == 0);
+    let take_turns = || ["clone", "c"].map(|name| fleet.client(name, &["snapshots"]).stderr);
+    eventually(take_turns, |[_, warnings]| warnings.contains("keys are also in use on"));
+
+    assert_eq!(ann.listed(), ["ann", "ann/docs", "ann/docs/ann-thesis"]);
+    assert!(!ann.run(&["find", "diary"]).stdout.contains(&diary));
+    ann.run(&["restore", &format!("{foreign}:{diary}"), "stolen"]).fails(1, "not_found", &[]);
+    // The agent itself must refuse, whatever the user's program leaves out.
+    let excerpt: Option<OwnExcerpt> = ann.connect().call(FileRequest::Excerpt(foreign.parse().unwrap())).unwrap();
+    assert!(excerpt.is_none());
+    fleet.client("c", &["restore", &format!("{foreign}:{diary}"), &fleet.file("by-root")]).well();
 }
 
 /// Many containers let only root open `/dev/fuse`, so root is the user here. The agent treats it like any other.

@@ -7,7 +7,8 @@ use serde_json::json;
 use super::{
     fleet::{Done, Fleet, put},
     kits::{by_kit, keep, words},
-    shared::{number, plant},
+    shared::{number, objects, plant},
+    trees::restored_path,
 };
 
 /// A client `a` with a tag, a snapshot, and a kit in the file `kit`.
@@ -63,6 +64,34 @@ fn recovery_by_kit_locks_out_the_stolen_machine() {
     fleet.assert_restored("source", "back");
     let trail = fleet.operator(&["audit"]).well().to_string();
     assert_eq!(trail.matches("new keys").count(), 1, "{trail}");
+}
+
+#[test]
+fn recovery_to_a_second_destination_starts_afresh() {
+    let (fleet, kit) = at_work();
+    let chapter = fleet.file("source/thesis/chapter");
+    let recover_to = |destination: &str, more: &[&str]| {
+        recover(
+            &fleet,
+            "new",
+            &kit,
+            &[&["--to", &fleet.file(destination), "--first", &chapter, "--yes"], more].concat(),
+        )
+    };
+
+    // The first run finds its destination free and restores the urgent file, but cannot finish without the films.
+    let films = objects(&fleet, "/pack/").into_iter().max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap();
+    fs::rename(&films, fleet.path("aside")).unwrap();
+    let unfinished = recover_to("first", &[]);
+    assert!(unfinished.code != 0 && fleet.path("new/recovery").exists(), "{unfinished:?}");
+    fleet.assert_restored("source/thesis", "first");
+    fs::rename(fleet.path("aside"), &films).unwrap();
+
+    // The second destination is not free, and its file is not the one that was restored.
+    put(&restored_path(chapter.as_ref(), &fleet.path("second")), "another text\n");
+    recover_to("second", &[]).fails(1, "invalid", &["--overwrite"]);
+    recover_to("second", &["--overwrite", "if-changed"]).well();
+    fleet.assert_restored("source", "second");
 }
 
 #[test]

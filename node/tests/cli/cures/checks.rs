@@ -10,6 +10,7 @@ use crate::{
     agent::eventually,
     metrics::{scrape, serve_metrics},
     shared::{number, objects, plant},
+    trees::put_noise,
 };
 
 #[test]
@@ -50,4 +51,30 @@ pub fn scheduled_checks_state_what_they_read_and_find_a_flipped_bit() {
     fleet.operator(&["client", "revoke", "laptop", "--yes"]).well();
     assert_eq!(fleet.operator(&["order", "show", order["order"].as_str().unwrap()]).well(), order);
     assert_eq!(fleet.operator(&["client", "show", "laptop"]).well()["passed_checks"][0]["location"], "main");
+}
+
+#[test]
+fn successive_checks_cover_all_packs_across_restarts_of_the_agent() {
+    const PACKS: u8 = 4;
+    const UNIT: usize = 20_000;
+    let fleet = cluster();
+    enroll(&fleet, "laptop", &["schedule=manual"]);
+    // Each backup adds a pack of twice the size, so the units that a check reads have one bit for each of its packs.
+    for pack in 0..PACKS {
+        put_noise(&fleet.path(&format!("laptop-files/{pack}")), [pack], UNIT << pack);
+        fleet.client("laptop", &["backup"]).well();
+    }
+
+    // So small a share usually has no pack, and the check then reads the next one.
+    let check = |_| {
+        let _agent = fleet.start_agent("laptop");
+        fleet.operator(&["order", "verify", "client:laptop", "--read", "1%", "--wait", "2m"]).well();
+        let status = fleet.client("laptop", &["schedule", "status"]).well();
+        number(&status["passed_checks"][0], "bytes_read") / UNIT as u64
+    };
+    let checks: Vec<u64> = (0..PACKS).map(check).collect();
+
+    let all_packs = (1 << PACKS) - 1;
+    assert!(!checks.contains(&all_packs), "a check has read more than its share: {checks:?}");
+    assert_eq!(checks.iter().fold(0, |read, packs| read | packs), all_packs, "{checks:?}");
 }

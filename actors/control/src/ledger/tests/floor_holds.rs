@@ -113,6 +113,19 @@ fn a_hold_on_replaced_data_outlasts_its_comparisons_and_a_rebuild_until_it_is_re
 }
 
 #[test]
+fn a_release_does_not_end_a_later_hold_after_records_are_dropped() {
+    let mut series = Series::calm();
+    assert_eq!(series.replace(0..90).back_up(3), [3]);
+    series.machine.release();
+    assert_eq!(series.replace(0..90).back_up(1), [6]);
+
+    assert_eq!(weeks(&mut series, 7), [6]);
+    let summary = series.machine.ledger.summary(&client(0), &repository(1), &series_id(1)).unwrap();
+    assert!(summary.through > 7, "the hold does not come from the summary: {summary:?}");
+    assert!(series.kept().contains(&6));
+}
+
+#[test]
 fn a_hold_from_a_summary_ends_when_its_data_is_back() {
     let mut series = Series::calm();
     let clean = series.files.clone();
