@@ -6,7 +6,10 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -38,6 +41,8 @@ const ORCHESTRATOR_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct OwnFiles {
     env: Env,
     open: Arc<Mutex<Option<OpenCatalog>>>,
+    /// Whether the catalog was refreshed after a clone of this machine had been detected.
+    knows_clone: AtomicBool,
     turns: Semaphore,
     tasks: Tasks,
 }
@@ -50,7 +55,13 @@ struct OpenCatalog {
 
 impl OwnFiles {
     pub fn new(env: Env) -> Self {
-        Self { env, open: Arc::default(), turns: Semaphore::new(limits::LOCAL_READS_MAX), tasks: Tasks::new() }
+        Self {
+            env,
+            open: Arc::default(),
+            knows_clone: AtomicBool::new(false),
+            turns: Semaphore::new(limits::LOCAL_READS_MAX),
+            tasks: Tasks::new(),
+        }
     }
 
     /// Returns the frame that answers a request.
@@ -73,6 +84,9 @@ impl OwnFiles {
 
     async fn read(&self, user: &LocalUser, request: FileRequest) -> Result<Vec<u8>, RepoError> {
         let catalog = self.catalog()?;
+        if matches!(request, FileRequest::Snapshots | FileRequest::Excerpt(_)) {
+            self.follow_clone_detection(&catalog).await?;
+        }
         Ok(match request {
             FileRequest::Snapshots => success(&list(&catalog).await?),
             FileRequest::Excerpt(id) => success(&excerpt(&catalog, user, id).await?),
@@ -84,6 +98,16 @@ impl OwnFiles {
             }
             FileRequest::Chunks { source, ids } => success(&self.chunks(&*view(&catalog, source).await?, &ids).await?),
         })
+    }
+
+    /// Refreshes the catalog once a clone is detected, because an earlier listing takes its snapshots for our own.
+    async fn follow_clone_detection(&self, catalog: &Catalog) -> Result<(), RepoError> {
+        let is_shared = catalog.reader().await?.is_shared();
+        if is_shared != self.knows_clone.load(Ordering::Acquire) {
+            catalog.refresh().await?;
+            self.knows_clone.store(is_shared, Ordering::Release);
+        }
+        Ok(())
     }
 
     async fn chunks(&self, view: &View, ids: &[ChunkId]) -> Result<Chunks, RepoError> {
