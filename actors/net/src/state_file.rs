@@ -123,7 +123,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
     {
         let guard = self.lock(env).await?;
         let read = self.read_with_retries(env).await;
-        let is_lost = read.is_err();
+        let is_lost = read.as_ref().is_err_and(is_damage);
         let mut value = read.unwrap_or_else(|failure| self.respond(&*env.disk, &failure)).unwrap_or_default();
 
         let before = codec::encode(&value);

@@ -72,7 +72,7 @@ pub fn finish(problems: &Problems, what: &str, output: Output) -> Exit {
     }
     output.note(&format!("\n{} {what}:", human::counted(problems.count, "file")));
     for problem in problems.named.iter().take(PROBLEMS_PRINTED_MAX) {
-        output.note(&safe(&format!("  {}: {}", safe_path(&problem.path), problem.reason)));
+        output.note_verbatim(&safe(&format!("  {}: {}", safe_path(&problem.path), problem.reason)));
     }
     if problems.count > PROBLEMS_PRINTED_MAX as u64 {
         output.note(&format!(

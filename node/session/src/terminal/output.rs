@@ -123,7 +123,11 @@ impl Output {
 
     /// A remark on the result: a line on stderr, or with `--json` an item of `notes`.
     pub fn note(&self, text: &str) {
-        let text = &advice::render(text);
+        self.note_verbatim(&advice::render(text));
+    }
+
+    /// A note that lists a user's file. Its name stays as it is, even if it looks like an advised command.
+    pub fn note_verbatim(&self, text: &str) {
         let mut stdout = Stdout::lock();
         if self.json && stdout.notes.len() < NOTES_MAX {
             stdout.notes.push(text.trim().into());

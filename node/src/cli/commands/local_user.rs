@@ -73,7 +73,7 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusRepo
     let report = StatusReport {
         resident: status.is_scheduled,
         connected: status.is_connected,
-        late: verdict.machine.grade == Grade::Late,
+        late: status.is_late(now) || verdict.machine.grade == Grade::Late,
         concern: local_users::Concern::of(&status).map(|concern| concern.kind().to_string()),
         last_complete_ms: status.last_complete.map(|at| at.0),
         running: status.running.map(Into::into),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actors_net::{Link, listings};
 use control::{
+    advice::sentences,
     health::verdict::{Assessment, MachineVerdict},
     local_users::Concern,
 };
@@ -28,6 +29,8 @@ const SLOW_INTERVAL_SECS: u64 = 10;
 const SAVE_INTERVAL_SECS: u64 = 60;
 /// The longest time for which a status waits for the orchestrators.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The same while the agent is not connected. It still asks, because a revoked machine learns that from the refusal.
+const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The orchestrators' answer.
 #[derive(Clone)]
@@ -61,14 +64,16 @@ struct State {
 }
 
 impl Inquiry {
-    /// The newest answer. The orchestrators are asked, unless they are out of reach or have just been asked.
+    /// The newest answer. The orchestrators are asked, unless they have just been asked.
     pub async fn answer(&self, env: &Env, link: &Link) -> Answer {
         let pause = |secs| env.clock.now()..env.clock.now().plus_secs(secs);
         let mut state = self.state.lock().await;
-        if link.report().connected.is_some() && !state.pause.contains(&env.clock.now()) {
+        if !state.pause.contains(&env.clock.now()) {
             // This also counts an inquiry that is dropped with its connection.
-            state.pause = pause(SLOW_INTERVAL_SECS);
-            if let Some(answer) = inquire(env, link).await {
+            let is_connected = link.report().connected.is_some();
+            state.pause = pause(if is_connected { SLOW_INTERVAL_SECS } else { INTERVAL_SECS });
+            let timeout = if is_connected { TIMEOUT } else { DISCONNECTED_TIMEOUT };
+            if let Some(answer) = inquire_within(env, link, timeout).await {
                 if answer.assessment.as_ref().is_some_and(|assessment| assessment.health.is_some()) {
                     state.pause = pause(INTERVAL_SECS);
                 }
@@ -85,10 +90,14 @@ impl Inquiry {
 
 /// Asks the orchestrators, and saves their answer. Returns `None` if there is none in time.
 pub(super) async fn inquire(env: &Env, link: &Link) -> Option<Answer> {
+    inquire_within(env, link, TIMEOUT).await
+}
+
+async fn inquire_within(env: &Env, link: &Link, timeout: Duration) -> Option<Answer> {
     let answered = tokio::select! {
         biased;
         answered = Box::pin(ask(env, link)) => answered,
-        () = env.clock.sleep(TIMEOUT) => return None,
+        () = env.clock.sleep(timeout) => return None,
     };
     let (assessment, concern) =
         answered.inspect_err(|failure| tracing::debug!(%failure, "cannot learn this machine's health")).ok()?;
@@ -101,6 +110,10 @@ pub(super) async fn inquire(env: &Env, link: &Link) -> Option<Answer> {
 async fn ask(env: &Env, link: &Link) -> Result<(Assessment, Option<Concern>), Failure> {
     let health = match link.call(wire::ListClients { after: None }).await {
         Ok(page) => page.items.first().and_then(ClientStatus::health),
+        Err(failure) if sentences::lockout(&failure.message).is_some() => {
+            let known = Answer::load(env);
+            return Ok((Assessment::locked_out(env.clock.now(), known.assessment), known.concern));
+        }
         // Releases up to 0.4.0 refuse this call from a client.
         Err(failure) if failure.code == Code::Denied => None,
         Err(failure) => return Err(failure),

@@ -5,14 +5,18 @@
 
 use protocol::{
     local::Status,
-    replicated::{HealthIssue, IssueKind, Run},
+    replicated::{HealthIssue, IssueKind, Run, Severity},
     time::UnixMillis,
     wire::Health,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{BEFORE_CHANGE, Grade, LastGood, MachineVerdict, Tone};
-use crate::{health::table::describe, local_users::Concern, run_outcome::RunOutcome};
+use crate::{
+    health::table::{describe, new_issue},
+    local_users::Concern,
+    run_outcome::RunOutcome,
+};
 
 /// The age up to which an assessment is current. It outlasts the pause between two inquiries and their timeout.
 const CURRENT_SECS: u64 = 20;
@@ -51,6 +55,15 @@ impl Assessment {
         let report = health.as_mut().and_then(|health| health.report.take());
         let reported_backup = report.and_then(|(_, report)| report.backup).map(|run| run.at);
         Self { at, health, reported_backup }
+    }
+
+    /// Records that the orchestrators refuse the machine's keys, so that every backup fails.
+    pub fn locked_out(at: UnixMillis, last: Option<Self>) -> Self {
+        let reported_backup = last.as_ref().and_then(|last| last.reported_backup);
+        let mut health = last.and_then(|last| last.health).unwrap_or_default();
+        health.issues.retain(|issue| issue.kind != IssueKind::Failing);
+        health.issues.push(critical(IssueKind::Failing));
+        Self { at, health: Some(health), reported_backup }
     }
 }
 
@@ -155,15 +168,15 @@ impl LocalVerdict {
         };
 
         let mut health = assessment.as_ref().and_then(|it| it.health.clone()).unwrap_or_default();
-        add_later_runs(&mut health, assessment.as_ref(), status);
+        add_later_runs(&mut health, assessment.as_ref(), status, now);
+        // Releases up to 0.4.0 do not give the reason of a hold, which may be ransomware.
+        if assessment.is_none_or(|it| it.health.is_none()) && Concern::of(status) == Some(Concern::Held) {
+            health.issues.push(critical(IssueKind::Held));
+        }
         if knowledge != Knowledge::Current {
             add_own_findings(&mut health, status, now);
         }
-        let mut machine = MachineVerdict::of(&health);
-        // Releases up to 0.4.0 do not give the reason of a hold, which may be ransomware.
-        if assessment.is_none_or(|it| it.health.is_none()) && Concern::of(status) == Some(Concern::Held) {
-            machine.last_good = LastGood::BeforeChange(None);
-        }
+        let machine = MachineVerdict::of(&health);
 
         let has_limit = health.overdue_secs.is_some() || status.late_from.is_some();
         let is_old = !has_limit && health.newest.is_some_and(|at| at.plus_secs(OLD_AFTER_SECS) < now);
@@ -195,10 +208,11 @@ impl LocalVerdict {
 }
 
 /// Applies the runs of which the orchestrators did not know when they answered.
-fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: &Status) {
+fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: &Status, now: UnixMillis) {
     let answered_at = assessment.filter(|it| it.health.is_some()).map(|it| it.at);
     let reported_backup = assessment.and_then(|it| it.reported_backup);
-    if status.last_complete > answered_at {
+    // A backup that is dated in the future ran under a wrong clock, and may be older than the answer.
+    if status.last_complete.filter(|at| *at <= now) > answered_at {
         remove_issues_that_a_backup_ends(health);
     }
     if status.last_complete > reported_backup {
@@ -230,8 +244,11 @@ fn issue_of_run(run: Run) -> Option<IssueKind> {
 /// Adds an issue with its usual severity, unless the orchestrators have found it too.
 fn add(health: &mut Health, kind: Option<IssueKind>) {
     let Some(kind) = kind.filter(|kind| health.issues.iter().all(|issue| issue.kind != *kind)) else { return };
-    let severity = describe(kind.clone()).severity;
-    health.issues.push(HealthIssue { kind, severity, text: String::new(), advice: String::new() });
+    health.issues.push(new_issue(kind, "", ""));
+}
+
+fn critical(kind: IssueKind) -> HealthIssue {
+    HealthIssue { severity: Severity::Critical, ..new_issue(kind, "", "") }
 }
 
 fn remove_issues_that_a_backup_ends(health: &mut Health) {

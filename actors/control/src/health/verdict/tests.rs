@@ -87,6 +87,21 @@ fn offline_machine_updates_the_last_answer_with_its_runs_and_the_time() {
 }
 
 #[test]
+fn backup_under_a_clock_that_was_ahead_ends_no_issue() {
+    let status = Status { last_complete: Some(NOW.plus_secs(DAY)), ..assessed(health(IssueKind::Quota, Critical)) };
+    assert!(LocalVerdict::of(&status, NOW).machine.is_blocked);
+}
+
+#[test]
+fn machine_whose_keys_are_refused_is_not_protected() {
+    let mut status = unassessed();
+    status.more.set(Assessment::EXTENSION, &Assessment::locked_out(NOW, Some(Assessment::new(NOW, Some(good())))));
+    let verdict = LocalVerdict::of(&status, NOW);
+    assert_eq!(verdict.headline, Headline::Unprotected);
+    assert!(verdict.machine.is_blocked && !verdict.machine.is_protected);
+}
+
+#[test]
 fn older_agents_and_orchestrators_still_warn_but_do_not_confirm() {
     let mut of_old_orchestrator = unassessed();
     of_old_orchestrator.more.set(Assessment::EXTENSION, &Assessment::new(NOW, None));
@@ -97,6 +112,7 @@ fn older_agents_and_orchestrators_still_warn_but_do_not_confirm() {
             let verdict = LocalVerdict::of(&status, NOW).machine;
             assert_eq!(verdict.issues, [concern.kind()]);
             assert_eq!(verdict.last_good.time().is_none(), concern == Concern::Held);
+            assert_eq!(verdict.is_protected, concern == Concern::CheckFailed);
         }
     }
     assert_eq!(LocalVerdict::of(&Status::default(), NOW).headline, Headline::NotYet);
