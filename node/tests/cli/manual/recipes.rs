@@ -50,6 +50,7 @@ const RECIPES: [(&str, &str); 6] = [
 /// Starts the storage of the off-site copy, with the same credential as the primary's.
 fn offsite_storage(walk: &Walk) -> Node {
     let primary = read(&walk.home("store").join("storage.toml"));
+    let primary = primary.replace(walk.storage.said[0].trim_start_matches("http://"), "127.0.0.1:0");
     let data_dir = |name: &str| format!("data_dir = {:?}", walk.home(name));
     let config = walk.home("offsite").join("storage.toml");
     put(&config, &primary.replace(&data_dir("store"), &data_dir("offsite")).replace("\"backups\"", "\"offsite\""));

@@ -292,7 +292,8 @@ mod tests {
             }
             let failing = [client("a", Some(NOW), Some((kind.name(), Severity::Critical)))];
             let page = overview(&failing, Some(&ClusterHealth::default()));
-            let badge = format!("badge critical\">{}<", crate::fleet::widgets::label(kind.name()));
+            let word = if kind == IssueKind::NoKit { "no recovery kit" } else { kind.name() };
+            let badge = format!("badge critical\">{}<", crate::fleet::widgets::label(word));
             assert!(page.tone == "critical" && page.render().unwrap().contains(&badge), "{kind}");
         }
     }
