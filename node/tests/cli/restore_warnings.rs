@@ -11,7 +11,7 @@ use testkit::Process;
 
 use super::{
     agent::eventually,
-    fleet::{Fleet, Node, nuthatch, put},
+    fleet::{Fleet, Node, nuthatch, put, run},
     kits::{by_kit, keep},
     retention::admin,
     shared::{plant, published, two_clients},
@@ -97,6 +97,31 @@ fn latest_from_storage_names_the_snapshot_before_replaced_data() {
     let restored = by_kit(&fleet, &["restore", "latest", &fleet.file("out")]).well();
     assert_eq!(restored["larger_snapshots"], json!([good]));
     assert!(restored["notes"].to_string().contains("ransomware"), "{restored}");
+}
+
+#[test]
+fn advice_leads_past_files_that_were_encrypted_and_then_deleted() {
+    let fleet = fleet();
+    admin(&fleet, "policy set cluster keep_last=5").well();
+    let back_up_noise = |seed: u8| {
+        (0..24).for_each(|number| put_noise(&fleet.path(&format!("source/f{number}")), [seed, number], 10_000));
+        back_up(&fleet)
+    };
+    let [_, good, encrypted] = [1, 1, 2].map(back_up_noise);
+    fs::remove_dir_all(fleet.path("source")).unwrap();
+    put(&fleet.path("source/note"), "note");
+    back_up(&fleet);
+
+    admin(&fleet, "snapshot retention a").well();
+    let cautions = || fleet.client("a", &["snapshot", "show", "latest"]).well()["cautions"].as_array().unwrap().clone();
+    for caution in eventually(cautions, |cautions| cautions.len() == 2) {
+        let is_doubted = caution["message"].as_str().unwrap().contains("may already be encrypted");
+        assert_eq!(is_doubted, caution["alternative"] == encrypted, "{caution}");
+    }
+    for args in [["find", "f7"], ["versions", &fleet.file("source/f7")]] {
+        let done = run(nuthatch().args(args).env("NUTHATCH_DATA_DIR", fleet.path("a")));
+        assert!(done.stderr.contains(&format!("nuthatch restore {}:", &good[..8])), "{done:?}");
+    }
 }
 
 #[test]

@@ -59,6 +59,10 @@ pub(super) async fn find(
     if let Some(path) = path.filter(|path| path.parent().is_some() && !losses.is_empty() && failure.is_none()) {
         losses = Box::pin(affecting(reader, scope, losses, selected, path)).await;
     }
+    let first_loss_at = losses.iter().map(|loss| loss.earlier.taken_at()).min();
+    for loss in &mut losses {
+        loss.follows_loss = Some(loss.earlier.taken_at()) > first_loss_at;
+    }
 
     let uncompared = failure.map(|error| Caution::Uncompared { snapshot: selected.id, error: error.full_message() });
     losses.into_iter().map(|loss| Caution::Loss(Box::new(loss))).chain(uncompared).collect()
@@ -90,6 +94,7 @@ fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Ve
         later: selected.id,
         before: search.contents(earlier).cloned(),
         after: search.contents(selected).cloned(),
+        follows_loss: false,
     };
     search.finish().into_iter().map(loss).collect()
 }
@@ -107,7 +112,14 @@ async fn replacement(
     let series: Vec<_> = readable.collect();
 
     let earlier = last_before_replacement(&series).cloned();
-    Ok(earlier.map(|earlier| Loss { kind: LossKind::Replaced, earlier, later: selected.id, before: None, after: None }))
+    Ok(earlier.map(|earlier| Loss {
+        kind: LossKind::Replaced,
+        earlier,
+        later: selected.id,
+        before: None,
+        after: None,
+        follows_loss: false,
+    }))
 }
 
 /// The figures of each wanted snapshot, or `None` for one that is damaged. An outage is an error.
@@ -177,7 +189,7 @@ async fn look_up(
         Some(listed) => listed.clone()?,
         None => view.snapshot(record.commit.object).await?,
     };
-    Ok(view.entry(&snapshot, path).await?.map(|entry| entry.what))
+    Ok(view.find_entry(&snapshot, path).await?.map(|entry| entry.what))
 }
 
 async fn within_timeout<T>(step: impl Future<Output = Result<T, RepoError>>) -> Result<T, RepoError> {

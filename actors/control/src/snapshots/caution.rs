@@ -75,6 +75,8 @@ pub struct Loss {
     pub before: Option<Contents>,
     /// The same for the later one.
     pub after: Option<Contents>,
+    /// Whether the earlier snapshot itself follows a loss, as when files were encrypted and then deleted.
+    pub follows_loss: bool,
 }
 
 /// The evidence for a loss.

@@ -87,6 +87,12 @@ impl View {
         found.map(Some).ok_or_else(|| snapshot.path_not_found(path))
     }
 
+    /// The entry at an absolute path below the root, or `None` if the snapshot lacks it. An error means damage or an
+    /// outage.
+    pub async fn find_entry(&self, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>, RepoError> {
+        self.trees.find(snapshot.manifest.directory(), &paths::components(path)?).await
+    }
+
     /// Returns the entry at an absolute path. The root is always a directory, also if it was not backed up itself.
     pub async fn lookup(&self, snapshot: &Snapshot, path: &Path) -> Result<Entry, RepoError> {
         Ok(self.entry(snapshot, path).await?.unwrap_or_else(|| snapshot.manifest.root.clone()))

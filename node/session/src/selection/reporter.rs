@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use actors_client::snapshots::{Overview, Selection};
-use control::snapshots::{Caution, SnapshotRef};
+use control::snapshots::{Caution, Loss, SnapshotRef};
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
 use serde_json::{Value, json};
 
@@ -121,6 +121,13 @@ impl Reporter {
     /// The earlier snapshots that the cautions have named for having more data.
     pub fn larger_snapshots(&self) -> Vec<SnapshotId> {
         self.shown().cautions.iter().filter_map(Caution::loss).map(|loss| loss.earlier.id).collect()
+    }
+
+    /// The losses that a listing has found, the oldest first.
+    pub fn listed_losses(&self) -> Vec<Loss> {
+        let mut losses: Vec<Loss> = self.shown().postponed.iter().filter_map(Caution::loss).cloned().collect();
+        losses.sort_by_key(|loss| loss.earlier.taken_at());
+        losses
     }
 
     /// Shows the postponed cautions, and adjusts the result of the command to all of them.

@@ -148,7 +148,7 @@ impl Wording {
             "Files may be missing from"
         };
 
-        let text = format!(
+        let mut text = format!(
             "{effect} snapshot {}{}. Snapshot {} from {}{} {reason}.",
             loss.later.short(),
             size(loss.after.as_ref()),
@@ -156,6 +156,9 @@ impl Wording {
             human::time(loss.earlier.taken_at()),
             size(loss.before.as_ref()),
         );
+        if loss.follows_loss {
+            text += " It follows an earlier loss, so its own files may already be encrypted or incomplete.";
+        }
         Self { kind, level: Level::Warning, text, alternative: Some(loss.earlier.id) }
     }
 }

@@ -76,7 +76,7 @@ async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output
     let found = snapshots::versions(&session.catalog, path, &CancellationToken::new()).await?;
     report::require_snapshots(&found, &args.read)?;
     let versions = found.paths.first().map_or(&[][..], |it| &it.versions[..]);
-    let Some(newest) = versions.first() else {
+    let Some((_, example)) = report::example(&found, session) else {
         report::note_unreadable(&found, output);
         return Err(not_found(&found, path));
     };
@@ -91,7 +91,7 @@ async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output
         output.result(result, || table(&found, versions));
         output.status(&format!(
             "To get a version back, give its snapshot:\n{}",
-            report::restore_commands(&found, path, newest, &args.read)
+            report::restore_commands(&found, path, example, &args.read)
         ));
     }
     Ok(report::note_unreadable(&found, output))

@@ -122,7 +122,7 @@ async fn find(
     let versions = found.paths.iter().map(|path| path.versions.len()).sum();
     let searched = Searched::new(&found);
     output.object(Report { paths: found.paths.len(), versions, truncated: found.is_truncated, searched });
-    output.status(&summary(&found, versions, args));
+    output.status(&summary(session, &found, versions, args));
     if lacks_directory {
         output.note(&format!("Note: {} is not in any of these snapshots.", safe_path(under)));
     }
@@ -205,9 +205,9 @@ impl Table {
     }
 }
 
-fn summary(found: &SearchResults, versions: usize, args: &Args) -> String {
+fn summary(session: &ReaderSession, found: &SearchResults, versions: usize, args: &Args) -> String {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
-    let Some((path, version)) = found.paths.first().and_then(|it| Some((&it.path, it.versions.first()?))) else {
+    let Some((path, version)) = report::example(found, session) else {
         let may_be_case = !args.ignore_case && args.pattern.chars().any(|it| it.is_uppercase() || "*?[{/".contains(it));
         let advice = if may_be_case { " Add -i to ignore case." } else { "" };
         return format!("Nothing in {snapshots} matches {:?}.{advice}", args.pattern);

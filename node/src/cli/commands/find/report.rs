@@ -1,14 +1,14 @@
 //! The parts of their output that `find` and `versions` have in common.
 
 use actors_client::snapshots::SearchResults;
-use control::snapshots::NoMatch;
+use control::snapshots::{Loss, NoMatch};
 use node_host::{
     human,
     text::{listed_path, path_word, safe, safe_path},
 };
 use node_session::{
     error::{CliError, Exit},
-    reader::ReadArgs,
+    reader::{ReadArgs, ReaderSession},
     terminal::output::Output,
 };
 use protocol::{format::tree::What, path::Path};
@@ -116,6 +116,18 @@ pub fn source_labels(found: &SearchResults, version: &Version) -> String {
         (!source.is_committed, "in an interrupted snapshot"),
         (!source.is_own, "by another machine"),
     ])
+}
+
+/// The version of the first path that an example restores: the one from before a loss, or else the newest.
+pub fn example<'a>(found: &'a SearchResults, session: &ReaderSession) -> Option<(&'a Path, &'a Version)> {
+    let first = found.paths.first()?;
+    let newest = first.versions.first()?;
+    let version_before = |loss: &Loss| {
+        let is_before = |version: &&Version| found.snapshots_of(version).any(|it| it.record.id == loss.earlier.id);
+        let before = first.versions.iter().find(is_before)?;
+        loss.affects(Some(&before.entry.what), Some(&newest.entry.what)).then_some(before)
+    };
+    Some((&first.path, session.cautions.listed_losses().iter().find_map(version_before).unwrap_or(newest)))
 }
 
 /// The commands that bring a version back, indented and ready to be copied into a shell.
