@@ -72,7 +72,9 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
     }
     let suspect = view.highest(|status| status.suspect_objects);
     if suspect > 0 {
-        let copies = view.storages().into_iter().flat_map(|storage| storage.copies);
+        let storages = view.storages();
+        let prune_now = Cure::PruneNow(if let [only] = &storages[..] { &only.name } else { "NAME" }).to_string();
+        let copies = storages.into_iter().flat_map(|storage| storage.copies);
         let rescue = Rescue::Copies(copies.map(|(name, _)| name).collect());
         issues.raise(
             IssueKind::ObjectsDamaged,
@@ -84,7 +86,8 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
             format!(
                 "{rescue} Otherwise each machine's next backup uploads the data that it still has, and \
                  {} there lists the files that are lost. This warning ends when every snapshot is whole \
-                 or forgotten, and `nuthatch storage prune` has deleted the damaged objects.",
+                 or forgotten, and a prune has deleted the damaged objects. If no restore is running, {prune_now} \
+                 does that without waiting a day.",
                 Cure::Verify
             ),
         );

@@ -33,7 +33,7 @@ pub fn words(cause: Cause) -> (&'static str, Adviser) {
         Cause::REFUSED => ("a request was refused", |client| {
             format!(
                 "{diagnose} shows the reason. The client may have reached its quota, or the storage may refuse \
-                 uploads, which {cluster_status} and `nuthatch storage check` test.",
+                 uploads, which {cluster_status} shows.",
                 diagnose = Cure::Diagnose(client),
                 cluster_status = Cure::ClusterStatus
             )

@@ -122,8 +122,8 @@ pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
             lines.push(format!("{name:?} is an archive storage, which is never pruned, so no space is freed."));
         } else if status.has_retention && schedule.is_none() && !domains.is_empty() {
             lines.push(format!(
-                "Scheduled pruning is off for {name:?}, so no space is freed. To turn it on: nuthatch storage prune \
-                 --enable"
+                "Scheduled pruning is off for {name:?}, so no space is freed. To turn it on, run {}.",
+                control::advice::Cure::EnablePrunes(name)
             ));
         }
         for domain in domains {
