@@ -6,7 +6,7 @@ use node_host::text;
 use node_session::{
     error::CliError,
     home::Home,
-    keys::root::furnish,
+    keys::root::RootCopy,
     options::{
         args::{HomeArgs, RootKeyArgs},
         value_parsers,
@@ -57,11 +57,13 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let path = args.home.path()?;
     let passphrase = args.root.passphrase()?;
     let real = operator_env(&path).await?;
-    let guard = Home::of(real.env()).lock().map_err(CliError::from);
-    let root = guard
-        .and_then(|_guard| furnish(real.env(), &path, (&args.root_key, &passphrase), &args.name, &args.orchestrators));
+    let home = Home::of(real.env());
+    let copy = home.lock().map_err(CliError::from).and_then(|_guard| {
+        let copy = RootCopy::open(&home, &args.root_key, &passphrase, &args.orchestrators)?;
+        copy.create_home(real.env(), &path, &args.name).map(|()| copy)
+    });
     real.close().await;
-    let (root, encrypted) = root?;
+    let RootCopy { root, encrypted, .. } = copy?;
     let (changed, keyset) = OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
         let changed = session.operator.regain(&args.name, &root).await.map_err(again)?;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use actors_net::Trust;
 use env::Env;
 use node_host::{passphrase::Passphrase, text};
 use protocol::crypto::sign::Signer;
@@ -31,37 +32,48 @@ pub fn user() -> String {
     std::env::var("USER").ok().filter(|user| !user.is_empty()).unwrap_or_else(|| "admin".into())
 }
 
-/// Creates an operator's directory from a copy of the root key, or resumes doing so. Nothing is written unless the
-/// passphrase decrypts the key. The caller stores the key itself once the cluster has accepted it.
-pub fn furnish(
-    env: &Env,
-    path: &Path,
-    (file, passphrase): (&Path, &Passphrase),
-    name: &str,
-    addresses: &[String],
-) -> Result<(Signer, EncryptedKeyFile), CliError> {
-    let sealed: EncryptedKeyFile = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
-        CliError::invalid(format!("{} is not a root key file", text::safe_path(file)))
-            .hint("Give a copy of the file root.json from the operator's directory.")
-    })?;
-    let root = sealed.open(KeyKind::Root, passphrase)?;
-    let home = Home::of(env);
-    let mut trust = sealed.trust(addresses.to_vec())?;
-    let mut cluster = "cluster".to_owned();
-    match home.admin() {
-        Ok((_, known)) if known.trust()?.root == trust.root => {
-            let before = known.trust()?;
-            cluster = known.name;
-            trust.keyset_floor = before.keyset_floor;
-            trust.later_root = before.later_root;
-            trust.addresses.extend(before.addresses.into_iter().filter(|address| !addresses.contains(address)));
+/// A decrypted copy of the root key, from which an operator's directory can be made.
+pub struct RootCopy {
+    /// The key.
+    pub root: Signer,
+    /// Its file. The caller stores it once the cluster has accepted the key.
+    pub encrypted: EncryptedKeyFile,
+    /// The trust anchors of the copy, with those that the directory has for the same cluster.
+    pub trust: Trust,
+    cluster_name: String,
+}
+
+impl RootCopy {
+    /// Decrypts the copy, and refuses a directory that belongs to another cluster. It writes nothing.
+    pub fn open(home: &Home, file: &Path, passphrase: &Passphrase, addresses: &[String]) -> Result<Self, CliError> {
+        let encrypted: EncryptedKeyFile = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
+            CliError::invalid(format!("{} is not a root key file", text::safe_path(file)))
+                .hint("Give a copy of the file root.json from the operator's directory.")
+        })?;
+        let root = encrypted.open(KeyKind::Root, passphrase)?;
+
+        let mut trust = encrypted.trust(addresses.to_vec())?;
+        let mut cluster_name = "cluster".to_owned();
+        match home.admin() {
+            Ok((_, known)) if known.trust()?.root == trust.root => {
+                let before = known.trust()?;
+                cluster_name = known.name;
+                trust.keyset_floor = before.keyset_floor;
+                trust.later_root = before.later_root;
+                trust.addresses.extend(before.addresses.into_iter().filter(|address| !addresses.contains(address)));
+            }
+            // No cluster has answered this directory yet, so an attempt with the wrong key must not tie it to one.
+            Ok((_, known)) if known.trust()?.keyset_floor == 0 && !home.has_root_key() => {}
+            _ => home.check_vacant()?,
         }
-        // No cluster has answered this directory yet, so an attempt with the wrong key must not tie it to one.
-        Ok((_, known)) if known.trust()?.keyset_floor == 0 && !home.has_root_key() => {}
-        _ => home.check_vacant()?,
+        Ok(Self { root, encrypted, trust, cluster_name })
     }
-    home.protect(path)?;
-    home.create_admin_key(name, &*env.rng)?;
-    home.save_cluster(&cluster, &trust)?;
-    Ok((root, sealed))
+
+    /// Creates the operator's directory with an admin key of this name, or resumes doing so.
+    pub fn create_home(&self, env: &Env, path: &Path, name: &str) -> Result<(), CliError> {
+        let home = Home::of(env);
+        home.protect(path)?;
+        home.create_admin_key(name, &*env.rng)?;
+        Ok(home.save_cluster(&self.cluster_name, &self.trust)?)
+    }
 }

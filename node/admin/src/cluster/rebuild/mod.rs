@@ -12,7 +12,7 @@ use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},
     home::Home,
-    keys::root,
+    keys::root::{self, RootCopy},
     lookup::{choose, choose::Preview},
     options::{args::RootChangeArgs, value_parsers},
     real_env::RealEnv,
@@ -148,24 +148,25 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
         home.admin()?;
     }
     let passphrase = args.change.root.passphrase()?;
-    let (root, copy) = match &args.root_key {
-        Some(file) => root::furnish(env, &args.change.home.path()?, (file, &passphrase), &root::user(), &[])
-            .map(|(root, copy)| (root, Some(copy)))?,
-        None => (home.open_root_key(&passphrase)?, None),
+    let copy = args.root_key.as_ref().map(|file| RootCopy::open(&home, file, &passphrase, &[])).transpose()?;
+    let (root, trust) = match &copy {
+        Some(copy) => (&copy.root, copy.trust.clone()),
+        None => (&home.open_root_key(&passphrase)?, home.admin()?.1.trust()?),
     };
-    let (admin_seed, cluster) = home.admin()?;
-    let trust = cluster.trust()?;
+
+    // A preview or a refusal must leave no admin key behind, and any key can find a surviving orchestrator.
+    let probe_seed = home.admin().map_or_else(|_| env.rng.array::<32>(), |(seed, _)| *seed);
     if !args.rehearse {
-        check_lost(env, *admin_seed, &trust).await?;
+        check_lost(env, probe_seed, &trust).await?;
     }
     let without = Without { storages: args.without.clone(), backups: args.skip_backup.clone() };
-    let remains = Remains::read(env, &storage, &credential, &root, &without, &trust).await?;
+    let remains = Remains::read(env, &storage, &credential, root, &without, &trust).await?;
     let exit = if remains.damaged.is_empty() { Exit::Success } else { Exit::FileErrors };
     if args.rehearse {
         return rehearse(&remains, &trust, output).map(|()| exit);
     }
     if trust.addresses.is_empty() {
-        check_lost(env, *admin_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
+        check_lost(env, probe_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
     }
     other_locations::refuse_stale(&remains)?;
     let plan = Plan::of(&remains, trust.keyset_floor);
@@ -173,12 +174,16 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
         advice::next_steps(&remains, trust.keyset_floor, output);
         return Ok(exit);
     }
-    let keys = (*admin_seed, home.admin_name()?);
+
+    if let Some(copy) = &copy {
+        copy.create_home(env, &args.change.home.path()?, &root::user())?;
+    }
+    let (admin_seed, _) = home.admin()?;
     let rebuilt = remains
-        .rebuild(env, &args.orchestrators, &root, (keys.0, &keys.1), &trust)
+        .rebuild(env, &args.orchestrators, root, (*admin_seed, &home.admin_name()?), &trust)
         .await
         .map_err(|failure| CliError::from(failure).hint("Run the same command again to resume."))?;
-    copy.iter().try_for_each(|copy| home.put_root_key(copy))?;
+    copy.iter().try_for_each(|copy| home.put_root_key(&copy.encrypted))?;
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
     let keyset = rebuilt.roster.record.version().keyset;
     let voters = rebuilt.roster.voters().len();
