@@ -202,7 +202,11 @@ impl NewCopy {
             Target::Disk(disk) => {
                 disk.check_contents(&storage, &self.name)?;
                 let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
-                let service = Box::pin(DiskService::prepare(session, home, &disk, &known, old_service)).await?;
+                // On a new server, no service has the copy's own port, so it can keep that.
+                let locations = known.iter().flat_map(Storage::locations).map(|location| location.storage);
+                let occupied = locations.filter(|location| old_service.is_some() || location.name != self.name);
+                let used: Vec<String> = occupied.map(|location| location.endpoint).collect();
+                let service = Box::pin(DiskService::prepare(session, home, &disk, &used, old_service)).await?;
                 let settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.is_removable);
                 let settings = settings.unwrap_or_else(LocationSettings::removable);
                 return Box::pin(self.add_disk(session, &storage, service, settings, output)).await;

@@ -72,19 +72,19 @@ impl DiskService {
             .find(|it| it.endpoint() == copy.storage.endpoint)
     }
 
-    /// Prepares a service for the disk. It reuses the `earlier` one if it can, so that the copy keeps its port. The
-    /// caller ends with `confirm` or `roll_back`.
+    /// Prepares a service for the disk. It reuses the `earlier` one if it can, so that the copy keeps its port.
+    /// `used` has the endpoints that a new service must avoid. The caller ends with `confirm` or `roll_back`.
     pub async fn prepare(
         session: &OperatorSession,
         home: &Path,
         disk: &Disk,
-        known: &[Storage],
+        used: &[String],
         earlier: Option<Self>,
     ) -> Result<Self, CliError> {
-        let Some(earlier) = earlier else { return Self::install(session, home, disk, known).await };
+        let Some(earlier) = earlier else { return Self::install(session, home, disk, used).await };
         earlier.require_stopped().await?;
         if !earlier.suits(disk) {
-            let service = Self::install(session, home, disk, known).await?;
+            let service = Self::install(session, home, disk, used).await?;
             return Ok(Self { predecessor: Predecessor::Other(Box::new(earlier)), ..service });
         }
         create_directory(disk)?;
@@ -146,7 +146,7 @@ impl DiskService {
     }
 
     /// Creates the disk's directory and writes the configuration.
-    async fn install(session: &OperatorSession, home: &Path, disk: &Disk, known: &[Storage]) -> Result<Self, CliError> {
+    async fn install(session: &OperatorSession, home: &Path, disk: &Disk, used: &[String]) -> Result<Self, CliError> {
         let is_service = !disk.options.no_service && systemd::has_units(&["nuthatch-copy@.service"]).await;
         if is_service {
             systemd::check_mountable(&disk.directory)?;
@@ -154,7 +154,7 @@ impl DiskService {
         let configs = if is_service { Path::new(SYSTEM_CONFIGS) } else { home };
         let host = disk.options.address.clone().or_else(|| own_address(session));
         let host = host.ok_or_else(|| CliError::usage("this machine's address is unknown: give it with --address"))?;
-        let listen = choose_port(disk, &host, configs, known)?;
+        let listen = choose_port(disk, &host, configs, used)?;
         let config = config_path(configs, listen.port());
         let data_dir = if is_service {
             PathBuf::from(format!("/var/lib/nuthatch-copy-{}", listen.port()))
@@ -309,13 +309,12 @@ fn own_address(session: &OperatorSession) -> Option<String> {
 }
 
 /// Chooses the address to listen on. An unplugged disk keeps its port, and an interrupted `add` gets its own again.
-fn choose_port(disk: &Disk, host: &str, configs: &Path, known: &[Storage]) -> Result<SocketAddr, CliError> {
+fn choose_port(disk: &Disk, host: &str, configs: &Path, used: &[String]) -> Result<SocketAddr, CliError> {
     let ip = match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,
         Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
         _ => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let used: Vec<String> = known.iter().flat_map(Storage::locations).map(|it| it.storage.endpoint).collect();
     let usable = |port: u16| match DiskService::load(config_path(configs, port)) {
         _ if used.contains(&endpoint(host, port)) => None,
         Ok(left) => (left.role.dir == disk.directory && !used.contains(&left.endpoint())).then(|| (ip, port).into()),

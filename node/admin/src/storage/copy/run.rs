@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use node_host::human;
+use node_host::{human, text::word};
 use node_session::{
     error::CliError,
     options::args::HomeArgs,
@@ -70,7 +70,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let damage = if args.read { Some(DamageWatch::begin(session, storage.repository).await?) } else { None };
         let mut disk = LocalDisk::find(session, &args.home.path()?, &location).await?;
         let request = CopyRequest { prune: args.prune, read: args.read };
-        let state = disk.serve(session, Box::pin(follow(session, &location, request, output))).await?;
+        let state = disk.serve(session, Box::pin(follow(session, &location, request, output))).await;
+        let lacks_service = location.settings.is_removable && !is_primary && disk.config().is_none();
+        let state = state.map_err(|error| if lacks_service { advise_adoption(error, name) } else { error })?;
+
         let mut lines = Vec::from_iter((!is_primary).then(|| round_text(name, &state)));
         if let Some(sweep) = state.sweep.as_ref().filter(|_| args.prune) {
             if let Some(problem) = &sweep.problem {
@@ -93,6 +96,18 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         Ok(())
     })
     .await
+}
+
+/// Explains the failed round of a disk for which this machine has no service.
+fn advise_adoption(error: CliError, name: &str) -> CliError {
+    if error.code != "retry" {
+        return error;
+    }
+    error.hint(format!(
+        "This machine is not set up to serve that disk, so run this command on the one that is. If this machine has \
+         replaced it, run `nuthatch storage copy add {} --dir DIR --adopt` with the disk's mount point.",
+        word(name)
+    ))
 }
 
 /// Runs a round and prints its progress. A round that had to leave damaged objects out is an error.
