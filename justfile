@@ -24,6 +24,12 @@ simulate:
 soak MINUTES="60":
     cargo run --profile sim -p sim -- soak --minutes {{MINUTES}}
 
+# Fresh histories of a household, through an optimized program; needs root and libfaketime.
+histories SEEDS="10":
+    test -n "${NUTHATCH_TEST_PROGRAM:-}" || cargo build --release -p node
+    NUTHATCH_TEST_PROGRAM="${NUTHATCH_TEST_PROGRAM:-$(realpath "${CARGO_TARGET_DIR:-target}")/release/nuthatch}" \
+        NUTHATCH_HISTORY_SEEDS={{SEEDS}} cargo test -p node --test cli -- --ignored --nocapture histories::fresh_seeds
+
 # Builds a copy with the bugs of sim/faults, and reports which check finds each: `just planted --fault VoteForgotten`.
 planted *ARGS:
     cargo run --profile sim -p sim -- planted {{ARGS}}

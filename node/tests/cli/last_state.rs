@@ -1,7 +1,7 @@
 //! Tests that `recover --to` restores a machine's last state from its snapshots.
 
 #[path = "../../../actors/repo/tests/last_state/model.rs"]
-mod model;
+pub mod model;
 
 use std::{
     fs,

@@ -36,6 +36,7 @@ mod former_identities;
 mod fs_snapshots;
 mod health;
 mod helpdesk;
+mod histories;
 mod holds;
 mod host;
 mod hostile;

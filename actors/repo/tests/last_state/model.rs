@@ -59,11 +59,12 @@ pub trait Machine {
     fn import(&mut self, sources: &[&str], entries: &Tree, is_old: bool);
 }
 
-struct Backup {
-    sources: &'static [&'static str],
+#[derive(Clone)]
+pub struct Backup {
+    pub sources: &'static [&'static str],
     /// The entries at and below the sources.
-    tree: Tree,
-    is_imported: bool,
+    pub tree: Tree,
+    pub is_imported: bool,
 }
 
 /// The files of a machine, and its backups from the oldest to the newest.
@@ -72,6 +73,13 @@ pub struct Model {
     tree: Tree,
     backups: Vec<Backup>,
     old_imports: usize,
+}
+
+/// A lost machine, of which these backups are left.
+impl FromIterator<Backup> for Model {
+    fn from_iter<T: IntoIterator<Item = Backup>>(backups: T) -> Self {
+        Self { backups: backups.into_iter().collect(), ..Self::default() }
+    }
 }
 
 impl Model {

@@ -7,8 +7,7 @@ use protocol::replicated::IssueKind;
 
 use self::Test::{Followed, Judged, StepsOnly, Typed};
 use super::{
-    checks, damage, disks, fleet, half_year, judged, limits, locations, machines, orchestrators, pasted, storages,
-    upkeep,
+    checks, damage, disks, fleet, judged, limits, locations, machines, orchestrators, pasted, storages, upkeep,
 };
 
 /// A test function, by how much it shows.
@@ -121,7 +120,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         Cure::RestoreTrash | Cure::AdoptCopy(..) => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
         Cure::AddDisk(..) => Followed(locations::advice_cures_a_missing_and_a_late_copy),
         Cure::FreeCopy(..) => Followed(disks::advice_cures_a_formatted_a_full_and_a_small_disk),
-        Cure::Refill(..) => Followed(half_year::two_rotating_disks_lose_nothing_and_the_cluster_ends_healthy),
+        Cure::Refill(..) => Followed(crate::histories::fixed_cases_keep_every_rule),
         Cure::ExportPolicies | Cure::ApplyPolicies => Followed(limits::advice_cures_too_many_policies),
         Cure::ReplaceOrchestrator(..) => Followed(orchestrators::advice_cures_a_lost_quorum_and_a_lost_orchestrator),
         Cure::Enroll => Followed(pasted::advice_works_when_it_is_pasted_after_a_command_with_other_directories),

@@ -8,7 +8,6 @@ mod coverage;
 mod damage;
 mod disks;
 mod fleet;
-mod half_year;
 mod judged;
 mod limits;
 mod locations;

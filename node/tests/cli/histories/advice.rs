@@ -1,0 +1,149 @@
+//! An admin who knows only what the health issues say.
+
+use serde_json::Value;
+
+use super::{
+    claims::settles,
+    disks::is_round_finished,
+    household::{Household, SERVER_CONFIG},
+    rules::{Checked, Rule},
+    shell::{ADMIN, output, text},
+};
+use crate::manual::advice::commands::{commands, is_placeholder};
+
+const ROUNDS: usize = 3;
+/// These issues report a past event, and end after some days.
+const NOTICES: [&str; 2] = ["repaired", "read_by_kit"];
+/// These issues are cured among the machine's files, and not by a command.
+const OF_FILES: [&str; 3] = ["file_errors", "empty", "failing"];
+
+/// A warning or a critical health issue.
+pub struct Issue {
+    /// The index of its machine, unless it concerns the cluster.
+    machine: Option<usize>,
+    kind: String,
+    pub text: String,
+    advice: String,
+}
+
+impl Issue {
+    fn of(machine: Option<usize>, issue: &Value) -> Option<Self> {
+        let kind = text(&issue["kind"]);
+        let needs_action = issue["severity"] != "info" && !NOTICES.contains(&kind.as_str());
+        needs_action.then(|| Self { machine, kind, text: text(&issue["text"]), advice: text(&issue["advice"]) })
+    }
+}
+
+impl Household {
+    /// Those of the machines come first, because the cluster's advice says that a prune needs whole snapshots.
+    pub fn issues(&self) -> Checked<Vec<Issue>> {
+        let mut issues = Vec::new();
+        for client in self.shell.list("client list", "clients")? {
+            let machine = self.machines.iter().position(|machine| client["name"] == machine.name);
+            issues.extend(client["concerns"].as_array().unwrap().iter().filter_map(|issue| Issue::of(machine, issue)));
+        }
+        issues.extend(self.shell.list("status", "issues")?.iter().filter_map(|issue| Issue::of(None, issue)));
+        Ok(issues)
+    }
+
+    fn has(&self, issue: &Issue) -> Checked<bool> {
+        Ok(self.issues()?.iter().any(|other| other.kind == issue.kind && other.machine == issue.machine))
+    }
+
+    pub fn follow_advice(&mut self) -> Checked {
+        self.scrub()?;
+        for _ in 0..ROUNDS {
+            let issues = self.issues()?;
+            if issues.is_empty() {
+                break;
+            }
+            issues.iter().try_for_each(|issue| self.follow(issue))?;
+        }
+
+        if !settles(|| Ok(self.issues()?.is_empty()))? {
+            let remaining: Vec<String> = self.issues()?.into_iter().map(|issue| issue.text).collect();
+            return Rule::AdviceCures.broken(remaining.join(" "));
+        }
+        self.has_damage = false;
+        Ok(())
+    }
+
+    /// Takes the advised steps in order, until the issue is gone.
+    fn follow(&mut self, issue: &Issue) -> Checked {
+        self.shell.comment(&format!("{}: {} {}", issue.kind, issue.text, issue.advice));
+        if let Some(index) = issue.machine.filter(|_| OF_FILES.contains(&issue.kind.as_str())) {
+            self.machines[index].files.unlock_all();
+            self.change_files(index, |files| files.fill_empty_directories())?;
+        }
+        for args in commands(&issue.advice, |_| false) {
+            if !self.has(issue)? {
+                break;
+            }
+            self.fill_in_and_run(issue, &args)?;
+        }
+        Ok(())
+    }
+
+    fn fill_in_and_run(&mut self, issue: &Issue, args: &[String]) -> Checked {
+        let line = args.join(" ");
+        let words: Vec<&str> = args.iter().map(String::as_str).collect();
+        let named = self.machines.iter().position(|machine| line.contains(machine.name));
+        let mut machines = named.or(issue.machine).map_or(0..self.machines.len(), |index| index..index + 1);
+        match words[..] {
+            // The machines have no agents that could take an order.
+            ["order", "back-up", ..] => machines.try_for_each(|index| self.back_up(index)),
+            ["order", "diagnose", ..] => Ok(()),
+            // The advice gives these steps only for buckets, and for machines that are gone.
+            ["storage", "undelete", ..] | ["client", "revoke", ..] => Ok(()),
+            ["snapshot", "forget", .., "ID"] => machines.try_for_each(|index| self.give_up_damaged(index, &line)),
+            ["snapshot", "retention", _, "--release-holds"] => machines.try_for_each(|index| self.release_holds(index)),
+            ["storage", "copy", "run", "NAME", ..] => {
+                let lines: Vec<String> = self.disks.values().map(|disk| line.replace("NAME", &disk.name)).collect();
+                lines.iter().try_for_each(|line| self.run_advised(ADMIN, line).map(drop))
+            }
+            ["node", "restore-trash", ..] => self.run_advised(ADMIN, &line.replace("FILE", SERVER_CONFIG)).map(drop),
+            // The owner has the kit already.
+            ["key", "export"] => Ok(()),
+            ["key", "check"] => machines.try_for_each(|index| {
+                let machine = &self.machines[index];
+                self.run_advised(machine.name, &format!("{line} < {}", machine.kit())).map(drop)
+            }),
+            ["restore" | "verify" | "schedule" | "backup", ..] => machines.try_for_each(|index| {
+                self.shell.system("rm -rf restored");
+                self.run_advised(self.machines[index].name, &line).map(drop)
+            }),
+            _ => self.run_advised(ADMIN, &line).map(drop),
+        }
+    }
+
+    fn give_up_damaged(&mut self, index: usize, line: &str) -> Checked {
+        self.check_lost(index, &self.standing(index)?)?;
+        for snapshot in self.standing(index)?.damaged() {
+            let is_on_disk = self.restores_from_a_disk(index, &snapshot)?;
+            Rule::AdviceLosesNothing.require(!is_on_disk, format!("a disk still has {}", snapshot.id))?;
+            self.note_damage();
+            self.run_advised(ADMIN, &line.replace("NAME", self.machines[index].name).replace("ID", &snapshot.id))?;
+        }
+        Ok(())
+    }
+
+    /// Runs an advised command, confirms its preview, and returns its output.
+    pub fn run_advised(&mut self, host: &str, line: &str) -> Checked<String> {
+        if line.split(' ').any(is_placeholder) {
+            return Rule::AdviceRuns.broken(format!("`{line}` has an unknown placeholder"));
+        }
+        let mut run = |line: &str| if host == ADMIN { self.run_with_disk(line) } else { self.shell.run(host, line) };
+        let mut done = run(line);
+        if done.stdout.contains("Add --yes") {
+            done = run(&format!("{line} --yes"));
+        }
+
+        // `verify` and `status` are advised in order to show the problem, which their exit codes report too.
+        let said = output(&done);
+        let has_listed_losses = line.starts_with("verify") && said.contains("damaged or missing object");
+        let has_shown_status = line.ends_with("status") && done.code == 1;
+        let has_worked = done.code == 0 || is_round_finished(&done) || has_listed_losses || has_shown_status;
+        Rule::AdviceRuns.require(has_worked, format!("`{line}` exits with {}", done.code))?;
+        Ok(said)
+    }
+}

@@ -1,0 +1,235 @@
+//! Reads what the program says about each machine, and tests it by restoring. Retention is not modelled.
+
+use std::{
+    fs,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::{Value, json};
+
+use super::{
+    disks::DISKS,
+    files::{difference, read_tree},
+    household::Household,
+    rules::{Checked, Rule},
+    shell::{FRIEND, text},
+    steps::Location,
+};
+use crate::{fleet::Done, trees::restored_path};
+
+/// The time that the leader's background jobs get to bring a claim up to date.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A complete snapshot that has neither expired nor been forgotten.
+#[derive(Clone)]
+pub struct Listed {
+    pub id: String,
+    pub taken_ms: u64,
+    pub is_damaged: bool,
+    /// False if it expires at the leader's next evaluation.
+    pub is_kept: bool,
+}
+
+/// The claims about one machine.
+pub struct Standing {
+    /// The oldest comes first.
+    pub snapshots: Vec<Listed>,
+    pub is_protected: bool,
+    newest_copied_ms: Option<u64>,
+}
+
+impl Standing {
+    pub fn whole(&self) -> Vec<Listed> {
+        self.snapshots.iter().filter(|snapshot| snapshot.is_kept && !snapshot.is_damaged).cloned().collect()
+    }
+
+    pub fn damaged(&self) -> Vec<Listed> {
+        self.snapshots.iter().filter(|snapshot| snapshot.is_damaged).cloned().collect()
+    }
+
+    fn keeps(&self, id: &str) -> bool {
+        self.snapshots.iter().any(|snapshot| snapshot.id == id && snapshot.is_kept)
+    }
+}
+
+/// Whether a condition comes to hold.
+pub fn settles(mut holds: impl FnMut() -> Checked<bool>) -> Checked<bool> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let mut pause = Duration::from_millis(250);
+    while !holds()? {
+        if Instant::now() > deadline {
+            return Ok(false);
+        }
+        thread::sleep(pause);
+        pause = (pause * 2).min(SETTLE_TIMEOUT / 5);
+    }
+    Ok(true)
+}
+
+impl Household {
+    pub fn standing(&self, index: usize) -> Checked<Standing> {
+        let name = self.machines[index].name;
+        let retention = self.shell.list(&format!("snapshot retention {name}"), "snapshots")?;
+        let client = self.shell.query(&format!("client show {name}"), "snapshot_list")?;
+        let has = |list: &str, test: &dyn Fn(&Value) -> bool| client[list].as_array().unwrap().iter().any(test);
+
+        let is_listed = |row: &&Value| row["complete"] == true && (row["state"] == "keep" || row["state"] == "expire");
+        let listed = |row: &Value| Listed {
+            id: text(&row["id"]),
+            taken_ms: row["taken_ms"].as_u64().unwrap(),
+            is_damaged: has("snapshot_list", &|shown| shown["id"] == row["id"] && shown["damaged"] == true),
+            is_kept: row["state"] == "keep",
+        };
+        let mut snapshots: Vec<Listed> = retention.iter().filter(is_listed).map(listed).collect();
+        snapshots.sort_by_key(|snapshot| self.machines[index].run_of(snapshot).0);
+
+        // Releases up to 0.4.0 have no key `protected`.
+        let is_critical = has("concerns", &|issue| issue["severity"] == "critical");
+        let is_protected = client["protected"].as_bool().unwrap_or(!is_critical && client["health"] != "new");
+        Ok(Standing { snapshots, is_protected, newest_copied_ms: client["newest_copied_ms"].as_u64() })
+    }
+
+    /// Whether a snapshot restores from a location. The machine reads the primary, and a friend a disk with the kit.
+    pub fn restores(&self, index: usize, snapshot: &Listed, from: Location) -> Checked<bool> {
+        let machine = &self.machines[index];
+        let (_, run) = machine.run_of(snapshot);
+        let line = format!("restore {} out", &snapshot.id[..12]);
+        let is_restored = if from == Location::Primary {
+            self.restore_without_cache(machine.name, &line).code == 0
+        } else {
+            // A new kit opens a disk only once that has a backup made with it.
+            let mut kits = vec![machine.kit(), run.kit.clone()];
+            kits.dedup();
+            let with = |kit| format!("{line} --kit-file {kit} --from-storage {}", from.mount_point());
+            kits.iter().any(|kit| self.restore_without_cache(FRIEND, &with(kit)).code == 0)
+        };
+
+        if is_restored {
+            let found = read_tree(&restored_path(&machine.files.root, &self.shell.path("out")));
+            let difference = difference(&run.backup.tree, &found, &run.unread);
+            Rule::RestoreIsExact.require(difference.is_none(), difference.unwrap_or_default())?;
+        }
+        Ok(is_restored)
+    }
+
+    /// A replacement would not have the cache, but the machine's later backups do.
+    fn restore_without_cache(&self, host: &str, line: &str) -> Done {
+        let cache = self.shell.path(host).join("cache");
+        let has_cache = fs::rename(&cache, self.shell.path("cache")).is_ok();
+        let _ = fs::remove_dir_all(self.shell.path("out"));
+        let done = self.shell.run(host, line);
+        let _ = fs::remove_dir_all(&cache);
+        if has_cache {
+            fs::rename(self.shell.path("cache"), cache).unwrap();
+        }
+        done
+    }
+
+    pub fn restores_from_a_disk(&self, index: usize, snapshot: &Listed) -> Checked<bool> {
+        Ok(self.restores(index, snapshot, self.newest_disk)?
+            || self.restores(index, snapshot, self.newest_disk.other_disk())?)
+    }
+
+    /// Runs after every step.
+    pub fn check_claims(&self) -> Checked {
+        for index in 0..self.machines.len() {
+            let standing = self.standing(index)?;
+            self.check_promises(index, &standing)?;
+            // A restore would report the rot, which should stay hidden for the next steps.
+            if self.hidden_rot.is_empty() {
+                self.check_protected(index, &standing)?;
+                self.check_copied(index, &standing)?;
+                self.check_lost(index, &standing)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_promises(&self, index: usize, standing: &Standing) -> Checked {
+        let machine = &self.machines[index];
+        for id in machine.promises.newest.values() {
+            Rule::NewestStays.require(standing.keeps(id), format!("snapshot {id} is not kept"))?;
+        }
+        if let Some(id) = &machine.promises.before_attack {
+            Rule::AttackIsHeld.require(standing.keeps(id), format!("snapshot {id} is not kept"))?;
+        }
+
+        let Some((path, label)) = machine.promises.unreadable.as_ref().filter(|_| !self.has_damage) else {
+            return Ok(());
+        };
+        let has_file = |snapshot: &Listed| {
+            let line = format!("restore {}:{} out", &snapshot.id[..12], machine.files.root.join(path).display());
+            self.restore_without_cache(machine.name, &line);
+            read_tree(&self.shell.path("out")).get(Path::new(path.file_name().unwrap())) == Some(&Some(label.clone()))
+        };
+        Rule::UnreadableIsKept.require(standing.whole().iter().any(has_file), format!("no kept snapshot has {path:?}"))
+    }
+
+    fn check_protected(&self, index: usize, standing: &Standing) -> Checked {
+        let is_true = match standing.whole().last() {
+            Some(newest) if standing.is_protected => self.restores(index, newest, Location::Primary)?,
+            _ => !standing.is_protected,
+        };
+        Rule::ProtectedRestores.require(is_true, format!("{} is called protected", self.machines[index].name))
+    }
+
+    fn check_copied(&self, index: usize, standing: &Standing) -> Checked {
+        let is_copied = |snapshot: &&Listed| Some(snapshot.taken_ms) == standing.newest_copied_ms;
+        let Some(copied) = standing.snapshots.iter().find(is_copied) else { return Ok(()) };
+        Rule::CopiedRestores.require(self.restores_from_a_disk(index, copied)?, format!("no disk has {}", copied.id))
+    }
+
+    /// A repair takes a moment to reach the list.
+    pub fn check_lost(&self, index: usize, standing: &Standing) -> Checked {
+        for snapshot in standing.damaged() {
+            if self.restores(index, &snapshot, Location::Primary)? {
+                let is_cleared = || Ok(self.standing(index)?.damaged().iter().all(|other| other.id != snapshot.id));
+                return Rule::LostIsLost.require(settles(is_cleared)?, format!("{} is called damaged", snapshot.id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores each snapshot from the primary, and from the disks in turn. Both have just had a round.
+    pub fn check_every_snapshot(&self) -> Checked {
+        for index in 0..self.machines.len() {
+            for (snapshot, disk) in self.standing(index)?.whole().iter().zip(DISKS.into_iter().cycle()) {
+                let finding = format!("{} is listed as whole", snapshot.id);
+                Rule::ProtectedRestores.require(self.restores(index, snapshot, Location::Primary)?, &finding)?;
+                Rule::CopiedRestores.require(self.restores(index, snapshot, disk)?, finding)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The state that only a confirmed command may change.
+    fn fingerprint(&self) -> Checked<Value> {
+        let status = self.shell.query("status", "keyset")?;
+        let root_key = blake3::hash(&fs::read(self.shell.path("home/root.json")).unwrap()).to_string();
+        let mut parts = vec![json!([root_key, status["keyset"], status["orchestrators"][0]["records_digest"]])];
+        for client in self.shell.list("client list", "clients")? {
+            let mut snapshots =
+                self.shell.list(&format!("snapshot retention {}", text(&client["name"])), "snapshots")?;
+            snapshots.retain(|snapshot| snapshot["state"] == "keep" && !self.has_damage);
+            parts.push(json!([client["client"], client["generation"], client["revoked"], snapshots.len()]));
+        }
+        Ok(parts.into())
+    }
+
+    /// Runs a preview, or a command that is refused.
+    pub fn run_without_effect(&self, host: &str, line: &str) -> Checked<Done> {
+        let before = self.fingerprint()?;
+        let done = self.shell.run(host, line);
+        let after = self.fingerprint()?;
+        Rule::PreviewChangesNothing.require(before == after, format!("`{line}` changed {before} to {after}"))?;
+        Ok(done)
+    }
+
+    /// Runs a command's preview, and then the command with `--yes`.
+    pub fn confirm(&self, host: &str, line: &str) -> Checked {
+        self.run_without_effect(host, line)?;
+        self.shell.succeed(host, &format!("{line} --yes")).map(drop)
+    }
+}

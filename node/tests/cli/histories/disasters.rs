@@ -1,0 +1,127 @@
+//! Loses the server, its disk or both, and takes the steps of the manual and of the messages.
+
+use std::fs;
+
+use super::{
+    claims::settles,
+    disks::DISKS,
+    household::{Household, SERVER_CONFIG},
+    rules::{Checked, Rule},
+    shell::{ADMIN, json, output, text},
+    steps::Location,
+};
+use crate::{
+    fleet::put,
+    manual::advice::commands::{commands, is_placeholder},
+};
+
+impl Household {
+    fn destroy_primary(&mut self) {
+        self.server = None;
+        self.shell.system("rm -rf primary/*");
+        self.hidden_rot.remove(&Location::Primary);
+        self.note_damage();
+    }
+
+    pub fn lose_primary(&mut self) -> Checked {
+        self.destroy_primary();
+        let refusal = output(&self.shell.run(ADMIN, &format!("node run --config {SERVER_CONFIG}")));
+        let word_after = |words: &str| refusal.split_once(words)?.1.split_whitespace().next();
+        let Some(marker) = word_after("remove ") else {
+            return Rule::AdviceRuns.broken("the server does not say how to start on a new disk");
+        };
+        fs::remove_file(self.shell.path(marker)).unwrap();
+        self.restart_server();
+
+        // The issue names a cure for each possible cause, and the admin knows that the disk is new.
+        let mut refill = None;
+        settles(|| {
+            let mut advised = self.issues()?.into_iter().flat_map(|issue| commands(&issue.text, |_| false));
+            refill = advised.find(|args| args.iter().any(|arg| arg == "--refill"));
+            Ok(refill.is_some())
+        })?;
+        let Some(refill) = refill else { return Rule::AdviceCures.broken("no issue says how to fill the new disk") };
+        let fill_in = |arg: &String| {
+            let value = word_after(&format!(" {arg} is ")).filter(|_| is_placeholder(arg));
+            value.unwrap_or(arg).to_owned()
+        };
+        let said = self.run_advised(ADMIN, &refill.iter().map(fill_in).collect::<Vec<_>>().join(" "))?;
+
+        for next in commands(&said, |word| word == "storage") {
+            self.run_advised(ADMIN, &next.join(" "))?;
+        }
+        Ok(())
+    }
+
+    pub fn lose_server(&mut self) -> Checked {
+        self.rebuild(&fs::read_to_string(self.shell.path("home/root.json")).unwrap())?;
+        self.reconnect_disks()?;
+        self.reconnect_machines()
+    }
+
+    /// The disk with the last round becomes the new server's, and a new disk takes its turns.
+    pub fn fire(&mut self) -> Checked {
+        self.destroy_primary();
+        let survivor = self.newest_disk;
+        self.shell.system(&format!("mv {}/nuthatch-copy primary/nuthatch", survivor.mount_point()));
+        if self.hidden_rot.remove(&survivor) {
+            self.hidden_rot.insert(Location::Primary);
+        }
+        let disk = self.disks.remove(&survivor).unwrap();
+        self.rebuild(&disk.root_key)?;
+
+        let copies = self.shell.list("storage copy list", "copies")?;
+        self.disks.retain(|_, disk| copies.iter().any(|copy| copy["name"] == *disk.name));
+        for name in copies.iter().map(|copy| text(&copy["name"])) {
+            if self.disks.values().all(|disk| disk.name != name) {
+                self.confirm(ADMIN, &format!("storage copy remove {name}"))?;
+            }
+        }
+        for location in DISKS {
+            if !self.disks.contains_key(&location) {
+                self.add_disk(location)?;
+            }
+        }
+        self.reconnect_disks()?;
+        self.reconnect_machines()
+    }
+
+    /// Starts a new server at the old address, with nothing but the primary's disk and a root key.
+    fn rebuild(&mut self, root_key: &str) -> Checked {
+        self.server = None;
+        self.shell
+            .system("find home -mindepth 1 ! -path home/server.toml -delete && install -m 600 /dev/null root.json");
+        put(&self.shell.path("root.json"), root_key);
+        self.disks.values_mut().for_each(|disk| disk.is_set_up = false);
+
+        let code = self.restart_server();
+        let preview = format!(
+            "cluster rebuild --root-key root.json --passphrase-file passphrase --orchestrator nas=127.0.0.1:{}#{code} \
+             --endpoint https://127.0.0.1:{}/nuthatch/repository --ca-file primary/nuthatch/access/ca.pem \
+             --credentials-file primary/nuthatch/access/credentials",
+            self.port, self.storage_port
+        );
+        self.shell.run(ADMIN, &preview);
+        let has_admin = self.shell.path("home/admin.json").exists();
+        Rule::PreviewChangesNothing.require(!has_admin, "the preview of a rebuild has left an admin key")?;
+
+        let done = self.shell.change(ADMIN, &format!("{preview} --yes"));
+        if !(done.code == 0 || done.code == 3 && self.has_damage) {
+            return Rule::CommandSucceeds.broken("the rebuild has failed");
+        }
+        self.shell.succeed(ADMIN, "storage prune --enable").map(drop)
+    }
+
+    /// The admin repeats the changes of sources that the ledger backup lacked.
+    fn reconnect_machines(&mut self) -> Checked {
+        for index in 0..self.machines.len() {
+            let name = self.machines[index].name;
+            if json(&self.shell.run(name, "snapshot list --latest 1 --json"))["snapshots"].is_null() {
+                return Rule::MachineContinues.broken(format!("{name} is locked out"));
+            }
+            self.set_sources(index, self.machines[index].sources)?;
+            self.back_up(index).or_else(|fault| Rule::MachineContinues.broken(fault.finding))?;
+        }
+        Ok(())
+    }
+}

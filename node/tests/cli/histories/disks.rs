@@ -1,0 +1,162 @@
+//! The disks: their rounds, rot and lack of space. The removable ones share the mount point `usb`.
+
+use std::{cmp::Reverse, fs};
+
+use super::{
+    household::Household,
+    rules::{Checked, Rule},
+    shell::{ADMIN, LARGE, output, text},
+    steps::Location,
+};
+use crate::{fleet::Done, host::reserve_port, trees::files_below};
+
+pub const DISKS: [Location; 2] = [Location::Even, Location::Odd];
+
+pub struct Disk {
+    /// The name of its copy in the cluster.
+    pub name: String,
+    port: u16,
+    /// False once the server that was set up for it is lost.
+    pub is_set_up: bool,
+    /// The root key at the time of its last round.
+    pub root_key: String,
+}
+
+impl Location {
+    /// The directory in which its files always are.
+    pub fn mount_point(self) -> &'static str {
+        match self {
+            Self::Primary => "primary",
+            Self::Even => "even",
+            Self::Odd => "odd",
+        }
+    }
+
+    pub fn other_disk(self) -> Self {
+        if self == Self::Even { Self::Odd } else { Self::Even }
+    }
+}
+
+/// A round also exits with 1 if the primary has damage that the disk cannot repair.
+pub fn is_round_finished(done: &Done) -> bool {
+    done.code == 0 || done.stderr.contains("has received everything except")
+}
+
+impl Household {
+    /// Runs an admin's command, with the disk that it names plugged in.
+    pub fn run_with_disk(&mut self, line: &str) -> Done {
+        let named = self.disks.iter_mut().find(|(_, disk)| line.split(' ').any(|word| word == disk.name));
+        let Some((location, disk)) = named else { return self.shell.change(ADMIN, line) };
+
+        self.shell.system(&format!("mount --bind {} usb", location.mount_point()));
+        let done = self.shell.change(ADMIN, line);
+        self.shell.system("umount --lazy usb");
+        if is_round_finished(&done) && !line.contains("copy free") {
+            self.newest_disk = *location;
+            disk.root_key = fs::read_to_string(self.shell.path("home/root.json")).unwrap();
+        }
+        done
+    }
+
+    /// Puts an empty disk with a new name into service.
+    pub fn add_disk(&mut self, location: Location) -> Checked {
+        self.shell.system(&format!("rm -rf {}/*", location.mount_point()));
+        self.hidden_rot.remove(&location);
+        self.disks_added += 1;
+        let name = format!("{}-{}", location.mount_point(), self.disks_added);
+        self.disks.insert(location, Disk { name, port: reserve_port(), is_set_up: true, root_key: String::new() });
+        self.set_up_disk(location, "")
+    }
+
+    fn set_up_disk(&mut self, location: Location, options: &str) -> Checked {
+        let Disk { name, port, .. } = &self.disks[&location];
+        let line = format!("storage copy add {name} --dir usb --any-dir --no-service --port {port} {options}");
+        let done = self.run_with_disk(&line);
+        Rule::CommandSucceeds.require(is_round_finished(&done), "the disk is not added")
+    }
+
+    /// Brings the disks back into service on a new server.
+    pub fn reconnect_disks(&mut self) -> Checked {
+        for location in DISKS {
+            let disk = self.disks.get_mut(&location).unwrap();
+            if std::mem::replace(&mut disk.is_set_up, true) {
+                continue;
+            }
+            let line = format!("storage copy run {}", disk.name);
+            let done = self.run_with_disk(&line);
+            if !is_round_finished(&done) {
+                Rule::DiskContinues.require(output(&done).contains("--adopt"), format!("`{line}` names no cure"))?;
+                self.set_up_disk(location, "--adopt")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// After a round that succeeds, the disk has every machine's newest snapshot.
+    pub fn visit(&mut self, location: Location) -> Checked {
+        let disk = self.disks.get(&location).expect("only a removable disk can be visited");
+        let done = self.run_with_disk(&format!("storage copy run {}", disk.name));
+        if done.code != 0 || !self.hidden_rot.is_empty() {
+            let is_full = self.full.is_some() && done.code == 1;
+            return Rule::CommandSucceeds.require(is_round_finished(&done) || is_full, "the round has failed");
+        }
+        for index in 0..self.machines.len() {
+            if let Some(newest) = self.standing(index)?.whole().last() {
+                let is_copied = self.restores(index, newest, location)?;
+                Rule::CopiedRestores.require(is_copied, format!("the round has left out {}", newest.id))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn rot(&mut self, location: Location, age: usize) {
+        let mut packs = files_below(&self.shell.path(location.mount_point()));
+        packs.retain(|path| ["buckets", "pack"].iter().all(|name| path.iter().any(|part| part == *name)));
+        packs.sort_by_cached_key(|path| Reverse(fs::metadata(path).and_then(|metadata| metadata.modified()).ok()));
+        let Some(pack) = packs.iter().cycle().nth(age) else { return };
+        // A prune may have just deleted it.
+        let Ok(mut bytes) = fs::read(pack) else { return };
+
+        let offset = bytes.len() / 4;
+        bytes[offset] ^= 1;
+        self.shell.comment(&format!("byte {offset} of {} rots", pack.display()));
+        fs::write(pack, bytes).unwrap();
+        self.hidden_rot.insert(location);
+        self.has_damage = true;
+        if location == Location::Primary {
+            self.note_damage();
+        }
+    }
+
+    /// Reads every object of the locations that have rotted, as the leader does once a month.
+    pub fn scrub(&mut self) -> Checked {
+        for location in std::mem::take(&mut self.hidden_rot) {
+            let name = match self.disks.get(&location) {
+                Some(disk) => disk.name.clone(),
+                None => text(&self.shell.list("storage copy list", "primaries")?[0]["name"]),
+            };
+            let done = self.run_with_disk(&format!("storage copy run {name} --read"));
+            Rule::CommandSucceeds.require(matches!(done.code, 0 | 1), "the location cannot be read")?;
+        }
+        Ok(())
+    }
+
+    pub fn fill(&mut self, location: Location) -> Checked {
+        let directory = location.mount_point();
+        let space = rustix::fs::statvfs(self.shell.path(directory)).unwrap();
+        self.shell.resize(directory, (space.f_blocks - space.f_bfree) * space.f_frsize + (1 << 20));
+        self.shell.system(&format!("! cat /dev/zero >{directory}/ballast"));
+        self.full = Some(location);
+
+        self.work_on_every_machine()?;
+        if location != Location::Primary {
+            self.visit(location)?;
+        }
+        self.check_claims()?;
+
+        self.shell.comment("the admin enlarges the disk");
+        self.shell.resize(directory, LARGE);
+        self.full = None;
+        if location == Location::Primary { self.work_on_every_machine() } else { self.visit(location) }
+    }
+}

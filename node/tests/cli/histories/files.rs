@@ -1,0 +1,150 @@
+//! The files of a machine. The model has only a label for each, from which its content follows.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    last_state::model::Tree,
+    trees::{noise, paths_below},
+};
+
+/// The directories with their numbers of files. Holds ignore a series of fewer than 20.
+const DIRECTORIES: [(&str, usize); 3] = [("home/documents", 24), ("home/photos", 30), ("srv", 4)];
+const DOCUMENT_BYTES: usize = 6_000;
+const PHOTO_BYTES: usize = 20_000;
+/// The label of a file that no history has written.
+const GARBLED: &str = "garbled";
+
+pub struct Files {
+    pub root: PathBuf,
+    /// The paths that the program cannot read.
+    pub locked: BTreeSet<PathBuf>,
+    writes: u64,
+}
+
+impl Files {
+    pub fn new(root: PathBuf) -> Self {
+        let mut files = Self { root, locked: BTreeSet::new(), writes: 0 };
+        files.fill_empty_directories();
+        files
+    }
+
+    /// Every machine starts with the same photos, so that they share chunks.
+    pub fn fill_empty_directories(&mut self) {
+        for (directory, count) in DIRECTORIES {
+            if !paths_below(&self.root.join(directory)).is_empty() {
+                continue;
+            }
+            for path in (0..count).map(|number| Path::new(directory).join(number.to_string())) {
+                if directory.ends_with("photos") {
+                    self.put(&path, path.to_str().unwrap());
+                } else {
+                    self.write(&path);
+                }
+            }
+        }
+    }
+
+    fn put(&self, path: &Path, label: &str) {
+        let file = self.root.join(path);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, content(label)).unwrap();
+    }
+
+    pub fn write(&mut self, path: &Path) {
+        self.writes += 1;
+        let owner = self.root.file_name().unwrap().display();
+        self.put(path, &format!("{} of {owner}, write {}", path.display(), self.writes));
+    }
+
+    pub fn remove(&mut self, path: &Path) {
+        let file = self.root.join(path);
+        if file.exists() {
+            fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file)).unwrap();
+        }
+        self.locked.retain(|locked| !locked.starts_with(path));
+    }
+
+    pub fn blank(&mut self, path: &Path) {
+        self.remove(path);
+        fs::create_dir_all(self.root.join(path)).unwrap();
+    }
+
+    pub fn encrypt(&mut self, file: &Path) {
+        self.remove(file);
+        self.write(&file.with_extension("encrypted"));
+    }
+
+    /// Does nothing if the path does not exist.
+    pub fn lock(&mut self, path: &Path) {
+        if fs::set_permissions(self.root.join(path), Permissions::from_mode(0o000)).is_ok() {
+            self.locked.insert(path.into());
+        }
+    }
+
+    pub fn unlock_all(&mut self) {
+        for path in std::mem::take(&mut self.locked) {
+            fs::set_permissions(self.root.join(path), Permissions::from_mode(0o755)).unwrap();
+        }
+    }
+
+    /// The entries at and below the sources.
+    pub fn below(&self, sources: &[&str]) -> Tree {
+        let mut tree = read_tree(&self.root);
+        tree.retain(|path, _| sources.iter().any(|source| path.starts_with(source)));
+        tree
+    }
+
+    /// Replaces everything by the intact entries of a restored tree.
+    pub fn replace_by(&mut self, tree: &Tree) {
+        self.blank(Path::new(""));
+        for (path, label) in tree {
+            match label.as_deref() {
+                Some(GARBLED) => {}
+                Some(label) => self.put(path, label),
+                None => fs::create_dir_all(self.root.join(path)).unwrap(),
+            }
+        }
+    }
+}
+
+fn content(label: &str) -> Vec<u8> {
+    let len = if label.contains("photos") { PHOTO_BYTES } else { DOCUMENT_BYTES };
+    [label.as_bytes(), b"\n", &noise(label, len)].concat()
+}
+
+pub fn read_tree(root: &Path) -> Tree {
+    let label = |bytes: Vec<u8>| {
+        let first_line = String::from_utf8_lossy(bytes.split(|byte| *byte == b'\n').next().unwrap());
+        if bytes == content(&first_line) { first_line.into_owned() } else { GARBLED.into() }
+    };
+    let entry = |path: &PathBuf| (path.strip_prefix(root).unwrap().into(), fs::read(path).ok().map(label));
+    paths_below(root).iter().map(entry).collect()
+}
+
+pub fn is_below_any(path: &Path, ancestors: &BTreeSet<PathBuf>) -> bool {
+    ancestors.iter().any(|ancestor| path.starts_with(ancestor))
+}
+
+/// Describes how a restored tree differs from the model. A file that a backup could not read may be absent or older.
+pub fn difference(expected: &Tree, found: &Tree, unread: &BTreeSet<PathBuf>) -> Option<String> {
+    let differs = |path: &&PathBuf| match (expected.get(*path), found.get(*path)) {
+        (_, Some(Some(label))) if label == GARBLED => true,
+        _ if is_below_any(path, unread) => false,
+        // A restore creates the parents of the sources.
+        (None, Some(None)) if expected.keys().any(|inner| inner.starts_with(path)) => false,
+        (expected, found) => expected != found,
+    };
+    let paths: BTreeSet<&PathBuf> = expected.keys().chain(found.keys()).filter(differs).collect();
+    let example = *paths.first()?;
+    let describe = |tree: &Tree| match tree.get(example) {
+        Some(Some(label)) => format!("{label:?}"),
+        Some(None) => "a directory".into(),
+        None => "absent".into(),
+    };
+    Some(format!("{} paths differ; {example:?} is {}, not {}", paths.len(), describe(found), describe(expected)))
+}

@@ -1,0 +1,167 @@
+//! The model of a machine, and the steps that change and back up its files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use super::{
+    claims::Listed,
+    files::{Files, is_below_any},
+    household::Household,
+    rules::{Checked, Rule},
+    shell::{ADMIN, json},
+    steps::{Location, Sources},
+};
+use crate::{fleet::Done, last_state::model::Backup};
+
+/// The manual promises no hold for fewer files.
+const ATTACKED_FILES_MIN: usize = 20;
+/// The time after which the user stops a backup that waits for space.
+const WAIT_FOR_SPACE: Duration = Duration::from_secs(4);
+
+/// A run of `backup`. One that was killed has no id, but may have made a snapshot.
+pub struct Run {
+    pub id: Option<String>,
+    started_ms: u64,
+    pub backup: Backup,
+    pub unread: BTreeSet<PathBuf>,
+    /// The file of the kit that the machine had then.
+    pub kit: String,
+}
+
+/// The data that retention must keep. Only an admin or an accident ends such a promise.
+#[derive(Default)]
+pub struct Promises {
+    /// The newest snapshot of each series.
+    pub newest: BTreeMap<&'static [&'static str], String>,
+    /// The last snapshot before an attack.
+    pub before_attack: Option<String>,
+    /// A file that has become unreadable, with the label of its last version in a backup.
+    pub unreadable: Option<(PathBuf, String)>,
+}
+
+pub struct Machine {
+    /// The name of the client, and of its data directory.
+    pub name: &'static str,
+    pub files: Files,
+    pub sources: Sources,
+    /// The number of kits that it has had.
+    pub kits: u32,
+    pub promises: Promises,
+    runs: Vec<Run>,
+    was_attacked: bool,
+}
+
+impl Machine {
+    pub fn new(name: &'static str, files: Files) -> Self {
+        let promises = Promises::default();
+        Self { name, files, sources: Sources::Home, kits: 0, promises, runs: Vec::new(), was_attacked: false }
+    }
+
+    /// The file of its current kit.
+    pub fn kit(&self) -> String {
+        format!("{}-{}.kit", self.name, self.kits)
+    }
+
+    /// The run that made a snapshot, with its number.
+    pub fn run_of(&self, snapshot: &Listed) -> (usize, &Run) {
+        let by_id = self.runs.iter().position(|run| run.id.as_ref() == Some(&snapshot.id));
+        let by_time = self.runs.iter().rposition(|run| run.started_ms <= snapshot.taken_ms);
+        let number = by_id.or(by_time).expect("a backup has made the snapshot");
+        (number, &self.runs[number])
+    }
+
+    fn absolute(&self, sources: Sources) -> Vec<String> {
+        sources.paths().iter().map(|path| self.files.root.join(path).display().to_string()).collect()
+    }
+
+    /// The files below a path that the last run has stored, with their labels.
+    fn stored_below(&self, ancestor: &Path) -> Vec<(PathBuf, String)> {
+        let Some(run) = self.runs.last().filter(|run| run.id.is_some()) else { return Vec::new() };
+        let files = run.backup.tree.iter().filter_map(|(path, label)| Some((path.clone(), label.clone()?)));
+        files.filter(|(path, _)| path.starts_with(ancestor) && !is_below_any(path, &run.unread)).collect()
+    }
+}
+
+impl Household {
+    pub fn set_sources(&mut self, index: usize, sources: Sources) -> Checked {
+        let machine = &mut self.machines[index];
+        machine.sources = sources;
+        let line =
+            format!("policy set client:{} sources={}", machine.name, machine.absolute(sources).join(" sources+="));
+        self.run_without_effect(ADMIN, &format!("{line} --dry-run"))?;
+        self.shell.succeed(ADMIN, &line).map(drop)
+    }
+
+    pub fn change_files(&mut self, index: usize, change: impl FnOnce(&mut Files)) -> Checked {
+        change(&mut self.machines[index].files);
+        self.back_up(index)
+    }
+
+    /// A machine is attacked only once, because a loss that repeats counts as usual.
+    pub fn attack(&mut self, index: usize, directory: &Path) -> Checked {
+        if std::mem::replace(&mut self.machines[index].was_attacked, true) {
+            return Ok(());
+        }
+        // A series needs two backups to show what is usual.
+        self.back_up(index)?;
+        self.back_up(index)?;
+
+        let machine = &mut self.machines[index];
+        let victims = machine.stored_below(directory);
+        if victims.len() >= ATTACKED_FILES_MIN {
+            machine.promises.before_attack.clone_from(&machine.runs.last().unwrap().id);
+        }
+        self.change_files(index, |files| victims.iter().for_each(|(path, _)| files.encrypt(path)))
+    }
+
+    pub fn lock(&mut self, index: usize, path: &Path) -> Checked {
+        self.back_up(index)?;
+        let machine = &mut self.machines[index];
+        if let Some(file) = machine.stored_below(path).pop() {
+            machine.promises.unreadable = Some(file);
+        }
+        self.change_files(index, |files| files.lock(path))
+    }
+
+    pub fn back_up(&mut self, index: usize) -> Checked {
+        self.back_up_paths(index, None)
+    }
+
+    /// Backs up the named paths, or else the policy's sources.
+    pub fn back_up_paths(&mut self, index: usize, named: Option<Sources>) -> Checked {
+        let done = self.try_backup(index, self.machines[index].name, named);
+        let run = self.machines[index].runs.last().unwrap();
+        let has_files = run.backup.tree.values().any(Option::is_some);
+        let may_fail = !has_files || self.full == Some(Location::Primary);
+        Rule::CommandSucceeds.require(run.id.is_some() || may_fail, "the backup made no snapshot")?;
+
+        let has_unread = run.backup.tree.keys().any(|path| is_below_any(path, &run.unread));
+        Rule::RestoreIsExact.require(done.code != 0 || !has_unread, "a backup without some files exits with 0")
+    }
+
+    /// Runs a backup of a machine's files with the keys on `host`, and adds it to the model.
+    pub fn try_backup(&mut self, index: usize, host: &str, named: Option<Sources>) -> Done {
+        let machine = &mut self.machines[index];
+        let sources = named.unwrap_or(machine.sources).paths();
+        let backup = Backup { sources, tree: machine.files.below(sources), is_imported: false };
+        let started_ms = self.shell.now_ms();
+
+        let paths = named.map(|named| machine.absolute(named)).unwrap_or_default();
+        let line = format!("backup --json --retry-for 30s {}", paths.join(" "));
+        let done = if self.full == Some(Location::Primary) {
+            self.shell.run_for(host, &line, WAIT_FOR_SPACE)
+        } else {
+            self.shell.change(host, &line)
+        };
+
+        let id = json(&done)["snapshot"].as_str().map(str::to_owned);
+        machine.promises.newest.remove(sources);
+        machine.promises.newest.extend(id.clone().map(|id| (sources, id)));
+        machine.promises.unreadable.take_if(|(path, _)| !is_below_any(path, &machine.files.locked));
+        machine.runs.push(Run { id, started_ms, backup, unread: machine.files.locked.clone(), kit: machine.kit() });
+        done
+    }
+}

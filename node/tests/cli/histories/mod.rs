@@ -1,0 +1,161 @@
+//! Plays the history of a household through the real commands, and checks every claim of the program against a model.
+//!
+//! `docs/histories.md` explains how to run, replay and extend these tests.
+
+mod advice;
+mod claims;
+mod disasters;
+mod disks;
+mod draw;
+mod files;
+mod household;
+mod machine;
+mod recovery;
+mod rules;
+mod secrets;
+mod shell;
+mod steps;
+
+use std::{
+    env, fs,
+    path::Path,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use self::{household::Household, rules::Fault, shell::Shell, steps::Step};
+
+const SHORT_STEPS: u64 = 8;
+const LONG_STEPS: u64 = 24;
+
+#[test]
+#[ignore = "needs root and libfaketime"]
+fn a_short_history_keeps_every_rule() {
+    assert_keeps_rules(&draw::history(1, SHORT_STEPS));
+}
+
+#[test]
+#[ignore = "needs root and libfaketime"]
+fn another_short_history_keeps_every_rule() {
+    assert_keeps_rules(&draw::history(2, SHORT_STEPS));
+}
+
+#[test]
+#[ignore = "takes minutes"]
+pub fn fixed_cases_keep_every_rule() {
+    let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/histories/cases");
+    let files = env::var_os("NUTHATCH_HISTORY_CASE")
+        .map_or_else(|| crate::trees::files_below(&cases), |file| vec![cases.join(file)]);
+    assert!(!files.is_empty());
+
+    for file in files {
+        eprintln!("{}", file.display());
+        let text = fs::read_to_string(file).unwrap();
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        assert_keeps_rules(&lines.map(str::to_owned).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+#[ignore = "searches for new faults; run `just histories`"]
+fn fresh_seeds_keep_every_rule() {
+    let first = setting("FROM").unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs());
+    let mut failed = Vec::new();
+    for seed in first..first + setting("SEEDS").unwrap_or(10) {
+        let history = draw::history(seed, setting("STEPS").unwrap_or(LONG_STEPS));
+        let Err(mut failure) = play(&history) else {
+            eprintln!("Seed {seed} passes.");
+            continue;
+        };
+
+        eprintln!("Seed {seed} breaks {}.", failure.fault.rule);
+        shrink(failure.history.clone(), setting("SHRINK").unwrap_or(20), |shorter| match play(shorter) {
+            Err(again) if again.fault.rule == failure.fault.rule => {
+                failure = again;
+                true
+            }
+            _ => false,
+        });
+        eprintln!("{}", failure.report());
+        failed.push(format!("seed {seed} breaks {}", failure.fault.rule));
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+fn setting(name: &str) -> Option<u64> {
+    let name = format!("NUTHATCH_HISTORY_{name}");
+    let value = env::var(&name).ok()?;
+    Some(value.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {value:?}")))
+}
+
+/// A history that has broken a rule.
+struct Failure {
+    fault: Fault,
+    /// The steps up to the fault.
+    history: Vec<String>,
+    transcript: String,
+}
+
+impl Failure {
+    fn report(&self) -> String {
+        let Fault { rule, finding } = &self.fault;
+        format!("{}\nThis breaks {rule}: {finding}\n\nThe case:\n{}\n", self.transcript, self.history.join("\n"))
+    }
+}
+
+#[track_caller]
+fn assert_keeps_rules(history: &[String]) {
+    play(history).unwrap_or_else(|failure| panic!("{}", failure.report()));
+}
+
+fn play(history: &[String]) -> Result<(), Failure> {
+    let steps: Vec<Step> = history.iter().map(|line| Step::from_line(line)).collect();
+    let mut household = Household::new(Shell::new());
+    let mut played = Vec::new();
+    let mut live = || {
+        household.set_up()?;
+        for (line, step) in history.iter().zip(&steps) {
+            played.push(line.clone());
+            household.shell.comment(line);
+            household.take(step)?;
+            household.check_claims()?;
+        }
+        household.shell.comment("the end");
+        household.conclude()
+    };
+
+    match live() {
+        Ok(()) => Ok(()),
+        Err(fault) if fault.rule.is_tolerated() => {
+            eprintln!("The history ends after {} steps at the tolerated {}.", played.len(), fault.rule);
+            Ok(())
+        }
+        Err(fault) => Err(Failure { fault, history: played, transcript: household.shell.transcript() }),
+    }
+}
+
+/// Drops ever shorter runs of steps while the history still fails, within a number of attempts.
+fn shrink<T: Clone>(mut history: Vec<T>, mut attempts: u64, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
+    let mut run_len = history.len().div_ceil(2);
+    while run_len > 0 {
+        let mut start = 0;
+        while start < history.len() && attempts > 0 {
+            attempts -= 1;
+            let mut shorter = history.clone();
+            shorter.drain(start..history.len().min(start + run_len));
+            if fails(&shorter) {
+                history = shorter;
+            } else {
+                start += run_len;
+            }
+        }
+        run_len /= 2;
+    }
+    history
+}
+
+#[test]
+fn shrinking_leaves_the_steps_that_cause_the_fault() {
+    let fails = |steps: &[u8]| steps.contains(&3) && steps.contains(&17);
+    assert_eq!(shrink((0..24).collect(), 20, fails), [3, 17]);
+    assert_eq!(shrink((0..24).collect(), 0, fails).len(), 24);
+}

@@ -1,0 +1,202 @@
+//! The steps of a history. Each is one line of text, and is possible in any state, so that any step can be dropped.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Parser, ValueEnum};
+
+use super::{household::Household, rules::Checked};
+
+/// A machine. `twin` means the laptop until a machine has been cloned.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Who {
+    Laptop,
+    Desk,
+    Twin,
+}
+
+/// The server's disk, and the two removable ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Location {
+    Primary,
+    Even,
+    Odd,
+}
+
+/// The sets of sources, which overlap and nest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Sources {
+    Home,
+    Both,
+    Documents,
+    Srv,
+}
+
+impl Sources {
+    pub fn paths(self) -> &'static [&'static str] {
+        match self {
+            Self::Home => &["home"],
+            Self::Both => &["home", "srv"],
+            Self::Documents => &["home/documents"],
+            Self::Srv => &["srv"],
+        }
+    }
+}
+
+/// An event in the household. A backup follows each change of a machine's files.
+#[derive(Debug, Parser)]
+#[command(no_binary_name = true)]
+pub enum Step {
+    /// Writes a file.
+    Edit {
+        who: Who,
+        path: PathBuf,
+    },
+    /// Deletes a file or a directory.
+    Delete {
+        who: Who,
+        path: PathBuf,
+    },
+    /// Empties a directory, as a missing mount does.
+    Blank {
+        who: Who,
+        path: PathBuf,
+    },
+    /// Ransomware renames and encrypts the files below a directory.
+    Encrypt {
+        who: Who,
+        path: PathBuf,
+    },
+    /// Makes a file or a directory unreadable.
+    Lock {
+        who: Who,
+        path: PathBuf,
+    },
+    /// Changes the sources in the machine's policy.
+    Sources {
+        who: Who,
+        sources: Sources,
+    },
+    /// Backs up named paths, which makes a second series.
+    BackUp {
+        who: Who,
+        sources: Sources,
+    },
+    /// Passes days, each with an edit and a backup on every machine.
+    Days {
+        count: u64,
+    },
+    /// Passes days in which everything is switched off.
+    Away {
+        days: u64,
+    },
+    /// Replaces the retention rules of `setup` by `keep_last`.
+    Keep {
+        last: u64,
+    },
+    /// Forgets a snapshot, counted from the newest.
+    Forget {
+        who: Who,
+        age: usize,
+    },
+    Prune,
+    /// Releases the machine's holds.
+    Release {
+        who: Who,
+    },
+    /// Plugs a disk in for a round.
+    Visit {
+        disk: Location,
+    },
+    /// Flips a bit in a pack, counted from the newest.
+    Rot {
+        location: Location,
+        age: usize,
+    },
+    /// A disk is full until the admin has heard of it.
+    Fill {
+        location: Location,
+    },
+    /// An empty disk replaces the server's.
+    LosePrimary,
+    /// The cluster is rebuilt from the server's disk.
+    LoseServer,
+    /// The cluster is rebuilt from the disk that had the last round.
+    Fire,
+    /// A machine is lost, and recovered with its kit.
+    Recover {
+        who: Who,
+        /// The new disk is too small at first, and the second attempt follows the nightly backup.
+        #[arg(long)]
+        full_disk: bool,
+    },
+    /// Replaces a lost kit with a recovery token.
+    ReplaceKit {
+        who: Who,
+    },
+    RotateKeys {
+        who: Who,
+    },
+    RotateDomain,
+    RotateRoot,
+    /// Clones a machine, and separates the clone as `twin`.
+    Clone {
+        who: Who,
+    },
+    /// The next command that changes something is killed after this time, and repeated.
+    Kill {
+        millis: u64,
+    },
+    /// The admin follows the advice of every health issue.
+    FollowAdvice,
+}
+
+impl Step {
+    pub fn from_line(line: &str) -> Self {
+        Self::try_parse_from(line.split_whitespace()).unwrap_or_else(|error| panic!("{line:?} is no step: {error}"))
+    }
+}
+
+impl Household {
+    pub fn take(&mut self, step: &Step) -> Checked {
+        let count = self.machines.len();
+        let index = |who: &Who| *who as usize % count;
+        match step {
+            Step::Edit { who, path } => self.change_files(index(who), |files| files.write(path)),
+            Step::Delete { who, path } => self.change_files(index(who), |files| files.remove(path)),
+            Step::Blank { who, path } => self.change_files(index(who), |files| files.blank(path)),
+            Step::Encrypt { who, path } => self.attack(index(who), path),
+            Step::Lock { who, path } => self.lock(index(who), path),
+            Step::Sources { who, sources } => {
+                self.set_sources(index(who), *sources)?;
+                self.back_up(index(who))
+            }
+            Step::BackUp { who, sources } => self.back_up_paths(index(who), Some(*sources)),
+            Step::Days { count } => self.pass_time(*count, 1),
+            Step::Away { days } => self.pass_time(1, *days),
+            Step::Keep { last } => self.keep_last(*last),
+            Step::Forget { who, age } => self.forget(index(who), *age),
+            Step::Prune => self.prune(),
+            Step::Release { who } => self.release_holds(index(who)),
+            Step::Visit { disk } => self.visit(*disk),
+            Step::Rot { location, age } => {
+                self.rot(*location, *age);
+                Ok(())
+            }
+            Step::Fill { location } => self.fill(*location),
+            Step::LosePrimary => self.lose_primary(),
+            Step::LoseServer => self.lose_server(),
+            Step::Fire => self.fire(),
+            Step::Recover { who, full_disk } => self.recover(index(who), *full_disk),
+            Step::ReplaceKit { who } => self.replace_kit(index(who)),
+            Step::RotateKeys { who } => self.rotate_keys(index(who)),
+            Step::RotateDomain => self.rotate_domain(),
+            Step::RotateRoot => self.rotate_root(),
+            Step::Clone { who } => self.clone_machine(index(who)),
+            Step::Kill { millis } => {
+                self.shell.kill_next_after(Duration::from_millis(*millis));
+                Ok(())
+            }
+            Step::FollowAdvice => self.follow_advice(),
+        }
+    }
+}
