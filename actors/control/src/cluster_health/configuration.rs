@@ -41,10 +41,11 @@ impl ClusterIssues {
 
     /// Puts the address of a storage that fails into the advised command. Only its record has the address.
     fn add_addresses(&mut self, storages: &[Storage]) {
+        let is_full = self.problems().any(|issue| issue.kind == IssueKind::StorageFull);
         for issue in self.iter_mut() {
             let failing = match issue.kind {
                 IssueKind::StorageUnreachable => storages.iter().find(|storage| storage.name == issue.about),
-                IssueKind::LedgerBackup if storages.len() == 1 => storages.first(),
+                IssueKind::LedgerBackup if storages.len() == 1 && !is_full => storages.first(),
                 _ => None,
             };
             if let Some(storage) = failing {

@@ -30,7 +30,7 @@ pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterI
                 "The ledger could not be backed up to every storage, or its backup lacks a secret ({error}). {last} \
                  Client backups may be failing too. Losing all orchestrators now would lose the changes since then."
             ),
-            advice::check_storage("NAME", None),
+            backup.full.first().map_or_else(|| advice::check_storage("NAME", None), |name| advice::free_space(name)),
         );
     }
 }
@@ -87,7 +87,7 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
                 "{rescue} Otherwise each machine's next backup uploads the data that it still has, and \
                  {} there lists the files that are lost. This warning ends when every snapshot is whole \
                  or forgotten, and a prune has deleted the damaged objects. If no restore is running, {prune_now} \
-                 does that without waiting a day.",
+                 does that without waiting a day, or names the snapshots that stop it.",
                 Cure::Verify
             ),
         );

@@ -38,7 +38,7 @@ use self::{
 use crate::{context::Context, rounds};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The retry delay for a failed storage while no storage has a backup, and for a missing secret.
+/// The retry delay for a failed storage while no storage has a backup, for a full one, and for a missing secret.
 const AFTER_TROUBLE: Duration = Duration::from_secs(10);
 /// The retry delay for a failed storage once a backup exists.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -223,8 +223,8 @@ impl Work {
         match done {
             Done::Tidied => {}
             Done::Failed(Failed { why, bytes }) => {
-                // Retry sooner while there is no backup at all.
-                let rest = if self.newest.is_empty() { AFTER_TROUBLE } else { RETRY_DELAY };
+                // Retry sooner while there is no backup at all, or while `status` would call the storage full.
+                let rest = if self.newest.is_empty() || why.is_full { AFTER_TROUBLE } else { RETRY_DELAY };
                 target.rests_until = now + rest.max(time_for(bytes));
                 self.trouble(Some(storage), Some(why), now);
             }
