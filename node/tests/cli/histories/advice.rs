@@ -21,7 +21,7 @@ const OF_FILES: [&str; 3] = ["file_errors", "empty", "failing"];
 pub struct Issue {
     /// The index of its machine, unless it concerns the cluster.
     machine: Option<usize>,
-    kind: String,
+    pub kind: String,
     pub text: String,
     advice: String,
 }
@@ -101,6 +101,7 @@ impl Household {
                 let lines: Vec<String> = self.disks.values().map(|disk| line.replace("NAME", &disk.name)).collect();
                 lines.iter().try_for_each(|line| self.run_advised(ADMIN, line).map(drop))
             }
+            ["storage", "prune", .., "--now"] => self.prune_as_advised(&line),
             ["node", "restore-trash", ..] => self.run_advised(ADMIN, &line.replace("FILE", SERVER_CONFIG)).map(drop),
             // The owner has the kit already.
             ["key", "export"] => Ok(()),
@@ -117,14 +118,37 @@ impl Household {
     }
 
     fn give_up_damaged(&mut self, index: usize, line: &str) -> Checked {
-        self.check_lost(index, &self.standing(index)?)?;
+        self.standing(index)?.damaged().iter().try_for_each(|snapshot| self.check_lost(index, snapshot))?;
         for snapshot in self.standing(index)?.damaged() {
             let is_on_disk = self.restores_from_a_disk(index, &snapshot)?;
             Rule::AdviceLosesNothing.require(!is_on_disk, format!("a disk still has {}", snapshot.id))?;
-            self.note_damage();
+            self.machines[index].promises.retain(|id| id != snapshot.id);
             self.run_advised(ADMIN, &line.replace("NAME", self.machines[index].name).replace("ID", &snapshot.id))?;
         }
         Ok(())
+    }
+
+    /// Only a prune finds the damage of an expired snapshot. It then stops, and says how to give that up.
+    fn prune_as_advised(&mut self, line: &str) -> Checked {
+        let done = self.shell.change(ADMIN, line);
+        if done.code == 0 {
+            return Ok(());
+        }
+        let mut advised = commands(&done.stderr, |_| false).into_iter().map(|args| args.join(" "));
+        let Some(forget) = advised.find(|line| line.starts_with("snapshot forget")) else {
+            return Rule::AdviceRuns.broken(format!("`{line}` exits with {}", done.code));
+        };
+
+        for index in 0..self.machines.len() {
+            let name = self.machines[index].name;
+            for row in self.shell.list(&format!("snapshot retention {name}"), "snapshots")? {
+                let id = text(&row["id"]);
+                if row["state"] != "keep" && done.stderr.contains(&id[..8]) {
+                    self.run_advised(ADMIN, &forget.replace("NAME", name).replace("ID", &id))?;
+                }
+            }
+        }
+        self.run_advised(ADMIN, line).map(drop)
     }
 
     /// Runs an advised command, confirms its preview, and returns its output.

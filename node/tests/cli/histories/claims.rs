@@ -49,6 +49,10 @@ impl Standing {
         self.snapshots.iter().filter(|snapshot| snapshot.is_damaged).cloned().collect()
     }
 
+    pub fn copied(&self) -> Vec<Listed> {
+        self.whole().into_iter().filter(|snapshot| Some(snapshot.taken_ms) <= self.newest_copied_ms).collect()
+    }
+
     fn keeps(&self, id: &str) -> bool {
         self.snapshots.iter().any(|snapshot| snapshot.id == id && snapshot.is_kept)
     }
@@ -133,7 +137,7 @@ impl Household {
     }
 
     /// Runs after every step.
-    pub fn check_claims(&self) -> Checked {
+    pub fn check_claims(&mut self) -> Checked {
         for index in 0..self.machines.len() {
             let standing = self.standing(index)?;
             self.check_promises(index, &standing)?;
@@ -141,7 +145,12 @@ impl Household {
             if self.hidden_rot.is_empty() {
                 self.check_protected(index, &standing)?;
                 self.check_copied(index, &standing)?;
-                self.check_lost(index, &standing)?;
+                for snapshot in standing.damaged() {
+                    // A restore that fails is slow, so it is repeated only before the snapshot is given up.
+                    if self.called_damaged.insert(snapshot.id.clone()) {
+                        self.check_lost(index, &snapshot)?;
+                    }
+                }
             }
         }
         Ok(())
@@ -182,14 +191,10 @@ impl Household {
     }
 
     /// A repair takes a moment to reach the list.
-    pub fn check_lost(&self, index: usize, standing: &Standing) -> Checked {
-        for snapshot in standing.damaged() {
-            if self.restores(index, &snapshot, Location::Primary)? {
-                let is_cleared = || Ok(self.standing(index)?.damaged().iter().all(|other| other.id != snapshot.id));
-                return Rule::LostIsLost.require(settles(is_cleared)?, format!("{} is called damaged", snapshot.id));
-            }
-        }
-        Ok(())
+    pub fn check_lost(&self, index: usize, snapshot: &Listed) -> Checked {
+        let is_cleared = || Ok(self.standing(index)?.damaged().iter().all(|other| other.id != snapshot.id));
+        let is_true = !self.restores(index, snapshot, Location::Primary)? || settles(is_cleared)?;
+        Rule::LostIsLost.require(is_true, format!("{} restores, but is called damaged", snapshot.id))
     }
 
     /// Restores each snapshot from the primary, and from the disks in turn. Both have just had a round.
@@ -210,10 +215,13 @@ impl Household {
         let root_key = blake3::hash(&fs::read(self.shell.path("home/root.json")).unwrap()).to_string();
         let mut parts = vec![json!([root_key, status["keyset"], status["orchestrators"][0]["records_digest"]])];
         for client in self.shell.list("client list", "clients")? {
-            let mut snapshots =
-                self.shell.list(&format!("snapshot retention {}", text(&client["name"])), "snapshots")?;
-            snapshots.retain(|snapshot| snapshot["state"] == "keep" && !self.has_damage);
-            parts.push(json!([client["client"], client["generation"], client["revoked"], snapshots.len()]));
+            let name = text(&client["name"]);
+            let snapshots = self.shell.list(&format!("snapshot retention {name}"), "snapshots")?;
+            // Retention changes its choice by itself while the leader finds or repairs damage.
+            let state = if self.has_damage { "forgotten" } else { "keep" };
+            let ids: Vec<&Value> = snapshots.iter().filter(|row| row["state"] == state).map(|row| &row["id"]).collect();
+            let key = &self.shell.query(&format!("client show {name}"), "key")?["key"];
+            parts.push(json!([name, key, client["generation"], client["revoked"], ids]));
         }
         Ok(parts.into())
     }
@@ -227,9 +235,14 @@ impl Household {
         Ok(done)
     }
 
+    pub fn preview(&self, host: &str, line: &str) -> Checked {
+        let done = self.run_without_effect(host, line)?;
+        Rule::CommandSucceeds.require(done.code == 0, format!("the preview exits with {}", done.code))
+    }
+
     /// Runs a command's preview, and then the command with `--yes`.
     pub fn confirm(&self, host: &str, line: &str) -> Checked {
-        self.run_without_effect(host, line)?;
+        self.preview(host, line)?;
         self.shell.succeed(host, &format!("{line} --yes")).map(drop)
     }
 }

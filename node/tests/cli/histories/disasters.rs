@@ -1,13 +1,12 @@
 //! Loses the server, its disk or both, and takes the steps of the manual and of the messages.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use super::{
-    claims::settles,
-    disks::DISKS,
+    claims::{Listed, settles},
     household::{Household, SERVER_CONFIG},
     rules::{Checked, Rule},
-    shell::{ADMIN, json, output, text},
+    shell::{ADMIN, json, output},
     steps::Location,
 };
 use crate::{
@@ -20,17 +19,18 @@ impl Household {
         self.server = None;
         self.shell.system("rm -rf primary/*");
         self.hidden_rot.remove(&Location::Primary);
-        self.note_damage();
     }
 
     pub fn lose_primary(&mut self) -> Checked {
+        let survivors = self.expect_damage()?;
         self.destroy_primary();
         let refusal = output(&self.shell.run(ADMIN, &format!("node run --config {SERVER_CONFIG}")));
         let word_after = |words: &str| refusal.split_once(words)?.1.split_whitespace().next();
-        let Some(marker) = word_after("remove ") else {
+        let Some(marker) = word_after("remove ").filter(|file| Path::new(file).starts_with(self.shell.path("home")))
+        else {
             return Rule::AdviceRuns.broken("the server does not say how to start on a new disk");
         };
-        fs::remove_file(self.shell.path(marker)).unwrap();
+        fs::remove_file(marker).unwrap();
         self.restart_server();
 
         // The issue names a cure for each possible cause, and the admin knows that the disk is new.
@@ -50,17 +50,36 @@ impl Household {
         for next in commands(&said, |word| word == "storage") {
             self.run_advised(ADMIN, &next.join(" "))?;
         }
+        self.check_survivors(&survivors)
+    }
+
+    /// Other rules ensure that a listed snapshot restores, or is given up only if no disk has it.
+    fn check_survivors(&self, survivors: &[Vec<Listed>]) -> Checked {
+        let clients = self.shell.list("client list", "clients")?;
+        for (machine, survivors) in self.machines.iter().zip(survivors) {
+            if clients.iter().all(|client| client["name"] != machine.name) {
+                return Rule::MachineContinues.broken(format!("the cluster does not know {}", machine.name));
+            }
+            let listed = self.shell.list(&format!("snapshot retention {}", machine.name), "snapshots")?;
+            for Listed { id, .. } in survivors {
+                Rule::CopiedRestores.require(listed.iter().any(|row| row["id"] == *id), format!("{id} is gone"))?;
+            }
+        }
         Ok(())
     }
 
     pub fn lose_server(&mut self) -> Checked {
+        let whole = (0..self.machines.len()).map(|index| Ok(self.standing(index)?.whole()));
+        let survivors = whole.collect::<Checked<Vec<_>>>()?;
         self.rebuild(&fs::read_to_string(self.shell.path("home/root.json")).unwrap())?;
+        self.check_survivors(&survivors)?;
         self.reconnect_disks()?;
         self.reconnect_machines()
     }
 
     /// The disk with the last round becomes the new server's, and a new disk takes its turns.
     pub fn fire(&mut self) -> Checked {
+        let survivors = self.expect_damage()?;
         self.destroy_primary();
         let survivor = self.newest_disk;
         self.shell.system(&format!("mv {}/nuthatch-copy primary/nuthatch", survivor.mount_point()));
@@ -69,19 +88,7 @@ impl Household {
         }
         let disk = self.disks.remove(&survivor).unwrap();
         self.rebuild(&disk.root_key)?;
-
-        let copies = self.shell.list("storage copy list", "copies")?;
-        self.disks.retain(|_, disk| copies.iter().any(|copy| copy["name"] == *disk.name));
-        for name in copies.iter().map(|copy| text(&copy["name"])) {
-            if self.disks.values().all(|disk| disk.name != name) {
-                self.confirm(ADMIN, &format!("storage copy remove {name}"))?;
-            }
-        }
-        for location in DISKS {
-            if !self.disks.contains_key(&location) {
-                self.add_disk(location)?;
-            }
-        }
+        self.check_survivors(&survivors)?;
         self.reconnect_disks()?;
         self.reconnect_machines()
     }
@@ -92,7 +99,6 @@ impl Household {
         self.shell
             .system("find home -mindepth 1 ! -path home/server.toml -delete && install -m 600 /dev/null root.json");
         put(&self.shell.path("root.json"), root_key);
-        self.disks.values_mut().for_each(|disk| disk.is_set_up = false);
 
         let code = self.restart_server();
         let preview = format!(
@@ -101,12 +107,13 @@ impl Household {
              --credentials-file primary/nuthatch/access/credentials",
             self.port, self.storage_port
         );
-        self.shell.run(ADMIN, &preview);
+        let has_succeeded = |code| code == 0 || code == 3 && self.has_damage;
+        Rule::CommandSucceeds.require(has_succeeded(self.shell.run(ADMIN, &preview).code), "the preview has failed")?;
         let has_admin = self.shell.path("home/admin.json").exists();
         Rule::PreviewChangesNothing.require(!has_admin, "the preview of a rebuild has left an admin key")?;
 
         let done = self.shell.change(ADMIN, &format!("{preview} --yes"));
-        if !(done.code == 0 || done.code == 3 && self.has_damage) {
+        if !has_succeeded(done.code) {
             return Rule::CommandSucceeds.broken("the rebuild has failed");
         }
         self.shell.succeed(ADMIN, "storage prune --enable").map(drop)

@@ -3,6 +3,8 @@
 use std::{cmp::Reverse, fs};
 
 use super::{
+    advice::Issue,
+    claims::settles,
     household::Household,
     rules::{Checked, Rule},
     shell::{ADMIN, LARGE, output, text},
@@ -11,14 +13,15 @@ use super::{
 use crate::{fleet::Done, host::reserve_port, trees::files_below};
 
 pub const DISKS: [Location; 2] = [Location::Even, Location::Odd];
+/// A day more than the default `--max-age` of a disk.
+const LATE_MS: u64 = 15 * 86_400_000;
 
 pub struct Disk {
     /// The name of its copy in the cluster.
     pub name: String,
     port: u16,
-    /// False once the server that was set up for it is lost.
-    pub is_set_up: bool,
-    /// The root key at the time of its last round.
+    last_round_ms: u64,
+    /// The root key at that time.
     pub root_key: String,
 }
 
@@ -53,6 +56,7 @@ impl Household {
         self.shell.system("umount --lazy usb");
         if is_round_finished(&done) && !line.contains("copy free") {
             self.newest_disk = *location;
+            disk.last_round_ms = self.shell.now_ms();
             disk.root_key = fs::read_to_string(self.shell.path("home/root.json")).unwrap();
         }
         done
@@ -64,7 +68,7 @@ impl Household {
         self.hidden_rot.remove(&location);
         self.disks_added += 1;
         let name = format!("{}-{}", location.mount_point(), self.disks_added);
-        self.disks.insert(location, Disk { name, port: reserve_port(), is_set_up: true, root_key: String::new() });
+        self.disks.insert(location, Disk { name, port: reserve_port(), last_round_ms: 0, root_key: String::new() });
         self.set_up_disk(location, "")
     }
 
@@ -75,13 +79,21 @@ impl Household {
         Rule::CommandSucceeds.require(is_round_finished(&done), "the disk is not added")
     }
 
-    /// Brings the disks back into service on a new server.
+    /// Brings the disks back into service on a new server. Its ledger backup may be older than a disk.
     pub fn reconnect_disks(&mut self) -> Checked {
-        for location in DISKS {
-            let disk = self.disks.get_mut(&location).unwrap();
-            if std::mem::replace(&mut disk.is_set_up, true) {
-                continue;
+        let copies = self.shell.list("storage copy list", "copies")?;
+        self.disks.retain(|_, disk| copies.iter().any(|copy| copy["name"] == *disk.name));
+        for name in copies.iter().map(|copy| text(&copy["name"])) {
+            if self.disks.values().all(|disk| disk.name != name) {
+                self.confirm(ADMIN, &format!("storage copy remove {name}"))?;
             }
+        }
+
+        for location in DISKS {
+            let Some(disk) = self.disks.get(&location) else {
+                self.add_disk(location)?;
+                continue;
+            };
             let line = format!("storage copy run {}", disk.name);
             let done = self.run_with_disk(&line);
             if !is_round_finished(&done) {
@@ -109,13 +121,25 @@ impl Household {
         Ok(())
     }
 
-    pub fn rot(&mut self, location: Location, age: usize) {
+    pub fn check_late_disks(&self) -> Checked {
+        for disk in self.disks.values().filter(|disk| disk.last_round_ms + LATE_MS < self.shell.now_ms()) {
+            let names_disk = |issue: &Issue| issue.kind == "copy_late" && issue.text.contains(&disk.name);
+            let is_reported = settles(|| Ok(self.issues()?.iter().any(names_disk)))?;
+            Rule::LateCopyIsReported.require(is_reported, format!("{} is not missed", disk.name))?;
+        }
+        Ok(())
+    }
+
+    pub fn rot(&mut self, location: Location, age: usize) -> Checked {
+        if location == Location::Primary {
+            self.expect_damage()?;
+        }
         let mut packs = files_below(&self.shell.path(location.mount_point()));
         packs.retain(|path| ["buckets", "pack"].iter().all(|name| path.iter().any(|part| part == *name)));
         packs.sort_by_cached_key(|path| Reverse(fs::metadata(path).and_then(|metadata| metadata.modified()).ok()));
-        let Some(pack) = packs.iter().cycle().nth(age) else { return };
+        let Some(pack) = packs.iter().cycle().nth(age) else { return Ok(()) };
         // A prune may have just deleted it.
-        let Ok(mut bytes) = fs::read(pack) else { return };
+        let Ok(mut bytes) = fs::read(pack) else { return Ok(()) };
 
         let offset = bytes.len() / 4;
         bytes[offset] ^= 1;
@@ -123,9 +147,7 @@ impl Household {
         fs::write(pack, bytes).unwrap();
         self.hidden_rot.insert(location);
         self.has_damage = true;
-        if location == Location::Primary {
-            self.note_damage();
-        }
+        Ok(())
     }
 
     /// Reads every object of the locations that have rotted, as the leader does once a month.
@@ -157,6 +179,12 @@ impl Household {
         self.shell.comment("the admin enlarges the disk");
         self.shell.resize(directory, LARGE);
         self.full = None;
-        if location == Location::Primary { self.work_on_every_machine() } else { self.visit(location) }
+        if location == Location::Primary {
+            self.work_on_every_machine()?;
+        } else {
+            self.visit(location)?;
+        }
+        let has_space = settles(|| Ok(self.issues()?.iter().all(|issue| issue.kind != "storage_full")))?;
+        Rule::AdviceCures.require(has_space, "the enlarged disk is still called full")
     }
 }

@@ -6,9 +6,10 @@ use std::{
 };
 
 use super::{
+    claims::Listed,
     disks::{DISKS, Disk},
     files::Files,
-    machine::{Machine, Promises},
+    machine::Machine,
     rules::{Checked, Rule},
     shell::{ADMIN, LARGE, Shell, json, text},
     steps::{Location, Sources},
@@ -35,6 +36,8 @@ pub struct Household {
     pub hidden_rot: BTreeSet<Location>,
     /// Whether an accident has damaged data since the admin last followed the advice.
     pub has_damage: bool,
+    /// The snapshots that the program has ever called damaged.
+    pub called_damaged: BTreeSet<String>,
     pub full: Option<Location>,
 }
 
@@ -51,6 +54,7 @@ impl Household {
             newest_disk: Location::Even,
             hidden_rot: BTreeSet::new(),
             has_damage: false,
+            called_damaged: BTreeSet::new(),
             full: None,
         }
     }
@@ -108,7 +112,7 @@ impl Household {
             }
             self.work_on_every_machine()?;
         }
-        Ok(())
+        self.check_late_disks()
     }
 
     pub fn work_on_every_machine(&mut self) -> Checked {
@@ -129,9 +133,7 @@ impl Household {
         }
         let id = &kept[kept.len() - 1 - age % kept.len()].id;
         let machine = &mut self.machines[index];
-        machine.promises.newest.retain(|_, newest| newest != id);
-        machine.promises.before_attack.take_if(|held| held == id);
-        machine.promises.unreadable = None;
+        machine.promises.retain(|promised| promised != id);
 
         let line = format!("snapshot forget --client {} {id} --now", machine.name);
         self.confirm(ADMIN, &line)
@@ -139,7 +141,8 @@ impl Household {
 
     pub fn prune(&self) -> Checked {
         let done = self.shell.change(ADMIN, "storage prune --now --max-unused 0");
-        Rule::CommandSucceeds.require(done.code == 0 || self.has_damage && done.code > 0, "the prune has failed")
+        Rule::CommandSucceeds
+            .require(done.code == 0 || self.has_damage && matches!(done.code, 1 | 3), "the prune has failed")
     }
 
     pub fn release_holds(&mut self, index: usize) -> Checked {
@@ -149,12 +152,16 @@ impl Household {
         self.confirm(ADMIN, &line)
     }
 
-    /// An accident may have destroyed any snapshot in the primary.
-    pub fn note_damage(&mut self) {
-        self.has_damage = true;
-        for machine in &mut self.machines {
-            machine.promises = Promises::default();
+    /// Precedes an accident of the primary, and returns each machine's snapshots that must survive it on a disk.
+    pub fn expect_damage(&mut self) -> Checked<Vec<Vec<Listed>>> {
+        let mut survivors = Vec::new();
+        for index in 0..self.machines.len() {
+            let copied = if self.has_damage { Vec::new() } else { self.standing(index)?.copied() };
+            self.machines[index].promises.retain(|id| copied.iter().any(|snapshot| snapshot.id == id));
+            survivors.push(copied);
         }
+        self.has_damage = true;
+        Ok(survivors)
     }
 
     /// Whatever has happened, the advice leads to a healthy cluster whose snapshots restore from every location.

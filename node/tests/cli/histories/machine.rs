@@ -42,6 +42,15 @@ pub struct Promises {
     pub unreadable: Option<(PathBuf, String)>,
 }
 
+impl Promises {
+    /// Ends the promises that depend on a snapshot which may be gone.
+    pub fn retain(&mut self, survives: impl Fn(&str) -> bool) {
+        self.newest.retain(|_, id| survives(id));
+        self.before_attack.take_if(|id| !survives(id));
+        self.unreadable = None;
+    }
+}
+
 pub struct Machine {
     /// The name of the client, and of its data directory.
     pub name: &'static str,
@@ -91,7 +100,7 @@ impl Household {
         machine.sources = sources;
         let line =
             format!("policy set client:{} sources={}", machine.name, machine.absolute(sources).join(" sources+="));
-        self.run_without_effect(ADMIN, &format!("{line} --dry-run"))?;
+        self.preview(ADMIN, &format!("{line} --dry-run"))?;
         self.shell.succeed(ADMIN, &line).map(drop)
     }
 

@@ -27,16 +27,18 @@ use self::{household::Household, rules::Fault, shell::Shell, steps::Step};
 const SHORT_STEPS: u64 = 8;
 const LONG_STEPS: u64 = 24;
 
+/// This seed draws ransomware under a short retention.
 #[test]
 #[ignore = "needs root and libfaketime"]
 fn a_short_history_keeps_every_rule() {
-    assert_keeps_rules(&draw::history(1, SHORT_STEPS));
+    assert_keeps_rules(&draw::history(855, SHORT_STEPS));
 }
 
+/// This one draws a fire, a recovery and a new kit.
 #[test]
 #[ignore = "needs root and libfaketime"]
 fn another_short_history_keeps_every_rule() {
-    assert_keeps_rules(&draw::history(2, SHORT_STEPS));
+    assert_keeps_rules(&draw::history(7051, SHORT_STEPS));
 }
 
 #[test]
@@ -62,6 +64,7 @@ fn fresh_seeds_keep_every_rule() {
     let mut failed = Vec::new();
     for seed in first..first + setting("SEEDS").unwrap_or(10) {
         let history = draw::history(seed, setting("STEPS").unwrap_or(LONG_STEPS));
+        eprintln!("Seed {seed}: {}.", history.join("; "));
         let Err(mut failure) = play(&history) else {
             eprintln!("Seed {seed} passes.");
             continue;

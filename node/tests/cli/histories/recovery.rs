@@ -28,7 +28,7 @@ impl Household {
         self.shell.mount("back", if has_full_disk { SMALL } else { LARGE });
 
         let preview = format!("recover --orchestrator 127.0.0.1:{} --kit-file {kit} --to back", self.port);
-        self.run_without_effect(name, &preview)?;
+        self.preview(name, &preview)?;
         let line = format!("{preview} --yes");
         let mut done = self.shell.change(name, &line);
         // Nothing expires after a takeover, so these are the snapshots that the command saw.
@@ -47,6 +47,7 @@ impl Household {
             let difference = difference(&expected, &found, &unread);
             Rule::RecoveryIsExact.require(difference.is_none(), difference.unwrap_or_default())?;
         } else {
+            Rule::CommandSucceeds.require(matches!(done.code, 1 | 3), "the recovery has crashed or hung")?;
             let has_cause = !is_protected || self.has_damage || !unread.is_empty();
             Rule::ProtectedRestores.require(has_cause, format!("{name} was called protected"))?;
             self.check_rest_is_saved(index, &snapshots, &expected, &found)?;
@@ -63,11 +64,16 @@ impl Household {
         found
     }
 
-    /// The last state that these snapshots give, and the paths that one of them could not read.
+    /// The last state that these snapshots give, and the paths that their last backup could not read.
     fn last_state(&self, index: usize, snapshots: &[Listed]) -> (Tree, BTreeSet<PathBuf>) {
         let runs = || snapshots.iter().map(|snapshot| self.machines[index].run_of(snapshot).1);
         let model: Model = runs().map(|run| run.backup.clone()).collect();
-        (model.last_state(), runs().flat_map(|run| run.unread.clone()).collect())
+        let mut unread = BTreeSet::new();
+        for run in runs() {
+            unread.retain(|path| !run.backup.tree.contains_key(path));
+            unread.extend(run.unread.clone());
+        }
+        (model.last_state(), unread)
     }
 
     fn check_rest_is_saved(&self, index: usize, snapshots: &[Listed], expected: &Tree, found: &Tree) -> Checked {

@@ -18,6 +18,8 @@ pub enum Rule {
     ProtectedRestores,
     /// A snapshot that is called copied restores from a disk with the kit.
     CopiedRestores,
+    /// A disk that has missed its rounds is called late.
+    LateCopyIsReported,
     /// A snapshot that is called damaged does not restore.
     LostIsLost,
     /// The newest snapshot of each series stays.

@@ -3,7 +3,7 @@
 use super::{
     household::Household,
     rules::{Checked, Rule},
-    shell::ADMIN,
+    shell::{ADMIN, json},
 };
 
 /// The host on which replaced secrets are tried.
@@ -23,9 +23,10 @@ impl Household {
     }
 
     pub fn require_refusal(&self, host: &str, line: &str) -> Checked {
-        let done = self.run_without_effect(host, line)?;
+        let done = self.run_without_effect(host, &format!("{line} --json"))?;
         self.shell.system(&format!("rm -rf {THIEF}"));
-        Rule::OldSecretIsRefused.require(done.code == 1, format!("`{line}` exits with {}", done.code))
+        let is_refused = matches!(json(&done)["code"].as_str(), Some("denied" | "invalid" | "not_found"));
+        Rule::OldSecretIsRefused.require(is_refused, format!("`{line}` exits with {}", done.code))
     }
 
     pub fn replace_kit(&mut self, index: usize) -> Checked {

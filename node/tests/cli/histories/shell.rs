@@ -29,8 +29,10 @@ pub const ADMIN: &str = "admin";
 pub const FRIEND: &str = "friend";
 /// The size of a disk that never fills up.
 pub const LARGE: u64 = 100 << 30;
-/// The exit code of a command that was killed.
+/// The exit code of a command that the test has killed.
 const KILLED: i32 = -1;
+/// The same for one that another signal has ended.
+const CRASHED: i32 = -2;
 /// A command that takes longer counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -113,9 +115,10 @@ impl Shell {
         while process.0.try_wait().unwrap().is_none() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(3));
         }
+        let ended = process.0.try_wait().unwrap();
         process.kill();
 
-        let code = process.0.wait().unwrap().code().unwrap_or(KILLED);
+        let code = ended.map_or(KILLED, |status| status.code().unwrap_or(CRASHED));
         let read = |name| String::from_utf8_lossy(&fs::read(self.path(name)).unwrap()).into_owned();
         Done { code, stdout: read("stdout"), stderr: read("stderr") }
     }

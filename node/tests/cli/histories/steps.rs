@@ -152,6 +152,9 @@ pub enum Step {
 
 impl Step {
     pub fn from_line(line: &str) -> Self {
+        // The test runs as root, so a path must not lead out of the household.
+        let escapes = |word: &str| word.starts_with('/') || word.contains("..");
+        assert!(!line.split_whitespace().any(escapes), "the path in {line:?} must be relative, such as home/photos");
         Self::try_parse_from(line.split_whitespace()).unwrap_or_else(|error| panic!("{line:?} is no step: {error}"))
     }
 }
@@ -178,10 +181,7 @@ impl Household {
             Step::Prune => self.prune(),
             Step::Release { who } => self.release_holds(index(who)),
             Step::Visit { disk } => self.visit(*disk),
-            Step::Rot { location, age } => {
-                self.rot(*location, *age);
-                Ok(())
-            }
+            Step::Rot { location, age } => self.rot(*location, *age),
             Step::Fill { location } => self.fill(*location),
             Step::LosePrimary => self.lose_primary(),
             Step::LoseServer => self.lose_server(),
@@ -199,4 +199,10 @@ impl Household {
             Step::FollowAdvice => self.follow_advice(),
         }
     }
+}
+
+#[test]
+#[should_panic = "must be relative"]
+fn a_step_cannot_name_a_path_of_the_host() {
+    Step::from_line("delete laptop /srv");
 }
