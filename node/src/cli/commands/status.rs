@@ -20,7 +20,7 @@ pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, Cl
     // A script that names an operator's directory asks about the cluster, and must fail if that directory is gone.
     if args.home.home.is_none() && !args.home.path().is_ok_and(|home| home.is_dir()) {
         let data = DataArgs { data_dir: std::env::var_os("NUTHATCH_DATA_DIR").map(Into::into) };
-        if data.path().is_ok_and(|directory| directory.join("client").exists()) {
+        if data.path().is_ok_and(|directory| directory.join(::env::client_files::KEYS).exists()) {
             return Box::pin(with_keys(&data, output)).await;
         }
         if let Some(agent) = data.agent() {
