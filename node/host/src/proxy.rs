@@ -30,8 +30,8 @@ impl Proxy {
     }
 
     /// This proxy, whatever the environment says.
-    pub fn at(uri: Uri, login: HeaderValue) -> Self {
-        Self(Some((uri, Some(login))))
+    pub fn at(uri: Uri, login: Option<HeaderValue>) -> Self {
+        Self(Some((uri, login)))
     }
 
     fn choose(matcher: &Matcher, origin: &str) -> Self {

@@ -57,7 +57,7 @@ pub async fn connect(authority: &str) -> Result<Connected, TunnelError> {
 }
 
 /// Connects through the proxy, or directly if the proxy accepts no connection. A proxy's refusal is final.
-pub(super) async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, TunnelError> {
+pub async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, TunnelError> {
     let directly = async { connect_directly(authority).await.map(|stream| Connected { stream, proxy: None }) };
     let (Some(address), Some((_, login))) = (proxy.address(), proxy.0) else {
         return directly.await.map_err(TunnelError::Unreachable);

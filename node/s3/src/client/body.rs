@@ -13,10 +13,12 @@ use ::env::store::{StoreError, Throttle};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use protocol::limits::STORE_ERROR_BYTES_MAX;
-use reqx::ResponseStream;
 use tokio::io::AsyncReadExt as _;
 
-use super::{connection::StorageConnection, response::unclear};
+use super::{
+    connection::{Response, StorageConnection},
+    response::unclear,
+};
 
 /// Bytes passed to the connection at once, which is the granularity of stall detection.
 const SLICE_BYTES: usize = 64 << 10;
@@ -45,7 +47,7 @@ pub fn slices(
 pub async fn body_of(
     line: &StorageConnection,
     what: &str,
-    mut response: ResponseStream,
+    mut response: Response,
     len_max: usize,
 ) -> Result<Bytes, StoreError> {
     let header = response.headers().get("content-length").and_then(|value| value.to_str().ok());
@@ -60,7 +62,8 @@ pub async fn body_of(
         if body.capacity() == body.len() {
             body.reserve(SLICE_BYTES);
         }
-        let read = line.soon(what, response.read_buf(&mut body)).await?.map_err(|error| unclear(what, &error))?;
+        let read = line.soon(what, &response.route, response.stream.read_buf(&mut body)).await?;
+        let read = read.map_err(|error| unclear(what, &error))?;
         if body.len() > len_max {
             return too_long();
         }
@@ -81,7 +84,7 @@ pub async fn body_of(
 pub async fn part_of(
     line: &StorageConnection,
     what: &str,
-    response: ResponseStream,
+    response: Response,
     range: &Range<u64>,
     len_max: usize,
 ) -> Result<Bytes, StoreError> {
@@ -126,6 +129,6 @@ pub fn cut(whole: Bytes, range: &Range<u64>) -> Bytes {
 }
 
 /// An error answer's body, or nothing if it does not come: the status says enough.
-pub async fn error_of(line: &StorageConnection, what: &str, response: ResponseStream) -> Bytes {
+pub async fn error_of(line: &StorageConnection, what: &str, response: Response) -> Bytes {
     body_of(line, what, response, STORE_ERROR_BYTES_MAX).await.unwrap_or_default()
 }

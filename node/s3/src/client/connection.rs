@@ -1,11 +1,9 @@
 //! The HTTP client that this process uses for all requests to one storage.
 //!
 //! Invariant: each attempt is answered or given up within a time that follows from its length, and only a read or a request
-//! without a connection is ever repeated here. Redirects are not followed. Over TLS, only the storage's own
-//! authorities are trusted, if it has any.
+//! without a connection is ever repeated here.
 
 use std::{
-    pin::pin,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -14,31 +12,29 @@ use std::{
 };
 
 use ::env::{Clock, Net as _, store::StoreError};
-use futures_util::future::{Either, select};
+use bytes::Bytes;
 use hyper::{HeaderMap, Method, StatusCode};
 use node_host::{UdpNet, proxy::Proxy, tunnel::PORTAL_ADVICE};
 use protocol::limits::{STORE_BYTES_PER_SEC_MIN, STORE_STALL_SECS_MAX};
-use reqx::{
-    RequestBuilder, ResponseStream, TlsRootStore, TransportErrorKind,
-    prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
-};
+use reqx::{ResponseStream, TransportErrorKind};
 
 use super::{
     certificate_errors,
+    failover::Failover,
     lifecycle::EXPIRATION_HEADER,
     location::{BucketLocation, invalid},
     proxy_fallback::ProxyFallback,
     response::unclear,
+    route::Route,
 };
 
-/// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection.
-const IDLE: Duration = Duration::from_secs(20);
 /// Unused connections that a client keeps, so that a full window needs no new handshakes.
 pub const CLIENT_POOL_MAX: usize = protocol::limits::TRANSFERS_MAX;
 /// Unused connections that an orchestrator keeps, because the checks before and after a backup send many requests at
 /// once. The pools of nine orchestrators still fit into the built-in storage's `STORAGE_CONNECTIONS_MAX`.
 pub const ORCHESTRATOR_POOL_MAX: usize = 24;
-const CONNECT: Duration = Duration::from_secs(10);
+/// The other routes on which one request is repeated. That reaches every node of a storage on three machines.
+const REROUTES_MAX: u32 = 2;
 /// Longest wait for a byte.
 const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
 /// The bytes of a body that HTTP, TLS and the kernel may buffer before any reach the server.
@@ -50,10 +46,29 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest `Retry-After` that is obeyed. A request waits for it with its ticket in hand, which must not expire.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 
+/// A response whose body is yet to be read.
+pub struct Response {
+    pub stream: ResponseStream,
+    /// The route on which the body arrives.
+    pub route: Arc<Route>,
+}
+
+impl Response {
+    pub fn status(&self) -> StatusCode {
+        self.stream.status()
+    }
+
+    pub fn headers(&self) -> &HeaderMap {
+        self.stream.headers()
+    }
+}
+
 /// The connection pool for one storage.
 pub struct StorageConnection {
     pub location: Arc<BucketLocation>,
-    http: Client,
+    by_name: Arc<Route>,
+    /// Present if the storage has a host name and no proxy. A proxy chooses among the addresses by itself.
+    pub(super) failover: Option<Arc<Failover>>,
     /// Present if the environment names a proxy.
     fallback: Option<ProxyFallback>,
     /// Whether a wrong certificate may only mean that this machine has moved to another network.
@@ -79,7 +94,7 @@ impl StorageConnection {
     ) -> Result<Self, StoreError> {
         let mut connection = Self::through(&proxy, location.clone(), clock.clone(), pool_max)?;
         if proxy.address().is_some() {
-            let direct = Self::through(&Proxy::NONE, location, clock.clone(), pool_max)?.http;
+            let direct = Arc::new(Route::by_name(&location, &Proxy::NONE, pool_max)?);
             connection.fallback = Some(ProxyFallback::new(proxy, direct, clock));
         }
         Ok(connection)
@@ -92,31 +107,29 @@ impl StorageConnection {
         clock: Arc<dyn Clock>,
         pool_max: usize,
     ) -> Result<Self, StoreError> {
-        let client = |location, roots| client(location, roots, proxy, pool_max);
-        let http = match location.tls && location.ca_certificates.is_empty() {
-            // The machine's own roots know a company's CA. A machine without any
-            // gets those of Mozilla.
-            true => client(&location, TlsRootStore::System).or_else(|_| client(&location, TlsRootStore::WebPki)),
-            false if location.tls => client(&location, TlsRootStore::Specific),
-            false => client(&location, TlsRootStore::WebPki),
+        let by_name = Arc::new(Route::by_name(&location, proxy, pool_max)?);
+        let failover = match proxy.address() {
+            None => Failover::new(location.clone(), by_name.clone(), pool_max, clock.clone()).map(Arc::new),
+            Some(_) => None,
         };
-        match http {
-            Ok(http) => Ok(Self {
-                location,
-                http,
-                fallback: None,
-                is_roaming: false,
-                clock,
-                not_before: Mutex::default(),
-                expiring: Mutex::default(),
-            }),
-            Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", location.endpoint)),
-        }
+        Ok(Self {
+            location,
+            by_name,
+            failover,
+            fallback: None,
+            is_roaming: false,
+            clock,
+            not_before: Mutex::default(),
+            expiring: Mutex::default(),
+        })
     }
 
-    /// The HTTP client for the next request.
-    pub fn http(&self) -> &Client {
-        self.fallback.as_ref().and_then(ProxyFallback::direct).unwrap_or(&self.http)
+    /// The route for the next request.
+    pub fn route(&self) -> Arc<Route> {
+        match &self.failover {
+            Some(failover) => failover.route(),
+            None => self.fallback.as_ref().and_then(ProxyFallback::direct).unwrap_or(&self.by_name).clone(),
+        }
     }
 
     /// Whether requests bypass the proxy now.
@@ -130,41 +143,87 @@ impl StorageConnection {
         Box::pin(fallback.test()).await
     }
 
-    /// Whether a request got no connection, and should be repeated with the proxy if it bypassed it, or else without.
-    pub async fn has_other_route(&self, bypassed_proxy: bool, error: &reqx::Error) -> bool {
-        is_connect_failure(error) && self.test_proxy().await != bypassed_proxy
+    /// Changes the route after a failed request, if another may help. Returns whether to repeat the request there.
+    pub async fn should_reroute(
+        &self,
+        route: &Arc<Route>,
+        bypassed_proxy: bool,
+        method: &Method,
+        error: &reqx::Error,
+    ) -> bool {
+        if self.fallback.is_some() {
+            return is_connect_failure(error) && self.test_proxy().await != bypassed_proxy;
+        }
+        if !matches!(error, reqx::Error::Transport { .. }) {
+            // A request that has timed out is not repeated, but the next should not wait for the same server.
+            self.leave(route).await;
+            return false;
+        }
+        // With a name, the HTTP library tries all addresses for each new connection.
+        let has_moved = route.address.is_some() && self.leave(route).await;
+        has_moved && (is_read(method) || is_connect_failure(error))
+    }
+
+    /// Changes the route if a status may be that of one node which is cut off from the others, and returns whether it did.
+    pub async fn leave_after_server_error(&self, route: &Arc<Route>, status: StatusCode) -> bool {
+        matches!(status.as_u16(), 500 | 502..=504) && self.leave(route).await
+    }
+
+    async fn leave(&self, route: &Arc<Route>) -> bool {
+        let Some(failover) = &self.failover else { return false };
+        Box::pin(failover.leave(route)).await
     }
 
     /// Sends a request that has no body worth watching and whose answer has at most `len` bytes.
     ///
     /// A read is sent once more if its connection closes before the answer begins. A server may close a pooled connection
     /// without notice, as MinIO does after it has refused to overwrite an object.
-    pub async fn send<'a>(
+    pub async fn send(
         &self,
         what: &str,
-        request: impl Fn() -> Result<RequestBuilder<'a>, StoreError>,
+        method: Method,
+        url: &str,
+        headers: &[(String, String)],
+        body: Option<&Bytes>,
         len: u64,
-    ) -> Result<ResponseStream, StoreError> {
+    ) -> Result<Response, StoreError> {
         let mut may_repeat = true;
-        let mut may_reroute = true;
+        let mut reroutes = 0;
         loop {
             self.wait_for_turn().await;
             let bypassed_proxy = self.bypasses_proxy();
-            let request = request()?.timeout(time_for(len)).total_timeout(time_for(len));
-            match self.soon(what, request.send_response_stream()).await? {
-                Ok(response) => {
-                    self.note_retry_after(response.status(), response.headers());
-                    self.check_proxy_status(what, response.status())?;
-                    return Ok(response);
-                }
-                Err(error) if may_repeat && is_unanswered_read(&error) => may_repeat = false,
-                Err(error) => {
-                    if !may_reroute || !self.has_other_route(bypassed_proxy, &error).await {
-                        return Err(self.broken(what, &error));
-                    }
-                    may_reroute = false;
-                }
+            let route = self.route();
+            let mut request = route.http.request(method.clone(), url);
+            for (name, value) in headers {
+                request = request.try_header(name, value).or_else(|error| invalid(error.to_string()))?;
             }
+            if let Some(body) = body {
+                request = request.body(body.clone());
+            }
+            let request = request.timeout(time_for(len)).total_timeout(time_for(len));
+
+            let answer = self.soon(what, &route, Box::pin(request.send_response_stream())).await;
+            let (result, should_repeat) = match answer {
+                Ok(Ok(stream)) => {
+                    self.note_retry_after(stream.status(), stream.headers());
+                    self.check_proxy_status(what, stream.status())?;
+                    let has_moved = self.leave_after_server_error(&route, stream.status()).await;
+                    (Ok(Response { stream, route }), has_moved && is_read(&method))
+                }
+                Ok(Err(error)) if may_repeat && is_unanswered_read(&error) => {
+                    may_repeat = false;
+                    continue;
+                }
+                Ok(Err(error)) => {
+                    let should_repeat = self.should_reroute(&route, bypassed_proxy, &method, &error).await;
+                    (Err(self.broken(what, &error)), should_repeat)
+                }
+                Err(error) => (Err(error), route.liveness.is_silent() && is_read(&method)),
+            };
+            if !should_repeat || reroutes == REROUTES_MAX {
+                return result;
+            }
+            reroutes += 1;
         }
     }
 
@@ -210,12 +269,39 @@ impl StorageConnection {
         self.expiring.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Awaits `wait`, with a timeout of `STALL`.
-    pub async fn soon<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T, StoreError> {
-        match select(pin!(wait), self.clock.sleep(STALL)).await {
-            Either::Left((done, _)) => Ok(done),
-            Either::Right(_) => Err(self.with_route(silent(what))),
-        }
+    /// Awaits the next bytes from a route, with a timeout of `STALL`.
+    pub async fn soon<T>(
+        &self,
+        what: &str,
+        route: &Arc<Route>,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, StoreError> {
+        self.watch(what, route, &AtomicUsize::new(0), self.clock.sleep(STALL), wait).await
+    }
+
+    /// Awaits a transfer that counts its `progress`. It fails when `stalled` returns, or the route is found silent.
+    pub async fn watch<T>(
+        &self,
+        what: &str,
+        route: &Arc<Route>,
+        progress: &AtomicUsize,
+        stalled: impl Future<Output = ()>,
+        transfer: impl Future<Output = T>,
+    ) -> Result<T, StoreError> {
+        let silence = async {
+            let Some(failover) = &self.failover else { return std::future::pending().await };
+            failover.silence(route, progress).await;
+        };
+        let reason = tokio::select! {
+            biased;
+            done = transfer => return Ok(done),
+            () = stalled => {
+                self.leave(route).await;
+                format!("no data was transferred for {STORE_STALL_SECS_MAX} seconds")
+            }
+            () = silence => format!("an address of {} has stopped answering", self.location.host),
+        };
+        Err(self.with_route(StoreError::Unclear { what: what.to_string(), reason }))
     }
 
     /// Converts a transport error.
@@ -238,7 +324,7 @@ impl StorageConnection {
     }
 
     /// Names the proxy in a transport error, if there is one.
-    pub fn with_route(&self, mut error: StoreError) -> StoreError {
+    fn with_route(&self, mut error: StoreError) -> StoreError {
         if let (Some(fallback), StoreError::Unclear { reason, .. } | StoreError::Invalid { reason }) =
             (&self.fallback, &mut error)
         {
@@ -282,10 +368,13 @@ fn is_connect_failure(error: &(dyn std::error::Error + 'static)) -> bool {
     matches!(error.downcast_ref::<reqx::Error>(), Some(reqx::Error::Transport { kind: Connect | Dns, .. }))
 }
 
+fn is_read(method: &Method) -> bool {
+    *method == Method::GET || *method == Method::HEAD
+}
+
 /// Whether a GET or HEAD request lost its connection before the answer began.
 fn is_unanswered_read(error: &reqx::Error) -> bool {
-    matches!(error, reqx::Error::Transport { kind: TransportErrorKind::Read, method, .. }
-        if *method == Method::GET || *method == Method::HEAD)
+    matches!(error, reqx::Error::Transport { kind: TransportErrorKind::Read, method, .. } if is_read(method))
 }
 
 /// The pause that a `Retry-After` header asks for, in seconds or as a date.
@@ -294,33 +383,6 @@ fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
         let date = httpdate::parse_http_date(value).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
         date.checked_sub(Duration::from_millis(now_ms))
     })
-}
-
-/// The error for a stalled transfer.
-pub fn silent(what: &str) -> StoreError {
-    let reason = format!("no data was transferred for {STORE_STALL_SECS_MAX} seconds");
-    StoreError::Unclear { what: what.to_string(), reason }
-}
-
-fn client(location: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: usize) -> reqx::Result<Client> {
-    let builder = proxy
-        .apply(Client::builder(&location.origin))
-        .client_name("nuthatch")
-        // After a failed PUT, the caller checks whether the object exists before it retries.
-        .retry_policy(RetryPolicy::disabled())
-        .redirect_policy(RedirectPolicy::none())
-        .default_status_policy(StatusPolicy::Response)
-        .auto_accept_encoding(false)
-        .connect_timeout(CONNECT)
-        .pool_idle_timeout(IDLE)
-        .pool_max_idle_per_host(pool_max)
-        .tls_root_store(roots);
-    let builder = if roots == TlsRootStore::System { node_host::tls_roots::trust_system(builder) } else { builder };
-    location
-        .ca_certificates
-        .iter()
-        .fold(builder, |builder, certificate| builder.tls_root_ca_der(certificate.clone()))
-        .build()
 }
 
 /// The total timeout for a transfer of `len` bytes.

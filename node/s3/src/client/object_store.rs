@@ -32,12 +32,11 @@ use protocol::{
     time::UnixMillis,
     wire::{PutTicket, ReadTicket},
 };
-use reqx::ResponseStream;
 
 use super::{
     body::{body_of, error_of},
     built_in,
-    connection::{ORCHESTRATOR_POOL_MAX, StorageConnection},
+    connection::{ORCHESTRATOR_POOL_MAX, Response, StorageConnection},
     deletion, lifecycle,
     listing::{Page, is_archive_class, page},
     location::{BucketLocation, invalid},
@@ -98,13 +97,8 @@ impl S3ObjectStore {
     }
 
     /// The same for a request whose status the caller reads. The last answer is returned whatever its status.
-    pub(super) async fn send<'a>(
-        &'a self,
-        what: &str,
-        request: impl Fn() -> reqx::RequestBuilder<'a>,
-        len: u64,
-    ) -> Result<ResponseStream, StoreError> {
-        let attempt = || Box::pin(self.line.send(what, || Ok(request()), len));
+    pub(super) async fn send(&self, what: &str, method: Method, url: &str, len: u64) -> Result<Response, StoreError> {
+        let attempt = || Box::pin(self.line.send(what, method.clone(), url, &[], None, len));
         self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
     }
 
@@ -136,9 +130,9 @@ impl S3ObjectStore {
         key: &str,
         query: &[(&str, &str)],
         len: u64,
-    ) -> Result<ResponseStream, StoreError> {
+    ) -> Result<Response, StoreError> {
         let url = self.presigned(what, &method, key, query)?;
-        self.send(what, || self.line.http().request(method.clone(), url.clone()), len).await
+        self.send(what, method, &url, len).await
     }
 
     /// Tries to overwrite an object, and returns whether that was allowed.
@@ -168,7 +162,7 @@ impl S3ObjectStore {
     }
 
     /// The answer, if it is a success.
-    pub(super) async fn well(&self, what: &str, response: ResponseStream) -> Result<ResponseStream, StoreError> {
+    pub(super) async fn well(&self, what: &str, response: Response) -> Result<Response, StoreError> {
         match response.status() {
             status if status.is_success() => Ok(response),
             status => Err(failure_in(what, status.as_u16(), &error_of(&self.line, what, response).await)),
@@ -358,6 +352,10 @@ impl ObjectStore for S3ObjectStore {
 
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         lifecycle::expiry(self).await
+    }
+
+    async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {
+        super::certificate_validity::ask(&self.line.location).await
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {

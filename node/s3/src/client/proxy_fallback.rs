@@ -9,7 +9,8 @@ use std::{
 
 use ::env::Clock;
 use node_host::proxy::Proxy;
-use reqx::prelude::Client;
+
+use super::route::Route;
 
 /// The interval at which a bypassed proxy is tested again.
 const RETEST_INTERVAL: Duration = Duration::from_secs(60);
@@ -17,19 +18,19 @@ const RETEST_INTERVAL: Duration = Duration::from_secs(60);
 /// The direct way to a storage that normally has a proxy.
 pub struct ProxyFallback {
     proxy: Proxy,
-    direct: Client,
+    direct: Arc<Route>,
     clock: Arc<dyn Clock>,
     /// The time of the last test, if that found the proxy out of reach.
     unreachable_at: Mutex<Option<Duration>>,
 }
 
 impl ProxyFallback {
-    pub fn new(proxy: Proxy, direct: Client, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(proxy: Proxy, direct: Arc<Route>, clock: Arc<dyn Clock>) -> Self {
         Self { proxy, direct, clock, unreachable_at: Mutex::default() }
     }
 
-    /// The direct client, while the proxy is bypassed.
-    pub fn direct(&self) -> Option<&Client> {
+    /// The direct route, while the proxy is bypassed.
+    pub fn direct(&self) -> Option<&Arc<Route>> {
         self.unreachable_at().is_some().then_some(&self.direct)
     }
 

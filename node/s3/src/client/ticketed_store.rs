@@ -15,6 +15,7 @@ use ::env::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use hyper::Method;
 use protocol::{
     limits::{OBJECT_BYTES_MAX, STORE_ERROR_BYTES_MAX},
     wire::{PutTicket, ReadTicket},
@@ -22,9 +23,10 @@ use protocol::{
 
 use super::{
     body::{body_of, cut, error_of, part_of, slices},
-    connection::{StorageConnection, silent, time_for},
+    connection::{StorageConnection, time_for},
     location::invalid,
-    response::{failure_in, unclear, upload_failure},
+    response::{failure_in, upload_failure},
+    route::Route,
 };
 
 /// A client's access to one storage, by tickets.
@@ -43,13 +45,8 @@ impl S3TicketedStore {
         if range.as_ref().is_some_and(Range::is_empty) {
             return Ok(Bytes::new());
         }
-        let request = || {
-            let request = self.0.http().get(ticket.url.clone());
-            let Some(range) = &range else { return Ok(request) };
-            let value = format!("bytes={}-{}", range.start, range.end - 1);
-            request.try_header("range", &value).map_err(|error| unclear(what, &error))
-        };
-        let response = self.0.send(what, request, wanted).await?;
+        let header = range.as_ref().map(|range| ("range".into(), format!("bytes={}-{}", range.start, range.end - 1)));
+        let response = self.0.send(what, Method::GET, &ticket.url, header.as_slice(), None, wanted).await?;
         self.0.note_expiration(what, response.headers());
         match (response.status().as_u16(), range) {
             (200, None) => body_of(&self.0, what, response, len_max).await,
@@ -90,13 +87,16 @@ impl S3TicketedStore {
     ) -> Result<(), StoreError> {
         self.0.wait_for_turn().await;
         let bypassed_proxy = self.0.bypasses_proxy();
-        let mut answer = self.attempt(what, ticket, body.clone(), throttle.clone()).await?;
+        let mut route = self.0.route();
+        let mut answer = self.attempt(what, &route, ticket, body.clone(), throttle.clone()).await?;
         if let Err(error) = &answer
-            && self.0.has_other_route(bypassed_proxy, error).await
+            && self.0.should_reroute(&route, bypassed_proxy, &Method::PUT, error).await
         {
-            answer = self.attempt(what, ticket, body, throttle).await?;
+            route = self.0.route();
+            answer = self.attempt(what, &route, ticket, body, throttle).await?;
         }
         let response = answer.map_err(|error| self.0.broken(what, &error))?;
+        self.0.leave_after_server_error(&route, response.status()).await;
         self.0.note_retry_after(response.status(), response.headers());
         self.0.check_proxy_status(what, response.status())?;
         match response.status() {
@@ -109,14 +109,14 @@ impl S3TicketedStore {
     async fn attempt(
         &self,
         what: &str,
+        route: &Arc<Route>,
         ticket: &PutTicket,
         body: Bytes,
         throttle: Option<Arc<dyn Throttle>>,
     ) -> Result<reqx::Result<reqx::Response>, StoreError> {
         let time = time_for(ticket.len);
-        let mut request = self
-            .0
-            .http()
+        let mut request = route
+            .http
             .put(ticket.path.clone())
             .timeout(time)
             .total_timeout(time)
@@ -132,8 +132,7 @@ impl S3TicketedStore {
         let send = request.body_stream(slices(body, sent.clone(), throttle)).send_response();
         tokio::select! {
             biased;
-            answer = Box::pin(send) => Ok(answer),
-            () = self.0.stalled(&sent, len) => Err(self.0.with_route(silent(what))),
+            answer = self.0.watch(what, route, &sent, self.0.stalled(&sent, len), Box::pin(send)) => answer,
             () = self.0.moved(&sent) => {
                 Err(StoreError::Unclear { what: what.to_string(), reason: "the network has changed".into() })
             }

@@ -158,8 +158,7 @@ pub async fn private(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
 pub async fn anyone_reads(probe: &Probe<'_>, path: &str) -> Result<bool, StoreError> {
     let line = &probe.store.line;
     let path = line.location.request_path(&line.location.key(path)?);
-    let response =
-        probe.store.send("a test object", || line.http().get(path.clone()), STORE_ERROR_BYTES_MAX as u64).await?;
+    let response = probe.store.send("a test object", Method::GET, &path, STORE_ERROR_BYTES_MAX as u64).await?;
     match response.status().as_u16() {
         status if is_transient(status) => probe.store.well("a test object", response).await.map(|_| false),
         status => Ok((200..300).contains(&status)),

@@ -121,7 +121,7 @@ impl Admin<'_> {
             || self
                 .store
                 .line
-                .send(WHAT, || Ok(self.store.line.http().get(minio::HEALTH)), 0)
+                .send(WHAT, Method::GET, minio::HEALTH, &[], None, 0)
                 .await
                 .is_ok_and(|it| it.status() == 200);
         Ok((exists, is_minio))
@@ -174,15 +174,9 @@ impl Admin<'_> {
         let url = format!("{}{path}", self.store.line.location.origin);
         let headers =
             store.signer.authorize(service, (method.as_str(), &url), headers, &body, self.storages.clock.now())?;
-        let request = || {
-            let mut request = store.line.http().request(method.clone(), url.clone()).body(body.clone());
-            for (name, value) in &headers {
-                request = request.try_header(name, value).or_else(|error| invalid(error.to_string()))?;
-            }
-            Ok::<_, StoreError>(request)
-        };
         let attempt = || async {
-            let response = store.line.send(what, &request, STORE_ERROR_BYTES_MAX as u64).await?;
+            let len = STORE_ERROR_BYTES_MAX as u64;
+            let response = store.line.send(what, method.clone(), &url, &headers, Some(&body), len).await?;
             let status = response.status();
             let answer = error_of(&store.line, what, response).await;
             if status.is_success() {

@@ -6,8 +6,6 @@
 //! Invariant: both addresses must present the endpoint's certificate. Another machine that has the local address on a
 //! foreign network therefore never gets a ticket.
 
-mod relay;
-
 use std::{
     net::IpAddr,
     ops::Range,
@@ -23,7 +21,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use hyper::Method;
-use node_host::{UdpNet, proxy::Proxy};
+use node_host::{UdpNet, proxy::Proxy, tunnel::tcp};
 use protocol::{
     record::Storage,
     wire::{PutTicket, ReadTicket},
@@ -34,11 +32,11 @@ use tokio::{
     time::timeout,
 };
 
-use self::relay::Relay;
 use super::{
     S3Storages,
     connection::{CLIENT_POOL_MAX, StorageConnection},
     location::BucketLocation,
+    relay::Relay,
     ticketed_store::S3TicketedStore,
 };
 
@@ -161,7 +159,8 @@ impl Prober {
     }
 
     async fn probe_public(&self) -> Result<Route, String> {
-        let relay = Relay::start(&self.public).await.map_err(|error| format!("cannot listen on loopback: {error}"))?;
+        let relay = Relay::start(&self.public, tcp::proxy_for(&self.public)).await;
+        let relay = relay.map_err(|error| format!("cannot listen on loopback: {error}"))?;
         self.probe(Some(relay)).await
     }
 
@@ -177,8 +176,8 @@ impl Prober {
         connection.is_roaming = true;
         connection.test_proxy().await;
         let address = if relay.is_some() { &self.public } else { &self.location.host };
-        let answer =
-            timeout(PROBE_TIMEOUT, Box::pin(connection.http().request(Method::HEAD, "/").send_response())).await;
+        let route = connection.route();
+        let answer = timeout(PROBE_TIMEOUT, Box::pin(route.http.request(Method::HEAD, "/").send_response())).await;
         let reason = match answer.map(|answer| answer.map_err(|error| connection.broken("a probe", &error))) {
             Ok(Ok(_)) => return Ok(Route { store: S3TicketedStore(Arc::new(connection)), relay }),
             Ok(Err(StoreError::Unclear { reason, .. })) => reason,

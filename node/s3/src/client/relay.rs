@@ -1,4 +1,4 @@
-//! A private CONNECT proxy on loopback that leads to a storage's public address.
+//! A private CONNECT proxy on loopback that leads to one address of a storage.
 //!
 //! The HTTP library has no other way to connect to one address while it verifies the certificate, and sends the signed
 //! `Host` header, of another. Invariant: the relay has one destination, and only this process knows its password.
@@ -31,20 +31,21 @@ pub struct Relay {
 
 struct Target {
     address: String,
+    upstream: Proxy,
     login: String,
     error: watch::Sender<Option<String>>,
 }
 
 impl Relay {
-    /// Starts a relay to `host:port`.
-    pub async fn start(address: &str) -> io::Result<Self> {
+    /// Starts a relay to `host:port`, which it reaches through the proxy `upstream`.
+    pub async fn start(address: &str, upstream: Proxy) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         #[cfg(target_os = "linux")]
         tcp::limit_loopback_buffers(&listener)?;
         let login = format!("Bearer {}", data_encoding::HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<16>()));
         let uri: Uri = format!("http://{}", listener.local_addr()?).parse().map_err(io::Error::other)?;
-        let proxy = Proxy::at(uri, HeaderValue::from_str(&login).map_err(io::Error::other)?);
-        let target = Arc::new(Target { address: address.into(), login, error: watch::Sender::new(None) });
+        let proxy = Proxy::at(uri, Some(HeaderValue::from_str(&login).map_err(io::Error::other)?));
+        let target = Arc::new(Target { address: address.into(), upstream, login, error: watch::Sender::new(None) });
         let mut task = JoinSet::new();
         task.spawn(accept(listener, target.clone()));
         Ok(Self { proxy, target, _task: task })
@@ -74,7 +75,7 @@ async fn serve(mut client: TcpStream, target: Arc<Target>) -> io::Result<()> {
     if !timeout(TIMEOUT, tcp::read_head(&mut client)).await??.contains(&target.login) {
         return Ok(());
     }
-    let connected = timeout(TIMEOUT, tcp::connect(&target.address)).await?;
+    let connected = timeout(TIMEOUT, tcp::connect_with(target.upstream.clone(), &target.address)).await?;
     target.error.send_replace(connected.as_ref().err().map(ToString::to_string));
     let Ok(storage) = connected else { return Ok(()) };
     client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;

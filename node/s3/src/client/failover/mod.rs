@@ -1,0 +1,245 @@
+//! Failover between the addresses of a storage's name.
+//!
+//! Requests use the name until something goes wrong. Then they are pinned to one address that answers, and to the next
+//! if that one fails too. A request that stands still starts a check, which pings the addresses on new connections.
+//!
+//! Invariant: slowness alone ends no request. An address counts as silent only if another one answers over the same
+//! link, and the time that it gets for its own answer grows with that one's latency.
+
+mod ping;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use ::env::{Clock, Net as _};
+use futures_util::future::{BoxFuture, join_all};
+use hyper::Uri;
+use node_host::{UdpNet, proxy::Proxy};
+use rustls::pki_types::ServerName;
+use tokio::{task::JoinSet, time::timeout};
+
+use self::ping::{Pinger, Pong};
+use super::{location::BucketLocation, route::Route};
+
+/// The addresses of one name that are considered.
+const ADDRESSES_MAX: usize = 8;
+const DNS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval at which a waiting request looks at its progress.
+const TICK: Duration = Duration::from_millis(250);
+/// The time without progress after which a request starts a check.
+const SUSPICION: Duration = Duration::from_secs(1);
+/// The time that an address gets to answer, plus a multiple of the latency of the one that has answered.
+const GRACE: Duration = Duration::from_millis(1500);
+const GRACE_LATENCIES: u32 = 4;
+/// The pause between two checks, or a multiple of the latency if that is longer, so that pings do not fill a slow link.
+const CHECK_PAUSE: Duration = Duration::from_secs(4);
+const CHECK_PAUSE_LATENCIES: u32 = 20;
+/// The time after which requests use the name again, and so follow DNS and need no relay.
+const PIN_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Looks up the addresses of the storage's name. It finds none if the lookup fails.
+type Resolver = Box<dyn Fn() -> BoxFuture<'static, Vec<SocketAddr>> + Send + Sync>;
+
+/// The results of the checks of one route.
+#[derive(Default)]
+pub struct Liveness {
+    is_silent: AtomicBool,
+    /// The earliest start of the next check, by the monotonic clock.
+    next_check: Mutex<Duration>,
+}
+
+impl Liveness {
+    /// Whether the route was abandoned, because its address does not answer.
+    pub fn is_silent(&self) -> bool {
+        self.is_silent.load(Relaxed)
+    }
+}
+
+/// Chooses the route for direct requests to one storage.
+pub struct Failover {
+    location: Arc<BucketLocation>,
+    pool_max: usize,
+    clock: Arc<dyn Clock>,
+    resolve: Resolver,
+    pinger: Pinger,
+    current: Mutex<Current>,
+    /// The earliest time of the next search for another address. Requests that fail together share one search.
+    next_search: tokio::sync::Mutex<Duration>,
+    /// A check outlives the request that started it, or else each new connection would wait for the silent address.
+    checks: Mutex<JoinSet<()>>,
+}
+
+struct Current {
+    route: Arc<Route>,
+    /// The end of the pin, if the route has one.
+    expires: Option<Duration>,
+}
+
+impl Failover {
+    /// Begins with the route `by_name`. Returns `None` if the storage has an IP address instead of a name.
+    pub fn new(
+        location: Arc<BucketLocation>,
+        by_name: Arc<Route>,
+        pool_max: usize,
+        clock: Arc<dyn Clock>,
+    ) -> Option<Self> {
+        let origin: Uri = location.origin.parse().ok()?;
+        let host = origin.host()?;
+        if !matches!(ServerName::try_from(host), Ok(ServerName::DnsName(_))) {
+            return None;
+        }
+        let port = origin.port_u16().unwrap_or(if location.tls { 443 } else { 80 });
+        let authority = format!("{host}:{port}");
+
+        Some(Self {
+            pinger: Pinger::new(host, location.tls, clock.clone()).ok()?,
+            location,
+            pool_max,
+            clock,
+            resolve: Box::new(move || Box::pin(lookup(authority.clone()))),
+            current: Mutex::new(Current { route: by_name, expires: None }),
+            next_search: tokio::sync::Mutex::default(),
+            checks: Mutex::default(),
+        })
+    }
+
+    /// The route for the next request.
+    pub fn route(&self) -> Arc<Route> {
+        let mut current = lock(&self.current);
+        if current.expires.is_some_and(|expires| self.clock.monotonic() >= expires)
+            && let Ok(by_name) = Route::by_name(&self.location, &Proxy::NONE, self.pool_max)
+        {
+            *current = Current { route: Arc::new(by_name), expires: None };
+        }
+        current.route.clone()
+    }
+
+    /// Returns when `progress` stands still and the route has been found silent. New requests then get another route.
+    pub async fn silence(self: &Arc<Self>, route: &Arc<Route>, progress: &AtomicUsize) {
+        let mut idle = Duration::ZERO;
+        loop {
+            let before = progress.load(Relaxed);
+            self.clock.sleep(TICK).await;
+            idle = if progress.load(Relaxed) == before { idle + TICK } else { Duration::ZERO };
+            if idle < SUSPICION {
+                continue;
+            }
+            if route.liveness.is_silent() {
+                return;
+            }
+            self.start_check(route);
+        }
+    }
+
+    /// Moves new requests away from a route on which one has failed. Returns whether they have another route now.
+    pub async fn leave(&self, route: &Arc<Route>) -> bool {
+        let mut next_search = self.next_search.lock().await;
+        if self.is_current(route) && self.clock.monotonic() >= *next_search {
+            match self.successor(route).await {
+                Some(address) => self.pin(route, address).await,
+                None => *next_search = self.clock.monotonic() + CHECK_PAUSE,
+            }
+        }
+        !self.is_current(route)
+    }
+
+    /// The next address that answers. The order is fixed, so that repeated failures reach every address.
+    async fn successor(&self, route: &Route) -> Option<SocketAddr> {
+        let mut addresses = (self.resolve)().await;
+        let failed = match route.address {
+            Some(address) => address,
+            None if addresses.len() < 2 => return None,
+            // The HTTP library does not say which address it has used, but it tries them in this order.
+            None => self.pinger.race(&addresses).await?.address,
+        };
+        addresses.retain(|address| *address != failed);
+        addresses.sort_by_key(|address| (*address < failed, *address));
+        Some(self.pinger.race(&addresses).await?.address)
+    }
+
+    /// Checks a route in the background, unless a check is running or has just ended.
+    fn start_check(self: &Arc<Self>, route: &Arc<Route>) {
+        let mut next_check = lock(&route.liveness.next_check);
+        if self.clock.monotonic() < *next_check {
+            return;
+        }
+        *next_check = Duration::MAX;
+        drop(next_check);
+
+        let failover = self.clone();
+        let route = route.clone();
+        let mut checks = lock(&self.checks);
+        while checks.try_join_next().is_some() {}
+        checks.spawn(async move {
+            let latency = failover.check(&route).await.unwrap_or_default();
+            let pause = CHECK_PAUSE.max(latency * CHECK_PAUSE_LATENCIES);
+            *lock(&route.liveness.next_check) = failover.clock.monotonic() + pause;
+        });
+    }
+
+    /// Abandons a route if it may lead to a silent address while another answers. Returns the latency of the link.
+    async fn check(&self, route: &Arc<Route>) -> Option<Duration> {
+        let mut addresses = (self.resolve)().await;
+        if let Some(pinned) = route.address {
+            addresses.retain(|address| *address != pinned);
+            addresses.insert(0, pinned);
+        }
+        if addresses.len() < 2 {
+            return None;
+        }
+        let Pong { address: alive, latency } = self.pinger.race(&addresses).await?;
+
+        let may_be_in_use = |address: &SocketAddr| match route.address {
+            Some(pinned) => *address == pinned,
+            // Many networks carry only one IP version, and the HTTP library avoids the other by itself.
+            None => address.is_ipv4() == alive.is_ipv4(),
+        };
+        addresses.retain(|address| *address != alive && may_be_in_use(address));
+        let grace = GRACE + latency * GRACE_LATENCIES;
+        let mut pings = Vec::new();
+        for address in addresses {
+            pings.push(self.pinger.is_alive(address, grace));
+        }
+        if join_all(pings).await.contains(&false) {
+            self.pin(route, alive).await;
+            route.liveness.is_silent.store(!self.is_current(route), Relaxed);
+        }
+        Some(latency)
+    }
+
+    /// Sends new requests to `address`, unless they have left the route `failed` already.
+    async fn pin(&self, failed: &Arc<Route>, address: SocketAddr) {
+        let route = match Route::pinned(&self.location, address, self.pool_max).await {
+            Ok(route) => Arc::new(route),
+            Err(error) => return tracing::warn!(%error, %address, "cannot use another address of the storage"),
+        };
+        let mut current = lock(&self.current);
+        if Arc::ptr_eq(&current.route, failed) {
+            tracing::info!(storage = %self.location.host, %address, "using another address of the storage");
+            *current = Current { route, expires: Some(self.clock.monotonic() + PIN_LIFETIME) };
+        }
+    }
+
+    fn is_current(&self, route: &Arc<Route>) -> bool {
+        Arc::ptr_eq(&lock(&self.current).route, route)
+    }
+}
+
+async fn lookup(authority: String) -> Vec<SocketAddr> {
+    let Ok(Ok(mut addresses)) = timeout(DNS_TIMEOUT, UdpNet.resolve(&authority)).await else { return Vec::new() };
+    addresses.dedup();
+    addresses.truncate(ADDRESSES_MAX);
+    addresses
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

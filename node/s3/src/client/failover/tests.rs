@@ -1,0 +1,293 @@
+//! Tests against servers on loopback. The name `localhost` leads to the first, and the resolver lists them all.
+
+use std::{convert::Infallible, sync::atomic::AtomicU64};
+
+use ::env::store::StoreError;
+use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::{Method, Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use node_host::SystemClock;
+use protocol::{ids::Sha256, record::StorageCredential, time::UnixMillis};
+use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
+    net::TcpListener,
+};
+use tokio_rustls::TlsAcceptor;
+
+use super::*;
+use crate::client::{
+    Bucket, body::body_of, connection::StorageConnection, ticket_signer::TicketSigner, ticketed_store::S3TicketedStore,
+};
+
+/// The behaviour of a server.
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Healthy,
+    /// It answers nothing, on old connections and on new ones.
+    Silent,
+    /// It sends half of a response on its next connection, and is silent from then on.
+    Dying,
+    /// It answers with 503, as a node does that is cut off from its peers.
+    CutOff,
+    /// It answers pings and requests only after a check would have given up on a fast link.
+    Slow,
+}
+
+struct Node {
+    state: Mutex<State>,
+    /// The requests for objects that it has received.
+    requests: AtomicUsize,
+}
+
+impl Node {
+    fn state(&self) -> State {
+        *lock(&self.state)
+    }
+
+    async fn listen(self: Arc<Self>, listener: TcpListener, tls: Option<TlsAcceptor>) {
+        let mut connections = JoinSet::new();
+        loop {
+            let (stream, _) = listener.accept().await.unwrap();
+            let node = self.clone();
+            let tls = tls.clone();
+            connections.spawn(async move {
+                node.hang_if_silent().await;
+                let Some(tls) = tls else { return node.serve(stream).await };
+                if let Ok(stream) = tls.accept(stream).await {
+                    node.serve(stream).await;
+                }
+            });
+        }
+    }
+
+    async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+        if self.state() == State::Dying {
+            *lock(&self.state) = State::Silent;
+            tokio::io::AsyncReadExt::read_u8(&mut stream).await.unwrap();
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nda").await.unwrap();
+            self.hang_if_silent().await;
+        }
+        let service = service_fn(|request| self.answer(request));
+        // Pings close their connections early.
+        let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+        if request.uri().path() != "/" {
+            assert!(request.headers()["host"].to_str().unwrap().starts_with("localhost:"));
+            self.requests.fetch_add(1, Relaxed);
+        }
+        let is_ping = request.uri().path() == "/";
+        self.hang_if_silent().await;
+        request.into_body().collect().await.unwrap();
+        if self.state() == State::Slow {
+            SystemClock::new().sleep(if is_ping { GRACE + TICK } else { 4 * GRACE }).await;
+        }
+        let status = if self.state() == State::CutOff { 503 } else { 200 };
+        Ok(Response::builder().status(status).body(Full::from("data")).unwrap())
+    }
+
+    async fn hang_if_silent(&self) {
+        if self.state() == State::Silent {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// The system's clock, which a test can move ahead.
+struct SkippingClock {
+    clock: SystemClock,
+    skipped_secs: AtomicU64,
+}
+
+#[async_trait]
+impl Clock for SkippingClock {
+    fn now(&self) -> UnixMillis {
+        self.clock.now()
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.clock.monotonic() + Duration::from_secs(self.skipped_secs.load(Relaxed))
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        self.clock.sleep(duration).await;
+    }
+}
+
+/// Three servers under one name, and a client of them.
+struct Site {
+    nodes: Vec<Arc<Node>>,
+    store: S3TicketedStore,
+    signer: TicketSigner,
+    clock: Arc<SkippingClock>,
+    _servers: JoinSet<()>,
+}
+
+impl Site {
+    async fn new(tls: bool, states: [State; 3]) -> Self {
+        let (certificate, acceptor) = tls_identity();
+        let mut nodes = Vec::new();
+        let mut addresses = Vec::new();
+        let mut servers = JoinSet::new();
+        for state in states {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            addresses.push(listener.local_addr().unwrap());
+            let node = Arc::new(Node { state: Mutex::new(state), requests: AtomicUsize::new(0) });
+            servers.spawn(node.clone().listen(listener, tls.then(|| acceptor.clone())));
+            nodes.push(node);
+        }
+
+        let endpoint = format!("{}://localhost:{}", if tls { "https" } else { "http" }, addresses[0].port());
+        let mut storage = Bucket { endpoint, name: "bucket".into(), ..Bucket::default() }.storage("main");
+        storage.ca_certificates.extend(tls.then_some(certificate));
+        let location = Arc::new(BucketLocation::of(&storage).unwrap());
+        let clock = Arc::new(SkippingClock { clock: SystemClock::new(), skipped_secs: AtomicU64::new(0) });
+        let mut connection = StorageConnection::new(location.clone(), clock.clone(), 4).unwrap();
+        let failover = Arc::get_mut(connection.failover.as_mut().unwrap()).unwrap();
+        failover.resolve = Box::new(move || Box::pin(std::future::ready(addresses.clone())));
+
+        let signer = TicketSigner::new(location, &StorageCredential::new("access", "secret")).unwrap();
+        Self { nodes, store: S3TicketedStore(Arc::new(connection)), signer, clock, _servers: servers }
+    }
+
+    fn set(&self, node: usize, state: State) {
+        *lock(&self.nodes[node].state) = state;
+    }
+
+    /// The requests that each server has received since the last call.
+    fn requests(&self) -> Vec<usize> {
+        self.nodes.iter().map(|node| node.requests.swap(0, Relaxed)).collect()
+    }
+
+    async fn get(&self) -> Result<Bytes, StoreError> {
+        self.store.read(&self.signer.get("a", self.clock.now()).unwrap(), None, 100).await
+    }
+
+    async fn put(&self) -> Result<(), StoreError> {
+        let ticket = self.signer.put("a", 4, &Sha256::of(b"data"), self.clock.now()).unwrap();
+        self.store.send("a", &ticket, "data".into(), None).await
+    }
+
+    /// Checks that reads and writes work, and returns the one server that gets them all.
+    async fn server_in_use(&self) -> usize {
+        self.requests();
+        for _ in 0..3 {
+            assert_eq!(self.get().await.unwrap(), "data");
+            self.put().await.unwrap();
+        }
+        let requests = self.requests();
+        assert_eq!(requests.iter().sum::<usize>(), 6, "{requests:?}");
+        requests.iter().position(|count| *count == 6).unwrap()
+    }
+}
+
+fn tls_identity() -> (Vec<u8>, TlsAcceptor) {
+    let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![identity.cert.der().clone()], key)
+        .unwrap();
+    (identity.cert.der().to_vec(), TlsAcceptor::from(Arc::new(config)))
+}
+
+#[track_caller]
+fn assert_abandoned(error: &StoreError) {
+    let StoreError::Unclear { reason, .. } = error else { panic!("{error:?}") };
+    assert!(reason.contains("has stopped answering"), "{reason}");
+}
+
+/// Runs a test over plain HTTP and over TLS, which are pinned in different ways.
+async fn with_and_without_tls(test: impl AsyncFn(bool)) {
+    tokio::join!(Box::pin(test(false)), Box::pin(test(true)));
+}
+
+#[tokio::test]
+async fn read_skips_addresses_that_are_silent_from_the_start() {
+    with_and_without_tls(async |tls| {
+        let site = Site::new(tls, [State::Silent, State::Silent, State::Healthy]).await;
+        assert_eq!(site.get().await.unwrap(), "data");
+        assert_eq!(site.server_in_use().await, 2);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn requests_leave_a_pooled_connection_that_falls_silent() {
+    with_and_without_tls(async |tls| {
+        let site = Site::new(tls, [State::Healthy; 3]).await;
+        assert_eq!(site.server_in_use().await, 0);
+
+        site.set(0, State::Silent);
+        assert_abandoned(&site.put().await.unwrap_err());
+        let second = site.server_in_use().await;
+        assert_ne!(second, 0);
+
+        site.set(second, State::Silent);
+        assert_eq!(site.get().await.unwrap(), "data");
+        assert_eq!(site.server_in_use().await, 3 - second);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn download_is_abandoned_when_its_server_dies_halfway() {
+    let site = Site::new(false, [State::Dying, State::Healthy, State::Healthy]).await;
+    let connection = &site.store.0;
+    let response = connection.send("a", Method::GET, "/bucket/a", &[], None, 4).await.unwrap();
+    assert_abandoned(&body_of(connection, "a", response, 4).await.unwrap_err());
+    assert_ne!(site.server_in_use().await, 0);
+}
+
+#[tokio::test]
+async fn server_errors_move_requests_to_the_next_address() {
+    with_and_without_tls(async |tls| {
+        let site = Site::new(tls, [State::CutOff, State::CutOff, State::Healthy]).await;
+        assert_eq!(site.get().await.unwrap(), "data");
+        assert_eq!(site.server_in_use().await, 2);
+
+        // An upload is not repeated, because its caller must first find out whether it was stored.
+        site.set(0, State::Healthy);
+        site.set(1, State::Healthy);
+        site.set(2, State::CutOff);
+        assert!(matches!(site.put().await, Err(StoreError::Unclear { .. })));
+        assert_eq!(site.requests(), [0, 0, 1]);
+        assert_ne!(site.server_in_use().await, 2);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn read_fails_with_the_servers_answer_when_every_address_does() {
+    let site = Site::new(false, [State::CutOff; 3]).await;
+    let error = site.get().await.unwrap_err();
+    assert!(error.to_string().contains("503"), "{error}");
+    assert_eq!(site.requests().iter().sum::<usize>(), 3);
+}
+
+#[tokio::test]
+async fn slow_link_keeps_its_requests_and_its_address() {
+    let site = Site::new(false, [State::Slow; 3]).await;
+    let (read, written) = tokio::join!(Box::pin(site.get()), Box::pin(site.put()));
+    assert_eq!(read.unwrap(), "data");
+    written.unwrap();
+    assert_eq!(site.requests(), [2, 0, 0]);
+    assert_eq!(site.store.0.route().address, None);
+}
+
+#[tokio::test]
+async fn requests_return_to_the_name_when_the_pin_expires() {
+    let site = Site::new(false, [State::CutOff, State::Healthy, State::Healthy]).await;
+    site.get().await.unwrap();
+    site.set(0, State::Healthy);
+    assert_ne!(site.server_in_use().await, 0);
+
+    site.clock.skipped_secs.store(PIN_LIFETIME.as_secs(), Relaxed);
+    assert_eq!(site.server_in_use().await, 0);
+}

@@ -1,0 +1,86 @@
+//! One way to a storage's server, with its pool of connections.
+//!
+//! Invariant: every route sends the endpoint's `Host` header and verifies its certificate, whichever address it leads
+//! to. Redirects are not followed. Over TLS, only the storage's own CAs are trusted, if it has any.
+
+use std::{net::SocketAddr, time::Duration};
+
+use ::env::store::StoreError;
+use node_host::proxy::Proxy;
+use reqx::{
+    TlsRootStore,
+    prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
+};
+
+use super::{
+    failover::Liveness,
+    location::{BucketLocation, invalid},
+    relay::Relay,
+};
+
+/// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection.
+const IDLE: Duration = Duration::from_secs(20);
+const CONNECT: Duration = Duration::from_secs(10);
+
+/// An HTTP client, and where its connections lead.
+pub struct Route {
+    pub http: Client,
+    /// The only address that it connects to. Without one, the HTTP library or a proxy chooses among those of the name.
+    pub address: Option<SocketAddr>,
+    pub liveness: Liveness,
+    _relay: Option<Relay>,
+}
+
+impl Route {
+    /// A route to any address of the storage's name. It keeps up to `pool_max` unused connections.
+    pub fn by_name(location: &BucketLocation, proxy: &Proxy, pool_max: usize) -> Result<Self, StoreError> {
+        let client = |roots| client(location, roots, proxy, pool_max);
+        let http = if !location.tls {
+            client(TlsRootStore::WebPki)
+        } else if location.ca_certificates.is_empty() {
+            // The machine's own roots know a company's CA. A machine without any gets those of Mozilla.
+            client(TlsRootStore::System).or_else(|_| client(TlsRootStore::WebPki))
+        } else {
+            client(TlsRootStore::Specific)
+        };
+        match http {
+            Ok(http) => Ok(Self { http, address: None, liveness: Liveness::default(), _relay: None }),
+            Err(error) => invalid(format!("cannot create an HTTP client for {}: {error}", location.endpoint)),
+        }
+    }
+
+    /// A route to one address. The HTTP library accepts an address only as that of a proxy.
+    pub async fn pinned(location: &BucketLocation, address: SocketAddr, pool_max: usize) -> Result<Self, StoreError> {
+        let (proxy, relay) = if location.tls {
+            let relay = Relay::start(&address.to_string(), Proxy::NONE).await;
+            let relay = relay.or_else(|error| invalid(format!("cannot listen on loopback: {error}")))?;
+            (relay.proxy.clone(), Some(relay))
+        } else {
+            // Every server must accept the request form that is meant for proxies (RFC 9112, section 3.2.2).
+            let uri = format!("http://{address}").parse().or_else(|error| invalid(format!("{address}: {error}")))?;
+            (Proxy::at(uri, None), None)
+        };
+        Ok(Self { address: Some(address), _relay: relay, ..Self::by_name(location, &proxy, pool_max)? })
+    }
+}
+
+fn client(location: &BucketLocation, roots: TlsRootStore, proxy: &Proxy, pool_max: usize) -> reqx::Result<Client> {
+    let builder = proxy
+        .apply(Client::builder(&location.origin))
+        .client_name("nuthatch")
+        // After a failed PUT, the caller checks whether the object exists before it retries.
+        .retry_policy(RetryPolicy::disabled())
+        .redirect_policy(RedirectPolicy::none())
+        .default_status_policy(StatusPolicy::Response)
+        .auto_accept_encoding(false)
+        .connect_timeout(CONNECT)
+        .pool_idle_timeout(IDLE)
+        .pool_max_idle_per_host(pool_max)
+        .tls_root_store(roots);
+    let builder = if roots == TlsRootStore::System { node_host::tls_roots::trust_system(builder) } else { builder };
+    location
+        .ca_certificates
+        .iter()
+        .fold(builder, |builder, certificate| builder.tls_root_ca_der(certificate.clone()))
+        .build()
+}
