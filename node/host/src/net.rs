@@ -41,6 +41,10 @@ impl Net for UdpNet {
         four.or_else(|| source_ip((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), DISCARD_PORT).into()))
     }
 
+    fn source_ip(&self, destination: SocketAddr) -> Option<IpAddr> {
+        source_ip(destination)
+    }
+
     fn has_route(&self, address: SocketAddr) -> bool {
         source_ip(address).is_some()
     }
