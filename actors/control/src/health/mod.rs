@@ -11,6 +11,7 @@ pub mod issues;
 mod observed;
 mod reported;
 pub mod sighting;
+pub mod storage_access;
 mod summaries;
 pub mod table;
 #[cfg(test)]
@@ -160,7 +161,7 @@ impl Judge {
             report: case.reported_at.zip(report),
             more: Default::default(),
         };
-        if let Some(last_good) = held.iter().find(|snapshot| snapshot.reason == retention::Reason::BeforeChange) {
+        if let Some(last_good) = held.iter().min_by_key(|snapshot| snapshot.reason != retention::Reason::BeforeChange) {
             health.more.set(verdict::BEFORE_CHANGE, &ledger.corrected(last_good.at));
         }
         let locations = &self.observed.copies;

@@ -109,7 +109,7 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     let [verdict, newest, next] = summary::health_cells(client, now);
     let last_good = match MachineVerdict::of_client(client).last_good {
         LastGood::BeforeChange(at) => at.map(human::time),
-        LastGood::Never | LastGood::Newest(_) => None,
+        LastGood::Never | LastGood::Newest(_) | LastGood::Empty => None,
     };
     let late_after = health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)));
     let report = health.report.as_ref();

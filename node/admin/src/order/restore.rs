@@ -19,7 +19,8 @@ use protocol::{
     codec::blob::Blob,
     path::{OsStrExt as _, from_typed},
     record::{Order, RestoreSource},
-    wire::OrderStatus,
+    replicated::IssueKind,
+    wire::{ClientStatus, OrderStatus},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -85,11 +86,26 @@ pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
     // The other orders take `client:NAME`.
     let name = args.client.strip_prefix("client:").unwrap_or(&args.client);
     OperatorSession::with(&args.home, async |session| {
-        let client = clients::find(session, name).await?.enrollment.client;
-        let order = session.operator.order_restore(client, &source, args.timing.expires).await?;
+        let client = clients::find(session, name).await?;
+        if source.snapshot.starts_with("latest") {
+            warn_of_holds(&client, output);
+        }
+        let order = session.operator.order_restore(client.enrollment.client, &source, args.timing.expires).await?;
         await_results(session, &order, name, args.timing.wait, output).await
     })
     .await
+}
+
+/// The answer to an order has no room for the cautions of the selected snapshot, but the orchestrators know the holds.
+fn warn_of_holds(client: &ClientStatus, output: Output) {
+    let issues = client.health().into_iter().flat_map(|health| health.issues);
+    for held in issues.filter(|issue| issue.kind == IssueKind::Held) {
+        output.note(&format!(
+            "Warning: {} To get the files from before, repeat this command with that id in place of `latest`, as \
+             ID:PATH.",
+            text::safe(&held.text)
+        ));
+    }
 }
 
 /// Parses `[SNAPSHOT:]PATH`. A colon after a leading slash or a drive letter belongs to the path.

@@ -5,7 +5,8 @@
 
 mod command;
 mod invocation;
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests;
 
 use std::{path::Path, sync::OnceLock};

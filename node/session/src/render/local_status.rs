@@ -92,6 +92,7 @@ pub fn last_backup(verdict: &LocalVerdict, now: UnixMillis) -> String {
             format!("The last good backup of this computer was {} ago.", length(now.since(at)))
         }
         LastGood::BeforeChange(None) => "The newest backup lacks data that an older one has.".into(),
+        LastGood::Empty => "The last backup contains no files.".into(),
         LastGood::Never => "There is no complete backup.".into(),
     }
 }

@@ -18,7 +18,7 @@ use protocol::{
 pub use self::local::{Assessment, Headline, HomeCoverage, Knowledge, LocalVerdict, without_texts};
 use super::table::describe;
 
-/// The extension of a `Health` that has the time of the held snapshot from before a sudden change.
+/// The extension of a `Health` that has the time of the held snapshot from before a loss of data.
 pub(super) const BEFORE_CHANGE: u32 = 8;
 
 /// The groups of machines, in the order in which they need attention.
@@ -74,22 +74,27 @@ impl Tone {
     }
 }
 
-/// The newest snapshot that is complete, undamaged and not suspected to be the work of ransomware.
+/// The newest snapshot that is complete and undamaged, and that no hold suspects of having lost data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LastGood {
     /// There is none.
     Never,
     /// It is the newest complete and undamaged snapshot.
     Newest(UnixMillis),
-    /// It is held, because later snapshots have replaced most of its data. Older orchestrators do not give its time.
+    /// It is held, because later snapshots lack much of its data. Older orchestrators do not give its time.
     BeforeChange(Option<UnixMillis>),
+    /// The newest backup has no files, and no hold names an earlier one.
+    Empty,
 }
 
 impl LastGood {
     fn of(health: &Health) -> Self {
-        let is_change = |issue: &HealthIssue| issue.kind == IssueKind::Held && issue.severity == Severity::Critical;
-        if health.issues.iter().any(is_change) {
+        let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
+        if has(IssueKind::Held) {
             return Self::BeforeChange(health.more.read("health", BEFORE_CHANGE).ok().flatten());
+        }
+        if has(IssueKind::Empty) {
+            return Self::Empty;
         }
         health.newest.map_or(Self::Never, Self::Newest)
     }
@@ -97,7 +102,7 @@ impl LastGood {
     /// Its time, if that is known.
     pub fn time(self) -> Option<UnixMillis> {
         match self {
-            Self::Never => None,
+            Self::Never | Self::Empty => None,
             Self::Newest(at) => Some(at),
             Self::BeforeChange(at) => at,
         }
@@ -105,7 +110,11 @@ impl LastGood {
 
     /// The words that stand in for a missing time. `never` is the caller's word for a machine without snapshots.
     pub fn placeholder(self, never: &str) -> &str {
-        if self == Self::Never { never } else { "see the hold" }
+        match self {
+            Self::Never => never,
+            Self::Empty => "the last is empty",
+            Self::Newest(_) | Self::BeforeChange(_) => "see the hold",
+        }
     }
 }
 
@@ -118,7 +127,7 @@ pub struct MachineVerdict {
     pub issues: Vec<IssueKind>,
     /// Its last good backup.
     pub last_good: LastGood,
-    /// Whether it has a complete snapshot and no critical issue.
+    /// Whether it has a complete snapshot and no critical issue, and its last backup has files.
     pub is_protected: bool,
     /// Whether a critical issue stops its backups.
     pub is_blocked: bool,
@@ -148,7 +157,7 @@ impl MachineVerdict {
             grade,
             issues: serious.iter().map(|issue| issue.kind.clone()).collect(),
             last_good: LastGood::of(health),
-            is_protected: health.newest.is_some() && grade > Grade::Critical,
+            is_protected: health.newest.is_some() && grade > Grade::Critical && !has(IssueKind::Empty),
             is_blocked: health.issues.iter().any(stops_backups),
             is_manual: has(IssueKind::Manual),
             is_silenced: has(IssueKind::Silenced),

@@ -43,7 +43,7 @@ fn user_and_admin_get_the_same_verdict_for_every_issue_online_and_offline() {
         for severity in [Info, Warning, Critical] {
             let health = health(kind.clone(), severity);
             let of_admin = MachineVerdict::of(&health);
-            assert_eq!(of_admin.is_protected, severity != Critical, "{kind}");
+            assert_eq!(of_admin.is_protected, severity != Critical && kind != IssueKind::Empty, "{kind}");
 
             let status = assessed(health);
             let online = LocalVerdict::of(&status, NOW);
@@ -67,6 +67,14 @@ fn newest_snapshot_is_not_the_last_good_one_after_a_sudden_change() {
     let for_machine = without_texts(held);
     assert_eq!(MachineVerdict::of(&for_machine).last_good.time(), Some(UnixMillis(5)));
     assert!(!format!("{for_machine:?}").contains("Secret"));
+}
+
+#[test]
+fn snapshot_that_is_empty_or_has_shrunk_is_not_the_last_good_one() {
+    assert_eq!(MachineVerdict::of(&health(IssueKind::Empty, Warning)).last_good.time(), None);
+    let mut shrunk = health(IssueKind::Held, Warning);
+    shrunk.more.set(BEFORE_CHANGE, &UnixMillis(5));
+    assert_eq!(MachineVerdict::of(&shrunk).last_good.time(), Some(UnixMillis(5)));
 }
 
 #[test]
