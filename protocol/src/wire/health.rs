@@ -1,5 +1,7 @@
 //! The space of storages and the progress of running backups. Neither is replicated: orchestrators keep both in memory.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Health, NodeStatus};
@@ -63,6 +65,28 @@ pub struct StorageHealth {
     pub more: Extensions,
 }
 
+impl StorageHealth {
+    const IS_BUILT_IN: u32 = 10;
+    const STANDBY_COPIES: u32 = 12;
+
+    /// Whether the primary is a built-in storage, which one machine serves.
+    pub fn is_built_in(&self) -> bool {
+        self.more.read("storage health", Self::IS_BUILT_IN).ok().flatten().unwrap_or(false)
+    }
+
+    /// The names of the copies that answer and are always connected, so that they could become the primary.
+    pub fn standby_copies(&self) -> Vec<String> {
+        self.more.read("storage health", Self::STANDBY_COPIES).ok().flatten().unwrap_or_default()
+    }
+
+    /// The same state with those two facts.
+    pub fn with_redundancy(mut self, is_built_in: bool, standby_copies: &[String]) -> Self {
+        self.more.set(Self::IS_BUILT_IN, &is_built_in);
+        self.more.set(Self::STANDBY_COPIES, &standby_copies);
+        self
+    }
+}
+
 /// The space that a storage has for backups, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageSpace {
@@ -102,6 +126,18 @@ impl NodeStatus {
     /// Half of what the extensions of a status may hold.
     const STORAGES_BYTES_MAX: usize = 32 << 10;
     const HAS_ALERT_TARGET: u32 = 20;
+    const ACKNOWLEDGING: u32 = 22;
+
+    /// The voters that have recently acknowledged this orchestrator's leader. None from an older program.
+    pub fn acknowledging(&self) -> Option<BTreeSet<u64>> {
+        self.more.read("status", Self::ACKNOWLEDGING).ok().flatten()
+    }
+
+    /// The same status with those voters.
+    pub fn with_acknowledging(mut self, voters: &BTreeSet<u64>) -> Self {
+        self.more.set(Self::ACKNOWLEDGING, voters);
+        self
+    }
 
     /// Whether any target receives alerts, which only admins can see in the records. None from an older program.
     pub fn has_alert_target(&self) -> Option<bool> {

@@ -1,9 +1,8 @@
 //! Rollback detection: checks whether this disk is the one on which the node voted, or an old copy of it.
 //!
 //! A copied file has a new inode, and a reverted virtual machine has a new generation id; such a node does not vote. A
-//! file overwritten in place only has a new ctime, which some systems also cause at each start by setting attributes.
-//! In that case all peers are consulted first (`super::promises`). I3 does not cover a rollback that none of this
-//! detects.
+//! file overwritten in place only has a new ctime, as it has after a `chown`. Unless `super::disk_epoch` rules out the
+//! overwrite, all peers are consulted first (`super::promises`). I3 does not cover a rollback that none of this detects.
 //!
 //! Invariant: the identity file's mark is saved before this node first votes or acknowledges an entry. From then on,
 //! only `vouch` accepts a different inode or generation id.
@@ -15,7 +14,7 @@ use env::{Env, disk::Marker};
 use protocol::failure::Failure;
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::log_marker;
+use crate::consensus::{disk_epoch, log_marker};
 
 /// Holds the saved mark of the identity file.
 const MARKER_FILE: &str = "disk-mark";
@@ -75,7 +74,7 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
              copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that with \
              `nuthatch node vouch`"
         ))),
-        None if touched => Ok(Verdict::Uncertain),
+        None if touched && !disk_epoch::is_current(&*env.disk) => Ok(Verdict::Uncertain),
         None => note(env, now).map(|()| Verdict::Newest),
     }
 }

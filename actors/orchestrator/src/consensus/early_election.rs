@@ -12,7 +12,7 @@ use super::{Core, ELECTION_MS};
 
 /// Voters reject candidates during the leader's lease, which is the longest election timeout. The margin allows for
 /// another voter having received the last heartbeat a little later.
-const AFTER_LEASE: Duration = Duration::from_millis(ELECTION_MS.end + 25);
+pub(super) const AFTER_LEASE: Duration = Duration::from_millis(ELECTION_MS.end + 25);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Core {

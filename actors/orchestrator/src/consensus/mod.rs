@@ -7,14 +7,17 @@
 
 mod clocks;
 mod cluster_version;
+pub(crate) mod disk_epoch;
 pub(crate) mod disk_rollback;
 mod early_election;
 mod forgery;
+mod handover;
 pub(crate) mod log_marker;
 mod membership;
 mod network;
 mod promises;
 mod proposer;
+mod quorum;
 mod raft_snapshot;
 mod read_barrier;
 mod retries;
@@ -46,7 +49,7 @@ use protocol::{
     wire,
 };
 use ractor::{Actor, ActorCell, ActorRef};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{RwLock, Semaphore, watch};
 
 pub use self::forgery::Forgery;
 use self::{
@@ -54,6 +57,7 @@ use self::{
     forgery::Forgeries,
     network::{Arrivals, Network},
     proposer::{Message, Pending, Proposer},
+    quorum::Acknowledgements,
     read_barrier::Syncs,
     state_machine::Machine,
     store::Store,
@@ -101,13 +105,14 @@ pub struct Core {
     contested_term: Arc<AtomicU64>,
     /// Signals that the ledger may have dropped records.
     drops: Arc<tokio::sync::Notify>,
+    acknowledgements: Acknowledgements,
+    /// Writes share this lock, and a leader that hands over takes it exclusively.
+    writing: Arc<RwLock<()>>,
 }
 
 /// This node's view of the Raft state.
 #[derive(Debug, Clone)]
 pub struct LogStatus {
-    /// The voter believed to lead.
-    pub leader: Option<u64>,
     /// Raft's term.
     pub term: u64,
     /// Index applied here.
@@ -158,7 +163,15 @@ impl Log {
         let marker = store.marker().clone();
         let is_lost = store.is_lost();
         let arrivals = Arrivals::new(store.images().clone(), store.marker().clone(), env.blocking.clone());
-        let network = Network { peers: peers.clone(), memory, marker, clocks: clocks.clone(), arrivals };
+        let acknowledgements = Acknowledgements::new(env.clock.clone());
+        let network = Network {
+            peers: peers.clone(),
+            memory,
+            marker,
+            clocks: clocks.clone(),
+            arrivals,
+            acknowledgements: acknowledgements.clone(),
+        };
         let raft = Raft::new(voter, config, network.clone(), store, machine).await.map_err(|error| refuse(&error))?;
         let core = Core {
             env: env.clone(),
@@ -171,6 +184,8 @@ impl Log {
             versions: levels,
             contested_term: Arc::default(),
             drops,
+            acknowledgements,
+            writing: Arc::default(),
         };
         let (actor, _) = Actor::spawn_linked(None, Proposer, core.clone(), supervisor.clone())
             .await
@@ -313,7 +328,7 @@ impl Log {
         self.core.clocks.check()
     }
 
-    /// Whether this node leads.
+    /// Whether this node has the role of the leader, which it keeps while it is cut off. See `quorum`.
     pub fn leads(&self) -> bool {
         self.core.leader().is_some_and(|(voter, _)| voter == self.core.voter)
     }
@@ -322,7 +337,6 @@ impl Log {
     pub fn status(&self) -> LogStatus {
         let metrics = self.core.raft.metrics().borrow().clone();
         LogStatus {
-            leader: metrics.current_leader,
             term: metrics.current_term,
             applied: *self.core.progress.borrow(),
             voters: {
@@ -363,6 +377,7 @@ impl Core {
     /// Writes one entry, if this node leads.
     async fn write(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         self.check_versions(&commands)?;
+        let _writing = self.writing.read().await;
         let entry = Entry { at: self.clocks.majority(), commands };
         match self.raft.client_write(entry).await {
             Ok(written) => {
@@ -414,7 +429,7 @@ impl Core {
         Ok(read.map_or(0, |read| read.index))
     }
 
-    /// Runs `here` if this node is the leader and `there` otherwise, retrying until the timeout.
+    /// Runs `here` if this node is the leader and `there` otherwise, retrying until the timeout or a cut-off.
     async fn at_leader<T, Here, There, A, B>(&self, here: Here, there: There) -> Result<T, Failure>
     where
         Here: Fn() -> A,
@@ -435,7 +450,11 @@ impl Core {
                 None => None,
             }
         };
-        retries::until_answered(&*self.env.clock, TIMEOUT, attempt).await
+        tokio::select! {
+            biased;
+            answer = retries::until_answered(&*self.env.clock, TIMEOUT, attempt) => answer,
+            () = self.until_cut_off() => Err(retries::no_quorum()),
+        }
     }
 
     async fn sync(&self) -> Result<(), Failure> {

@@ -8,6 +8,13 @@ use protocol::failure::{Code, Failure};
 /// The delay between attempts, typically while there is no leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
+pub(super) fn no_quorum() -> Failure {
+    Failure::retry(
+        "the cluster has no quorum, because a majority of the orchestrators does not respond: run `nuthatch cluster \
+         status`",
+    )
+}
+
 /// Retries until success, a non-retryable error or the timeout. An attempt returns `None` if it got no response.
 pub(super) async fn until_answered<T, A>(
     clock: &dyn Clock,
@@ -17,10 +24,7 @@ pub(super) async fn until_answered<T, A>(
 where
     A: Future<Output = Option<Result<T, Failure>>>,
 {
-    let mut last = Failure::retry(
-        "the cluster has no quorum, because a majority of the orchestrators does not respond: run `nuthatch cluster \
-         status`",
-    );
+    let mut last = no_quorum();
     let answered = async {
         loop {
             match attempt().await {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 use control::{Ledger, Standing, advice, health::issues};
 use env::{run_blocking, store::StoreError};
 use futures_util::{StreamExt as _, stream};
-use protocol::{ids::ClientId, record::Storage, wire};
+use protocol::{ids::ClientId, record::Storage, replicated::HealthIssue, wire};
 
 use super::storages::{self, Scope};
 use crate::{context::Context, marker_check::Marker};
@@ -79,6 +79,18 @@ pub async fn last_diagnostics(context: &Context) -> wire::NodeDiagnostics {
     }
 }
 
+/// Whether the last request to a storage, or the last ledger backup, has failed.
+pub fn has_storage_trouble(context: &Context) -> bool {
+    let has_backup_failed = context.backups.borrow().as_ref().is_some_and(|backup| backup.trouble.is_some());
+    has_backup_failed || !storages::unreachable(context).is_empty()
+}
+
+/// Answers `ProbeStorages`.
+pub async fn probe_storages(context: &Context) -> Vec<String> {
+    storages::refresh(context, Scope::Online).await;
+    storages::unreachable(context).into_iter().map(|unreachable| unreachable.storage).collect()
+}
+
 /// Without an answer in time, the last one stands.
 async fn refresh_space(context: &Context) {
     let _ = tokio::time::timeout(STORAGE_TIMEOUT, storages::refresh(context, Scope::Online)).await;
@@ -133,9 +145,18 @@ fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatu
     }
 }
 
+/// The issue of a node that does not vote, because the peers that must rule out a rollback do not answer.
+fn unconfirmed_disk(context: &Context) -> Option<HealthIssue> {
+    let is_suspected = *context.log.rollback_suspected().borrow();
+    let silent = context.peers.others().into_iter().filter(|other| is_suspected && context.peers.is_silent(other.id()));
+    let names: Vec<String> = silent.map(|other| other.name).collect();
+    (!names.is_empty()).then(|| issues::unconfirmed_disk(&names))
+}
+
 /// This node's view of the cluster.
 pub fn status(context: &Context) -> wire::NodeStatus {
     let log = context.log.status();
+    let quorum = context.log.quorum();
     let now = context.log.time();
     let mut alive = context.gossip.alive();
     alive.retain(|node| *node == context.me || !context.peers.is_silent(*node));
@@ -147,16 +168,18 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         .collect();
     // A machine has several connections while it backs up or restores.
     let machines: BTreeSet<ClientId> = open.iter().filter_map(|(key, _)| context.standing(key).client()).collect();
-    let storages = storages::describe(context);
+    let storages = storages::with_redundancy(context, storages::describe(context));
     let mut own: Vec<_> = context.forgery().into_iter().collect();
     own.extend(context.peers.copies().iter().map(|(node, at)| issues::cloned_orchestrator(&node.name, at)));
     own.extend((*context.health.clocks_disagree.read() && now.is_none()).then(issues::clocks_disagree));
+    own.extend(unconfirmed_disk(context));
     own.extend(super::limit_issues(context));
     own.extend(context.integrity_issue.read().clone());
     own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
     own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));
     let unreached = context.unreached.read().clone();
     own.extend(unreached.iter().take(UNREACHED_MAX).map(|target| issues::unreached(target)));
+    own.extend(crate::delivery::rejection_issues(context));
     let unreported = context.unreported.read().clone();
     let only_unreported = unreported.iter().filter(|target| !unreached.contains(target));
     own.extend(only_unreported.take(UNREACHED_MAX).map(|target| issues::unreported(target)));
@@ -175,7 +198,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     wire::NodeStatus {
         node: context.me,
         keyset: number,
-        leader: log.leader,
+        leader: quorum.leader.filter(|_| quorum.has_quorum()),
         term: log.term,
         applied: log.applied,
         decided: ledger.cluster_time(),
@@ -194,6 +217,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         voters: log.voters,
         more: Default::default(),
     }
+    .with_acknowledging(&quorum.acknowledging)
     .with_storages(storages)
     .with_alert_target(records.has_alert_target())
     .with_health_issues(&own)

@@ -28,6 +28,7 @@ use super::{
     clocks::Clocks,
     cluster_version::VersionMarker,
     promises::Memory,
+    quorum::Acknowledgements,
     types::{LogId, Member, Raft, TypeConfig},
 };
 
@@ -56,6 +57,7 @@ pub struct Network {
     pub clocks: Clocks,
     /// Incoming Raft snapshots.
     pub arrivals: Arrivals,
+    pub acknowledgements: Acknowledgements,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -137,10 +139,13 @@ impl Route {
 
     /// Sends entries, and records the voter's acknowledgement.
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>, timeout: Duration) -> Appended {
-        let sent = promised(&request.vote, last_of(&request));
+        let own_vote = request.vote;
+        let sent = promised(&own_vote, last_of(&request));
         let answer = self.send(&Message::Append(request), timeout).await?;
         if let AppendEntriesResponse::HigherVote(vote) = &answer {
             self.network.check_term(vote).map_err(|failure| unreachable(&failure))?;
+        } else {
+            self.network.acknowledgements.record(self.target, own_vote);
         }
         match answer {
             AppendEntriesResponse::Success => self.network.memory.note(self.target, sent),

@@ -1,0 +1,65 @@
+//! Distinguishes a change of owner or mode from a data directory that was overwritten in place with an older copy.
+//!
+//! Both only change the ctime of the files. So a node regularly replaces one file, and records the new file's inode and
+//! birth time in a second. An overwrite brings back an old record but not the old inode, while `chown` changes neither.
+//!
+//! Invariant: the file is not replaced while a rollback is suspected, or a restart would clear the suspicion.
+
+use std::time::Duration;
+
+use actors_net::small_file;
+use env::{Disk, Env, run_blocking};
+use protocol::failure::Failure;
+
+use super::Log;
+use crate::rounds;
+
+/// The file that is replaced.
+const FILE: &str = "disk-epoch";
+/// Holds its inode and birth time.
+const RECORD_FILE: &str = "disk-epoch-mark";
+/// A copy from the last interval before a crash passes as current, and only the peers can reveal that it is not.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// The inode and birth time of a file. None if there is no birth time, because inode numbers alone are reused.
+fn identity(disk: &dyn Disk, name: &str) -> Option<(u64, i128)> {
+    let marker = disk.marker(name).ok()?;
+    Some((marker.inode, marker.born_ns?))
+}
+
+/// Whether the directory is known to be the one that the node last wrote.
+pub(super) fn is_current(disk: &dyn Disk) -> bool {
+    let recorded = small_file::read::<(u64, i128)>(disk, RECORD_FILE).ok().flatten();
+    recorded.is_some() && recorded == identity(disk, FILE)
+}
+
+fn replace(disk: &dyn Disk) -> Result<(), Failure> {
+    if identity(disk, actors_net::identity::FILE).is_none() {
+        return Ok(());
+    }
+    small_file::write(disk, FILE, &())?;
+    identity(disk, FILE).map_or(Ok(()), |identity| small_file::write(disk, RECORD_FILE, &identity))
+}
+
+/// Makes every earlier copy of the directory recognizable. Returns whether it did.
+pub async fn renew(env: &Env, log: &Log) -> bool {
+    if *log.rollback_suspected().borrow() {
+        return false;
+    }
+    let disk = env.disk.clone();
+    let replaced = run_blocking(&*env.blocking, move || replace(&*disk)).await;
+    replaced.inspect_err(|failure| tracing::warn!(%failure, "cannot mark the data directory as current")).is_ok()
+}
+
+/// Renews at the start, and then whenever the vote or the log has changed.
+pub async fn run(env: Env, log: Log) {
+    let mut renewed_at = None;
+    loop {
+        let status = log.status();
+        let position = Some((status.term, status.applied));
+        if position != renewed_at && renew(&env, &log).await {
+            renewed_at = position;
+        }
+        rounds::wait(&*env.clock, INTERVAL).await;
+    }
+}
