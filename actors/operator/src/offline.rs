@@ -23,37 +23,55 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const HEAD_START: Duration = Duration::from_millis(50);
 /// The delay before they are asked again, since they need a second to notice a failure.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// The time for which a confirmation holds, which spans the steps of one command.
-const CONFIRMED_FOR: Duration = Duration::from_secs(1);
+/// The time for which a failed dial is not repeated, which spans the steps of one command.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The orchestrators that can confirm that one is offline, and their recent confirmations.
+/// The orchestrators that can confirm that one is offline, and the dials that have just failed.
 #[derive(Default)]
 pub(super) struct Offline {
     pub roster: Vec<Orchestrator>,
-    /// The monotonic time until which each counts as offline.
-    until: BTreeMap<NodeId, Duration>,
+    failed: BTreeMap<NodeId, FailedDial>,
+}
+
+struct FailedDial {
+    address: String,
+    failure: Failure,
+    /// The monotonic time until which the node counts as offline at that address.
+    until: Duration,
+}
+
+impl Offline {
+    fn recent_failure(&self, node: &Orchestrator, now: Duration) -> Option<Failure> {
+        let failed = self.failed.get(&node.id())?;
+        (failed.address == node.address && now < failed.until).then(|| failed.failure.clone())
+    }
 }
 
 impl Operator {
     /// Opens a connection to one orchestrator.
     pub(super) async fn dial(&self, node: &Orchestrator) -> Result<Peer, Failure> {
-        let until = self.offline.read().until.get(&node.id()).copied();
-        if until.is_none_or(|until| until <= self.env.clock.monotonic()) {
-            tokio::select! {
-                biased;
-                dialed = self.dial_until_timeout(node) => return dialed,
-                () = Box::pin(self.until_offline(node.id())) => {}
-            }
-            tracing::info!("a majority of the orchestrators reports that {} is offline", node.name);
-            self.offline.write(|offline| offline.until.insert(node.id(), self.env.clock.monotonic() + CONFIRMED_FOR));
+        if let Some(failure) = self.offline.read().recent_failure(node, self.env.clock.monotonic()) {
+            return Err(failure);
         }
-        Err(Failure::retry(format!("cannot reach {}: no answer on this UDP port", node.address)))
+        let dialed = tokio::select! {
+            biased;
+            dialed = self.dial_until_timeout(node) => dialed,
+            () = Box::pin(self.until_offline(node.id())) => {
+                tracing::info!("a majority of the orchestrators reports that {} is offline", node.name);
+                Err(Failure::retry(format!("cannot reach {}: no answer on this UDP port", node.address)))
+            }
+        };
+        dialed.inspect_err(|failure| {
+            let until = self.env.clock.monotonic() + FAILURE_LIFETIME;
+            let failed = FailedDial { address: node.address.clone(), failure: failure.clone(), until };
+            self.offline.write(|offline| offline.failed.insert(node.id(), failed));
+        })
     }
 
     async fn dial_until_timeout(&self, node: &Orchestrator) -> Result<Peer, Failure> {
         let address = addresses::with_public(node);
         let dial = || self.endpoint.dial(&address, Some(node.key), Pace::Busy, DIAL_TIMEOUT);
-        self.endpoint.despite_slow_dns(&address, dial).await
+        self.endpoint.despite_slow_dns(&address, dial).await.inspect(|peer| self.link.note_reached(peer))
     }
 
     async fn until_offline(&self, node: NodeId) {

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use control::voting::voters;
+use control::{cluster_health::ClusterView, voting::voters};
 use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
@@ -50,6 +50,11 @@ pub struct Changed {
 }
 
 impl Roster {
+    /// The input of the health checks.
+    pub fn view(&self) -> ClusterView<'_> {
+        ClusterView::new(&self.record, &self.keyset, &self.nodes, self.voters())
+    }
+
     /// Those that answered.
     pub fn answering(&self) -> BTreeSet<NodeId> {
         self.nodes.iter().filter(|(_, status)| status.is_ok()).map(|(node, _)| node.id()).collect()
@@ -179,7 +184,10 @@ impl Operator {
         let known = roster.keyset.orchestrators.iter().find(|node| node.key == newcomer.key);
         let (record, node, replaced) = match known {
             // An earlier attempt came this far.
-            Some(known) => (roster.record.clone(), known.clone(), None),
+            Some(known) => {
+                let at_given_address = Orchestrator { address: newcomer.address.clone(), ..known.clone() };
+                (roster.record.clone(), at_given_address, None)
+            }
             None => {
                 let replaced = replaces.map(|name| named(&roster, name).cloned()).transpose()?;
                 check_newcomer(&roster, &newcomer, replaced.as_ref())?;

@@ -143,10 +143,14 @@ pub enum Cure<'a> {
     ReadCopy(&'a str),
     /// Also checks its snapshots and deletes its pruned objects.
     SweepCopy(&'a str),
+    /// Makes a copy the primary, after a preview.
+    PromoteCopy(&'a str),
     /// Shows what a copy can give up.
     FreeCopy(&'a str),
     /// Replaces an orchestrator.
     ReplaceOrchestrator(&'a str),
+    /// Confirms that an orchestrator's disk was not rolled back.
+    Vouch,
     /// Finds orchestrators that have moved.
     Reconnect,
     /// Rebuilds the cluster from the ledger backup.
@@ -237,12 +241,14 @@ impl Cure<'_> {
                 format!("nuthatch storage copy add {} --adopt {}", word(&storage.name), address(Some(storage)))
             }
             Self::RunCopy(copy) => format!("nuthatch storage copy run {}", word(copy)),
+            Self::PromoteCopy(copy) => format!("nuthatch storage copy promote {}", word(copy)),
             Self::ReadCopy(copy) => format!("nuthatch storage copy run {} --read", word(copy)),
             Self::SweepCopy(copy) => format!("nuthatch storage copy run {} --prune", word(copy)),
             Self::FreeCopy(copy) => format!("nuthatch storage copy free {}", word(copy)),
             Self::ReplaceOrchestrator(name) => {
                 format!("nuthatch orchestrator add NAME=HOST:PORT#CODE --replace {}", word(name))
             }
+            Self::Vouch => "nuthatch node vouch --config FILE".into(),
             Self::Reconnect => "nuthatch cluster reconnect HOST:PORT".into(),
             Self::Rebuild => "nuthatch cluster rebuild".into(),
             Self::SetTime => "nuthatch cluster set-time".into(),

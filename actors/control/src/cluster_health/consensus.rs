@@ -1,4 +1,4 @@
-//! Health checks of the Raft group: membership, replication, connectivity and the cluster version.
+//! Health checks of the Raft group: membership, replication and the cluster version.
 
 use protocol::{ids::NodeId, replicated::IssueKind, wire::NodeStatus};
 
@@ -54,22 +54,6 @@ pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, issues: &mu
             format!("{} is {} behind the others.", node.name, (wording.counted)(newest - status.applied, "change")),
             "Unless it has just started, check whether its disk or its network is slow.",
         );
-    }
-}
-
-/// Finds orchestrators that answer the caller but do not hear each other.
-pub(super) fn connectivity(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
-    let answering = view.answering();
-    let by_id = |id: &NodeId| view.keyset.orchestrators.iter().find(|node| node.id() == *id);
-    for (node, status) in view.statuses() {
-        let unheard = status.peers.iter().filter(|peer| !peer.alive && answering.contains(&peer.node));
-        for other in unheard.filter_map(|peer| by_id(&peer.node)) {
-            issues.raise(
-                IssueKind::Network,
-                format!("{} cannot reach {}, although both answer this machine.", node.name, other.name),
-                format!("Check the network between them (UDP to {}).", other.address),
-            );
-        }
     }
 }
 

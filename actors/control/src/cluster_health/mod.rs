@@ -10,7 +10,11 @@ mod ledger;
 pub mod limits;
 mod locations;
 mod orchestrators;
+mod partition;
 pub mod quorum;
+#[cfg(test)]
+mod quorum_tests;
+pub mod redundancy;
 pub mod space;
 mod storage_state;
 #[cfg(test)]
@@ -139,15 +143,18 @@ pub fn check(view: &ClusterView<'_>, answers: &Answers, now: UnixMillis, wording
     orchestrators::offline(view, answers, &mut issues);
     quorum::check(view, &mut issues);
     consensus::membership(view, wording, &mut issues);
-    consensus::replication(view, wording, &mut issues);
+    // The sides of a partition are expected to differ.
+    if !partition::check(view, &mut issues) {
+        consensus::replication(view, wording, &mut issues);
+    }
     time::check(view, now, wording, &mut issues);
-    consensus::connectivity(view, &mut issues);
     ledger::counters(view, wording, &mut issues);
     orchestrators::reported(view, &mut issues);
     storages::state(view, answers, &mut issues);
     ledger::backup(answers, wording, &mut issues);
     orchestrators::disks(view, answers, wording, &mut issues);
     storages::reachability(view, answers, &mut issues);
+    redundancy::advise_promotion(view, wording, &mut issues);
     orchestrators::versions(view, answers, &mut issues);
     consensus::cluster_version(view, answers, &mut issues);
     issues

@@ -1,9 +1,11 @@
 //! Quorum arithmetic, and the check that a quorum follows one leader.
 
-use protocol::{replicated::IssueKind, wire::NodeStatus};
+use std::collections::BTreeSet;
 
-use super::{ClusterIssues, ClusterView, consensus::is_lagging};
-use crate::advice::Cure;
+use protocol::{record::Orchestrator, replicated::IssueKind, wire::NodeStatus};
+
+use super::{Answers, ClusterIssues, ClusterView, consensus::is_lagging, partition};
+use crate::{advice::Cure, voting::quorum::Acknowledged};
 
 /// The number of orchestrators that form a quorum of `voters`.
 pub fn size(voters: usize) -> usize {
@@ -15,43 +17,104 @@ pub fn tolerated_failures(voters: usize) -> usize {
     voters.saturating_sub(size(voters))
 }
 
-/// Whether an up-to-date quorum would remain if any one orchestrator were stopped now.
-pub fn may_lose_one(view: &ClusterView<'_>, issues: &ClusterIssues) -> bool {
+/// The current leader and the voters that acknowledge it. A follower's report counts if its leader does not answer.
+pub fn acknowledged(view: &ClusterView<'_>) -> Acknowledged {
+    let reports = view.statuses().filter_map(|(node, status)| {
+        let leader = status.leader?;
+        let has_leader_answered = view.statuses().any(|(other, _)| other.voter == leader);
+        let acknowledging = match status.acknowledging() {
+            Some(voters) if node.voter == leader || !has_leader_answered => voters,
+            None if node.voter == leader => followers_of_older_program(view, node, status),
+            _ => return None,
+        };
+        Some((status.term, Acknowledged { leader: Some(leader), voters: status.voters.len(), acknowledging }))
+    });
+    let newest = reports.max_by_key(|(term, report)| (report.has_quorum(), *term));
+    newest.map_or_else(|| Acknowledged::none(view.voters.len()), |(_, report)| report)
+}
+
+/// Releases up to 0.4.0 report no acknowledgements. The voters that name the leader and that it hears stand in.
+fn followers_of_older_program(view: &ClusterView<'_>, leader: &Orchestrator, of_leader: &NodeStatus) -> BTreeSet<u64> {
+    let follows = |(node, status): &(&Orchestrator, &NodeStatus)| {
+        status.leader == Some(leader.voter) && view.voters.contains(&node.id()) && partition::hears(of_leader, node)
+    };
+    view.statuses().filter(follows).map(|(node, _)| node.voter).collect()
+}
+
+/// Whether backups would go on if any one orchestrator were stopped now, as far as that depends on the orchestrators.
+///
+/// The others must be able to elect a leader, so they must be up to date and reach each other.
+pub fn may_lose_one(view: &ClusterView<'_>, answers: &Answers, issues: &ClusterIssues) -> bool {
+    let mut quorum = acknowledged(view);
     let newest = view.highest(|status| status.applied);
-    let current =
-        view.statuses().filter(|(node, status)| view.voters.contains(&node.id()) && !is_lagging(status, newest));
-    issues.can_commit() && current.count() > size(view.voters.len())
+    let acknowledges = |node: &Orchestrator| quorum.acknowledging.contains(&node.voter);
+    let broken_links = partition::broken_links(view, &quorum);
+    let is_well_connected = |node: &Orchestrator| {
+        let mut among_quorum = broken_links.iter().filter(|link| link.iter().all(|end| acknowledges(end)));
+        !among_quorum.any(|link| link.contains(&node))
+    };
+
+    let is_dependable = |(node, status): &(&Orchestrator, &NodeStatus)| {
+        acknowledges(node) && is_well_connected(node) && !is_lagging(status, newest)
+    };
+    quorum.acknowledging = view.statuses().filter(is_dependable).map(|(node, _)| node.voter).collect();
+    issues.can_commit() && quorum.may_lose_one() && !is_a_storage_reached_by_only_one(answers)
+}
+
+fn is_a_storage_reached_by_only_one(answers: &Answers) -> bool {
+    let unreachable = || answers.examinations.iter().flatten().flat_map(|seen| &seen.unreachable);
+    let asked = answers.examinations.iter().flatten().count();
+    unreachable().any(|one| unreachable().filter(|other| other.storage == one.storage).count() + 1 == asked)
 }
 
 pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
+    let quorum = acknowledged(view);
+    if quorum.has_quorum() {
+        return;
+    }
+
+    let voters = view.voters.len();
+    let needed = size(voters);
     let online = view.voters.intersection(&view.answering()).count();
-    let needed = size(view.voters.len());
+    let votes_of = |side: &Vec<&Orchestrator>| side.iter().filter(|node| view.voters.contains(&node.id())).count();
+    let largest_side = partition::sides(view, &quorum).iter().map(votes_of).max().unwrap_or(0);
     if online < needed {
+        raise_too_few(voters, online, issues);
+    } else if largest_side < needed {
         issues.raise(
             IssueKind::NoQuorum,
             format!(
-                "The cluster has no quorum: it has {online} of {} voting orchestrators online and needs {} more. \
-                 Backups and restores are blocked, but no stored data is lost.",
-                view.voters.len(),
-                needed - online
+                "The cluster has no quorum: it needs {needed} of its {voters} voting orchestrators to reach each \
+                 other. {CONSEQUENCE}"
             ),
-            format!(
-                "Start the missing orchestrators. If they have moved, run {reconnect}. If their disks are lost \
-                 for good, stop the remaining ones and run {rebuild}.",
-                reconnect = Cure::Reconnect,
-                rebuild = Cure::Rebuild
-            ),
+            "Check the network between the orchestrators (UDP), and start any that are stopped.",
         );
-        return;
-    }
-    let follows_a_voter = |status: &NodeStatus| {
-        view.statuses().any(|(node, _)| status.leader == Some(node.voter) && view.voters.contains(&node.id()))
-    };
-    if view.statuses().filter(|(_, status)| follows_a_voter(status)).count() < needed {
+    } else {
         issues.raise(
             IssueKind::NoLeader,
             "The orchestrators have not elected a leader. An election takes a few seconds after a failure.",
             "If this persists, check the network between the orchestrators (UDP).",
         );
     }
+}
+
+const CONSEQUENCE: &str = "Backups have stopped, but machines can still restore, and no stored data is lost.";
+
+fn raise_too_few(voters: usize, online: usize, issues: &mut ClusterIssues) {
+    let needed = size(voters);
+    let mut text = format!(
+        "The cluster has no quorum: it has {online} of {voters} voting orchestrators online and needs {} more. \
+         {CONSEQUENCE}",
+        needed - online
+    );
+    if voters - online >= needed {
+        text += " If the others are only cut off from here, they may have a quorum among themselves.";
+    }
+    let next_step = format!(
+        "Start the missing orchestrators. If they have moved, run {reconnect}. If their disks are lost for good, \
+         stop the remaining ones and run {rebuild}.",
+        reconnect = Cure::Reconnect,
+        rebuild = Cure::Rebuild
+    );
+    issues.raise(IssueKind::NoQuorum, text, next_step);
 }

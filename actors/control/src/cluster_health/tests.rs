@@ -9,32 +9,32 @@ use protocol::{
 use super::*;
 use crate::health::verdict::Coverage;
 
-const NOW: u64 = 1_700_000_000_000;
+pub(super) const NOW: u64 = 1_700_000_000_000;
 const YEAR: u64 = 365 * 86_400_000;
 
-struct Roster {
+pub(super) struct Roster {
     record: Record,
     keyset: Keyset,
-    nodes: Vec<(Orchestrator, Result<NodeStatus, Failure>)>,
+    pub nodes: Vec<(Orchestrator, Result<NodeStatus, Failure>)>,
 }
 
 impl Roster {
     /// The first orchestrator that answers says who votes.
-    fn view(&self) -> ClusterView<'_> {
+    pub fn view(&self) -> ClusterView<'_> {
         let status = self.nodes.iter().find_map(|(_, status)| status.as_ref().ok()).unwrap();
         ClusterView::new(&self.record, &self.keyset, &self.nodes, status.voters.iter().copied().collect())
     }
 }
 
-fn check_health(roster: &Roster, answers: &Answers, now: UnixMillis) -> ClusterIssues {
+pub(super) fn check_health(roster: &Roster, answers: &Answers, now: UnixMillis) -> ClusterIssues {
     check(&roster.view(), answers, now, &Wording::PLAIN)
 }
 
-fn problems(issues: &ClusterIssues) -> Vec<String> {
+pub(super) fn problems(issues: &ClusterIssues) -> Vec<String> {
     issues.problems().map(ToString::to_string).collect()
 }
 
-fn warnings(issues: &ClusterIssues) -> Vec<String> {
+pub(super) fn warnings(issues: &ClusterIssues) -> Vec<String> {
     issues.warnings().map(ToString::to_string).collect()
 }
 
@@ -50,7 +50,7 @@ fn orchestrator(number: u8) -> Orchestrator {
 }
 
 /// Three healthy orchestrators.
-fn well() -> Roster {
+pub(super) fn well() -> Roster {
     let orchestrators: Vec<Orchestrator> = (1..=3).map(orchestrator).collect();
     let root = Signer::from_seed(&[99; 32]);
     let keyset = Keyset {
@@ -106,7 +106,7 @@ pub(super) fn change(change: impl Fn(usize, &mut NodeStatus)) -> ClusterIssues {
 }
 
 /// Takes these orchestrators offline.
-fn silence(roster: &mut Roster, silent: &[usize]) {
+pub(super) fn silence(roster: &mut Roster, silent: &[usize]) {
     for (index, (_, status)) in roster.nodes.iter_mut().enumerate() {
         match status {
             Ok(status) if !silent.contains(&index) => silent.iter().for_each(|gone| status.peers[*gone].alive = false),
@@ -122,7 +122,7 @@ fn without(silent: &[usize]) -> ClusterIssues {
 }
 
 /// Healthy answers from every reachable orchestrator.
-fn answers(roster: &Roster) -> Answers {
+pub(super) fn answers(roster: &Roster) -> Answers {
     let disk = DiskSpaceReport { directory: "/var/lib/nuthatch".into(), free: 20 << 30, total: 40 << 30 };
     let examination = NodeDiagnostics { disk: Some(disk), unreachable: vec![] };
     Answers {
@@ -340,7 +340,8 @@ fn quorum_is_a_majority() {
 #[test]
 fn one_may_be_stopped_only_if_an_up_to_date_quorum_remains() {
     let may_lose_one = |roster: &Roster| {
-        quorum::may_lose_one(&roster.view(), &check_health(roster, &answers(roster), UnixMillis(NOW)))
+        let answers = answers(roster);
+        quorum::may_lose_one(&roster.view(), &answers, &check_health(roster, &answers, UnixMillis(NOW)))
     };
     let mut lagging = well();
     let mut offline = well();

@@ -8,8 +8,7 @@ mod set_public;
 mod set_time;
 pub mod status;
 
-use actors_operator::Roster;
-use control::cluster_health::{ClusterView, Wording};
+use control::cluster_health::Wording;
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -41,10 +40,6 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::RotateRoot(args) => rotate_root::run(args, output).await?,
     }
     Ok(Exit::Success)
-}
-
-fn view(roster: &Roster) -> ClusterView<'_> {
-    ClusterView::new(&roster.record, &roster.keyset, &roster.nodes, roster.voters())
 }
 
 /// The formats for messages.

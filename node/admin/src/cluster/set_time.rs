@@ -12,7 +12,7 @@ use protocol::{limits, wire::TimeAhead};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{view, wording};
+use super::wording;
 
 /// Set the cluster's time back after a clock was ahead.
 ///
@@ -53,7 +53,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 
 async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
-    let view = view(&roster);
+    let view = roster.view();
     let wording = wording();
     let now = session.env().clock.now();
     let clock = time::reference_clock(&view, now);

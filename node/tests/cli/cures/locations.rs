@@ -167,3 +167,19 @@ fn advice_cures_an_unplugged_disk_that_is_short_of_space_or_full() {
     advice.command("storage copy run").run();
     full.assert_clears();
 }
+
+#[test]
+pub fn advised_promotion_replaces_a_primary_that_stays_down() {
+    let mut fleet = with_snapshot();
+    let far = start_far(&fleet);
+    add_far(&fleet, &far.said[0]);
+    fleet.storage.kill();
+
+    let unreachable = Issue::of_cluster(&fleet, "storage_unreachable");
+    let advice = unreachable.advice("No orchestrator reaches the storage main");
+    advice.says("cannot be restored until the old primary returns");
+    advice.command("storage copy promote").run().says("--yes");
+    advice.command("storage copy promote").adding(&["--yes"]).run();
+    unreachable.assert_clears();
+    fleet.client("laptop", &["backup"]).well();
+}

@@ -1,7 +1,7 @@
 //! The cures for orchestrators that are stopped or lost.
 
-use super::advice::Issue;
-use crate::cluster::Cluster;
+use super::advice::{Advice, Issue};
+use crate::{cluster::Cluster, trees::copy_tree};
 
 #[test]
 pub fn advice_cures_a_lost_quorum_and_a_lost_orchestrator() {
@@ -19,4 +19,27 @@ pub fn advice_cures_a_lost_quorum_and_a_lost_orchestrator() {
     let replace = down.advice("three does not answer").says("If its disk is lost").command("orchestrator add");
     replace.filling("NAME=HOST:PORT#CODE", &four).adding(&["--yes", "--passphrase-file", &cluster.passphrase()]).run();
     down.assert_clears();
+}
+
+#[test]
+#[ignore = "needs many seconds of waiting"]
+pub fn advice_cures_an_orchestrator_whose_disk_no_peer_can_confirm() {
+    let mut cluster = Cluster::of_three();
+    let two = cluster.fleet.path("two");
+    let aside = cluster.fleet.path("aside");
+    cluster.wait_well();
+    cluster.stop("three");
+    cluster.stop("two");
+    // The directory is put back from a copy that is current. All files but one are overwritten in place.
+    copy_tree(&two, &aside);
+    std::fs::remove_file(two.join("disk-epoch")).unwrap();
+    copy_tree(&aside.join("."), &two);
+    cluster.again("two");
+
+    let text = cluster.status_warning("two", "cannot confirm that this was no rollback");
+    cluster.stop("two");
+    let vouch = Advice::given(&cluster.fleet, text).command("node vouch");
+    vouch.filling("FILE", &cluster.fleet.file("two.toml")).run();
+    cluster.again("two");
+    cluster.wait_status(|status| status["ok"] == true);
 }

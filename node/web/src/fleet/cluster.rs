@@ -2,18 +2,18 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use actors_operator::Roster;
+use actors_operator::Survey;
 use askama::Template;
 use axum::{
     extract::{Query, State},
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use control::cluster_health::{Answers, ClusterIssues, quorum};
+use control::cluster_health::quorum;
 use node_admin::{audit, cluster::status, orchestrator};
 use node_host::{human, notify::message};
 use node_session::error::CliError;
-use protocol::{failure::Code, replicated::Severity};
+use protocol::{failure::Code, record::Storage, replicated::Severity};
 
 use super::{
     Fleet, Shared,
@@ -37,14 +37,20 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const UNREACHABLE_HINT: &str = "Start the orchestrators, and check that firewalls pass their UDP port. If they have moved, run \
                                 `nuthatch cluster reconnect HOST:PORT`. `nuthatch status` shows the addresses that it tries.";
 
-pub(super) async fn check(fleet: &Fleet) -> Result<(Roster, Answers, ClusterIssues), PageError> {
+pub(super) async fn check(fleet: &Fleet) -> Result<(Survey, Vec<Storage>), PageError> {
     // Any one orchestrator can send the keyset, even without a quorum. The checks would wait most of a minute for it.
     if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
         return Err(CliError::new("retry", "no orchestrator answers").hint(UNREACHABLE_HINT).into());
     }
     let checked = read_within(CHECK_TIMEOUT, Box::pin(status::check_cluster(&fleet.session))).await?;
     // To the checks, orchestrators that refuse to answer would look like orchestrators that are down.
-    if checked.0.nodes.iter().all(|(_, status)| status.as_ref().is_err_and(|failure| failure.code == Code::Denied)) {
+    if checked
+        .0
+        .roster
+        .nodes
+        .iter()
+        .all(|(_, status)| status.as_ref().is_err_and(|failure| failure.code == Code::Denied))
+    {
         return Err(CliError::new("denied", "only admins, operators and viewers can see the orchestrators").into());
     }
     Ok(checked)
@@ -71,7 +77,7 @@ struct OrchestratorsPage {
     online: usize,
     voters: usize,
     needed: usize,
-    maintenance: &'static str,
+    maintenance: String,
     clients: String,
     ledger_backup: Moment,
     nodes: Vec<NodeRow>,
@@ -87,15 +93,16 @@ struct NodeRow {
 }
 
 pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
-    let (roster, answers, cluster_issues) = check(&fleet).await?;
+    let (survey, storages) = check(&fleet).await?;
+    let Survey { roster, answers, issues: cluster_issues } = &survey;
     let voters = roster.voters();
     let mut nodes = Vec::new();
     for (node, status) in &roster.nodes {
         let votes = voters.contains(&node.id());
         let tone = match (status, votes) {
             (Err(_), _) => "critical",
-            (Ok(_), false) => "warning",
-            (Ok(_), true) => "good",
+            (Ok(status), true) if status.leader.is_some() => "good",
+            (Ok(_), _) => "warning",
         };
         let [clients, applied] = status
             .as_ref()
@@ -107,12 +114,12 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
     let machines = read_within(CONNECTION_TIMEOUT, Box::pin(fleet.session.operator.clients_anywhere())).await;
     let connected = machines.map(|all| all.iter().filter(|client| client.connected).count() as u64);
     render(&OrchestratorsPage {
-        issues: issues(&cluster_issues),
+        issues: issues(cluster_issues),
         has_quorum: cluster_issues.can_commit(),
         online: voters.intersection(&roster.answering()).count(),
         voters: voters.len(),
         needed: quorum::size(voters.len()),
-        maintenance: status::maintenance_advice(&roster, &cluster_issues),
+        maintenance: shown(&status::maintenance_advice(&survey, &storages)),
         clients: connected.map_or_else(|_| "–".into(), human::count),
         ledger_backup: Moment::or(answers.ledger_backup().and_then(|backup| backup.at), fleet.now(), "unknown"),
         nodes,

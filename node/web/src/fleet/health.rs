@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actors_net::tasks::Tasks;
+use actors_operator::Survey;
 use axum::http::StatusCode;
 use control::cluster_health::{ClusterIssue, ClusterIssues};
 use node_admin::cluster::status;
@@ -48,7 +49,7 @@ pub(super) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
 impl ClusterHealth {
     pub(super) async fn check(fleet: &Fleet) -> Self {
         match cluster::check(fleet).await {
-            Ok((roster, _, cluster_issues)) => {
+            Ok((Survey { roster, issues: cluster_issues, .. }, _)) => {
                 let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
                 let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
                 Self { cluster_issues, storages: status::storages(&roster), has_alert_target }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actors_operator::Roster;
-use control::cluster_health::{ClusterIssue, time};
+use control::cluster_health::{ClusterIssue, redundancy::SinglePoint, time};
 use node_session::{
     render::{protection::Issue, space::SpaceJson},
     storage,
@@ -15,7 +15,7 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Status, line, storages, view};
+use super::{Status, line, storages};
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Report<'a> {
@@ -32,6 +32,7 @@ pub(super) struct Report<'a> {
     clients: Option<&'a BTreeMap<String, u64>>,
     concerns: Vec<String>,
     may_lose_one: bool,
+    single_points_of_failure: Vec<SinglePointJson<'a>>,
     time: Time,
     pruning: Option<storage::pruning::PruningJson>,
     backup: Option<LedgerBackup<'a>>,
@@ -57,6 +58,22 @@ impl<'a> ClusterIssueJson<'a> {
             about: Some(issue.about.as_str()).filter(|about| !about.is_empty()),
             text: &issue.text,
             advice: &issue.next_step,
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct SinglePointJson<'a> {
+    host: &'a str,
+    /// The storage that the host serves. Without one, the host has too many of the orchestrators.
+    storage: Option<&'a str>,
+}
+
+impl<'a> SinglePointJson<'a> {
+    fn of(point: &'a SinglePoint) -> Self {
+        match point {
+            SinglePoint::Orchestrators { host, .. } => Self { host, storage: None },
+            SinglePoint::Storage { name, host } => Self { host, storage: Some(name) },
         }
     }
 }
@@ -111,6 +128,7 @@ impl<'a> Report<'a> {
             clients: status.client_counts.as_ref(),
             concerns,
             may_lose_one: status.may_lose_one,
+            single_points_of_failure: status.single_points.iter().map(SinglePointJson::of).collect(),
             time: Time::of(&status.roster),
             pruning: status.pruning.as_ref().map(storage::pruning::status_json),
             backup: status.answers.ledger_backup().map(LedgerBackup::of),
@@ -138,7 +156,7 @@ struct Misdated {
 
 impl Time {
     fn of(roster: &Roster) -> Self {
-        let misdated = time::ahead(&view(roster)).map(|(_, TimeAhead { clients, snapshots, leases })| Misdated {
+        let misdated = time::ahead(&roster.view()).map(|(_, TimeAhead { clients, snapshots, leases })| Misdated {
             clients,
             snapshots,
             leases,

@@ -7,9 +7,12 @@ mod text;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use actors_operator::Roster;
+use actors_operator::{Roster, Survey};
 use control::{
-    cluster_health::{self, Answers, ClusterIssue, ClusterIssues, Verdict, Wording, quorum},
+    cluster_health::{
+        Answers, ClusterIssue, ClusterIssues, Verdict, quorum,
+        redundancy::{SinglePoint, single_points},
+    },
     health::verdict::Coverage,
 };
 use node_host::text::safe;
@@ -27,20 +30,20 @@ use protocol::{
     record::Storage,
     replicated::IssueKind,
     time::UnixMillis,
-    wire::{self, PruningStatus, StorageHealth},
+    wire::{PruningStatus, StorageHealth},
 };
 
-use super::{view, wording};
+use super::wording;
 
-/// How often the checks run while a finding may be transient. With the pause, this outlasts an election.
-const ATTEMPTS: u32 = 6;
-const PAUSE: Duration = Duration::from_millis(500);
+/// The time for which a call is retried. It outlasts an election, and lets the command answer within ten seconds.
+const RETRY_BUDGET: Duration = Duration::from_secs(4);
 
 /// Show the health of the cluster and what needs attention.
 ///
 /// The first line gives the overall health and the number of protected machines. A machine is protected if it has a
-/// complete snapshot and no critical health issue, such as a late backup. Each issue follows with its remedy, and then
-/// the space of each storage, the age of its copies and the list of orchestrators.
+/// complete snapshot with files and no critical issue, such as a late backup. Each issue follows with its remedy, and then
+/// the space of each storage, the age of its copies and the list of orchestrators. The last lines say whether an
+/// orchestrator can be stopped, and name any single point of failure.
 ///
 /// On an enrolled machine without an operator's directory, `nuthatch status` shows that machine's backups instead.
 ///
@@ -68,6 +71,8 @@ struct Status {
     answers: Answers,
     cluster_issues: ClusterIssues,
     may_lose_one: bool,
+    single_points: Vec<SinglePoint>,
+    maintenance_advice: String,
     coverage: Option<Coverage>,
     /// The number of clients with each verdict, if the clients could be listed.
     client_counts: Option<BTreeMap<String, u64>>,
@@ -101,95 +106,77 @@ fn line(issue: &ClusterIssue) -> String {
     safe(&issue.to_string()).into_owned()
 }
 
-/// Runs all health checks of the cluster, without those of its clients.
-pub async fn check_cluster(session: &OperatorSession) -> Result<(Roster, Answers, ClusterIssues), CliError> {
-    let (roster, answers, mut cluster_issues) = check_until_stable(session, &wording()).await?;
+/// Runs all health checks of the cluster, without those of its clients. Also returns the storages.
+pub async fn check_cluster(session: &OperatorSession) -> Result<(Survey, Vec<Storage>), CliError> {
+    let mut survey = session.operator.survey(&wording()).await?;
+    let (domains, storages) = tokio::join!(domain::domains(session), storage::storages(session));
     // The status is most needed when little answers, so a failure here is no reason to withhold it.
-    if let (Ok(domains), Ok(storages)) = tokio::join!(domain::domains(session), storage::storages(session)) {
-        cluster_issues.check_configuration(&storages, &domains);
+    if let (Ok(domains), Ok(storages)) = (&domains, &storages) {
+        survey.issues.check_configuration(storages, domains);
     }
-    Ok((roster, answers, cluster_issues))
+    Ok((survey, storages.unwrap_or_default()))
 }
 
 /// The space and the copies of each storage. The list is empty if the orchestrators run an older program.
 pub fn storages(roster: &Roster) -> Vec<StorageHealth> {
-    view(roster).storages()
+    roster.view().storages()
 }
 
-/// Says whether an orchestrator can be stopped now.
-pub fn maintenance_advice(roster: &Roster, cluster_issues: &ClusterIssues) -> &'static str {
-    if quorum::may_lose_one(&view(roster), cluster_issues) {
-        "Any one orchestrator can be stopped now, for example for an upgrade."
-    } else if quorum::tolerated_failures(roster.voters().len()) == 0 {
-        "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
-    } else {
-        "Avoid stopping an orchestrator now: the cluster has none to spare."
+/// Says whether an orchestrator can be stopped now, and what would still stop backups. Names are unescaped.
+pub fn maintenance_advice(survey: &Survey, storages: &[Storage]) -> String {
+    if quorum::tolerated_failures(survey.roster.voters().len()) == 0 {
+        return "If an orchestrator goes down, backups pause until it is back. A cluster of three would keep working."
+            .into();
     }
+    if !survey.may_lose_one() {
+        return "Avoid stopping an orchestrator now: the cluster has none to spare.".into();
+    }
+
+    let points: Vec<String> = single_points(&survey.roster.view(), storages).iter().map(ToString::to_string).collect();
+    let remaining = match &points[..] {
+        [] => return "Any one orchestrator can be stopped now, for example for an upgrade.".into(),
+        [only] => format!("a single point of failure remains: {only}. Backups pause while it is down"),
+        _ => format!("single points of failure remain: {}. Backups pause while one is down", points.join("; ")),
+    };
+    format!("Any one orchestrator can be stopped without losing the quorum, but {remaining}.")
 }
 
 async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
-    let (mut roster, answers, mut cluster_issues) = check_cluster(session).await?;
+    session.operator.try_for(RETRY_BUDGET);
+    let (mut survey, mut storages) = check_cluster(session).await?;
     let mut clients = None;
     let mut pruning = None;
     // Without a quorum, these calls would wait for one.
-    if cluster_issues.can_commit() {
+    if survey.issues.can_commit() {
         match session.operator.clients().await {
             Ok(all) => {
-                session.operator.count_clients_once(&mut roster, all.len()).await;
+                session.operator.count_clients_once(&mut survey.roster, all.len()).await;
                 clients = Some(all);
+                // Older orchestrators do not know this call.
+                pruning = session.operator.pruning().await.ok();
             }
             Err(failure) => {
-                cluster_issues.raise(
-                    IssueKind::Network,
-                    format!("The health of the clients is unknown ({failure})."),
-                    "Run this command again.",
-                );
+                // The quorum may have been lost since the survey.
+                (survey, storages) = check_cluster(session).await?;
+                let text = format!("The health of the clients is unknown ({failure}).");
+                survey.issues.raise(IssueKind::Network, text, "Run this command again.");
             }
         }
-        // Older orchestrators do not know this call.
-        pruning = session.operator.pruning().await.ok();
     }
-    let may_lose_one = quorum::may_lose_one(&view(&roster), &cluster_issues);
+
     Ok(Status {
         cluster: ClusterId::of_root(&session.operator.trust().root),
-        roster,
-        answers,
-        cluster_issues,
-        may_lose_one,
+        may_lose_one: survey.may_lose_one(),
+        single_points: single_points(&survey.roster.view(), &storages),
+        maintenance_advice: maintenance_advice(&survey, &storages),
+        roster: survey.roster,
+        answers: survey.answers,
+        cluster_issues: survey.issues,
         coverage: clients.as_deref().and_then(Coverage::of),
         client_counts: clients.as_deref().map(protection::counts),
         client_issues: clients.as_deref().map(protection::issues).unwrap_or_default(),
         pruning,
-        storages: storage::storages(session).await.unwrap_or_default(),
+        storages,
         now: session.env().clock.now(),
     })
-}
-
-/// Runs the health checks, and repeats them while a finding may be transient.
-async fn check_until_stable(
-    session: &OperatorSession,
-    wording: &Wording,
-) -> Result<(Roster, Answers, ClusterIssues), CliError> {
-    let mut attempt = 1;
-    loop {
-        let mut roster = session.operator.roster().await?;
-        let (inspections, supported_versions, examinations) = tokio::join!(
-            session.operator.ask_each(&roster, wire::Inspect {}),
-            session.operator.ask_each(&roster, wire::GetVersions {}),
-            session.operator.ask_each(&roster, wire::GetDiagnostics {}),
-        );
-        // Those calls have made the orchestrators ask the storages, so a second status has their current space. It is
-        // not worth waiting again for an orchestrator that is offline.
-        if roster.nodes.iter().all(|(_, status)| status.is_ok()) {
-            let statuses = session.operator.ask_each(&roster, wire::Status {}).await;
-            roster.nodes.iter_mut().zip(statuses).for_each(|((_, known), status)| *known = status);
-        }
-        let answers = Answers { inspections, supported_versions, examinations };
-        let cluster_issues = cluster_health::check(&view(&roster), &answers, session.env().clock.now(), wording);
-        if !cluster_issues.is_transient() || attempt >= ATTEMPTS {
-            return Ok((roster, answers, cluster_issues));
-        }
-        attempt += 1;
-        session.env().clock.sleep(PAUSE).await;
-    }
 }

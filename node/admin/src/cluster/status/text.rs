@@ -14,7 +14,7 @@ use node_session::{
     storage,
 };
 
-use super::{Status, maintenance_advice};
+use super::Status;
 use crate::orchestrator;
 
 /// The overall health, the issues, the orchestrators and the remaining details, separated by empty lines.
@@ -107,8 +107,7 @@ fn orchestrators(roster: &Roster, verbose: bool) -> String {
 }
 
 fn details(status: &Status, verbose: bool) -> String {
-    let maintenance = maintenance_advice(&status.roster, &status.cluster_issues);
-    let mut lines = vec![maintenance.to_owned()];
+    let mut lines = vec![safe(&status.maintenance_advice).into_owned()];
     if let Some((at, backup)) = status.answers.ledger_backup().and_then(|backup| Some((backup.at?, backup))) {
         let clients = human::counted(backup.clients, "client");
         let snapshots = human::counted(backup.snapshots, "snapshot");

@@ -1,0 +1,74 @@
+//! Finds the orchestrators that answer the caller but do not reach each other, and the sides that they form.
+
+use protocol::{record::Orchestrator, replicated::IssueKind, wire::NodeStatus};
+
+use super::{ClusterIssues, ClusterView, quorum};
+use crate::voting::quorum::Acknowledged;
+
+/// Whether the orchestrator with this status receives packets from another one.
+pub(super) fn hears(status: &NodeStatus, other: &Orchestrator) -> bool {
+    status.peers.iter().all(|peer| peer.node != other.id() || peer.alive)
+}
+
+/// Each pair of which the first does not hear the second. A link that is broken in both directions is listed once.
+pub(super) fn broken_links<'a>(view: &ClusterView<'a>, quorum: &Acknowledged) -> Vec<[&'a Orchestrator; 2]> {
+    // Gossip notices later than Raft that a link works again.
+    let follows = |node: &Orchestrator, leader: &Orchestrator| {
+        quorum.leader == Some(leader.voter) && quorum.acknowledging.contains(&node.voter)
+    };
+    let mut links = Vec::new();
+    for (node, status) in view.statuses() {
+        for (other, _) in view.statuses() {
+            let works = hears(status, other) || follows(node, other) || follows(other, node);
+            if !works && !links.contains(&[other, node]) {
+                links.push([node, other]);
+            }
+        }
+    }
+    links
+}
+
+/// The groups of orchestrators that working links join. There is one group unless the network is partitioned.
+pub(super) fn sides<'a>(view: &ClusterView<'a>, quorum: &Acknowledged) -> Vec<Vec<&'a Orchestrator>> {
+    let broken = broken_links(view, quorum);
+    let mut sides: Vec<Vec<&Orchestrator>> = Vec::new();
+    for (node, _) in view.statuses() {
+        let is_linked = |other: &&Orchestrator| !broken.contains(&[node, other]) && !broken.contains(&[other, node]);
+        let mut joined: Vec<_> = sides.extract_if(.., |side| side.iter().any(is_linked)).flatten().collect();
+        joined.push(node);
+        sides.push(joined);
+    }
+    sides
+}
+
+/// Reports a partition with one sentence for each side, or else each broken link. Returns whether there is a partition.
+pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) -> bool {
+    let quorum = quorum::acknowledged(view);
+    let sides = sides(view, &quorum);
+    if sides.len() > 1 {
+        let sentences: Vec<String> = sides.iter().map(|side| describe(side, &quorum)).collect();
+        issues.raise(
+            IssueKind::Network,
+            format!("The network between the orchestrators is partitioned. {}", sentences.join(" ")),
+            "Check the network between the sides (UDP). Do not stop or replace an orchestrator meanwhile.",
+        );
+        return true;
+    }
+
+    for [node, other] in broken_links(view, &quorum) {
+        issues.raise(
+            IssueKind::Network,
+            format!("{} cannot reach {}, although both answer this machine.", node.name, other.name),
+            format!("Check the network between them (UDP to {}).", other.address),
+        );
+    }
+    false
+}
+
+fn describe(side: &[&Orchestrator], quorum: &Acknowledged) -> String {
+    let names: Vec<&str> = side.iter().map(|node| node.name.as_str()).collect();
+    let has_quorum = quorum.has_quorum() && side.iter().any(|node| quorum.acknowledging.contains(&node.voter));
+    let ability =
+        if has_quorum { "has the quorum, and serves backups" } else { "has no quorum, and serves only restores" };
+    format!("The side with {} {ability}.", names.join(" and "))
+}

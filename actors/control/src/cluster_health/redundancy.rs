@@ -1,0 +1,108 @@
+//! Finds what is still a single point of failure, and the copy that could replace a primary that is down.
+
+use std::{collections::BTreeMap, fmt};
+
+use protocol::{record::Storage, replicated::IssueKind, wire::StorageHealth};
+
+use super::{ClusterIssues, ClusterView, Wording, quorum};
+use crate::{advice::Cure, network::addresses};
+
+/// A machine whose failure alone stops backups. It displays as a phrase with unescaped names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SinglePoint {
+    /// A host with more voters than the cluster can lose.
+    Orchestrators {
+        /// The host of their addresses.
+        host: String,
+        /// The number of voters on it.
+        count: usize,
+    },
+    /// A storage that one machine serves.
+    Storage {
+        /// The storage's name.
+        name: String,
+        /// The host of its endpoint.
+        host: String,
+    },
+}
+
+impl fmt::Display for SinglePoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Orchestrators { host, count: 1 } => write!(f, "the orchestrator on {host}"),
+            Self::Orchestrators { host, count } => write!(f, "the machine {host}, which runs {count} orchestrators"),
+            Self::Storage { name, host } => write!(f, "the storage {name}, which only {host} serves"),
+        }
+    }
+}
+
+/// The single points of failure that addresses reveal. The redundancy of a bucket on another host is unknown.
+pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<SinglePoint> {
+    let mut voters_by_host: BTreeMap<&str, usize> = BTreeMap::new();
+    for (node, _) in view.nodes.iter().filter(|(node, _)| view.voters.contains(&node.id())) {
+        if let Some(address) = addresses::each(&node.address).next() {
+            *voters_by_host.entry(host_of(address)).or_default() += 1;
+        }
+    }
+
+    let states = view.storages();
+    let mut found = Vec::new();
+    for storage in storages {
+        let host = host_of(&storage.endpoint);
+        let is_built_in = states.iter().any(|state| state.repository == storage.repository && state.is_built_in());
+        if is_built_in || voters_by_host.contains_key(host) {
+            found.push(SinglePoint::Storage { name: storage.name.clone(), host: host.into() });
+        }
+    }
+
+    voters_by_host.retain(|_, count| *count > quorum::tolerated_failures(view.voters.len()));
+    found.extend(
+        voters_by_host.into_iter().map(|(host, count)| SinglePoint::Orchestrators { host: host.into(), count }),
+    );
+    found
+}
+
+/// The host of a URL or of `host:port`.
+fn host_of(address: &str) -> &str {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+    authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(authority, |(host, _)| host)
+}
+
+/// Adds the promotion of a healthy copy, and its price, to the advice for each storage that no orchestrator reaches.
+pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
+    if !issues.can_commit() {
+        return;
+    }
+    let storages = view.storages();
+    for issue in issues.iter_mut().filter(|issue| issue.kind == IssueKind::StorageUnreachable) {
+        let storage = storages.iter().find(|storage| storage.name == issue.about);
+        if let Some(advice) = storage.and_then(|storage| promotion(storage, wording)) {
+            issue.next_step += &advice;
+        }
+    }
+}
+
+fn promotion(storage: &StorageHealth, wording: &Wording) -> Option<String> {
+    let standby = storage.standby_copies();
+    let is_healthy = |name: &String| standby.contains(name) && storage.issues.iter().all(|(about, _)| about != name);
+    let complete = storage.copies.iter().filter_map(|(name, complete)| Some(((*complete)?, name)));
+    let (complete, name) = complete.filter(|(_, name)| is_healthy(name)).max()?;
+    Some(format!(
+        " If it stays down, {} makes the copy {name:?} the primary, so that backups continue there. Snapshots made \
+         after {} then cannot be restored until the old primary returns.",
+        Cure::PromoteCopy(name),
+        (wording.time)(complete)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_are_taken_from_urls_and_addresses() {
+        let hosts = ["https://nas:9300/a:1", "https://nas", "nas:7300", "[::1]:7300", "http://[::1]"].map(host_of);
+        assert_eq!(hosts, ["nas", "nas", "nas", "[::1]", "[::1]"]);
+    }
+}

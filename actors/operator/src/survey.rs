@@ -1,0 +1,91 @@
+//! Asks every orchestrator about itself, and runs the cluster's health checks on the answers.
+//!
+//! Invariant: no step needs a quorum, and the checks are repeated only while they can end within `BUDGET`. `status`
+//! therefore answers within ten seconds in any partition.
+
+use std::time::Duration;
+
+use control::cluster_health::{self, Answers, ClusterIssues, Wording, quorum};
+use protocol::{failure::Failure, wire};
+
+use super::{Operator, PAUSE, Roster};
+
+/// How often the checks run while a finding may be transient. With the pause, this outlasts an election.
+const ATTEMPTS: u32 = 6;
+const BUDGET: Duration = Duration::from_secs(7);
+
+/// The orchestrators' answers, and the health issues that follow from them.
+#[derive(Debug)]
+pub struct Survey {
+    /// The orchestrators and their statuses.
+    pub roster: Roster,
+    /// Their other answers.
+    pub answers: Answers,
+    /// The health issues of the cluster, without those of its clients.
+    pub issues: ClusterIssues,
+}
+
+impl Survey {
+    /// Whether backups would go on if any one orchestrator were stopped now.
+    pub fn may_lose_one(&self) -> bool {
+        quorum::may_lose_one(&self.roster.view(), &self.answers, &self.issues)
+    }
+}
+
+impl Operator {
+    /// Runs the health checks, and repeats them while a finding may be transient.
+    pub async fn survey(&self, wording: &Wording) -> Result<Survey, Failure> {
+        let clock = &self.env.clock;
+        let deadline = clock.monotonic() + BUDGET;
+        let mut attempt = 1;
+        loop {
+            let began = clock.monotonic();
+            let survey = self.survey_once(wording).await?;
+            let now = clock.monotonic();
+            let has_time = now + PAUSE + (now - began) <= deadline;
+            if !survey.issues.is_transient() || attempt >= ATTEMPTS || !has_time {
+                self.leave_minority(&survey.roster).await;
+                return Ok(survey);
+            }
+            attempt += 1;
+            clock.sleep(PAUSE).await;
+        }
+    }
+
+    async fn survey_once(&self, wording: &Wording) -> Result<Survey, Failure> {
+        let mut roster = self.roster().await?;
+        let (inspections, supported_versions, examinations) = tokio::join!(
+            self.ask_each(&roster, wire::Inspect {}),
+            self.ask_each(&roster, wire::GetVersions {}),
+            self.ask_each(&roster, wire::GetDiagnostics {}),
+        );
+        // By now the orchestrators have asked the storages, and have noticed a peer that failed just before the start.
+        self.refresh(&mut roster).await;
+
+        let answers = Answers { inspections, supported_versions, examinations };
+        let issues = cluster_health::check(&roster.view(), &answers, self.env.clock.now(), wording);
+        Ok(Survey { roster, answers, issues })
+    }
+
+    /// Asks again for the status of each orchestrator that has answered.
+    async fn refresh(&self, roster: &mut Roster) {
+        let answering = roster.nodes.iter_mut().filter(|(_, status)| status.is_ok());
+        let calls = answering.map(|(node, status)| async move { *status = self.ask(node, wire::Status {}).await });
+        futures_util::future::join_all(calls).await;
+    }
+
+    /// Makes the next call try another orchestrator, if the connected one is outside the quorum.
+    async fn leave_minority(&self, roster: &Roster) {
+        let quorum = quorum::acknowledged(&roster.view());
+        let link = self.link.report();
+        let is_outside = link.connected.as_ref().is_some_and(|node| !quorum.acknowledging.contains(&node.voter));
+        if quorum.has_quorum() && is_outside {
+            self.link.fail_over(&link).await;
+        }
+    }
+
+    /// Limits the time for which later calls are retried.
+    pub fn try_for(&self, timeout: Duration) {
+        self.link.try_for(timeout);
+    }
+}
