@@ -16,6 +16,7 @@ pub mod leases;
 pub mod minority;
 pub mod network;
 pub mod pruning;
+pub mod quorum;
 pub mod rebuilds;
 pub mod removals;
 pub mod residents;
@@ -86,6 +87,7 @@ pub const ALL: &[&Scenario] = &[
     &copies::lag::SCENARIO,
     &copies::disks::SCENARIO,
     &drops::SCENARIO,
+    &quorum::SCENARIO,
 ];
 
 /// Negative controls, which must fail to show that the checks work.
