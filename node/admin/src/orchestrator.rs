@@ -1,7 +1,10 @@
 //! The `orchestrator` command: adding, removing and listing orchestrators.
 
 use actors_operator::{Candidate, Roster};
-use control::cluster_health::quorum;
+use control::cluster_health::{
+    quorum,
+    redundancy::{SinglePoint, single_points},
+};
 use node_host::{human, text};
 use node_session::{
     error::{CliError, Exit},
@@ -11,6 +14,7 @@ use node_session::{
         value_parsers,
     },
     session::{OperatorSession, again},
+    storage::storages,
     terminal::{json_help, output::Output},
 };
 use protocol::{failure::Failure, record::Orchestrator, wire::NodeStatus};
@@ -41,8 +45,8 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
 
 /// Add an orchestrator, or replace a lost one.
 ///
-/// First start the node with an empty data directory (`nuthatch node run`). It prints its address and a code, and
-/// waits. This command signs a new keyset with the root key and sends it to the node. The node then receives the
+/// First run `nuthatch setup --join` on the new machine, which prints this command, or start a node with an empty data
+/// directory, which prints its code. This command signs a new keyset with the root key and sends it to the node. The node then receives the
 /// encrypted storage credentials and the ledger from the other orchestrators, and starts to vote.
 ///
 /// With --replace, the node replaces another orchestrator in one step; without --yes that only shows a preview. If the
@@ -111,7 +115,8 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
     let node = &changed.node;
     let name = text::safe(&changed.node.name);
     output.note(&format!("Signed keyset {}. Waiting for {name} to catch up and vote ...", changed.keyset));
-    let voters = session.operator.settled().await.map_err(again)?.voters().len();
+    let roster = session.operator.settled().await.map_err(again)?;
+    let voters = roster.voters().len();
     let replaced = changed.replaced.as_ref().map(|node| node.name.as_str());
     let report = Added {
         plan: AddPlan { name: &node.name, address: &node.address, replaced },
@@ -125,7 +130,10 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
         None => format!("Added {name}. {}", size(voters)),
     });
     if voters == 2 {
-        output.note("Note: With two orchestrators, backups stop while either is down. Add a third.");
+        output.note_verbatim(
+            "Note: With two orchestrators, backups stop while either is down. Add a third: run `nuthatch setup --join` \
+             on another machine, and then the command that it prints.",
+        );
     } else if voters > 2 && voters.is_multiple_of(2) {
         output.note(&format!(
             "Note: {voters} orchestrators tolerate {}, the same as {}. With {}, the cluster would tolerate {}.",
@@ -135,10 +143,25 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
             quorum::tolerated_failures(voters + 1)
         ));
     }
+    if voters > 2 {
+        // The node has been added, so a failure here only costs the advice.
+        if let Ok(storages) = storages(session).await {
+            single_points(&roster.view(), &storages).iter().for_each(|point| output.note(&single_point_advice(point)));
+        }
+        output.note("Run `nuthatch cluster status` to see whether an orchestrator can be stopped.");
+    }
     if let Some(removed) = &changed.replaced {
         output.note(&credential_advice(removed));
     }
     Ok(())
+}
+
+fn single_point_advice(point: &SinglePoint) -> String {
+    let cure = match point {
+        SinglePoint::Orchestrators { .. } => "Run each orchestrator on a machine of its own.",
+        SinglePoint::Storage { .. } => "docs/three-machines.md shows how to move to a storage on three machines.",
+    };
+    format!("Note: Backups still depend on {}. {cure}", text::safe(&point.to_string()))
 }
 
 /// Remove an orchestrator, whether it is running or not.
@@ -288,6 +311,7 @@ pub fn state(node: &Orchestrator, status: &Result<NodeStatus, Failure>, votes: b
         Err(_) => "unreachable",
         Ok(_) if !votes => "catching up",
         Ok(status) if status.leader == Some(node.voter) => "leader",
+        Ok(status) if status.leader.is_none() => "no quorum",
         Ok(_) => "follower",
     }
 }

@@ -116,6 +116,39 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
 }
 
 #[test]
+fn setup_join_grows_the_cluster_to_three_by_the_printed_commands() {
+    let site = Site::new();
+    let made = run(site.setup("--dir disk").arg("--json")).well();
+    let _first = site.join(&made);
+    site.run("setup --join --no-service").fails(1, "invalid", &["server of a cluster", "Nothing was changed"]);
+    site.run("setup --join --home two --dir other").fails(2, "usage", &["--join", "--dir"]);
+
+    let join = |name: &str| format!("setup --join --no-service --address 127.0.0.1 --name {name} --home {name}");
+    let mut nodes = Vec::new();
+    let mut advice = Vec::new();
+    for name in ["two", "three"] {
+        let mut command = site.command(&format!("{} --port {}", join(name), reserve_port()));
+        let mut node = Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let mut lines = BufReader::new(node.0.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
+        let printed = lines.find_map(|line| line.strip_prefix("  nuthatch ").map(str::to_owned)).unwrap();
+        nodes.push(node);
+
+        let added =
+            site.command(&format!("{} --passphrase-file passphrase", printed.replace('\'', ""))).output().unwrap();
+        assert!(added.status.success(), "{added:?}");
+        advice.push(String::from_utf8(added.stderr).unwrap());
+    }
+    assert!(advice[0].contains("Add a third: run `nuthatch setup --join`"), "{}", advice[0]);
+    assert!(advice[1].contains("still depend on the storage main"), "{}", advice[1]);
+
+    let again = site.run(&join("two")).well();
+    assert_eq!(again["code"], Value::Null, "{again}");
+    let listed = site.run("orchestrator list").well();
+    let voters = listed["orchestrators"].as_array().unwrap().iter().filter(|node| node["voter"] == true);
+    assert_eq!(voters.count(), 3, "{listed}");
+}
+
+#[test]
 fn setup_continues_after_a_failure_and_refuses_what_it_did_not_begin() {
     let site = Site::new();
     let setup = |storage: &str| run(site.setup(storage).arg("--json"));

@@ -26,7 +26,7 @@ use protocol::{
 use super::{
     Args,
     prompt::{Rejected, until_valid},
-    state::{Choices, Stage, State},
+    state::{Choices, SERVER_DATA, Stage, State},
     storage, systemd,
 };
 
@@ -121,7 +121,7 @@ fn open(path: &Path) -> Result<Option<DataDir>, CliError> {
     path.is_dir().then(|| DataDir::open(path)).transpose().map_err(|error| CliError::file("read", path, &error))
 }
 
-fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
+pub fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
     Ok(open(data_dir)?.is_some_and(|disk| actors_orchestrator::is_adopted(&disk)))
 }
 
@@ -145,16 +145,13 @@ fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
 async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
     let is_service = !args.no_service && systemd::is_installed().await;
     let (data_dir, configured_port) =
-        if is_service { systemd::orchestrator(args.port)? } else { (home.join("server"), None) };
+        if is_service { systemd::orchestrator(args.port)? } else { (home.join(SERVER_DATA), None) };
     if is_adopted(&data_dir)? {
         return Err(not_ours(format!("the orchestrator in {} belongs to a cluster", data_dir.display())));
     }
     let known = earlier.as_ref().map(|it| it.address.clone()).or_else(local_address);
     let address = address(args, known, output).await?;
-    let port = match configured_port {
-        Some(port) => port,
-        None => free_port(args.port.unwrap_or(PORT), "--port", super::tcp::bind_both)?,
-    };
+    let port = port(args, configured_port)?;
     let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
     let recovery_key = earlier.as_ref().and_then(|it| it.recovery_key.clone());
     let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
@@ -176,8 +173,16 @@ async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output)
     })
 }
 
+/// The orchestrator's port: the one in its configuration, or else the wanted one if that is free.
+pub fn port(args: &Args, configured: Option<u16>) -> Result<u16, CliError> {
+    match configured {
+        Some(port) => Ok(port),
+        None => free_port(args.port.unwrap_or(PORT), "--port", super::tcp::bind_both),
+    }
+}
+
 /// The address from the flag, from the terminal, or else the `known` one.
-async fn address(args: &Args, known: Option<String>, output: Output) -> Result<String, CliError> {
+pub async fn address(args: &Args, known: Option<String>, output: Output) -> Result<String, CliError> {
     const QUESTION: &str =
         "At which host name or IP address do the other machines reach this one? It should not change.";
     let is_typed = args.address.is_none() && input::can_ask(output);
@@ -212,7 +217,7 @@ fn check_address(address: &str) -> Result<(), CliError> {
 }
 
 /// The IPv4 address of the interface with the default route, or else of the first one that is up.
-fn local_address() -> Option<String> {
+pub fn local_address() -> Option<String> {
     // Connecting a UDP socket only chooses a route. Nothing is sent to this address, which is reserved for examples.
     let routed = UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").and(socket.local_addr()));
     routed.ok().map(|address| address.ip().to_string()).or_else(|| {

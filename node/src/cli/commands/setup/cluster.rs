@@ -24,7 +24,7 @@ use node_session::{
     terminal::output::Output,
 };
 use protocol::{
-    crypto::aead::Cipher,
+    crypto::{adoption::AdoptionCode, aead::Cipher},
     failure::Code,
     record::{Layer, Selector, Storage, StorageCredential, StorageFlag, Trust},
     replicated::{PruneAction, PruneOptions},
@@ -67,6 +67,12 @@ pub struct FirstToken {
     pub expires_ms: u64,
 }
 
+/// The code that the server's orchestrator generates when it first starts.
+pub async fn adoption_code(state: &State) -> Result<AdoptionCode, CliError> {
+    let open = || DataDir::open(state.data_dir.is_dir().then_some(&state.data_dir)?).ok();
+    started(state, "orchestrator", || actors_orchestrator::adoption_code(&open()?)).await
+}
+
 /// Creates whatever the cluster lacks.
 pub async fn configure(
     args: &Args,
@@ -78,8 +84,7 @@ pub async fn configure(
 ) -> Result<Outcome, CliError> {
     if let Some(passphrase) = &answers.passphrase {
         output.status("Creating the cluster.");
-        let read_code = || DataDir::open(state.data_dir.is_dir().then_some(&state.data_dir)?).ok();
-        let code = started(state, "orchestrator", || actors_orchestrator::adoption_code(&read_code()?)).await?;
+        let code = adoption_code(state).await?;
         let candidates = [Candidate { name: host_name(), address: state.socket(state.port), code }];
         NewCluster { name: &state.choices.name, candidates: &candidates, admin: &root::user(), passphrase }
             .make(home)

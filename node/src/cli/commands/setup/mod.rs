@@ -7,6 +7,7 @@ mod alerts;
 mod answers;
 mod cluster;
 mod copy;
+mod join;
 mod prompt;
 mod recovery_key;
 mod server;
@@ -18,7 +19,7 @@ mod web;
 
 use std::path::{Path, PathBuf};
 
-use node_host::{human, text::word};
+use node_host::human;
 use node_session::{
     error::{CliError, Exit},
     keys::kit::RecoveryKey,
@@ -48,6 +49,8 @@ use self::{
 /// Where the systemd units are installed, root gets services that start at boot. Elsewhere the server runs
 /// in the foreground. On a terminal, the command asks for what is missing. It can be run again after an
 /// interruption, and it refuses a cluster that it did not begin.
+///
+/// To grow the cluster to three orchestrators, run it with --join on two more machines.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report<'_>>("\
 Examples:
@@ -55,8 +58,10 @@ Examples:
   nuthatch setup --dir /mnt/backup --address nas.lan --passphrase-file pass
   nuthatch setup https://s3.us-west-004.backblazeb2.com/my-backups \\
     --credentials-file credentials
+  nuthatch setup --join
 
-With --json the server does not stay in the foreground."))]
+With --json the server does not stay in the foreground. With --join, the keys
+are name, address, code, service and config."))]
 pub struct Args {
     /// The S3 address to store in, written as for `storage add --endpoint`. Without a prefix, `nuthatch` is used.
     #[arg(value_name = "S3-ADDRESS", conflicts_with = "dir")]
@@ -64,10 +69,14 @@ pub struct Args {
     /// The directory to store in. Backups go into its subdirectory `nuthatch`.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Only start an orchestrator, and print the `orchestrator add` command that adds it to an existing cluster.
+    #[arg(long, conflicts_with_all = FOR_NEW_CLUSTER)]
+    join: bool,
     /// The host name or IP address at which the other machines reach this one. Default: its address on the network.
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
-    /// The name of the cluster and of its domain. Default: home.
+    /// The name of the cluster and of its domain. Default: home. With --join, the name of the orchestrator. Default:
+    /// the host name.
     #[arg(long, value_parser = label)]
     name: Option<String>,
     /// A directory that every machine backs up. May be given several times. Default: the policy's default sources.
@@ -107,6 +116,27 @@ pub struct Args {
     provision: ProvisionArgs,
 }
 
+/// The options, and groups of options, that describe a new cluster.
+const FOR_NEW_CLUSTER: [&str; 17] = [
+    "storage",
+    "dir",
+    "sources",
+    "machines",
+    "irreversible",
+    "recovery_key",
+    "storage_port",
+    "bucket",
+    "prefix",
+    "region",
+    "allow_http",
+    "virtual_host",
+    "ca_file",
+    "CredentialArgs",
+    "ProvisionArgs",
+    "RootKeyArgs",
+    "WebArgs",
+];
+
 #[derive(Serialize, JsonSchema)]
 struct Report<'a> {
     name: &'a str,
@@ -126,14 +156,16 @@ struct Report<'a> {
 /// Runs `setup`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let home = args.home.path()?;
+    if args.join {
+        return Box::pin(join::run(&args, &home, output)).await;
+    }
     let (mut state, mut answers) = answers::gather(&args, &home, output).await?;
     let copy = copy::ask(&args, &state, &home, output).await?;
     let target = alerts::ask(&args, &state, output).await?;
     let page = web::ask(&args.web, &state, &home, output).await?;
     let unshown = recovery_key::ask(&args, &mut state, output)?;
     answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut signals = listen_for_signals()?;
     state.save(&home)?;
     output.status("Starting the server.");
     let mut server = Server::start(&state, &home).await?;
@@ -167,13 +199,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         server.stop().await;
         return Ok(if page.is_ok() { Exit::Success } else { Exit::Failed });
     }
-    match signals.guard(server.failure()).await {
-        Some(error) => Err(error),
-        None => {
-            server.stop().await;
-            Ok(Exit::Success)
-        }
-    }
+    server.run_until_signal(&mut signals).await?;
+    Ok(Exit::Success)
+}
+
+fn listen_for_signals() -> Result<StopSignals, CliError> {
+    StopSignals::listen().map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))
 }
 
 fn report(
@@ -238,13 +269,7 @@ fn report(
             ),
             None => "To add a machine, run `nuthatch token create` here, and `nuthatch enroll` there.".into(),
         });
-        let command = format!("nuthatch node run --config {}", word(&config.to_string_lossy()));
-        parts.push(match (server.is_child(), stays) {
-            _ if state.is_service => "The server runs as a systemd service, and starts at boot.".into(),
-            (false, _) => "The server is running already.".into(),
-            (true, true) => format!("The server runs until you press Ctrl-C. To start it again:\n  {command}"),
-            (true, false) => format!("The server is not running. Start it with:\n  {command}"),
-        });
+        parts.push(server.describe(state, &config, stays));
         parts.join("\n\n")
     });
 }

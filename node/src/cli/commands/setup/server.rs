@@ -1,10 +1,13 @@
 //! Writes the server's configuration and starts it: as systemd services, or as a child process.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use env::Disk as _;
-use node_host::DataDir;
-use node_session::{child::Process, error::CliError};
+use node_host::{DataDir, text::word};
+use node_session::{child::Process, error::CliError, settings::Settings, terminal::signals::StopSignals};
 
 use super::{state::State, systemd};
 
@@ -20,7 +23,7 @@ impl Server {
         let config = state.config(home);
         let roles = if state.directory.is_some() { r#"["orchestrator", "storage"]"# } else { r#"["orchestrator"]"# };
         let text = format!(
-            "{HEADING}data_dir = {}\nroles = {roles}\nlisten = \"{}\"\n{}\n[log]\nlevel = \"warn\"\n",
+            "{HEADING}data_dir = {}\nroles = {roles}\nlisten = \"{}\"\n{}",
             quoted(&state.data_dir),
             state.listen(state.port),
             super::tcp::settings(state) + &storage_section(state),
@@ -46,12 +49,50 @@ impl Server {
         }
     }
 
+    /// Says whether the server keeps running, and how to start it. With `stays`, this command waits for it.
+    pub fn describe(&self, state: &State, config: &Path, stays: bool) -> String {
+        let command = format!("nuthatch node run --config {}", word(&config.to_string_lossy()));
+        match (self.is_child(), stays) {
+            _ if state.is_service => "The server runs as a systemd service, and starts at boot.".into(),
+            (false, _) => "The server is running already.".into(),
+            (true, true) => format!("The server runs until you press Ctrl-C. To start it again:\n  {command}"),
+            (true, false) => format!("The server is not running. Start it with:\n  {command}"),
+        }
+    }
+
+    /// Stops the child process at the next signal, and fails if it ends before that.
+    pub async fn run_until_signal(&mut self, signals: &mut StopSignals) -> Result<(), CliError> {
+        if let Some(error) = signals.guard(self.failure()).await {
+            return Err(error);
+        }
+        self.stop().await;
+        Ok(())
+    }
+
     /// Waits until the child process ends by itself.
-    pub async fn failure(&mut self) -> CliError {
+    async fn failure(&mut self) -> CliError {
         let Some(process) = &mut self.0 else { return std::future::pending().await };
         process.ended().await;
         CliError::new("internal", "the server has stopped").hint(format!("{} says why.", process.log().display()))
     }
+}
+
+/// The data directory and the port in an orchestrator's configuration, or only `default_data` if there is no such file.
+pub fn configured_orchestrator(
+    config: &Path,
+    default_data: PathBuf,
+    wanted_port: Option<u16>,
+) -> Result<(PathBuf, Option<u16>), CliError> {
+    if !config.exists() {
+        return Ok((default_data, None));
+    }
+    let settings = Settings::load(config)?;
+    let port = settings.listen.port();
+    if wanted_port.is_some_and(|wanted| wanted != 0 && wanted != port) {
+        return Err(CliError::usage(format!("{} has the port {port}", config.display()))
+            .hint("Change `listen` in that file, and leave --port out."));
+    }
+    Ok((settings.data_dir, Some(port)))
 }
 
 /// The first line of the files that setup writes.

@@ -13,6 +13,10 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "setup.json";
 
+/// The server's configuration and data directory in the operator's directory, where systemd does not run it.
+pub const SERVER_CONFIG: &str = "server.toml";
+pub const SERVER_DATA: &str = "server";
+
 /// The steps that cannot be read off the cluster itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -93,7 +97,7 @@ impl State {
 
     /// The configuration of the node that runs the orchestrator.
     pub fn config(&self, home: &Path) -> PathBuf {
-        if self.is_service { super::systemd::ORCHESTRATOR_CONFIG.into() } else { home.join("server.toml") }
+        if self.is_service { super::systemd::ORCHESTRATOR_CONFIG.into() } else { home.join(SERVER_CONFIG) }
     }
 
     /// `HOST:PORT` of this machine.

@@ -4,13 +4,12 @@ use std::path::{Path, PathBuf};
 
 use node_session::{
     error::CliError,
-    settings::Settings,
     systemd::{STORAGE_CONFIG, STORAGE_UNIT, has_units, mount_unit, run, storage_user},
 };
 
 use super::{
     answers::not_ours,
-    server::{HEADING, quoted, storage_section, write_config},
+    server::{HEADING, configured_orchestrator, quoted, storage_section, write_config},
     state::{Stage, State},
 };
 
@@ -27,15 +26,7 @@ pub async fn is_installed() -> bool {
 
 /// The orchestrator's data directory, and its port if a configuration exists. An edited file is never changed.
 pub fn orchestrator(wanted_port: Option<u16>) -> Result<(PathBuf, Option<u16>), CliError> {
-    if !Path::new(ORCHESTRATOR_CONFIG).exists() {
-        return Ok((ORCHESTRATOR_DATA.into(), None));
-    }
-    let settings = Settings::load(Path::new(ORCHESTRATOR_CONFIG))?;
-    if wanted_port.is_some_and(|port| port != settings.listen.port()) {
-        return Err(CliError::usage(format!("{ORCHESTRATOR_CONFIG} has the port {}", settings.listen.port()))
-            .hint("Change `listen` in that file, and leave --port out."));
-    }
-    Ok((settings.data_dir, Some(settings.listen.port())))
+    configured_orchestrator(Path::new(ORCHESTRATOR_CONFIG), ORCHESTRATOR_DATA.into(), wanted_port)
 }
 
 /// Refuses to replace a storage that somebody has configured.
