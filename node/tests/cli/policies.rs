@@ -223,3 +223,40 @@ fn removing_a_compromised_admin_can_revert_its_policy_changes() {
     assert_eq!(fleet.stored("a"), ["note"]);
     fleet.set("cluster", &["nice=1"]);
 }
+
+#[test]
+fn apply_tells_a_script_of_differences_and_skips_machines_that_have_not_enrolled() {
+    let fleet = Fleet::ready();
+    let dir = fleet.file("git");
+    let apply = |flags: &[&str]| fleet.operator(&[&["policy", "apply", &dir], flags].concat());
+    let compare = || {
+        let done = apply(&["--dry-run", "--exit-code"]);
+        (done.code, done.json()["differs"].as_bool())
+    };
+    put(&fleet.path("git/cluster.toml"), "schedule = '23:00'");
+    put(&fleet.path("git/client/later.toml"), "nice = 'very'");
+    apply(&[]).fails(1, "invalid", &["later.toml"]);
+    put(&fleet.path("git/client/later.toml"), "nice = 3");
+    assert_eq!(apply(&["--exit-code"]).code, 2);
+    assert_eq!(apply(&["--dry-run"]).well()["differs"], true);
+    assert_eq!(compare(), (1, Some(true)));
+
+    let applied = apply(&[]).well();
+    assert_eq!((&applied["acted"], &applied["not_enrolled"]), (&json!(true), &json!(["client:later"])));
+    assert!(applied["notes"].to_string().contains("later.toml was skipped"), "{applied}");
+    assert_eq!(compare(), (0, Some(false)));
+
+    fleet.enroll("later", &fleet.token(&[])).well();
+    assert_eq!(compare(), (1, Some(true)));
+    assert_eq!(apply(&[]).well()["not_enrolled"], json!([]));
+
+    fleet.operator(&["client", "rename", "later", "desk"]).well();
+    let applied = apply(&["--yes"]).well();
+    assert_eq!((&applied["differs"], &applied["kept"]), (&json!(false), &json!(["client:desk"])));
+    assert!(applied["notes"].to_string().contains("nuthatch policy set client:desk --clear"), "{applied}");
+    fleet.set("client:desk", &["--clear"]);
+    assert_eq!(apply(&[]).well()["kept"], json!([]));
+
+    put(&fleet.path("git/domain/absent.toml"), "nice = 3");
+    apply(&[]).fails(1, "invalid", &["absent.toml"]);
+}

@@ -51,6 +51,8 @@ pub struct AmendArgs {
 #[derive(Serialize, JsonSchema)]
 pub struct AmendReport {
     acted: bool,
+    /// Whether `changes` has any item.
+    differs: bool,
     number: u64,
     changes: Vec<Difference>,
     #[serde(flatten)]
@@ -135,7 +137,7 @@ impl<'a> Amendment<'a> {
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
         output: Output,
     ) -> Result<(), CliError> {
-        self.print(self.apply(&change).await, output)
+        self.print(self.apply(&change).await, output).map(drop)
     }
 
     /// Checks the change and, unless this is a dry run, commits it. Prints nothing.
@@ -149,8 +151,8 @@ impl<'a> Amendment<'a> {
         Box::pin(self.make(Revision::Of(&mut checked))).await
     }
 
-    /// Replaces all policies, even if the current ones cannot be read.
-    pub async fn replace(&self, policies: Policies, output: Output) -> Result<(), CliError> {
+    /// Replaces all policies, even if the current ones cannot be read. Returns whether the new ones differ.
+    pub async fn replace(&self, policies: Policies, output: Output) -> Result<bool, CliError> {
         check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
         self.print(Box::pin(self.make(Revision::All(policies))).await, output)
     }
@@ -201,12 +203,14 @@ impl<'a> Amendment<'a> {
         Ok(Outcome { number, changes: differences(&self.names, &before, &after).await, consequences })
     }
 
-    fn print(&self, outcome: Result<Outcome, Failure>, output: Output) -> Result<(), CliError> {
+    /// Prints the outcome, and returns whether it has any difference.
+    fn print(&self, outcome: Result<Outcome, Failure>, output: Output) -> Result<bool, CliError> {
         let is_dry = self.is_dry;
         let Outcome { number, changes, consequences } =
             outcome.map_err(|failure| if is_dry { failure.into() } else { repeat(failure) })?;
-        let acted = !is_dry && !changes.is_empty();
-        let report = AmendReport { acted, number, changes, consequences: consequences.report() };
+        let differs = !changes.is_empty();
+        let acted = differs && !is_dry;
+        let report = AmendReport { acted, differs, number, changes, consequences: consequences.report() };
         let affected = report.consequences.clients;
         output.result(&report, || {
             if report.changes.is_empty() {
@@ -221,7 +225,7 @@ impl<'a> Amendment<'a> {
             differences_text(&report.changes) + &summary + &consequences.text()
         });
         warn(&consequences.preview.warnings, output);
-        Ok(())
+        Ok(differs)
     }
 }
 

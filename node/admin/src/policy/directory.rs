@@ -6,16 +6,16 @@ use std::{
 };
 
 use control::policy::{self, Policies};
-use node_host::human;
+use node_host::{human, text};
 use node_session::{
-    error::CliError,
+    error::{CliError, Exit},
     lookup::{choose, choose::Preview, selectors::Names},
     options::args::HomeArgs,
     render::policy_text,
     session::OperatorSession,
     terminal::{input, json_help, output::Output},
 };
-use protocol::failure::Failure;
+use protocol::{failure::Failure, ids::ClientId, record::Selector};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -28,18 +28,43 @@ use super::{
 ///
 /// The directory holds cluster.toml, domain/NAME.toml, tag/NAME.toml and client/NAME.toml, as written by `policy
 /// export`. All files are applied as one revision. A policy that has no file is removed, which requires --yes.
+///
+/// A file for a machine that has not enrolled is checked and skipped, with a warning. While there is such a file, no
+/// machine's policy is removed.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<AmendReport>("\
-Example:
-  nuthatch policy apply policies --dry-run"))]
+#[command(after_long_help = json_help::with_keys::<ApplyReport>("\
+Examples:
+  nuthatch policy apply policies --dry-run
+  nuthatch policy apply policies --dry-run --exit-code"))]
 pub struct ApplyArgs {
     /// The directory to read.
     dir: PathBuf,
     /// Remove the policies that have no file in the directory.
     #[arg(long)]
     yes: bool,
+    /// With --dry-run, exit with 1 if applying the files would change anything.
+    #[arg(long, requires = "dry_run")]
+    exit_code: bool,
     #[command(flatten)]
     amend: AmendArgs,
+}
+
+/// The keys of `policy apply`, for its help.
+#[derive(Serialize, JsonSchema)]
+struct ApplyReport {
+    #[serde(flatten)]
+    amended: AmendReport,
+    #[serde(flatten)]
+    unapplied: Unapplied,
+}
+
+/// The parts of a directory that are not applied, as selectors.
+#[derive(Serialize, JsonSchema)]
+struct Unapplied {
+    /// The files that were skipped, because no machine has their name.
+    not_enrolled: Vec<String>,
+    /// The policies of machines that stay although they have no file.
+    kept: Vec<String>,
 }
 
 /// Write all policies to a directory, one TOML file each.
@@ -127,29 +152,93 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
     Ok(found)
 }
 
-pub async fn apply(args: ApplyArgs, output: Output) -> Result<(), CliError> {
+pub async fn apply(args: ApplyArgs, output: Output) -> Result<Exit, CliError> {
     OperatorSession::with(&args.amend.home, async |session| apply_files(session, &args, output).await).await
 }
 
-async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output) -> Result<(), CliError> {
-    let mut skipped = Vec::new();
-    let files = files_in(&args.dir, &mut skipped)?;
-    let amendment = Amendment::begin(session, &args.amend).await?;
-    warn(&skipped, output);
-    // If the current policies cannot be read, they are lost, and applying the files repairs that.
+/// Reads the policy files. Returns their policies, and the selectors that name no enrolled machine.
+async fn read_files(
+    files: Vec<(PathBuf, String)>,
+    names: &Names<'_>,
+    before: &Policies,
+) -> Result<(Policies, Vec<String>), CliError> {
     let mut policies = Policies::new();
-    let before = session.operator.policies().await.unwrap_or_default().1;
+    let mut not_enrolled = Vec::new();
     for (path, who) in files {
         let wrong = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
-        let selector = amendment.names.parse(&who).await.map_err(|error| wrong(error.message))?;
         let layer = policy_text::read(&input::read_list(&path)?).map_err(wrong)?;
+        let selector = match names.parse(&who).await {
+            Ok(selector) => selector,
+            Err(error) if error.code == "not_found" && who.starts_with("client:") => {
+                // A mistake in the file must not wait for the day on which the machine enrolls.
+                policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(wrong)?;
+                not_enrolled.push(who);
+                continue;
+            }
+            Err(error) => return Err(wrong(error.message)),
+        };
         policy::check(&selector, &layer, before.get(&selector)).map_err(wrong)?;
         if policies.insert(selector, layer).is_some() {
             return Err(wrong("another file defines the same policy".into()));
         }
     }
+    Ok((policies, not_enrolled))
+}
+
+/// Adds the current policies of the machines that have no file, and returns their selectors.
+async fn keep_client_policies(policies: &mut Policies, before: &Policies, names: &Names<'_>) -> Vec<String> {
+    let mut kept = Vec::new();
+    for (selector, layer) in before {
+        if matches!(selector, Selector::Client(_)) && !policies.contains_key(selector) {
+            policies.insert(selector.clone(), layer.clone());
+            kept.push(names.show(selector).await);
+        }
+    }
+    kept
+}
+
+impl Unapplied {
+    fn print(&self, dir: &Path, output: Output) {
+        output.attach("not_enrolled", self.not_enrolled.clone().into());
+        output.attach("kept", self.kept.clone().into());
+        for who in &self.not_enrolled {
+            output.note_verbatim(&format!(
+                "Warning: {} was skipped, because no machine has that name. Apply the directory again once the \
+                 machine has enrolled.",
+                text::safe_path(&dir.join(file_of(who)))
+            ));
+        }
+        for who in &self.kept {
+            output.note(&format!(
+                "Warning: {} has no file, but its policy stays, because a skipped file may be meant for that machine. \
+                 To remove the policy, run `nuthatch policy set {} --clear`.",
+                text::safe(who),
+                text::word(who)
+            ));
+        }
+    }
+}
+
+async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output) -> Result<Exit, CliError> {
+    let mut skipped = Vec::new();
+    let files = files_in(&args.dir, &mut skipped)?;
+    let amendment = Amendment::begin(session, &args.amend).await?;
+    warn(&skipped, output);
+    // If the current policies cannot be read, they are lost, and applying the files repairs that.
+    let before = session.operator.policies().await.unwrap_or_default().1;
+    let (mut policies, not_enrolled) = read_files(files, &amendment.names, &before).await?;
+
+    // The file of a machine that was renamed looks like that of a future one. It must not cost the machine its policy.
+    let kept = if not_enrolled.is_empty() {
+        Vec::new()
+    } else {
+        keep_client_policies(&mut policies, &before, &amendment.names).await
+    };
+    Unapplied { not_enrolled, kept }.print(&args.dir, output);
+
     if args.yes || args.amend.dry_run {
-        return amendment.replace(policies, output).await;
+        let differs = amendment.replace(policies, output).await?;
+        return Ok(if differs && args.exit_code { Exit::Failed } else { Exit::Success });
     }
     let keeps_all = |now: &Policies| match now.keys().filter(|selector| !policies.contains_key(selector)).count() {
         0 => Ok(policies.clone()),
@@ -159,7 +248,8 @@ async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output
             args.dir.display()
         ))),
     };
-    amendment.of_all(keeps_all, output).await
+    amendment.of_all(keeps_all, output).await?;
+    Ok(Exit::Success)
 }
 
 pub async fn export(args: ExportArgs, output: Output) -> Result<(), CliError> {

@@ -149,7 +149,7 @@ pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), C
             return Err(CliError::invalid(message)
                 .hint("Review it with `nuthatch policy diff`, and repeat its settings with `nuthatch policy set`."));
         }
-        amendment.replace(policies, output).await
+        amendment.replace(policies, output).await.map(drop)
     })
     .await
 }

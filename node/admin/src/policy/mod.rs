@@ -57,7 +57,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::History(args) => history::history(args, output).await?,
         Command::Diff(args) => history::diff(args, output).await?,
         Command::Rollback(args) => history::rollback(args, output).await?,
-        Command::Apply(args) => directory::apply(args, output).await?,
+        Command::Apply(args) => return directory::apply(args, output).await,
         Command::Export(args) => directory::export(args, output).await?,
         Command::ImportKopia(args) => import_kopia::run(&args, output)?,
     }
