@@ -50,6 +50,9 @@ pub enum SendError {
     /// Any other message would have failed too.
     #[error("{0}")]
     Failed(String),
+    /// Some recipients have the message, and the server has rejected the others. Sending it again would duplicate it.
+    #[error("{0}")]
+    Partial(String),
 }
 
 impl From<String> for SendError {

@@ -27,13 +27,19 @@ pub struct Receiver {
     pub got: Arc<Mutex<Vec<String>>>,
     /// Whether it takes what arrives, and never answers.
     hangs: Arc<AtomicBool>,
+    /// Whether the mailbox of `gone` exists again.
+    is_repaired: Arc<AtomicBool>,
 }
 
 impl Receiver {
     pub fn new(serve: fn(&Self, &TcpStream) -> std::io::Result<()>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let receiver =
-            Self { address: listener.local_addr().unwrap().to_string(), got: Arc::default(), hangs: Arc::default() };
+        let receiver = Self {
+            address: listener.local_addr().unwrap().to_string(),
+            got: Arc::default(),
+            hangs: Arc::default(),
+            is_repaired: Arc::default(),
+        };
         let serving = receiver.clone();
         std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| _ = serve(&serving, &stream)));
         receiver
@@ -78,6 +84,10 @@ impl Receiver {
         stream.write_all(b"220 here\r\n")?;
         while let Some(line) = lines.next().transpose()? {
             mail += &format!("{line}\n");
+            if line.starts_with("RCPT TO:<gone@") && !self.is_repaired.load(Relaxed) {
+                stream.write_all(b"550 user unknown\r\n")?;
+                continue;
+            }
             if line == "DATA" {
                 stream.write_all(b"354 go on\r\n")?;
                 mail.extend(
@@ -173,6 +183,42 @@ fn a_refused_alert_blocks_no_other_and_is_not_hidden_by_a_test() {
     let next = chat.wait_for(&["allowed_mentions", "The backup of laptop is late"], 1);
     assert!(!next.contains(REFUSED), "{next}");
     eventually(|| fleet.operator(&["alert", "test", "chat"]).well(), |tested| tested["waiting"] == 1);
+}
+
+#[test]
+fn a_rejected_recipient_is_reported_and_the_others_get_each_alert_once() {
+    let fleet = Fleet::ready();
+    let mail = Receiver::new(Receiver::smtp);
+    let server = format!("smtp://{}", mail.address);
+    let add = |second: &str| {
+        let recipients = ["--mail", "ada@example.org", "--mail", second];
+        let channel = ["--from", "n@example.org", "--smtp", &server, "--kind", "late"];
+        fleet.operator(&[&["alert", "add", "ops"], &recipients[..], &channel].concat()).well();
+    };
+    let wait_until_reported = |is_reported: bool| {
+        let warnings = || fleet.operator(&["status"]).json()["warnings"].to_string();
+        eventually(warnings, |warnings| warnings.contains("rejected gone@example.org") == is_reported);
+    };
+    add("gone@example.org");
+    fleet.set("cluster", &["overdue=1s"]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    mail.wait_for(&["The backup of a is late"], 1);
+    wait_until_reported(true);
+
+    // A message that counted as failed would be repeated with the next alert.
+    fleet.enroll("b", &fleet.token(&[])).well();
+    mail.wait_for(&["The backup of b is late"], 1);
+    assert_eq!(mail.got.lock().unwrap().len(), 2);
+
+    mail.is_repaired.store(true, Relaxed);
+    fleet.operator(&["alert", "test", "ops"]).well();
+    wait_until_reported(false);
+
+    mail.is_repaired.store(false, Relaxed);
+    fleet.operator(&["alert", "test", "ops"]).fails(1, "invalid", &["the others got the email", "gone@example.org"]);
+    wait_until_reported(true);
+    add("bob@example.org");
+    wait_until_reported(false);
 }
 
 #[test]

@@ -20,6 +20,28 @@ pub fn of_cluster(kind: IssueKind, severity: Severity, text: &str) -> HealthIssu
     HealthIssue { severity, ..new_issue(kind, text, advice) }
 }
 
+/// An orchestrator cannot rule out a rollback of its disk while these peers are silent.
+pub fn unconfirmed_disk(silent: &[String]) -> HealthIssue {
+    let silent = silent.join(" and ");
+    let text = format!(
+        "It does not vote, because another program has changed its data directory, and {silent} cannot confirm that \
+         this was no rollback."
+    );
+    let advice = format!(
+        "Start {silent}. Or, if nobody has restored that directory from a copy, stop the node, run {} there, and \
+         start it again.",
+        Cure::Vouch
+    );
+    new_issue(IssueKind::OrchestratorDown, text, advice)
+}
+
+/// No quorum has been reachable from an orchestrator for some time.
+pub fn cut_off() -> HealthIssue {
+    let text = "This orchestrator cannot reach a quorum. Backups have stopped, unless the other orchestrators are only \
+                cut off from it and have a quorum among themselves. Restores still work.";
+    of_cluster(IssueKind::OrchestratorDown, Severity::Critical, text)
+}
+
 /// The leader finds no time on which most clocks agree.
 pub fn clocks_disagree() -> HealthIssue {
     let text = "The orchestrators' clocks disagree, so late backups cannot be detected.";
@@ -91,6 +113,16 @@ pub fn unreached(target: &str) -> HealthIssue {
 pub fn unreported(target: &str) -> HealthIssue {
     let text = format!("The weekly report cannot be delivered to {target:?}. Delivery is being retried.");
     let advice = "To see the cause, read this orchestrator's log.";
+    new_issue(IssueKind::Unreached, text, advice)
+}
+
+/// A mail server has rejected some recipients of a target. `why` names them.
+pub fn rejected_recipients(target: &str, why: &str) -> HealthIssue {
+    let text = format!("Messages to {target:?} do not reach all of its recipients: {}.", why.trim_end_matches('.'));
+    let advice = format!(
+        "Repair the mailbox and run {}, or add the target again without that address.",
+        Cure::TestAlert(target)
+    );
     new_issue(IssueKind::Unreached, text, advice)
 }
 

@@ -14,7 +14,7 @@ use protocol::{
     wire::{GetReport, ReportPeriod},
 };
 
-use crate::{context::Context, report, rounds};
+use crate::{context::Context, delivery, report, rounds};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -132,7 +132,6 @@ impl Job {
     }
 
     async fn send(&self, target: &Target, notice: &Notice) -> Result<(), String> {
-        let sent = tokio::time::timeout(TIMEOUT, self.context.env.notifier.send(target, notice)).await;
-        sent.map_err(|_| "the request timed out")?.map_err(|error| error.to_string())
+        delivery::send_to_any(&self.context, target, notice, TIMEOUT).await.map_err(|error| error.to_string())
     }
 }

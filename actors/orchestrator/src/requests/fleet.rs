@@ -170,6 +170,6 @@ pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(),
     let id = alert.id();
     let is_heartbeat = matches!(target.channel, Some(Channel::Heartbeat { .. }));
     let notice = Notice::of_alerts(id, cluster, if is_heartbeat { Vec::new() } else { vec![alert] });
-    let sent = tokio::time::timeout(TEST_TIMEOUT, context.env.notifier.send(&target, &notice)).await;
-    sent.unwrap_or_else(|_| Err("the request timed out".into())).map_err(|error| Failure::invalid(error.to_string()))
+    let sent = crate::delivery::send(context, &target, &notice, TEST_TIMEOUT).await;
+    sent.map_err(|error| Failure::invalid(error.to_string()))
 }

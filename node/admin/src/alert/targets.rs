@@ -124,8 +124,8 @@ pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
 
 /// Send a test message to an alert target.
 ///
-/// Every orchestrator sends one, because any of them can become the leader. The exit code is 1 if any of them fails.
-/// The command also warns if real alerts are still waiting to be delivered to the target.
+/// Every orchestrator sends one, because any of them can become the leader. The exit code is 1 if any of them fails,
+/// or if a mail server rejects a recipient. The command also warns if real alerts are still waiting to be delivered to the target.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<TestReport>("\
 Example:

@@ -13,7 +13,8 @@ use lettre::{
         self,
         authentication::{Credentials, DEFAULT_MECHANISMS},
         client::{AsyncSmtpConnection, CertificateStore, TlsParameters},
-        extension::ClientId,
+        commands::{Data, Mail, Rcpt},
+        extension::{ClientId, Extension, MailBodyParameter, MailParameter},
     },
 };
 use protocol::time::UnixMillis;
@@ -80,7 +81,7 @@ impl<'a> Server<'a> {
         self.encryption != Encryption::None
     }
 
-    /// Sends one mail. `certificates` are those that the target trusts.
+    /// Sends one mail to the recipients that the server accepts. `certificates` are those that the target trusts.
     pub async fn send(&self, certificates: Vec<Vec<u8>>, mail: &Message, now: UnixMillis) -> Result<(), SendError> {
         let failed = |reason: String| format!("cannot send email through {}: {reason}", self.address);
         let mut connection = self.connect().await.map_err(failed)?;
@@ -92,16 +93,13 @@ impl<'a> Server<'a> {
             connection.auth(DEFAULT_MECHANISMS, &credentials).await.map_err(|error| failed(error.to_string()))?;
         }
 
-        match connection.send(mail.envelope(), &mail.formatted()).await {
-            Ok(_) => {
-                connection.abort().await;
-                Ok(())
-            }
-            Err(error) if error.status().is_some_and(|code| REFUSALS.contains(&code.into())) => {
-                Err(SendError::Refused(failed(error.to_string())))
-            }
-            Err(error) => Err(SendError::Failed(failed(error.to_string()))),
-        }
+        let sent = transact(&mut connection, mail).await;
+        connection.abort().await;
+        sent.map_err(|error| match error {
+            SendError::Refused(reason) => SendError::Refused(failed(reason)),
+            SendError::Failed(reason) => SendError::Failed(failed(reason)),
+            SendError::Partial(reason) => SendError::Partial(format!("the others got the email, but {reason}")),
+        })
     }
 
     /// lettre cannot be given a verifier. It only checks that the server holds the key of its certificate, and `verify`
@@ -137,6 +135,57 @@ impl<'a> Server<'a> {
         let verified = trust.verify_server_cert(own, intermediates, &name, &[], now);
         verified.map(drop).map_err(|error| trust::explain(&error).unwrap_or_else(|| error.to_string()))
     }
+}
+
+/// Runs one mail transaction. lettre's own would give up at the first recipient that the server rejects.
+async fn transact(connection: &mut AsyncSmtpConnection, mail: &Message) -> Result<(), SendError> {
+    let envelope = mail.envelope();
+    let body = mail.formatted();
+    let parameters = mail_parameters(connection, mail, &body)?;
+    connection.command(Mail::new(envelope.from().cloned(), parameters)).await.map_err(send_error)?;
+
+    let mut rejections = Vec::new();
+    for recipient in envelope.to() {
+        match connection.command(Rcpt::new(recipient.clone(), Vec::new())).await {
+            Ok(_) => {}
+            Err(error) if error.status().is_some() => rejections.push(format!("{recipient} ({error})")),
+            Err(error) => return Err(send_error(error)),
+        }
+    }
+    let rejected = format!("the mail server rejected {}", rejections.join(", "));
+    if rejections.len() == envelope.to().len() {
+        return Err(SendError::Failed(rejected));
+    }
+
+    connection.command(Data).await.map_err(send_error)?;
+    connection.message(&body).await.map_err(send_error)?;
+    if rejections.is_empty() { Ok(()) } else { Err(SendError::Partial(rejected)) }
+}
+
+/// The parameters that announce addresses (RFC 6531) and content (RFC 6152) that are not ASCII.
+fn mail_parameters(
+    connection: &AsyncSmtpConnection,
+    mail: &Message,
+    body: &[u8],
+) -> Result<Vec<MailParameter>, String> {
+    let envelope = mail.envelope();
+    let mut addresses = envelope.from().into_iter().chain(envelope.to());
+    let mut needed = Vec::new();
+    if addresses.any(|address| !address.to_string().is_ascii()) {
+        needed.push((Extension::SmtpUtfEight, MailParameter::SmtpUtfEight));
+    }
+    if !body.is_ascii() {
+        needed.push((Extension::EightBitMime, MailParameter::Body(MailBodyParameter::EightBitMime)));
+    }
+    match needed.iter().find(|(extension, _)| !connection.server_info().supports_feature(*extension)) {
+        Some((extension, _)) => Err(format!("the email is not plain ASCII, and the server does not offer {extension}")),
+        None => Ok(needed.into_iter().map(|(_, parameter)| parameter).collect()),
+    }
+}
+
+fn send_error(error: smtp::Error) -> SendError {
+    let is_refusal = error.status().is_some_and(|code| REFUSALS.contains(&code.into()));
+    if is_refusal { SendError::Refused(error.to_string()) } else { SendError::Failed(error.to_string()) }
 }
 
 /// The part of a report that a mail carries.

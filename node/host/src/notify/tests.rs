@@ -72,6 +72,8 @@ pub(super) async fn answer_smtp(stream: impl AsyncRead + AsyncWrite + Unpin, ref
             "EHLO" => "250-here\r\n250-STARTTLS\r\n250 AUTH PLAIN",
             "STARTTLS" => "220 go on",
             "AUTH" => "235 welcome",
+            "RCPT" if line.contains("<gone@") => "550 user unknown",
+            "RCPT" if line.contains("<full@") => "452 mailbox full",
             "DATA" => "354 go on",
             _ => "250 yes",
         };
@@ -221,4 +223,36 @@ async fn a_refused_report_is_sent_as_its_summary() {
     assert_eq!(sent, Ok(()));
     assert!(["multipart/alternative", "In full", "<p>"].iter().all(|part| first.contains(part)), "{first}");
     assert!(second.contains("Subject: [nuthatch main] All is well") && second.contains("In brief"), "{second}");
+}
+
+/// Returns the outcome of a mail to these users, and whether the server received its text.
+async fn to_users(users: &[&str]) -> (Result<(), SendError>, bool) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = format!("smtp://{}", listener.local_addr().unwrap());
+    let to = users.iter().map(|user| format!("{user}@example.org")).collect();
+    let channel = Channel::Mail { server, login: None, from: "n@example.org".into(), to };
+    let serve = async {
+        let mut stream = listener.accept().await.unwrap().0;
+        stream.write_all(b"220 here\r\n").await.unwrap();
+        answer_smtp(stream, false).await.contains("It is.")
+    };
+    let notice = message::sample();
+    tokio::join!(send(channel, None, &notice), serve)
+}
+
+#[tokio::test]
+async fn rejected_recipients_are_named_and_the_others_get_the_mail() {
+    let (Err(SendError::Partial(why)), true) = to_users(&["gone", "ada", "full"]).await else { panic!("not partial") };
+    assert!(["gone@example.org", "user unknown", "full@example.org"].iter().all(|part| why.contains(part)), "{why}");
+    assert!(!why.contains("ada@"), "{why}");
+
+    let outcome = to_users(&["gone", "full"]).await;
+    assert!(matches!(outcome, (Err(SendError::Failed(_)), false)), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn an_address_that_is_not_ascii_needs_a_server_that_supports_it() {
+    let (sent, is_received) = to_users(&["zo\u{eb}"]).await;
+    assert!(sent.unwrap_err().to_string().contains("SMTPUTF8"));
+    assert!(!is_received);
 }

@@ -28,7 +28,12 @@ use protocol::{
 use tokio::sync::Mutex;
 
 use self::backlog::Backlog;
-use crate::{context::Context, health::observed, rounds};
+use crate::{
+    context::Context,
+    delivery,
+    health::{observed, storages},
+    rounds,
+};
 
 /// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -194,6 +199,9 @@ impl Watch {
         if context.secrets.stores().iter().any(|store| !store.is_expiry_known()) {
             unknown.push(IssueKind::Lifecycle);
         }
+        if storages::stores(context).iter().any(|store| !store.was_certificate_checked()) {
+            unknown.push(IssueKind::Certificate);
+        }
         (holding, unknown)
     }
 
@@ -270,7 +278,6 @@ impl Watch {
 
     async fn send(&self, target: &Target, id: String, alerts: Vec<Alert>) -> Result<(), SendError> {
         let notice = Notice::of_alerts(id, self.cluster(), alerts);
-        let sent = tokio::time::timeout(TIMEOUT, self.context.env.notifier.send(target, &notice)).await;
-        sent.map_err(|_| "the request timed out")?
+        delivery::send_to_any(&self.context, target, &notice, TIMEOUT).await
     }
 }
