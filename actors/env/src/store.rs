@@ -202,6 +202,10 @@ pub trait ObjectStore: Send + Sync {
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
+    /// The period in which the server's TLS certificate is valid. None if the storage is reached without TLS.
+    async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {
+        Ok(None)
+    }
 }
 
 /// Connects to storages.

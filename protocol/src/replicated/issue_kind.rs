@@ -102,6 +102,8 @@ kinds! {
     StorageUnreachable = "storage_unreachable",
     /// A storage will soon be full.
     StorageLow = "storage_low",
+    /// A storage's TLS certificate will soon expire.
+    Certificate = "certificate",
     /// The cluster has no storage.
     NoStorage = "no_storage",
     /// Objects in a storage are missing or damaged.

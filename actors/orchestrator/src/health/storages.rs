@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
     cluster_health::{Findings, describe_storages, space::Reading},
-    health::StorageState,
+    health::{StorageState, storage_access::StorageAccess},
 };
 use env::ObjectStore as _;
 use futures_util::{StreamExt as _, stream};
@@ -14,7 +14,8 @@ use protocol::{
     format::ledger::HEADS,
     ids::RepositoryId,
     record::Slot,
-    replicated::IssueKind,
+    replicated::{HealthIssue, IssueKind},
+    time::UnixMillis,
     wire::{StorageCopies, StorageHealth, Unreachable},
 };
 
@@ -229,14 +230,59 @@ pub(super) fn withdraw_lost_rounds(context: &Context, storages: &mut [StorageCop
 
 /// The space, the copies and the issues of each storage. The caller must hold no lock.
 pub fn describe(context: &Context) -> Vec<StorageHealth> {
+    let now = context.now();
     let mut findings = BTreeMap::new();
+    let mut access: BTreeMap<RepositoryId, Vec<_>> = BTreeMap::new();
     for location in locations(context) {
-        let expiry = location.store(context).ok().and_then(|store| store.expiry_rule());
+        let store = location.store(context).ok();
+        let found = store.as_ref().and_then(|store| access_issues(context, &location, store, now));
+        access.entry(location.repository).or_default().extend(found.unwrap_or_default());
+        let expiry = store.and_then(|store| store.expiry_rule());
         // A copy that was promoted is judged as a primary.
         let is_emptied = location.probe.findings.is_emptied && !location.is_primary;
         findings
             .insert((location.repository, location.slot), Findings { expiry, is_emptied, ..location.probe.findings });
     }
-    let now = context.now();
-    describe_storages((&*context.records.set().read(), &*context.log.ledger().read()), &findings, now)
+    let mut storages =
+        describe_storages((&*context.records.set().read(), &*context.log.ledger().read()), &findings, now);
+    for storage in &mut storages {
+        storage.issues.extend(access.remove(&storage.repository).unwrap_or_default());
+    }
+    storages
+}
+
+/// The issues of a location's certificate and credential. None if the location has just been removed.
+fn access_issues(
+    context: &Context,
+    watched: &Watched,
+    store: &VerifiedStore,
+    now: UnixMillis,
+) -> Option<Vec<(String, HealthIssue)>> {
+    let location = context.records.set().read().storage(&watched.repository)?.location(watched.slot)?;
+    let access = StorageAccess {
+        storage: &watched.storage,
+        location: &location.storage,
+        is_primary: watched.is_primary,
+        certificate: store.certificate(),
+        is_credential_temporary: store.is_credential_temporary,
+    };
+    Some(access.issues(now))
+}
+
+/// Adds to each storage whether one machine serves it, and which of its copies could replace the primary.
+pub(super) fn with_redundancy(context: &Context, storages: Vec<StorageHealth>) -> Vec<StorageHealth> {
+    let watched = locations(context);
+    let records = context.records.set().read();
+    let add = |state: StorageHealth| {
+        let own = || watched.iter().filter(|location| location.repository == state.repository);
+        let is_built_in = own().any(|location| location.is_primary && location.probe.findings.reading.disk.is_some());
+        let is_ready = |location: &Watched| {
+            !location.is_removable && location.probe.asked_at.is_some() && location.probe.outage.is_none()
+        };
+        let mut standby = records.storage(&state.repository).map(|storage| storage.copies()).unwrap_or_default();
+        standby.retain(|copy| own().any(|location| location.slot == copy.slot && is_ready(location)));
+        let names: Vec<String> = standby.into_iter().map(|copy| copy.storage.name).collect();
+        state.with_redundancy(is_built_in, &names)
+    };
+    storages.into_iter().map(add).collect()
 }

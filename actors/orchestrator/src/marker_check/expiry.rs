@@ -1,12 +1,13 @@
-//! The last known answer to whether a storage deletes live objects by a lifecycle rule.
+//! The last known answers to whether a storage deletes live objects by a lifecycle rule, and when its certificate expires.
 
 use std::{
+    ops::Range,
     sync::{MutexGuard, PoisonError},
     time::Duration,
 };
 
 use control::health::issues;
-use protocol::replicated::HealthIssue;
+use protocol::{replicated::HealthIssue, time::UnixMillis};
 
 use super::VerifiedStore;
 
@@ -23,6 +24,8 @@ pub(super) struct Expiry {
     due: Duration,
     is_known: bool,
     rule: Option<String>,
+    certificate: Option<Range<UnixMillis>>,
+    was_certificate_checked: bool,
 }
 
 impl VerifiedStore {
@@ -33,10 +36,35 @@ impl VerifiedStore {
             return;
         }
         self.expiry_state().due = now + RECHECK_INTERVAL;
+        tokio::join!(self.check_rule(now), self.check_certificate());
+    }
+
+    async fn check_rule(&self, now: Duration) {
         if let Ok(Ok(rule)) = tokio::time::timeout(TIMEOUT, self.store.expiry()).await {
-            let due = now + if rule.is_some() { RECHECK_INTERVAL } else { INTERVAL };
-            *self.expiry_state() = Expiry { due, is_known: true, rule };
+            let mut state = self.expiry_state();
+            state.due = now + if rule.is_some() { RECHECK_INTERVAL } else { INTERVAL };
+            state.is_known = true;
+            state.rule = rule;
         }
+    }
+
+    async fn check_certificate(&self) {
+        let answer = tokio::time::timeout(TIMEOUT, self.store.certificate_validity()).await;
+        let mut state = self.expiry_state();
+        state.was_certificate_checked = true;
+        if let Ok(Ok(validity)) = answer {
+            state.certificate = validity;
+        }
+    }
+
+    /// The validity of the TLS certificate that the storage presented last.
+    pub fn certificate(&self) -> Option<Range<UnixMillis>> {
+        self.expiry_state().certificate.clone()
+    }
+
+    /// Whether a check of the certificate has ended, with or without an answer.
+    pub fn was_certificate_checked(&self) -> bool {
+        self.expiry_state().was_certificate_checked
     }
 
     /// Makes the next check due now, because an admin is looking at the cluster.

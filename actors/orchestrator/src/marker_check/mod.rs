@@ -84,6 +84,8 @@ pub struct VerifiedStore {
     expiry: Mutex<expiry::Expiry>,
     /// Held while a damaged object is replaced, so that one repair does not delete the result of another.
     pub replacing: tokio::sync::Mutex<()>,
+    /// Whether its credential has a session token, and so will expire.
+    pub is_credential_temporary: bool,
 }
 
 impl VerifiedStore {
@@ -103,6 +105,7 @@ impl VerifiedStore {
             ticket_check: Default::default(),
             expiry: Mutex::default(),
             replacing: Default::default(),
+            is_credential_temporary: false,
         }
     }
 
@@ -305,6 +308,10 @@ impl ObjectStore for VerifiedStore {
 
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         self.store.expiry().await
+    }
+
+    async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {
+        self.store.certificate_validity().await
     }
 
     async fn space(&self) -> Result<env::store::StoreSpace, StoreError> {

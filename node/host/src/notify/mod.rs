@@ -20,6 +20,7 @@ use ::env::{
 use async_trait::async_trait;
 use protocol::record::{Channel, Target};
 
+pub use self::trust::Trust;
 use self::{mail::Extent, services::Request};
 use crate::{Hooks, http_client};
 

@@ -3,8 +3,11 @@
 //! A server may present a trusted certificate itself, instead of one that a trusted CA has signed. rustls refuses that
 //! for the certificates of `openssl req -x509`, because they are marked as CAs.
 
+use std::sync::Arc;
+
+use hyper::http::uri::Authority;
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -13,6 +16,10 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, client::TlsStream};
+
+use crate::tunnel::tcp;
 
 /// The certificates that one target trusts.
 #[derive(Debug)]
@@ -34,6 +41,23 @@ impl Trust {
         };
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
         Self { certificates, are_given, algorithms }
+    }
+
+    /// Opens a verified TLS connection to an HTTPS server, through the proxy if there is one.
+    pub async fn connect(
+        self,
+        authority: &Authority,
+    ) -> Result<TlsStream<TcpStream>, Box<dyn std::error::Error + Send + Sync>> {
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
+            .with_no_client_auth();
+        let name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
+        let connected = tcp::connect(&format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(443)))
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok(TlsConnector::from(Arc::new(config)).connect(name, connected.stream).await?)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Delivery of alerts and heartbeats by HTTP.
 
-use std::{error::Error, pin::pin, sync::Arc};
+use std::{error::Error, pin::pin};
 
 use ::env::notifier::SendError;
 use futures_util::future::{Either, select};
@@ -10,14 +10,12 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use reqx::prelude::RedirectPolicy;
-use rustls::{ClientConfig, pki_types::ServerName};
-use tokio_rustls::TlsConnector;
 
 use super::{
     services::Request,
     trust::{self, Trust},
 };
-use crate::{http_client, tunnel::tcp};
+use crate::http_client;
 
 /// The responses that are about the message itself, and not about the address, the login or the server's load.
 const REFUSALS: [StatusCode; 3] =
@@ -136,16 +134,7 @@ impl Outgoing {
             hyper::Request::builder().method(self.method).uri(path).body(self.body.unwrap_or_default())?;
         *request.headers_mut() = self.headers;
 
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(trust))
-            .with_no_client_auth();
-        let name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
-        let connected = tcp::connect(&format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(443)))
-            .await
-            .map_err(|error| error.to_string())?;
-        let stream = TlsConnector::from(Arc::new(config)).connect(name, connected.stream).await?;
+        let stream = trust.connect(authority).await?;
 
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let response = pin!(sender.send_request(request));

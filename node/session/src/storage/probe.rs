@@ -18,7 +18,8 @@ pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential)
                  with --adopt.",
             ))
         }
-        found => found.map_err(|error| about(storage, error)),
+        Err(error) => Err(about(storage, error)),
+        Ok(findings) => Ok(with_credential_finding(findings, credential)),
     }
 }
 
@@ -29,7 +30,20 @@ pub async fn adapt(
     credential: &StorageCredential,
 ) -> Result<Vec<ProbeResult>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
-    s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| about(storage, error))
+    let findings = s3.adapt(storage, credential, env.rng.array()).await.map_err(|error| about(storage, error))?;
+    Ok(with_credential_finding(findings, credential))
+}
+
+/// Adds a warning if the credential is temporary. It passes every probe today.
+fn with_credential_finding(mut findings: Vec<ProbeResult>, credential: &StorageCredential) -> Vec<ProbeResult> {
+    if credential.session_token.is_some() {
+        findings.push(ProbeResult::warning(
+            "credential",
+            "The credential is temporary: it has a session token.",
+            "Nuthatch cannot renew it, and cannot use the bucket once it has expired. Use a permanent access key.",
+        ));
+    }
+    findings
 }
 
 /// An error that names the storage's location.

@@ -7,7 +7,7 @@ use protocol::replicated::IssueKind;
 
 use self::Test::{Followed, Judged, StepsOnly, Typed};
 use super::{
-    checks, damage, disks, fleet, judged, limits, locations, machines, orchestrators, pasted, storages, upkeep,
+    access, checks, damage, disks, fleet, judged, limits, locations, machines, orchestrators, pasted, storages, upkeep,
 };
 
 /// A test function, by how much it shows.
@@ -44,6 +44,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::StorageFull | IssueKind::StorageLow | IssueKind::StorageUnreachable => {
             Followed(storages::advice_cures_a_full_and_an_unreachable_storage)
         }
+        IssueKind::Certificate => Followed(access::advice_cures_an_expiring_certificate),
         IssueKind::ObjectsDamaged => Followed(damage::damage_is_repaired_from_the_advised_copy_and_in_the_copy),
         IssueKind::NoStorage | IssueKind::Prune | IssueKind::CopyDamaged | IssueKind::Archived => {
             Followed(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
@@ -153,6 +154,8 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         Cure::Consent => Typed(crate::escrow::personal_machine_uses_an_escrow_key_only_with_consent),
         Cure::StartOver(..) => Typed(crate::outages::a_storage_that_is_lost_for_good_starts_over_with_all_clients),
         Cure::UndeleteObjects(..) => Typed(crate::undelete::deleted_snapshot_restores_after_undelete),
+        Cure::PromoteCopy(..) => Followed(locations::advised_promotion_replaces_a_primary_that_stays_down),
+        Cure::Vouch => Followed(orchestrators::advice_cures_an_orchestrator_whose_disk_no_peer_can_confirm),
         Cure::Reconnect => Typed(crate::moves::all_move_at_once_and_one_new_address_is_enough),
         Cure::Rebuild => Typed(crate::rebuild::cluster_is_rebuilt_after_losing_all_orchestrators),
         Cure::SetTime => Typed(crate::clocks::a_clock_that_was_wrong_for_a_moment_is_undone),

@@ -2,6 +2,7 @@
 //!
 //! The cases of one test share a cluster, and each has a machine of its own.
 
+mod access;
 mod advice;
 mod checks;
 mod coverage;

@@ -7,6 +7,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use env::Storages as _;
+use node_s3::client::{Bucket, S3Storages};
+use protocol::{record::StorageCredential, time::UnixMillis};
+
 /// A provider's deviation from what Nuthatch would like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Quirk {
@@ -37,7 +41,11 @@ pub enum Quirk {
     OldVersionsRule,
     /// A bucket without versioning deletes at once.
     NoTrash,
+    /// AWS accepts a temporary credential. Its token here is `SESSION_TOKEN`.
+    SessionToken,
 }
+
+pub const SESSION_TOKEN: &str = "the-session-token";
 
 const OLD_VERSIONS_RULE: &str = "<LifecycleConfiguration><Rule><ID>old-backups</ID><Status>Enabled</Status>\
     <NoncurrentVersionExpiration><NoncurrentDays>14</NoncurrentDays></NoncurrentVersionExpiration></Rule>\
@@ -162,6 +170,27 @@ impl Request {
         self.target.split(['?', '&']).find_map(|pair| pair.strip_prefix("prefix="))
     }
 
+    /// Signs an upload again without its session token, which the built-in storage refuses. None if it is no valid one.
+    fn remove_session_token(&mut self) -> Option<()> {
+        let endpoint = format!("http://{}", self.header("host")?);
+        let storage = Bucket { endpoint, name: "bucket".into(), ..Default::default() }.storage("main");
+        let path = self.path().strip_prefix("/bucket/")?.to_owned();
+        let hash = self.header("x-amz-content-sha256")?.parse().ok()?;
+        let signed_at = UnixMillis(self.header("x-amz-date")?.parse::<jiff::Timestamp>().ok()?.as_millisecond() as u64);
+        let headers = |session_token: Option<&str>| {
+            let mut credential = StorageCredential::new("the-access-key", "the-secret-key");
+            credential.session_token = session_token.map(str::to_owned);
+            let store = S3Storages::standalone().unwrap().store(&storage, &credential).unwrap();
+            store.mint_put(&path, self.body.len() as u64, &hash, signed_at).ok().map(|ticket| ticket.headers)
+        };
+        let temporary = headers(Some(SESSION_TOKEN))?;
+        let permanent = headers(None)?;
+        temporary.iter().all(|header| self.headers.contains(header)).then_some(())?;
+        self.headers.retain(|header| !temporary.contains(header));
+        self.headers.extend(permanent);
+        Some(())
+    }
+
     fn answer(&self, status: u16, headers: &str, body: &str) -> Option<Vec<u8>> {
         let len = body.len();
         let body = if self.method == "HEAD" { "" } else { body };
@@ -226,6 +255,10 @@ fn forward(state: &Mutex<State>, behind: &str, mut request: Request) -> Option<V
     if request.method == "PUT" && has(Quirk::NoConditional) {
         // The built-in storage insists on it, signed or not.
         request.headers.push(("if-none-match".into(), "*".into()));
+    }
+    let has_token = has(Quirk::SessionToken) && request.header("x-amz-security-token").is_some();
+    if has_token && request.remove_session_token().is_none() {
+        return request.error(403, "SignatureDoesNotMatch", "the signature is wrong");
     }
     if path.contains("/pack/") && request.body.len() > 128 << 10 {
         state.lock().unwrap().packs.push(path.clone());
