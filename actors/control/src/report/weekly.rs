@@ -76,7 +76,8 @@ pub fn changes(ledger: &Ledger, period: ReportPeriod) -> Vec<Change> {
     changes
 }
 
-fn author_and_action(act: &Act) -> (&str, &'static str) {
+/// The author of an act, and the kind of change in a few words.
+pub fn author_and_action(act: &Act) -> (&str, &'static str) {
     match act {
         Act::Signed { name, subject, .. } => (name, action(subject)),
         Act::Voters(_) => ("the cluster", "voters changed"),

@@ -1,0 +1,145 @@
+//! Logs enrollments, finished backups and admin actions, one line each, as they appear in this node's ledger.
+//!
+//! Invariant: what happened before the job started is not logged, so neither the replay of the Raft log nor a rebuild
+//! repeats old events. Names are written as quoted fields, and never as a part of the message.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control::{Ledger, RecordSet, report::weekly::author_and_action};
+use protocol::{
+    ids::{ClientId, LeaseId},
+    record::{Payload, Subject},
+    replicated::{Enrollment, SnapshotRecord, audit::Act},
+    time::UnixMillis,
+};
+
+use crate::{context::Context, rounds};
+
+/// The pause between two attempts to catch up with the cluster.
+const SYNC_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a pass over the ledger. A pass visits every client, so the pause grows with their number.
+const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_PER_CLIENT: Duration = Duration::from_micros(200);
+
+/// Runs the job.
+pub async fn run(context: Context) {
+    let clock = &*context.env.clock;
+    let log = &context.log;
+    let started = clock.now();
+    while log.sync().await.is_err() {
+        rounds::wait(clock, SYNC_PAUSE).await;
+    }
+    log.wait_until(|ledger| !ledger.is_importing() && !context.is_rebuilt_later(ledger)).await;
+
+    let mut logged = Logged::before(&log.ledger().read(), started);
+    loop {
+        let applied = {
+            let records = context.records.set().read();
+            let ledger = log.ledger().read();
+            logged.log_acts(&records, &ledger);
+            ledger.enrollments().for_each(|enrollment| logged.log_client(&records, &ledger, enrollment));
+            ledger.applied()
+        };
+        clock.sleep(PAUSE + PAUSE_PER_CLIENT * logged.clients.len() as u32).await;
+        log.wait_until(|ledger| ledger.applied() != applied).await;
+    }
+}
+
+/// The events that need no line any more.
+struct Logged {
+    /// The number of the last entry of the audit trail.
+    audit: u64,
+    /// The enrolled clients, each with the lease of its last backup.
+    clients: BTreeMap<ClientId, Option<LeaseId>>,
+}
+
+impl Logged {
+    /// The events that are dated before `time`.
+    fn before(ledger: &Ledger, time: UnixMillis) -> Self {
+        let is_old = |at: UnixMillis| ledger.corrected(at) < time;
+        let last_backup = |client: &ClientId| match ledger.snapshot_newest(client) {
+            Some(newest) if !is_old(newest.at) => {
+                backups(ledger, client).filter(|backup| is_old(backup.at)).map(|backup| backup.commit.lease).max()
+            }
+            newest => newest.map(|newest| newest.commit.lease),
+        };
+        let old_clients = ledger.enrollments().filter(|enrollment| is_old(enrollment.at));
+        Self {
+            audit: ledger.audit(0).filter(|entry| is_old(entry.at)).last().map_or(0, |entry| entry.number),
+            clients: old_clients.map(|enrollment| (enrollment.client, last_backup(&enrollment.client))).collect(),
+        }
+    }
+
+    fn log_acts(&mut self, records: &RecordSet, ledger: &Ledger) {
+        for entry in ledger.audit(self.audit) {
+            self.audit = entry.number;
+            // The consensus module logs the changes of membership.
+            if matches!(entry.act, Act::Voters(_)) {
+                continue;
+            }
+            let (by, action) = author_and_action(&entry.act);
+            let about = about(records, ledger, &entry.act);
+            tracing::info!(target: "events", by, action, about, audit_entry = entry.number, "admin action");
+        }
+    }
+
+    fn log_client(&mut self, records: &RecordSet, ledger: &Ledger, enrollment: &Enrollment) {
+        let client = &enrollment.client;
+        let last = self.clients.entry(*client).or_insert_with(|| {
+            let name = records.client_name(enrollment);
+            let domain = records.domain(&enrollment.domain).map(|domain| domain.name.as_str());
+            tracing::info!(target: "events", name, client = client.short(), domain, "client enrolled");
+            None
+        });
+        let previous = *last;
+        let is_new = |backup: &&SnapshotRecord| Some(backup.commit.lease) > previous;
+        if ledger.snapshot_newest(client).filter(is_new).is_none() {
+            return;
+        }
+        for backup in backups(ledger, client).filter(is_new) {
+            *last = Some(backup.commit.lease).max(*last);
+            tracing::info!(
+                target: "events",
+                name = records.client_name(enrollment),
+                client = client.short(),
+                snapshot = backup.id.short(),
+                storage = records.storage(&backup.repository).map(|storage| storage.name.as_str()),
+                "backup finished"
+            );
+        }
+    }
+}
+
+/// A client's snapshots without checkpoints and imports, oldest first.
+fn backups<'a>(ledger: &'a Ledger, client: &ClientId) -> impl Iterator<Item = &'a SnapshotRecord> + use<'a> {
+    ledger.history(client).into_iter().filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none())
+}
+
+/// The name of the thing that an act concerns, if it has one.
+fn about<'a>(records: &'a RecordSet, ledger: &'a Ledger, act: &'a Act) -> Option<&'a str> {
+    match act {
+        Act::Signed { subject, .. } => subject_name(records, ledger, subject),
+        Act::Separated { name, .. } | Act::Succeeded { name, .. } | Act::DispositionChanged { name, .. } => Some(name),
+        Act::Pruning { repository, .. } => Some(&records.storage(repository)?.name),
+        Act::Voters(_) | Act::Rebuilt(_) | Act::ClusterVersion(_) | Act::TimeSet { .. } => None,
+    }
+}
+
+fn subject_name<'a>(records: &'a RecordSet, ledger: &'a Ledger, subject: &Subject) -> Option<&'a str> {
+    match subject {
+        Subject::ClientName(client)
+        | Subject::ClientRevocation(client)
+        | Subject::Silence(client)
+        | Subject::AcceptedImports(client)
+        | Subject::ReleasedHolds(client)
+        | Subject::Reader(client) => Some(records.client_name(ledger.enrollment(client)?)),
+        Subject::Token(token) | Subject::TokenRevocation(token) => Some(&records.token(token)?.name),
+        _ => match records.winner(subject)?.payload() {
+            Payload::Domain(domain) => Some(&domain.name),
+            Payload::Storage(storage) => Some(&storage.name),
+            Payload::Target(target) => Some(&target.name),
+            Payload::Person(person) => Some(&person.name),
+            _ => None,
+        },
+    }
+}
