@@ -42,3 +42,22 @@ tests:
             exp_annotations:
               summary: "ada is not protected: damaged"
               description: "For the cause and next steps, run `nuthatch client show 3fa9`."
+  - interval: 1m
+    input_series:
+      # First one orchestrator is cut off. Then the leader loses the quorum too.
+      - series: 'nuthatch_orchestrator_has_quorum{instance="one"}'
+        values: "1x10 0x10"
+      - series: 'nuthatch_orchestrator_leads{instance="one"}'
+        values: "1x10 0x10"
+      - series: 'nuthatch_orchestrator_has_quorum{instance="two"}'
+        values: "0x21"
+    alert_rule_test:
+      - { eval_time: 9m, alertname: NuthatchNoQuorum }
+      - eval_time: 13m
+        alertname: NuthatchNoQuorum
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The cluster has no quorum, so backups have stopped
+              description: "For details and next steps, run `nuthatch cluster status`."
+      - { eval_time: 20m, alertname: NuthatchNoLeader }

@@ -38,8 +38,17 @@ groups:
         annotations:
           summary: "{{ $labels.about }} needs attention: {{ $labels.kind }}"
           description: "For the cause and next steps, run `nuthatch status`."
+      - alert: NuthatchNoQuorum
+        # One orchestrator with a quorum is enough, and so is a leader of a release that does not report its quorum.
+        expr: max(nuthatch_orchestrator_has_quorum) == 0 and absent(nuthatch_orchestrator_leads == 1)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The cluster has no quorum, so backups have stopped
+          description: "For details and next steps, run `nuthatch cluster status`."
       - alert: NuthatchNoLeader
-        expr: absent(nuthatch_orchestrator_leads == 1)
+        # This covers a cluster whose orchestrators are all down, or too old to report their quorum.
+        expr: absent(nuthatch_orchestrator_leads == 1) and absent(nuthatch_orchestrator_has_quorum)
         for: 5m
         labels: { severity: critical }
         annotations:

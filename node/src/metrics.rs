@@ -1,6 +1,6 @@
-//! Serves a node's metrics over HTTP, for Prometheus.
+//! Serves a node's metrics over HTTP, for Prometheus, and its liveness and readiness, for supervisors and load balancers.
 //!
-//! Invariant: the page is rendered for one request at a time, and at most once per second.
+//! Invariant: the page is rendered for one request at a time, and at most once per second. The probes never wait for it.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -17,14 +17,15 @@ const CONNECTIONS_MAX: usize = 32;
 const TIMEOUT: Duration = Duration::from_secs(15);
 const FRESH: Duration = Duration::from_secs(1);
 
-/// Answers until it is dropped.
-pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics) {
+/// Answers until it is dropped. `serves_storage` says whether the node has the built-in storage.
+pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics, serves_storage: bool) {
     let last = Arc::new(Mutex::new(None::<(Duration, Bytes)>));
     let answer = async |request: Request<Incoming>| {
-        let mut response = Response::new(Full::<Bytes>::default());
-        if request.uri().path() != "/metrics" {
-            *response.status_mut() = StatusCode::NOT_FOUND;
-            return Ok::<_, Infallible>(response);
+        match request.uri().path() {
+            "/metrics" => {}
+            "/healthz" => return Ok::<_, Infallible>(plain(StatusCode::OK, "ok")),
+            "/readyz" => return Ok(readiness(metrics, serves_storage)),
+            _ => return Ok(plain(StatusCode::NOT_FOUND, "not found: use /metrics, /healthz or /readyz")),
         }
         let mut last = last.lock().await;
         let metrics = metrics.clone();
@@ -36,7 +37,7 @@ pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics) {
             }
         };
         *last = Some((at, text.clone()));
-        *response.body_mut() = text.into();
+        let mut response = Response::new(Full::new(text));
         response
             .headers_mut()
             .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("text/plain; version=0.0.4"));
@@ -53,4 +54,22 @@ pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics) {
         Err(_) => env.clock.sleep(FRESH).await,
     });
     served.await;
+}
+
+/// A node is ready while it is of use for a restore. Its storage is, whatever the state of its orchestrator.
+fn readiness(metrics: &Metrics, serves_storage: bool) -> Response<Full<Bytes>> {
+    match metrics.readiness() {
+        Ok(()) => plain(StatusCode::OK, "ready"),
+        Err(why) if serves_storage => {
+            plain(StatusCode::OK, &format!("the storage is ready, but the orchestrator is not: {why}"))
+        }
+        Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, &format!("the orchestrator is not ready: {why}")),
+    }
+}
+
+fn plain(status: StatusCode, line: &str) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::from(format!("{line}\n")));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
 }

@@ -4,7 +4,12 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use actors_net::{AGENT, Incoming, Meter, Rank, Ranks, Service, identity::Identity, shared::Shared};
+use actors_net::{
+    AGENT, Incoming, Meter, Rank, Ranks, Service,
+    identity::Identity,
+    metrics::{Calls, Metrics},
+    shared::Shared,
+};
 use async_trait::async_trait;
 use control::Standing;
 use protocol::{
@@ -18,7 +23,7 @@ use protocol::{
 use ractor::ActorRef;
 use tokio::sync::{Semaphore, watch};
 
-use super::{Message, Settings, context::Context, requests::Requests};
+use super::{Message, Settings, context::Context, metrics, requests::Requests};
 
 /// Effectively unlimited: the server already bounds the number of calls.
 const CALLS_MAX: u32 = u32::MAX >> 4;
@@ -28,13 +33,19 @@ pub struct Gate {
     identity: Identity,
     versions: ClusterVersions,
     code: Option<AdoptionCode>,
+    state: Arc<State>,
+    metrics: Metrics,
+    client_bytes: Arc<Meter>,
+    actor: ActorRef<Message>,
+}
+
+/// Whether the gate is open, and why not.
+struct State {
     open: Shared<Option<Open>>,
     /// The keyset that removed this node.
     removed_by: Shared<Option<SignedRecord>>,
     /// The reason why this node cannot participate: its disk fails or is unsafe to vote with.
     unfit: Shared<Option<String>>,
-    client_bytes: Arc<Meter>,
-    actor: ActorRef<Message>,
 }
 
 /// The request handlers and the calls in progress, once the gate forwards calls.
@@ -45,41 +56,48 @@ struct Open {
     ended: watch::Sender<bool>,
     /// One permit is taken by each call under way.
     calls: Arc<Semaphore>,
+    /// The counts and durations of the calls since the gate opened.
+    measured: Calls,
 }
 
 impl Gate {
-    /// Creates a closed gate.
+    /// Creates a closed gate, and makes it the node's readiness check.
     pub fn new(identity: Identity, settings: &Settings, client_bytes: Arc<Meter>, actor: ActorRef<Message>) -> Self {
-        let open = Shared::new(None);
-        let removed_by = Shared::new(None);
-        let unfit = Shared::new(None);
+        let state =
+            Arc::new(State { open: Shared::new(None), removed_by: Shared::new(None), unfit: Shared::new(None) });
+        // The registry outlives this role, and must not keep its databases open.
+        let watched = Arc::downgrade(&state);
+        settings.metrics.set_readiness(move || watched.upgrade().ok_or("it is restarting")?.check_serves_clients());
         let levels = settings.cluster_versions;
         let code = settings.code.clone();
-        Self { identity, versions: levels, code, open, removed_by, unfit, client_bytes, actor }
+        Self { identity, versions: levels, code, state, metrics: settings.metrics.clone(), client_bytes, actor }
     }
 
     /// Starts forwarding calls.
     pub fn open(&self, requests: Requests) {
         let visits = Arc::new(Semaphore::new(CALLS_MAX as usize));
-        let open = Open { requests, ended: watch::Sender::new(false), calls: visits };
-        self.removed_by.write(|keyset| *keyset = None);
-        self.unfit.write(|unfit| *unfit = None);
-        self.open.write(|now| *now = Some(open));
+        let measured = Calls::new(requests.context.env.clock.clone());
+        let reported = measured.clone();
+        self.metrics.set("requests", move |page| metrics::requests(&reported, page));
+        let open = Open { requests, ended: watch::Sender::new(false), calls: visits, measured };
+        self.state.removed_by.write(|keyset| *keyset = None);
+        self.state.unfit.write(|unfit| *unfit = None);
+        self.state.open.write(|now| *now = Some(open));
     }
 
     /// Marks this node as removed. Callers receive the keyset, which names the orchestrators to use instead.
     pub fn removed(&self, keyset: SignedRecord) {
-        self.removed_by.write(|removed_by| *removed_by = Some(keyset));
+        self.state.removed_by.write(|removed_by| *removed_by = Some(keyset));
     }
 
     /// Sets the reason for not participating that callers receive until the gate opens.
     pub fn unfit(&self, why: String) {
-        self.unfit.write(|unfit| *unfit = Some(why));
+        self.state.unfit.write(|unfit| *unfit = Some(why));
     }
 
     /// Stops forwarding, cancels the calls in progress and waits for them to end.
     pub async fn close(&self) {
-        let Some(Open { requests, ended, calls: visits }) = self.open.write(Option::take) else { return };
+        let Some(Open { requests, ended, calls: visits, .. }) = self.state.open.write(Option::take) else { return };
         drop(requests);
         ended.send_replace(true);
         // It fails only if the semaphore is closed, which nobody does.
@@ -88,7 +106,7 @@ impl Gate {
 
     /// The handlers' context, if the gate is open.
     pub fn context(&self) -> Option<Context> {
-        self.open.read().as_ref().map(|open| open.requests.context.clone())
+        self.state.open.read().as_ref().map(|open| open.requests.context.clone())
     }
 
     /// The proof that one side of a connection has the code. None if there is no code.
@@ -101,7 +119,7 @@ impl Gate {
         let keyset = self
             .context()
             .and_then(|context| context.records.set().read().keyset_record().map(|record| record.signed().clone()))
-            .or_else(|| self.removed_by.read().clone());
+            .or_else(|| self.state.removed_by.read().clone());
         let proof = self.proof(incoming, Side::Node)?.unwrap_or_default();
         Ok(wire::Welcome { agent: AGENT.into(), card: self.identity.card(), keyset, proof })
     }
@@ -127,6 +145,29 @@ impl Gate {
         }
     }
 
+    async fn forward(&self, incoming: Incoming) -> Answer {
+        let not_ready =
+            || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.state.readiness().1));
+        let Some(Open { requests, ended, calls: visits, measured }) = self.state.open.read().clone() else {
+            return Err(not_ready());
+        };
+        let Ok(_visit) = visits.acquire().await else { return Err(not_ready()) };
+        // Dropped before the permit is.
+        let requests = requests;
+        let mut ended = ended.subscribe();
+        let timer = measured.start(incoming.request.name());
+        let answer = tokio::select! {
+            answer = requests.answer(incoming) => answer,
+            _ = ended.wait_for(|ended| *ended) => {
+                Err(Failure::retry("this orchestrator is restarting: try again, or try another orchestrator"))
+            }
+        };
+        timer.finish(metrics::request_outcome(&answer));
+        answer
+    }
+}
+
+impl State {
     /// This node's readiness, and the reason why the gate is closed.
     fn readiness(&self) -> (wire::Readiness, String) {
         match (&*self.unfit.read(), &*self.removed_by.read()) {
@@ -140,20 +181,18 @@ impl Gate {
         }
     }
 
-    async fn forward(&self, incoming: Incoming) -> Answer {
-        let not_ready =
-            || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.readiness().1));
-        let Some(Open { requests, ended, calls: visits }) = self.open.read().clone() else { return Err(not_ready()) };
-        let Ok(_visit) = visits.acquire().await else { return Err(not_ready()) };
-        // Dropped before the permit is.
-        let requests = requests;
-        let mut ended = ended.subscribe();
-        tokio::select! {
-            answer = requests.answer(incoming) => answer,
-            _ = ended.wait_for(|ended| *ended) => {
-                Err(Failure::retry("this orchestrator is restarting: try again, or try another orchestrator"))
-            }
+    /// Fails with the reason unless this node answers clients. That takes no quorum, because restores need none.
+    fn check_serves_clients(&self) -> Result<(), String> {
+        let context = self.open.read().as_ref().map(|open| open.requests.context.clone());
+        let context = context.ok_or_else(|| self.readiness().1)?;
+        if !context.log.takes_part() {
+            return Err("it has not received the cluster's ledger yet".into());
         }
+        let ledger = context.log.ledger().read();
+        if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+            return Err("the cluster's ledger is being rebuilt from its backup".into());
+        }
+        Ok(())
     }
 }
 
@@ -165,8 +204,8 @@ impl Service for Gate {
             Request::GetVersions(_) => Ok(Reply::Versions(self.supported_versions())),
             Request::GetReferral(_) => Ok(Reply::Referred(None)),
             Request::Adopt(adopt) => self.adopt(&incoming, adopt.clone()).await.map(Reply::Adopted),
-            Request::Inspect(_) if self.open.read().is_none() => {
-                let (readiness, why) = self.readiness();
+            Request::Inspect(_) if self.state.open.read().is_none() => {
+                let (readiness, why) = self.state.readiness();
                 let agent = AGENT.into();
                 let voter = self.identity.voter();
                 let incarnation = 0;
@@ -187,7 +226,7 @@ impl Service for Gate {
     }
 
     fn is_peer(&self, address: SocketAddr) -> bool {
-        self.open.read().as_ref().is_some_and(|open| open.requests.context.peers.is_at(address))
+        self.state.open.read().as_ref().is_some_and(|open| open.requests.context.peers.is_at(address))
     }
 
     fn left(&self, key: &PublicKey, received: u64) {
@@ -199,7 +238,7 @@ impl Service for Gate {
 
 impl Ranks for Gate {
     fn rank(&self, key: &PublicKey) -> Option<Rank> {
-        let standing = self.open.read().as_ref().map(|open| open.requests.context.standing(key))?;
+        let standing = self.state.open.read().as_ref().map(|open| open.requests.context.standing(key))?;
         Some(match standing {
             Standing::Orchestrator(_) | Standing::Admin(_) => Rank::Member,
             Standing::Client(_) | Standing::Guest(_) | Standing::Reader(_) | Standing::Person(_) => Rank::Client,

@@ -1,16 +1,28 @@
 //! An orchestrator's metrics: its own state, and each client's state according to the ledger that it has applied.
 
-use actors_net::metrics::Page;
+use actors_net::metrics::{CallMetrics, Calls, Page};
 use control::{alerts, cluster_health::Watchlist, health::verdict::MachineVerdict};
 use protocol::{
+    failure::Code,
     replicated::{HealthIssue, PassedCheck},
-    wire::StorageHealth,
+    wire::{Answer, StorageHealth},
 };
 
 use super::{context::Context, health};
 
 /// The number of clients evaluated for each hold of the ledger's lock.
 const AT_ONCE: usize = 500;
+
+const REQUESTS: CallMetrics = CallMetrics {
+    counter: ("requests_total", "Number of requests that this orchestrator has handled."),
+    histogram: ("request_duration_seconds", "Time that this orchestrator took to handle a request."),
+    label: "request",
+};
+const STORAGE_CALLS: CallMetrics = CallMetrics {
+    counter: ("storage_calls_total", "Number of calls that this orchestrator has made to a storage."),
+    histogram: ("storage_call_duration_seconds", "Time that a call of this orchestrator to a storage took."),
+    label: "operation",
+};
 
 /// Adds the orchestrator's metrics. `context` is None if the node is not an active cluster member.
 pub fn measure(context: Option<Context>, page: &mut Page) {
@@ -22,12 +34,7 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
     );
     let Some(context) = context else { return };
     let log = context.log.status();
-    page.gauge(
-        "orchestrator_leads",
-        "1 if this orchestrator is the Raft leader, otherwise 0.",
-        &[],
-        Some(context.log.leads().into()),
-    );
+    quorum(&context, page);
     page.gauge(
         "orchestrator_applied_index",
         "Index of the last Raft log entry that this orchestrator has applied.",
@@ -42,14 +49,6 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
     );
     let help = "1 if a leader has sent this orchestrator a ledger that contradicts committed entries, otherwise 0.";
     page.gauge("orchestrator_ledger_forged", help, &[], Some(context.log.forgery().is_some().into()));
-    let alive = context.gossip.alive();
-    let alive = log.voters.iter().filter(|voter| **voter == context.me || alive.contains(voter)).count();
-    page.gauge(
-        "orchestrator_voters_alive",
-        "Number of voters that this orchestrator sees as online, including itself.",
-        &[],
-        Some(alive as u64),
-    );
     page.gauge(
         "orchestrator_connections",
         "Number of open connections to this orchestrator.",
@@ -86,8 +85,44 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
     }
     cluster_issues(&context.health.issues.read(), page);
     health::storages::describe(&context).iter().for_each(|state| storage(state, page));
+    for ((storage, copy), calls) in context.secrets.storage_calls() {
+        page.calls(&STORAGE_CALLS, &[("storage", &storage), ("copy", &copy)], &calls);
+    }
     usage(&context, page);
     clients(&context, page);
+}
+
+/// Adds the counts and durations of requests.
+pub fn requests(calls: &Calls, page: &mut Page) {
+    page.calls(&REQUESTS, &[], calls);
+}
+
+/// The value of the label `outcome` for a request.
+pub fn request_outcome(answer: &Answer) -> &'static str {
+    let Err(failure) = answer else { return "ok" };
+    match failure.code {
+        Code::Retry => "retry",
+        Code::Fenced => "fenced",
+        Code::Denied => "denied",
+        Code::Invalid => "invalid",
+        Code::Corrupt => "corrupt",
+        Code::Internal => "internal",
+        Code::NotFound => "not_found",
+        Code::Superseded => "superseded",
+        Code::Unavailable => "unavailable",
+    }
+}
+
+/// The metrics that follow from the voters' acknowledgements, as `nuthatch status` does.
+fn quorum(context: &Context, page: &mut Page) {
+    let quorum = context.log.quorum();
+    let has_quorum = quorum.has_quorum();
+    let help = "1 if this orchestrator knows of a leader that a majority of voters has recently acknowledged.";
+    page.gauge("orchestrator_has_quorum", help, &[], Some(has_quorum.into()));
+    let help = "1 if this orchestrator is the Raft leader and has a quorum, otherwise 0.";
+    page.gauge("orchestrator_leads", help, &[], Some((has_quorum && context.log.leads()).into()));
+    let help = "Number of voters that have recently acknowledged the leader, and at least 1 for this orchestrator.";
+    page.gauge("orchestrator_voters_alive", help, &[], Some(quorum.acknowledging.len().max(1) as u64));
 }
 
 fn cluster_issues(watchlist: &Watchlist, page: &mut Page) {

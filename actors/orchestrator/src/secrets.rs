@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use actors_net::{identity::Identity, shared::Shared};
+use actors_net::{identity::Identity, metrics::Calls, shared::Shared};
 use control::records::RecordSet;
 use env::{Env, ObjectStore};
 use protocol::{
@@ -20,7 +20,7 @@ use protocol::{
     record::{Committed, Payload, Record, SecretId, Slot, StorageCredential, Subject},
 };
 
-use super::marker_check::VerifiedStore;
+use super::{marker_check::VerifiedStore, measured_store::MeasuredStore};
 
 /// Decrypts the shared secrets, and caches the storage connections that use them.
 #[derive(Clone)]
@@ -34,7 +34,12 @@ struct Inner {
     made: Mutex<BTreeMap<(RepositoryId, Option<Slot>), Made>>,
     /// The cache of `is_good`: the record hash and commitment last verified for each secret.
     good: Mutex<BTreeMap<SecretId, (Hash, Hash)>>,
+    /// The calls to each location. They outlive its store, which is replaced whenever the storage's record changes.
+    calls: Mutex<BTreeMap<LocationName, Calls>>,
 }
+
+/// The name of a storage, and that of its copy. The second is empty for the primary.
+pub type LocationName = (String, String);
 
 struct Made {
     /// The hash of the storage record that it was built from.
@@ -47,7 +52,13 @@ impl Secrets {
     pub fn new(env: &Env, identity: Identity, records: Shared<RecordSet>) -> Self {
         let made = Mutex::default();
         let good = Mutex::default();
-        Self(Arc::new(Inner { env: env.clone(), identity, records, made, good }))
+        let calls = Mutex::default();
+        Self(Arc::new(Inner { env: env.clone(), identity, records, made, good, calls }))
+    }
+
+    /// The calls to each location that has been used.
+    pub fn storage_calls(&self) -> BTreeMap<LocationName, Calls> {
+        lock(&self.0.calls).clone()
     }
 
     /// The store of a repository.
@@ -93,12 +104,18 @@ impl Secrets {
             }
             Some(slot) => storage.location(slot).ok_or_else(|| Failure::not_found("that copy was removed"))?,
         };
+        let is_primary = location.slot == storage.primary().slot;
+        let name = (storage.name.clone(), if is_primary { String::new() } else { location.storage.name.clone() });
         let storage = if slot.is_some() { &location.storage } else { storage };
         let opened = self.find(&records, &location.secret())?;
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
         let store =
             inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
-        let store = Arc::new(VerifiedStore::new(store, storage, inner.env.clock.clone()));
+        let clock = &inner.env.clock;
+        let calls = lock(&inner.calls).entry(name).or_insert_with(|| Calls::new(clock.clone())).clone();
+        let mut store = VerifiedStore::new(Arc::new(MeasuredStore { store, calls }), storage, clock.clone());
+        store.is_credential_temporary = credential.session_token.is_some();
+        let store = Arc::new(store);
         made.insert((*repository, slot), Made { from, store: store.clone() });
         Ok(store)
     }

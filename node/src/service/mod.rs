@@ -249,9 +249,10 @@ async fn serve(
         // This line is the last, because scripts read the others by their position.
         lines.push(format!("key {}", actors_net::identity::Identity::load_or_create(&*env.disk, &*env.rng)?.key()));
     }
+    let serves_storage = settings.roles.contains(&RoleName::Storage);
     let measured = async {
         match &listener {
-            Some(listener) => crate::metrics::serve(env, listener, &metrics).await,
+            Some(listener) => crate::metrics::serve(env, listener, &metrics, serves_storage).await,
             None => std::future::pending().await,
         }
     };
@@ -307,11 +308,17 @@ async fn for_tunnels(env: &Env, settings: &Settings) -> Result<Option<actors_net
     Ok(Some(actors_net::Endpoint::for_tunnels(env, &identity, Arc::new(listener))?))
 }
 
+/// Shows the target `events` at the level `warn` too, which is the one that `setup` configures.
+fn with_events(directives: &str) -> String {
+    let is_warn = directives.split(',').any(|directive| directive == "warn");
+    if is_warn { format!("events=info,{directives}") } else { directives.to_owned() }
+}
+
 fn start_log(settings: &Settings) -> Result<(), CliError> {
     let level = std::env::var("NUTHATCH_LOG").unwrap_or_else(|_| settings.log_level.clone());
     let LogLevel { directives, warning } = LogLevel::read(&level, "info");
     // Libraries log only internals below the warning level. The user's directives come later, and so win.
-    let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).map_err(|error| {
+    let filter = EnvFilter::try_new(format!("{QUIET},{}", with_events(&directives))).map_err(|error| {
         CliError::usage(format!("log.level = {level:?} cannot be used: {error}"))
             .hint("Use error, warn, info, debug or trace.")
     })?;

@@ -11,6 +11,7 @@ use std::{
 
 use super::{
     agent::eventually,
+    cluster::Cluster,
     fleet::{Fleet, Node, put, run},
     shared::number,
 };
@@ -18,14 +19,20 @@ use super::{
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/prometheus");
 
 pub fn scrape(url: &str) -> String {
+    get(url, "/metrics").1
+}
+
+/// The status and the body of another path on the server of a metrics URL.
+fn get(url: &str, path: &str) -> (u16, String) {
     let (address, _) = url.trim_start_matches("http://").split_once('/').unwrap();
     let mut stream = TcpStream::connect(address).unwrap();
     let mut answer = String::new();
     stream
-        .write_all(b"GET /metrics HTTP/1.1\r\nhost: here\r\n\r\n")
+        .write_all(format!("GET {path} HTTP/1.1\r\nhost: here\r\n\r\n").as_bytes())
         .and_then(|()| stream.read_to_string(&mut answer))
         .unwrap();
-    answer.split_once("\r\n\r\n").unwrap().1.into()
+    let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
+    (status, answer.split_once("\r\n\r\n").unwrap().1.into())
 }
 
 /// Restarts the orchestrator with metrics, whose address is then the third thing that it has said.
@@ -50,6 +57,9 @@ fn scrape_and_check() -> Fleet {
         &format!("name=\"a\"}} {newest}\n"),
         r#"name="ne\"ver",kind="late",severity="critical"} 1"#,
         "nuthatch_ledger_backup",
+        r#"nuthatch_requests_total{request="Commit",outcome="ok"} "#,
+        r#"nuthatch_request_duration_seconds_count{request="Commit"} "#,
+        r#"nuthatch_storage_calls_total{storage="main",copy="",operation="get",outcome="ok"} "#,
         r#"nuthatch_cluster_concern{about="main",kind="no_copy",severity="info"} 1"#,
     ];
     let text =
@@ -64,6 +74,7 @@ fn scrape_and_check() -> Fleet {
         .split(|it: char| !it.is_ascii_lowercase() && it != '_')
         .chain(dashboard.split(|it: char| !it.is_ascii_lowercase() && it != '_'));
     for metric in words.filter(|word| word.starts_with("nuthatch_")).collect::<BTreeSet<_>>() {
+        let metric = metric.trim_end_matches("_bucket");
         assert!(text.contains(&format!("# TYPE {metric} ")), "there is no metric {metric}");
     }
     put(&fleet.path("orchestrator.prom"), &text);
@@ -74,6 +85,53 @@ fn scrape_and_check() -> Fleet {
 #[test]
 fn metrics_report_protected_clients_and_omit_unknown_values() {
     scrape_and_check();
+}
+
+#[test]
+fn a_node_is_alive_before_its_adoption_and_ready_after_it() {
+    let mut fleet = Fleet::waiting();
+    serve_metrics(&mut fleet);
+    let url = &fleet.orchestrator.said[2];
+    assert_eq!([get(url, "/healthz").0, get(url, "/other").0], [200, 404]);
+    let (status, why) = get(url, "/readyz");
+    assert!(status == 503 && why.contains("waiting to be adopted"), "{status} {why}");
+
+    fleet.init(&fleet.orchestrator.said[1]).well();
+    eventually(|| get(url, "/readyz"), |(status, _)| *status == 200);
+}
+
+#[test]
+fn a_node_with_a_storage_is_ready_although_its_orchestrator_is_not() {
+    let mut fleet = Fleet::waiting();
+    fleet.storage.kill();
+    let config = fleet.path("storage.toml");
+    let both = "roles = [\"orchestrator\", \"storage\"]\nlisten = \"127.0.0.1:0\"\nmetrics_listen = \"127.0.0.1:0\"";
+    put(&config, &fs::read_to_string(&config).unwrap().replace("roles = [\"storage\"]", both));
+    let node = Node::start(&config, &["serving ", "listening on ", "code ", "metrics "]);
+    let (status, why) = get(&node.said[3], "/readyz");
+    assert!(status == 200 && why.contains("the orchestrator is not"), "{status} {why}");
+}
+
+#[test]
+fn a_member_without_a_quorum_says_so_and_stays_ready() {
+    let mut cluster = Cluster::of_three();
+    let config = cluster.fleet.path("one.toml");
+    put(&config, &(fs::read_to_string(&config).unwrap() + "metrics_listen = \"127.0.0.1:0\"\n"));
+    cluster.stop("one");
+    let one = Node::start(&config, &["listening on ", "code ", "metrics "]);
+    let url = &one.said[2];
+    let wait_for = |values: &[&str]| {
+        let has_all = |text: &String| values.iter().all(|it| text.contains(&format!("\nnuthatch_orchestrator_{it}\n")));
+        eventually(|| scrape(url), has_all);
+    };
+    wait_for(&["has_quorum 1", "voters_alive 3"]);
+
+    cluster.stop("two");
+    wait_for(&["has_quorum 1", "voters_alive 2"]);
+
+    cluster.stop("three");
+    wait_for(&["has_quorum 0", "voters_alive 1", "leads 0"]);
+    assert_eq!([get(url, "/healthz").0, get(url, "/readyz").0], [200, 200]);
 }
 
 #[test]
