@@ -26,7 +26,7 @@ use protocol::{
     format::keys::IndexKeys,
     ids::{ClientId, Hash, RepositoryId},
     record::{Domain, Orchestrator, SignedRecord, Subject, Version},
-    replicated::{Custody, Enrollment},
+    replicated::{Custody, Enrollment, SnapshotRecord},
     token::Welcome,
     wire,
 };
@@ -92,6 +92,8 @@ pub struct Client {
     /// The key ring custody that orchestrators last confirmed.
     deposited: Shared<Option<Custody>>,
     locations: read::copies::Locations,
+    /// `Some` if the last listing had no quorum, with the later snapshots that it is known to lack.
+    isolation: Shared<Option<Vec<SnapshotRecord>>>,
 }
 
 /// A job's resource limits.
@@ -137,6 +139,7 @@ impl Client {
             followed: None,
             deposited: Shared::new(None),
             locations,
+            isolation: Shared::new(None),
         })
     }
 
@@ -189,7 +192,6 @@ impl Client {
         if let Err(error) = self.profile.merge_and_save(&*self.env.disk) {
             tracing::warn!(%error, "cannot save the orchestrators' addresses and keys; check whether the disk is full");
         }
-        self.link.note_saved(&self.profile.trust().addresses);
     }
 
     /// Builds the context for jobs that read a client's snapshots or write this client's.

@@ -19,7 +19,7 @@ use control::{
     upgrade::Upgrades,
 };
 use env::{Disk, client_files};
-use protocol::{failure::Failure, time::UnixMillis};
+use protocol::{failure::Failure, replicated::SnapshotRecord, time::UnixMillis};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse};
@@ -127,6 +127,14 @@ declare! {
         HeldByWriter(BACKUP_LOCK),
         Discard,
         "the time of the last complete backup is unknown until the next one",
+    );
+
+    /// The newest complete snapshot of each series that this machine has committed lately, oldest first.
+    pub(crate) static LAST_SNAPSHOTS: StateFile<Vec<SnapshotRecord>> = StateFile::new(
+        "last-snapshots",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "a restore without a quorum cannot tell that its orchestrator lacks the newest snapshot",
     );
 
     /// The part of the last policy that concerns the machine's users.

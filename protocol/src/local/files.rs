@@ -18,7 +18,7 @@ use crate::{
 /// A request for a part of the caller's files. Variants may only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileRequest {
-    /// Lists the machine's snapshots. The answer is a [`SnapshotList`].
+    /// Lists the machine's snapshots. The answer is a [`SnapshotList`]. It needs a quorum.
     Snapshots,
     /// Asks for the caller's part of a snapshot. The answer is an `Option<OwnExcerpt>`.
     Excerpt(SnapshotId),
@@ -44,6 +44,9 @@ pub enum FileRequest {
         /// A masked reference from an excerpt or an earlier answer.
         branch: Branch,
     },
+    /// Like `Snapshots`, but it needs no quorum, and the answer is [`KnownSnapshots`]. Agents before 0.5.0 refuse it as
+    /// invalid.
+    KnownSnapshots,
 }
 
 /// The caller's part of a directory node.
@@ -80,6 +83,15 @@ pub struct SnapshotList {
     pub of_clones: Vec<SnapshotId>,
 }
 
+/// The snapshots that an orchestrator knows, with or without a quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownSnapshots {
+    /// The snapshots.
+    pub list: SnapshotList,
+    /// `None` if the list is current. Otherwise the machine's later snapshots that the orchestrator is known to lack.
+    pub isolation: Option<Vec<SnapshotRecord>>,
+}
+
 /// A snapshot reduced to one user's home directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnExcerpt {
@@ -110,6 +122,7 @@ mod tests {
         let branch = Branch { first: Blob(b"a".to_vec()), node };
         let requests = [
             (FileRequest::Snapshots, vec![0]),
+            (FileRequest::KnownSnapshots, vec![5]),
             (FileRequest::Excerpt(SnapshotId([7; 32])), [&[1][..], &[7; 32]].concat()),
             (
                 FileRequest::OwnNames { source: SOURCE, branch: branch.clone() },

@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{Page, Reply, Request, ReviewSnapshots, SnapshotReview};
 use crate::{
     crypto::sign::Signed,
     format::{commit::CommitFacts, keys::KeeperKey},
     ids::{AttemptId, ClientId, Hash, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectKey,
     record::SignedRecord,
-    replicated::{Presence, View},
+    replicated::{ClientAttest, Presence, SnapshotRecord, View},
     time::UnixMillis,
 };
 
@@ -196,4 +197,83 @@ pub struct ListAttests {
     pub after: Option<(ClientId, RepositoryId)>,
     /// Whether to list only results with missing data.
     pub lacking: bool,
+}
+
+/// Makes a read that the callee answers from its own replica of the ledger if it cannot reach a quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadReplica {
+    /// The read.
+    pub query: ReplicaQuery,
+    /// A snapshot of the caller. A replica that lacks it answers only with a quorum.
+    pub needs: Option<SnapshotId>,
+}
+
+/// The reads that a restore needs. Variants may only be appended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaQuery {
+    /// The caller's snapshots.
+    Snapshots(ListSnapshots),
+    /// Its view of the index.
+    View(GetView),
+    /// Its attestation results.
+    Attests(ListAttests),
+    /// Its snapshots with their marks.
+    Review(ReviewSnapshots),
+}
+
+impl ReplicaQuery {
+    /// The query that stands for a request, if a replica can answer that.
+    pub fn of(request: Request) -> Option<Self> {
+        match request {
+            Request::ListSnapshots(call) => Some(Self::Snapshots(call)),
+            Request::GetView(call) => Some(Self::View(call)),
+            Request::ListAttests(call) => Some(Self::Attests(call)),
+            Request::ReviewSnapshots(call) => Some(Self::Review(call)),
+            _ => None,
+        }
+    }
+
+    /// The same read as a request that needs a quorum.
+    pub fn request(&self) -> Request {
+        match self.clone() {
+            Self::Snapshots(call) => call.into(),
+            Self::View(call) => call.into(),
+            Self::Attests(call) => call.into(),
+            Self::Review(call) => call.into(),
+        }
+    }
+}
+
+/// The answer to `ReadReplica`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ReplicaAnswer {
+    /// `None` if a quorum has confirmed that the data is current. Otherwise the log index that the replica has applied.
+    pub isolated_at: Option<u64>,
+    /// The result of the query.
+    pub data: ReplicaData,
+}
+
+/// The result of the `ReplicaQuery` with the same name.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum ReplicaData {
+    /// The reply to `ListSnapshots`.
+    Snapshots(Page<SnapshotRecord>),
+    /// The reply to `GetView`.
+    View(View),
+    /// The reply to `ListAttests`.
+    Attests(Page<ClientAttest>),
+    /// The reply to `ReviewSnapshots`.
+    Review(SnapshotReview),
+}
+
+impl ReplicaData {
+    /// The same data as the reply to [`ReplicaQuery::request`].
+    pub fn into_reply(self) -> Reply {
+        match self {
+            Self::Snapshots(page) => Reply::Snapshots(page),
+            Self::View(view) => Reply::Surveyed(view),
+            Self::Attests(page) => Reply::Attests(page),
+            Self::Review(review) => Reply::ReviewedSnapshots(review),
+        }
+    }
 }

@@ -269,6 +269,14 @@ calls! {
     GetReport => FleetReported(Box<FleetReport>),
     /// The number of snapshot records that the ledger has and has dropped. From an admin, an operator or a viewer.
     CountRecords => CountedRecords(RecordCounts),
+    /// The voters that have recently acknowledged the callee as their leader. Between orchestrators.
+    GetAcknowledgements => Acknowledgements(Vec<u64>),
+    /// Asks every storage now, and returns the names of those that do not answer. Between orchestrators.
+    ProbeStorages => UnreachableStorages(Vec<String>),
+    /// Makes the callee start an election at once. From the leader.
+    TakeOver => TookOver(()),
+    /// A read for a restore, which is answered also without a quorum. From a client.
+    ReadReplica => ReplicaRead(ReplicaAnswer),
 }
 
 /// One page of a list. Its last item is the cursor for the next page.

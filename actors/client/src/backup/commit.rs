@@ -44,7 +44,13 @@ impl Backup<'_> {
         }
 
         match self.commit(lease, &part).await {
-            Ok(()) => Ok(part),
+            Ok(()) => {
+                // An import has the date of its original, so it says nothing about `latest`.
+                if self.request.import_origin().is_none() {
+                    self.client.remember_snapshot(lease.repository, &part).await;
+                }
+                Ok(part)
+            }
             // The storage accepted the commit object and has lost it since, so it may have lost more.
             Err(missing) if missing.kind == Kind::NotFound => {
                 *checkpoint = None;

@@ -10,6 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use control::snapshots::Unlisted;
 use env::Env;
 use protocol::{
     codec::blob::Blob,
@@ -18,7 +19,7 @@ use protocol::{
     ids::{ChunkId, SnapshotId},
     local::{
         Request,
-        files::{Chunks, FileRequest, OwnExcerpt, OwnNames, SnapshotList, Source},
+        files::{Chunks, FileRequest, KnownSnapshots, OwnExcerpt, OwnNames, Source},
     },
     names::{ObjectKey, ObjectName},
     replicated::SnapshotRecord,
@@ -51,6 +52,8 @@ struct Known {
     /// The last excerpt that arrived for each source. It names every cipher that the earlier ones use.
     last: BTreeMap<Source, OwnExcerpt>,
     of_clones: BTreeSet<SnapshotId>,
+    /// As in the last [`KnownSnapshots`].
+    isolation: Option<Vec<SnapshotRecord>>,
     /// Whether the agent is of a release that does not report withheld entries.
     is_outdated: bool,
 }
@@ -66,6 +69,17 @@ impl LocalReader {
 impl Agent {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn snapshots(&self) -> Result<KnownSnapshots, Failure> {
+        match self.trees.call::<KnownSnapshots>(&Request::Files(FileRequest::KnownSnapshots)).await {
+            // Agents before 0.5.0 list snapshots only with a quorum.
+            Err(failure) if failure.code == Code::Invalid => {
+                let list = self.trees.call(&Request::Files(FileRequest::Snapshots)).await?;
+                Ok(KnownSnapshots { list, isolation: None })
+            }
+            answer => answer,
+        }
     }
 
     async fn excerpt(&self, id: SnapshotId) -> Result<Option<Excerpt>, Failure> {
@@ -92,7 +106,8 @@ impl Agent {
 impl Reader for LocalReader {
     /// The snapshots that have files of this user, and those that are too damaged to tell.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
-        let list: SnapshotList = self.agent.trees.call(&Request::Files(FileRequest::Snapshots)).await?;
+        let KnownSnapshots { list, isolation } = self.agent.snapshots().await?;
+        self.agent.known().isolation = isolation;
         self.agent.known().of_clones = list.of_clones.into_iter().collect();
         let current = list.records.last().map(Source::of);
         let mut offline = BTreeSet::new();
@@ -114,6 +129,14 @@ impl Reader for LocalReader {
             }
         }
         Ok(own)
+    }
+
+    fn unlisted(&self) -> Vec<Unlisted> {
+        super::not_replicated(self.agent.known().isolation.as_deref())
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.agent.known().isolation.is_some()
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {

@@ -6,6 +6,7 @@ pub(super) mod copies;
 mod former;
 pub(super) mod from_storage;
 pub(super) mod guest;
+mod isolation;
 pub(super) mod kit_reader;
 pub(super) mod local;
 mod restore;
@@ -15,7 +16,10 @@ use std::sync::Arc;
 
 use actors_net::Link;
 use async_trait::async_trait;
-use control::{damage::Rescue, snapshots::Unlisted};
+use control::{
+    damage::Rescue,
+    snapshots::{Obstacle, Unlisted},
+};
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -65,6 +69,10 @@ pub trait Reader: Send + Sync {
     /// The snapshots that the last call of `snapshots` has left out, because this reader cannot read them.
     fn unlisted(&self) -> Vec<Unlisted> {
         Vec::new()
+    }
+    /// Whether the last listing came from an orchestrator without a quorum, so that newer snapshots may exist.
+    fn is_isolated(&self) -> bool {
+        false
     }
     /// The commits that reached the storage and that the orchestrators never accepted. Only a storage shows them.
     fn uncommitted(&self) -> Vec<SnapshotRecord> {
@@ -301,6 +309,10 @@ async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord,
 impl Reader for Client {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         let mut snapshots = list_snapshots(&self.link).await?;
+        let is_isolated = self.link.is_listing_isolated();
+        let unreplicated = if is_isolated { Some(Box::pin(self.unreplicated(&snapshots)).await?) } else { None };
+        self.isolation.write(|isolation| *isolation = unreplicated);
+
         if self.enrollment.former.is_some() {
             // Of a former identity's snapshots, keep only those that this machine made.
             let memory = Memory::load(&self.env);
@@ -312,7 +324,13 @@ impl Reader for Client {
     }
 
     fn unlisted(&self) -> Vec<Unlisted> {
-        self.locations.uncopied()
+        let mut unlisted = self.locations.uncopied();
+        unlisted.extend(not_replicated(self.isolation.read().as_deref()));
+        unlisted
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.isolation.read().is_some() || self.link.is_listing_isolated()
     }
 
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
@@ -337,7 +355,12 @@ impl Reader for Client {
     }
 
     async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
-        if self.locations.has_read_primary() {
+        if self.is_isolated() {
+            // Only a quorum confirms damage. The findings are saved, and a later job reports them.
+            if self.locations.has_read_primary() {
+                self.report_damage(repository, found, damage::BRIEF_TIMEOUT).await;
+            }
+        } else if self.locations.has_read_primary() {
             self.report_damage_until_cancelled(repository, found, cancel).await;
         } else if self.locations.reads_copy() {
             self.report_damage_in_copy(repository, found, cancel).await;
@@ -353,7 +376,8 @@ impl Reader for Client {
     }
 
     async fn detect_clones(&self, host: &str) -> Clones {
-        self.record_presence(host).await
+        // A presence is a log entry, which would wait for a quorum.
+        if self.is_isolated() { Clones::default() } else { self.record_presence(host).await }
     }
 
     fn made(&self, snapshot: &SnapshotRecord) -> bool {
@@ -386,6 +410,12 @@ impl Reader for Client {
         // An outdated orchestrator cannot answer, and the listing is useful without attestations.
         actors_net::listings::attests(&self.link, false).await.unwrap_or_default()
     }
+}
+
+/// Describes the snapshots that an isolated orchestrator is known to lack.
+fn not_replicated(isolation: Option<&[SnapshotRecord]>) -> Vec<Unlisted> {
+    let records = isolation.unwrap_or_default().iter().cloned();
+    records.map(|record| Unlisted::of(record, Obstacle::NotReplicated)).collect()
 }
 
 /// Asks the orchestrators for the snapshots that the caller may read, oldest first.

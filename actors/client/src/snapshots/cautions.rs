@@ -8,6 +8,14 @@ use protocol::{path::Path, replicated::SnapshotRecord};
 use super::{Scope, losses};
 use crate::Reader;
 
+/// The cautions that hold for every snapshot of a reader.
+pub(super) fn of_reader(reader: &dyn Reader) -> Vec<Caution> {
+    let mut cautions = Vec::new();
+    cautions.extend(reader.is_own_files_only().then_some(Caution::OwnFilesOnly));
+    cautions.extend(reader.is_isolated().then_some(Caution::NoQuorum));
+    cautions
+}
+
 /// The cautions for reading `path`, or everything, from a snapshot.
 pub(super) async fn of_snapshot(
     reader: &mut dyn Reader,
@@ -19,8 +27,7 @@ pub(super) async fn of_snapshot(
     let is_purged = scope.snapshots.iter().chain(&reader.uncommitted()).all(|listed| listed.id != snapshot.id);
     let is_of_clone = reader.is_shared() && !reader.made(snapshot);
 
-    let mut cautions = Vec::new();
-    cautions.extend(reader.is_own_files_only().then_some(Caution::OwnFilesOnly));
+    let mut cautions = of_reader(reader);
     cautions.extend((!snapshot.commit.complete).then_some(Caution::Partial(snapshot.id)));
     cautions.extend(is_purged.then_some(Caution::Purged(snapshot.id)));
     cautions.extend(is_of_clone.then_some(Caution::OfClone(snapshot.id)));

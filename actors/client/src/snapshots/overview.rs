@@ -25,8 +25,7 @@ pub struct Overview {
 
 /// Reviews the newest snapshots. With a path, only the losses count that can affect it.
 pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: Option<&Path>) -> Overview {
-    let mut cautions = Vec::new();
-    cautions.extend(reader.is_own_files_only().then_some(Caution::OwnFilesOnly));
+    let mut cautions = cautions::of_reader(reader);
     let latest = choose(reader, scope, &SnapshotRef::Latest.into(), &mut cautions).await.ok();
 
     let mut newest = in_time_order(scope.own(reader));

@@ -52,6 +52,7 @@ struct FakeReader {
     /// The snapshots that this machine did not create.
     foreign: Vec<SnapshotId>,
     unlisted: Vec<Unlisted>,
+    is_isolated: bool,
 }
 
 #[async_trait]
@@ -62,6 +63,10 @@ impl Reader for FakeReader {
 
     fn unlisted(&self) -> Vec<Unlisted> {
         self.unlisted.clone()
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.is_isolated
     }
 
     fn uncommitted(&self) -> Vec<SnapshotRecord> {
@@ -128,7 +133,7 @@ async fn uncommitted_snapshot_is_selected_only_by_id() {
 
 #[tokio::test]
 async fn latest_skips_the_snapshots_of_a_clone() {
-    let cloned = |foreign| FakeReader { is_shared: true, foreign, unlisted: Vec::new() };
+    let cloned = |foreign| FakeReader { is_shared: true, foreign, ..FakeReader::default() };
     let (latest, cautions) = resolve(cloned(vec![id(2)]), "latest").await;
     assert_eq!((latest.unwrap(), cautions), (id(1), vec![Caution::SkippedClone(id(2))]));
     let (named, cautions) = resolve(cloned(vec![id(2)]), "02").await;
@@ -141,7 +146,7 @@ async fn latest_skips_the_snapshots_of_a_clone() {
 #[tokio::test]
 async fn latest_keeps_a_snapshot_of_unknown_origin_if_no_clone_is_known() {
     let (latest, cautions) =
-        resolve(FakeReader { is_shared: false, foreign: vec![id(2)], unlisted: Vec::new() }, "latest").await;
+        resolve(FakeReader { is_shared: false, foreign: vec![id(2)], ..FakeReader::default() }, "latest").await;
     assert_eq!((latest.unwrap(), cautions), (id(2), vec![Caution::UnknownOrigin(id(2))]));
 }
 
@@ -162,7 +167,7 @@ async fn only_latest_with_a_path_reads_the_storage() {
 
 #[tokio::test]
 async fn listing_reports_the_state_of_each_snapshot_even_if_it_is_unreadable() {
-    let mut reader = FakeReader { is_shared: true, foreign: vec![id(2)], unlisted: Vec::new() };
+    let mut reader = FakeReader { is_shared: true, foreign: vec![id(2)], ..FakeReader::default() };
     let listed =
         list(&mut reader, &[snapshot(1), snapshot(2)], &[snapshot(3)], &SnapshotFilter::default()).await.unwrap();
     assert!(listed.iter().all(|it| it.contents.is_err()));
@@ -245,4 +250,19 @@ async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
         let selection = select(&mut reader, &scope, &SnapshotAddress::parse(address), None).await.unwrap();
         assert_eq!(selection.is_outdated, is_outdated, "{address} until {until:?} with {:?}", reader.unlisted);
     }
+}
+
+#[tokio::test]
+async fn lost_quorum_makes_latest_outdated_only_with_a_known_newer_snapshot() {
+    let all = [snapshot(1), snapshot(2)];
+    let scope = Scope::of(&all);
+    let latest = SnapshotAddress::parse("latest");
+    let mut reader = FakeReader { is_isolated: true, ..FakeReader::default() };
+    let selection = select(&mut reader, &scope, &latest, None).await.unwrap();
+    assert_eq!((selection.cautions, selection.is_outdated), (vec![Caution::NoQuorum], false));
+
+    reader.unlisted = vec![Unlisted::of(snapshot(9), Obstacle::NotReplicated)];
+    let selection = select(&mut reader, &scope, &latest, None).await.unwrap();
+    let lacking = Caution::NewerUnreadable { count: 1, obstacle: Obstacle::NotReplicated };
+    assert_eq!((selection.cautions, selection.is_outdated), (vec![lacking, Caution::NoQuorum], true));
 }

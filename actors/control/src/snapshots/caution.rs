@@ -27,6 +27,8 @@ pub enum Caution {
         /// The reason.
         obstacle: Obstacle,
     },
+    /// The list of snapshots is from an orchestrator that cannot reach a quorum, so newer ones may exist.
+    NoQuorum,
     /// The reader shows only the files of a local user.
     OwnFilesOnly,
     /// A job has left out entries for that reason.

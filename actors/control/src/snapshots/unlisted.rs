@@ -15,6 +15,8 @@ pub enum Obstacle {
     Damaged,
     /// The copy with this name does not have it.
     NotInCopy(String),
+    /// This machine has committed it, but the orchestrator that answers has not received it and has no quorum.
+    NotReplicated,
 }
 
 impl Obstacle {

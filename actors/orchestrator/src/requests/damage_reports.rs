@@ -125,13 +125,18 @@ pub async fn check_storage(
 pub async fn get_view(context: &Context, caller: &Caller<'_>, call: &wire::GetView) -> Result<View, Failure> {
     let client = caller.reads_as()?;
     check_repository(context, &client, &call.repository)?;
-    match inventory::require_marker(context, &call.repository).await {
-        // The client may reach the storage though this orchestrator does not.
-        Err(failure) if failure.code == Code::Unavailable => return Err(failure),
-        _ => {}
-    }
+    refuse_lost_repository(context, &call.repository).await?;
     context.log.sync().await?;
     context.log.ledger().read().read_view(&client, &call.repository).ok_or_else(not_here_yet)
+}
+
+/// Fails if the storage answers, and does not hold the repository.
+pub async fn refuse_lost_repository(context: &Context, repository: &RepositoryId) -> Result<(), Failure> {
+    match inventory::require_marker(context, repository).await {
+        Err(failure) if failure.code == Code::Unavailable => Err(failure),
+        // The client may reach the storage though this orchestrator does not.
+        _ => Ok(()),
+    }
 }
 
 /// Scrubs the objects that a client reports, and returns those confirmed as bad.

@@ -15,6 +15,7 @@ mod leases;
 mod peers;
 mod readers;
 mod recovery_tokens;
+mod replica;
 mod retention;
 mod snapshots;
 mod tickets;
@@ -133,6 +134,7 @@ impl Requests {
             Request::ListSnapshots(call) => {
                 snapshots::list_snapshots(context, &caller, &call).await.map(Reply::Snapshots)
             }
+            Request::ReadReplica(call) => replica::read(context, &caller, call).await.map(Reply::ReplicaRead),
             Request::Submit(call) => admin::submit(context, &self.naming, call).await.map(Reply::Submitted),
             Request::PutEnrollmentSecret(call) => {
                 joining::put_enrollment_secret(context, &caller, call).await.map(Reply::EnrollmentSecretStored)
@@ -179,6 +181,9 @@ impl Requests {
             Request::GetPromise(call) => Ok(Reply::Recalled(context.log.promise_of(call.voter))),
             Request::Propose(call) => context.log.take_proposals(call.commands).await.map(Reply::Proposed),
             Request::ReadIndex(_) => context.log.read_index().await.map(Reply::ReadIndexIs),
+            Request::GetAcknowledgements(_) => Ok(Reply::Acknowledgements(context.log.own_acknowledgements())),
+            Request::ProbeStorages(_) => Ok(Reply::UnreachableStorages(status::probe_storages(context).await)),
+            Request::TakeOver(_) => peers::take_over(context, &caller).await.map(Reply::TookOver),
             Request::Push(call) => context.records.take(call.records).await.map(Reply::Pushed),
             Request::Reconcile(call) => context.records.answer(&call).map(Reply::Reconciled),
             Request::Fetch(call) => context.records.give(&call).map(Reply::Fetched),
@@ -191,6 +196,10 @@ impl Requests {
     /// Refuses a client that exceeds its rate limit on proposals.
     fn check_budget(&self, standing: &Standing, request: &Request) -> Result<(), Failure> {
         let Some(client) = standing.client().filter(|_| is_replicated(request)) else { return Ok(()) };
+        // A client that retries through an outage must not use up the budget for its next backup.
+        if self.context.log.is_cut_off() {
+            return Ok(());
+        }
         let now = self.context.env.clock.monotonic();
         let taken = self.budgets.lock().unwrap_or_else(PoisonError::into_inner).take(&client, now);
         taken.map_err(|wait| {

@@ -26,6 +26,11 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A client's snapshots with their marks, and the retention policy's reasons if those are asked for.
 pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wire::SnapshotReview, Failure> {
     context.log.sync().await?;
+    replica_review(context, call).await
+}
+
+/// The same, as far as this replica has applied the log.
+pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> Result<wire::SnapshotReview, Failure> {
     let mut rules = Vec::new();
     let mut hold = None;
     let mut reasons = BTreeMap::new();

@@ -14,6 +14,16 @@ pub async fn list_snapshots(
     caller: &Caller<'_>,
     call: &wire::ListSnapshots,
 ) -> Result<wire::Page<SnapshotRecord>, Failure> {
+    context.log.sync().await?;
+    replica_snapshots(context, caller, call)
+}
+
+/// A page of the snapshots that this replica has applied.
+pub fn replica_snapshots(
+    context: &Context,
+    caller: &Caller<'_>,
+    call: &wire::ListSnapshots,
+) -> Result<wire::Page<SnapshotRecord>, Failure> {
     let own = caller.standing.reads_as();
     let client = match (own, call.client) {
         (Some(own), None) => own,
@@ -22,7 +32,6 @@ pub async fn list_snapshots(
         (None, Some(asked)) => asked,
         (None, None) => return Err(Failure::invalid("name the client whose snapshots to list")),
     };
-    context.log.sync().await?;
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let holds = HoldFlags::of(&records, &ledger, &client);
@@ -78,8 +87,13 @@ pub async fn list_attests(
     call: wire::ListAttests,
 ) -> Result<wire::Page<ClientAttest>, Failure> {
     context.log.sync().await?;
+    Ok(replica_attests(context, caller, call))
+}
+
+/// A page of the attestation results that this replica has applied.
+pub fn replica_attests(context: &Context, caller: &Caller<'_>, call: wire::ListAttests) -> wire::Page<ClientAttest> {
     let ledger = context.log.ledger().read();
     let own = caller.standing.reads_as();
     let attests = ledger.attests(own, call.after);
-    Ok(wire::Page::of(attests.filter(|one| !call.lacking || !one.attest.lacking.is_empty())))
+    wire::Page::of(attests.filter(|one| !call.lacking || !one.attest.lacking.is_empty()))
 }

@@ -150,6 +150,10 @@ impl ReadArgs {
         } else {
             ClientSession::of(reader_env(&path).await?)?
         };
+        // A verification vouches for all snapshots and reports damage, so it needs the current ledger.
+        if purpose != Purpose::Verify {
+            session.client.link().accept_isolated();
+        }
         let chosen = match &self.from_copy {
             Some(name) => session.client.read_from_copy(name).await,
             None => Ok(()),

@@ -16,7 +16,7 @@ use std::{
 };
 
 use actors_client::snapshots::{self, Catalog, Listing};
-use control::snapshots::{SnapshotAddress, SnapshotFilter, SnapshotRef};
+use control::snapshots::{Caution, SnapshotAddress, SnapshotFilter, SnapshotRef};
 use env::Env;
 use protocol::{
     ids::SnapshotId,
@@ -110,8 +110,12 @@ impl ReaderSession {
     }
 
     async fn refresh(&self) -> Result<Listing, RepoError> {
+        // The listing comes first, because it shows whether there is a quorum to detect clones with.
+        let listing = Box::pin(self.catalog.refresh()).await?;
+        let was_shared = self.catalog.reader().await?.is_shared();
         self.clones().await?;
-        Box::pin(self.catalog.refresh()).await
+        let is_shared = self.catalog.reader().await?.is_shared();
+        if is_shared == was_shared { Ok(listing) } else { Box::pin(self.catalog.refresh()).await }
     }
 
     /// Those of `records` that match the options, or that may match them and cannot be read.
@@ -128,6 +132,10 @@ impl ReaderSession {
     /// Closes the session, and returns the command's result as its cautions affect it. An error in `done` takes
     /// precedence over an error in closing.
     pub async fn close(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
+        // A command that has found no snapshot has not shown this caution yet, and it may be the reason.
+        let is_isolated = self.catalog.reader().await.is_ok_and(|reader| reader.is_isolated());
+        self.cautions.postpone(Vec::from_iter(is_isolated.then_some(Caution::NoQuorum)));
+
         let closed = self.catalog.close().await;
         let workspace = self.workspace.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(workspace) = workspace {

@@ -56,6 +56,11 @@ impl Wording {
                     way_around(obstacle)
                 ),
             ),
+            Caution::NoQuorum => {
+                let text = "The orchestrator that answered cannot reach a quorum, so newer snapshots may exist that it \
+                            does not know. Backups through it are blocked until the quorum returns.";
+                warning("no_quorum", text.into())
+            }
             Caution::OwnFilesOnly => {
                 let text = "You see only your own files in your home folder. An admin can restore the others.";
                 Self { level: Level::Standing, ..note("own_files_only", text.into()) }
@@ -171,6 +176,7 @@ pub(super) fn obstacle_text(count: u64, obstacle: &Obstacle) -> String {
         Obstacle::LaterKeys => format!("these keys cannot open {newer}"),
         Obstacle::Damaged => format!("at least {newer} cannot be read from this location"),
         Obstacle::NotInCopy(name) => format!("the copy {name:?} lacks {newer}"),
+        Obstacle::NotReplicated => format!("the orchestrator that answered lacks at least {newer} of this machine"),
     }
 }
 
@@ -183,5 +189,6 @@ pub(super) fn way_around(obstacle: &Obstacle) -> &'static str {
         }
         Obstacle::Damaged => "If the storage has a copy, or this is one, read the other location",
         Obstacle::NotInCopy(_) => "If the primary still works, leave out --from-copy",
+        Obstacle::NotReplicated => "Try again when the quorum is back, or read the storage with --from-storage",
     }
 }

@@ -198,3 +198,21 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
 
     assert!(machine.faults.is_empty(), "{}", machine.faults.join("\n\n"));
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn every_command_and_page_reads_without_a_quorum_and_says_so() {
+    let mut machine = Machine::new();
+    let fleet = machine.fleet();
+    let config = fleet.path("second.toml");
+    let role = "roles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n";
+    put(&config, &format!("data_dir = {:?}\n{role}", fleet.path("second")));
+    let mut second = Node::start(&config, &["listening on ", "code "]);
+    fleet.rooted(&["orchestrator", "add", &format!("second={}#{}", second.said[0], second.said[1])]).well();
+    machine.write_files(1);
+    machine.back_up_and_copy();
+
+    second.kill();
+    machine.expect(&[Source::Keys, Source::Agent], &Expected { kinds: &["no_quorum"], ..Expected::default() });
+    assert!(machine.faults.is_empty(), "{}", machine.faults.join("\n\n"));
+}

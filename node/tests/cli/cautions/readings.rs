@@ -83,6 +83,7 @@ impl<'a> Expected<'a> {
 /// Runs every reading that a source offers, and describes those that differ from the expectation.
 pub fn faults(machine: &Machine, source: Source, expected: &Expected<'_>) -> Vec<String> {
     let is_offered = |command: &&&str| match command.split(' ').next() {
+        Some("share" | "verify") if expected.kinds.contains(&"no_quorum") => false,
         Some("share") => source == Source::Keys,
         Some("verify") => !matches!(source, Source::Agent | Source::Share),
         _ => true,

@@ -121,6 +121,7 @@ impl State {
         // Only one process can use the cache on disk. The page stays open for hours, so it leaves that to backups.
         let session = ClientSession::of(reader_env(data_dir).await?)?;
         session.client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        session.client.link().accept_isolated();
         let name = session.client.enrollment().name.clone();
         Ok(Self::new(Source::of_client(session), &name, &DataArgs { data_dir: Some(data_dir.into()) }))
     }

@@ -3,11 +3,13 @@
 mod copies;
 mod fleet;
 mod floors;
+mod leadership;
 mod health;
 mod history;
 mod holds;
 mod keys;
 mod recovery;
+mod replica;
 mod report;
 mod retention;
 
@@ -722,6 +724,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
         recovery::calls(),
         report::calls(),
         floors::calls(),
+        leadership::calls(),
+        replica::calls(),
     ]
     .concat()
 }
@@ -767,6 +771,7 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
         health::others(),
         recovery::others(),
         floors::others(),
+        replica::others(),
     ]
     .concat()
     {

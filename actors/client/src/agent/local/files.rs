@@ -19,7 +19,7 @@ use protocol::{
     failure::Failure,
     ids::{ChunkId, SnapshotId},
     limits,
-    local::files::{Chunks, FileRequest, OwnExcerpt, SnapshotList, Source},
+    local::files::{Chunks, FileRequest, KnownSnapshots, OwnExcerpt, SnapshotList, Source},
 };
 use repo::{Kind, LocalUser, RepoError, View};
 use tokio::sync::Semaphore;
@@ -74,7 +74,7 @@ impl OwnFiles {
         }
         // The semaphore is never closed, and serves its waiters in order.
         let _turn = self.turns.acquire().await;
-        let is_listing = request == FileRequest::Snapshots;
+        let is_listing = matches!(request, FileRequest::Snapshots | FileRequest::KnownSnapshots);
         let answered = Box::pin(self.read(user, request)).await;
         if is_listing || answered.is_err() {
             self.env.clock.sleep(ORCHESTRATOR_PAUSE).await;
@@ -84,11 +84,16 @@ impl OwnFiles {
 
     async fn read(&self, user: &LocalUser, request: FileRequest) -> Result<Vec<u8>, RepoError> {
         let catalog = self.catalog()?;
-        if matches!(request, FileRequest::Snapshots | FileRequest::Excerpt(_)) {
+        if matches!(request, FileRequest::Snapshots | FileRequest::KnownSnapshots | FileRequest::Excerpt(_)) {
             self.follow_clone_detection(&catalog).await?;
         }
         Ok(match request {
-            FileRequest::Snapshots => success(&list(&catalog).await?),
+            FileRequest::Snapshots => match list(&catalog).await? {
+                KnownSnapshots { list, isolation: None } => success(&list),
+                // A caller of this request could not warn its user.
+                _ => return Err(RepoError::new(Kind::Retry, "the orchestrator has no quorum")),
+            },
+            FileRequest::KnownSnapshots => success(&list(&catalog).await?),
             FileRequest::Excerpt(id) => success(&excerpt(&catalog, user, id).await?),
             FileRequest::Names { source, branch } => {
                 success(&user.names(&*view(&catalog, source).await?, branch).await?.names)
@@ -126,6 +131,7 @@ impl OwnFiles {
         }
         let client = Client::open(&self.env, Pace::Busy)?;
         client.link().try_for(ORCHESTRATOR_TIMEOUT);
+        client.link().accept_isolated();
         let catalog = Arc::new(Catalog::new(Box::new(client), Default::default(), self.env.clock.clone()));
         *open = Some(OpenCatalog { catalog: catalog.clone(), was_used: true });
         self.tasks.spawn(close_when_idle(self.env.clone(), self.open.clone()));
@@ -148,10 +154,12 @@ async fn close_when_idle(env: Env, open: Arc<Mutex<Option<OpenCatalog>>>) {
     }
 }
 
-async fn list(catalog: &Catalog) -> Result<SnapshotList, RepoError> {
-    let mut records = {
+async fn list(catalog: &Catalog) -> Result<KnownSnapshots, RepoError> {
+    let (mut records, isolation) = {
         let reader = catalog.reader().await?;
-        reader.snapshots().await?
+        let records = reader.snapshots().await?;
+        let unreplicated = reader.unlisted().into_iter().filter_map(|unlisted| unlisted.record);
+        (records, reader.is_isolated().then(|| unreplicated.collect()))
     };
     let is_read = |listed: &&ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
     let known: BTreeSet<SnapshotId> = catalog.snapshots().iter().filter(is_read).map(|it| it.record.id).collect();
@@ -168,7 +176,7 @@ async fn list(catalog: &Catalog) -> Result<SnapshotList, RepoError> {
         record.adopted.clear();
     }
     let of_clones = catalog.snapshots().iter().filter(|listed| !listed.is_own).map(|it| it.record.id).collect();
-    Ok(SnapshotList { records, of_clones })
+    Ok(KnownSnapshots { list: SnapshotList { records, of_clones }, isolation })
 }
 
 /// The snapshots as of the last listing. A user's mount or page outlives the catalog, so a new one is filled first.

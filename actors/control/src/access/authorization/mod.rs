@@ -163,6 +163,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::GetView(_)
         | Request::GetSecrets(_) => (matches!(standing, Client(_) | Guest(_) | Reader(_)), "enrolled clients"),
         Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
+        Request::ReadReplica(read) if matches!(standing, Client(_)) => return may(standing, &read.query.request()),
+        // The access of a guest or a reader may have ended in a log entry that the replica lacks.
+        Request::ReadReplica(_) => (false, "enrolled clients"),
         Request::GetEnrollmentSecret(_)
         | Request::Acknowledge(_)
         | Request::Watch(_)
@@ -229,7 +232,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::ListTenures(_)
         | Request::OrderPrune(_)
         | Request::Rotate(_) => (matches!(standing, Admin(_)), "admins"),
-        Request::PutEnrollmentSecret(_) => (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators"),
+        Request::PutEnrollmentSecret(_) | Request::Moved(_) => {
+            (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators")
+        }
         Request::Raft(_)
         | Request::Propose(_)
         | Request::ReadIndex(_)
@@ -237,7 +242,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Reconcile(_)
         | Request::Fetch(_)
         | Request::GetPromise(_)
-        | Request::Moved(_) => (matches!(standing, Orchestrator(_)), "orchestrators"),
+        | Request::GetAcknowledgements(_)
+        | Request::ProbeStorages(_)
+        | Request::TakeOver(_) => (matches!(standing, Orchestrator(_)), "orchestrators"),
     };
     if allowed {
         return Ok(());

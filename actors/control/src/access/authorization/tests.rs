@@ -126,7 +126,10 @@ fn table() -> Vec<(Request, &'static str)> {
         (Reconcile { probes: vec![] }.into(), "O"),
         (Fetch { hashes: vec![Hash([0; 32])] }.into(), "O"),
         (GetPromise { voter: 1 }.into(), "O"),
-        (Moved { to: "192.0.2.9:7300".into() }.into(), "O"),
+        (protocol::wire::GetAcknowledgements {}.into(), "O"),
+        (protocol::wire::ProbeStorages {}.into(), "O"),
+        (protocol::wire::TakeOver {}.into(), "O"),
+        (Moved { to: "192.0.2.9:7300".into() }.into(), "OA"),
         (BeginRebuild { charter: signed.head.clone() }.into(), "A"),
         (Import { from: 0, items: vec![] }.into(), "A"),
         (Inspect {}.into(), "OAVU"),
@@ -168,7 +171,16 @@ fn table() -> Vec<(Request, &'static str)> {
         (protocol::wire::FindByToken { proof: signed.head.clone(), after: 0 }.into(), "CS"),
         (protocol::wire::AdmitReader { admission: signed.head.clone() }.into(), "KS"),
         (get_report(), "AVU"),
+        (read_replica(list(None)), "C"),
+        (read_replica(list(Some(client(1)))), ""),
+        (read_replica(review(0, None)), "C"),
+        (read_replica(review(1, None)), ""),
+        (read_replica(review(0, Some(Vec::new()))), ""),
     ]
+}
+
+fn read_replica(request: Request) -> Request {
+    ReadReplica { query: ReplicaQuery::of(request).unwrap(), needs: None }.into()
 }
 
 fn get_report() -> Request {

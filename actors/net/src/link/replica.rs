@@ -1,0 +1,163 @@
+//! Reads that go on without a quorum, from the replica of an isolated orchestrator.
+//!
+//! Invariant: a link makes such reads only after [`Link::accept_isolated`]. Before it settles for an isolated
+//! orchestrator, it asks all others for an answer that a quorum confirms.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use protocol::{
+    failure::{Code, Failure},
+    ids::SnapshotId,
+    wire::{Call, ReadReplica, ReplicaAnswer, ReplicaData, ReplicaQuery},
+};
+
+use super::{CALL_TIMEOUT, Link, lock};
+use crate::Peer;
+
+/// The time allowed for another orchestrator's answer. It covers a dial, and that node's own wait for an election.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(7);
+/// The least time between two searches for a quorum, because each one waits for the orchestrators that are down.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A link's memory of these reads.
+#[derive(Default)]
+pub(super) struct ReplicaReads {
+    is_accepted: bool,
+    /// Whether the last page of snapshots came from an isolated orchestrator.
+    is_listing_isolated: bool,
+    /// The newest snapshot of the last listing. A view without it would make its data seem lost.
+    newest_listed: Option<SnapshotId>,
+    /// The monotonic time of the last search, unless a quorum has answered since.
+    searched_at: Option<Duration>,
+}
+
+impl ReplicaReads {
+    fn record(&mut self, answer: &ReplicaAnswer) {
+        let is_isolated = answer.isolated_at.is_some();
+        if !is_isolated {
+            self.searched_at = None;
+        }
+        match &answer.data {
+            ReplicaData::Snapshots(page) => {
+                self.is_listing_isolated = is_isolated;
+                self.newest_listed = page.items.last().map(|snapshot| snapshot.id);
+            }
+            ReplicaData::Review(_) => self.is_listing_isolated = is_isolated,
+            ReplicaData::View(_) | ReplicaData::Attests(_) => {}
+        }
+    }
+}
+
+impl Link {
+    /// Lets an orchestrator without a quorum answer the later calls that are a [`ReplicaQuery`]. Only an enrolled
+    /// client may do this, and it must tell its user when [`Link::is_listing_isolated`].
+    pub fn accept_isolated(&self) {
+        lock(&self.0.replica_reads).is_accepted = true;
+    }
+
+    /// Whether the last list of snapshots came from an orchestrator without a quorum, and so may lack the newest.
+    pub fn is_listing_isolated(&self) -> bool {
+        lock(&self.0.replica_reads).is_listing_isolated
+    }
+
+    /// The query to send in place of a call, if that needs no quorum on this link.
+    pub(super) fn replica_query<C: Call>(&self, call: &C) -> Option<ReplicaQuery> {
+        let is_accepted = lock(&self.0.replica_reads).is_accepted;
+        if is_accepted { ReplicaQuery::of(call.clone().into()) } else { None }
+    }
+
+    /// Makes the call that `query` stands for.
+    pub(super) async fn read_replica<C: Call>(&self, query: ReplicaQuery) -> Result<C::Reply, Failure> {
+        let answer = Box::pin(self.best_answer(query)).await?;
+        let unexpected = || Failure::corrupt("the orchestrator sent an unexpected reply to ReadReplica");
+        C::reply(answer.data.into_reply()).ok_or_else(unexpected)
+    }
+
+    async fn best_answer(&self, query: ReplicaQuery) -> Result<ReplicaAnswer, Failure> {
+        let newest_listed = lock(&self.0.replica_reads).newest_listed;
+        let needs = newest_listed.filter(|_| matches!(query, ReplicaQuery::View(_)));
+        let read = ReadReplica { query, needs };
+
+        let mut answer = self.exchange(|peer| ask(peer, read.clone())).await?;
+        if answer.isolated_at.is_some() && self.begin_search() {
+            answer = self.search(&read, answer).await?;
+        }
+        lock(&self.0.replica_reads).record(&answer);
+        Ok(answer)
+    }
+
+    /// Returns whether a search is due, and counts it as made.
+    fn begin_search(&self) -> bool {
+        let now = self.0.env.clock.monotonic();
+        let mut reads = lock(&self.0.replica_reads);
+        let is_due = reads.searched_at.is_none_or(|last| now >= last + SEARCH_INTERVAL);
+        if is_due {
+            reads.searched_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Asks the other orchestrators concurrently. Moves to one with a quorum, or else to the one that knows most.
+    async fn search(&self, read: &ReadReplica, mut best: ReplicaAnswer) -> Result<ReplicaAnswer, Failure> {
+        let current = self.0.current.lock().await.clone();
+        let mut others: Vec<String> = lock(&self.0.candidates).addresses().map(str::to_owned).collect();
+        others.retain(|other| current.as_ref().is_none_or(|current| current.address != *other));
+        let mut answers = FuturesUnordered::new();
+        for address in others {
+            answers.push(async move {
+                let answer = tokio::time::timeout(SEARCH_TIMEOUT, self.ask_at(&address, read)).await;
+                (address, answer)
+            });
+        }
+
+        let mut best_address = None;
+        while best.isolated_at.is_some()
+            && let Some((address, answer)) = answers.next().await
+        {
+            match answer {
+                Ok(Ok(answer)) if answer.isolated_at.is_none() || answer.isolated_at > best.isolated_at => {
+                    best = answer;
+                    best_address = Some(address);
+                }
+                // It knows of a revocation that the isolated orchestrator has missed. A retry must ask it again.
+                Ok(Err(failure)) if failure.code == Code::Denied => {
+                    lock(&self.0.replica_reads).searched_at = None;
+                    return Err(failure);
+                }
+                _ => {}
+            }
+        }
+        drop(answers);
+
+        if let Some(address) = best_address {
+            if let Some(current) = current {
+                self.leave(current).await;
+            }
+            lock(&self.0.candidates).worked(&address);
+        }
+        Ok(best)
+    }
+
+    async fn ask_at(&self, address: &str, read: &ReadReplica) -> Result<ReplicaAnswer, Failure> {
+        let (peer, _) = self.introduce(address).await?;
+        let answer = ask(peer.clone(), read.clone()).await;
+        peer.close();
+        answer
+    }
+}
+
+async fn ask(peer: Peer, read: ReadReplica) -> Result<ReplicaAnswer, Failure> {
+    match peer.call(read.clone(), CALL_TIMEOUT).await {
+        // Releases up to 0.4.0 do not know the call, and answer the original one only with a quorum.
+        Err(failure) if failure.code == Code::Invalid => {}
+        answer => return answer,
+    }
+    let data = match read.query {
+        ReplicaQuery::Snapshots(call) => ReplicaData::Snapshots(peer.call(call, CALL_TIMEOUT).await?),
+        ReplicaQuery::View(call) => ReplicaData::View(peer.call(call, CALL_TIMEOUT).await?),
+        ReplicaQuery::Attests(call) => ReplicaData::Attests(peer.call(call, CALL_TIMEOUT).await?),
+        ReplicaQuery::Review(call) => ReplicaData::Review(peer.call(call, CALL_TIMEOUT).await?),
+    };
+    Ok(ReplicaAnswer { isolated_at: None, data })
+}
