@@ -69,9 +69,9 @@ pub const TOKEN_USES_MAX: u32 = 100_000;
 pub const ROSTER_MAX: usize = 9;
 /// Orchestrator addresses that a token carries.
 pub const TOKEN_ADDRESSES_MAX: usize = 9;
-/// Addresses of one orchestrator that are tried: what the keyset names, what its
-/// configuration names, where the others see it, and the one that was given by hand.
-pub const ADDRESSES_PER_NODE_MAX: usize = 4;
+/// Addresses of one orchestrator that are kept and tried: the two at which it last proved its key, the three that it can
+/// announce, and the keyset's.
+pub const ADDRESSES_PER_NODE_MAX: usize = 6;
 /// Longest `host:port`, in bytes: a domain name has 253 at most.
 pub const ADDRESS_BYTES_MAX: usize = 253 + 6;
 /// Bytes of commands in one entry of the log, so that several fit in one frame of replication.

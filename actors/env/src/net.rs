@@ -18,6 +18,10 @@ pub trait Net: Send + Sync {
     fn runtime(&self) -> Arc<dyn Runtime>;
     /// The local source address of outgoing traffic, or `None` without a network. Behind NAT, peers see another.
     fn own_ip(&self) -> Option<IpAddr>;
+    /// The local source address of traffic to `destination`, or `None` without a route. It needs no default route.
+    fn source_ip(&self, _destination: SocketAddr) -> Option<IpAddr> {
+        self.own_ip()
+    }
     /// Whether this machine has a route to `address`. It only selects the wording of errors.
     fn has_route(&self, _address: SocketAddr) -> bool {
         true

@@ -159,11 +159,28 @@ impl Endpoint {
         self.quinn.accept().await
     }
 
-    /// The bound address, with the machine's own IP address in place of a wildcard.
-    pub fn own_address(&self) -> Option<SocketAddr> {
+    /// The address that `destination` would see without NAT: the bound one, with the local address of the route in
+    /// place of a wildcard. Without a destination, that is the default route.
+    pub fn own_address(&self, destination: Option<SocketAddr>) -> Option<SocketAddr> {
         let bound = self.address().ok()?;
-        let ip = if bound.ip().is_unspecified() { self.env.net.own_ip()? } else { bound.ip() };
-        Some(SocketAddr::new(ip, bound.port()))
+        if !bound.ip().is_unspecified() {
+            return Some(bound);
+        }
+        let ip = match destination {
+            Some(destination) => self.env.net.source_ip(destination)?,
+            None => self.env.net.own_ip()?,
+        };
+        (ip.is_ipv4() || bound.is_ipv6()).then(|| SocketAddr::new(ip, bound.port()))
+    }
+
+    /// Replaces an IPv4 socket with one for both families, if these addresses may need it. Call it before any dial.
+    pub fn extend_to(&self, addresses: &[String]) -> Result<(), Failure> {
+        let needed = crate::any_port(addresses);
+        if needed.is_ipv4() || self.address()?.is_ipv6() {
+            return Ok(());
+        }
+        let rebound = self.env.net.bind(needed).and_then(|socket| self.quinn.rebind_abstract(socket));
+        rebound.map_err(|error| Failure::internal(format!("cannot open a UDP socket: {error}")))
     }
 
     /// Dials `host:port`, or several of them with commas between, at the same time

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use actors_net::link::Remedy;
+use futures_util::future::join_all;
 use protocol::{
     failure::{Code, Failure},
-    record::{Orchestrator, Record, SignedRecord, Subject},
+    record::{Orchestrator, Record, SignedRecord, Subject, is_address},
     wire,
 };
 
@@ -17,8 +18,8 @@ pub(super) const REMEDY: Remedy = Remedy {
            lost, run `nuthatch cluster rebuild`",
     read_saved: |_| None,
 };
-/// The time that isolated orchestrators may take to publish their address records.
-const WORD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that orchestrators may take to connect. An older one needs ten seconds to publish its address record.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Operator {
     /// The orchestrators of a keyset, each with the addresses at which it is reached.
@@ -32,40 +33,80 @@ impl Operator {
         let mut set = self.trust().records();
         set.insert_all(said.into_iter().chain([keyset.clone()]));
         self.link.learn(&set)?;
-        self.offline.write(|offline| offline.roster = set.roster());
-        Ok(set.roster())
+        let roster = self.link.roster();
+        self.offline.write(|offline| offline.roster = roster.clone());
+        Ok(roster)
     }
 
     /// Finds orchestrators at new addresses, remembers them and introduces them to each other. They discover the rest
-    /// through the storage.
+    /// through the storage. Fails if an address has no orchestrator, or if they do not connect.
     pub async fn reconnect(&self, addresses: &[String]) -> Result<Vec<Orchestrator>, Failure> {
+        self.endpoint.extend_to(addresses)?;
         let probes = addresses.iter().map(|address| self.link.find(address));
-        let found: Vec<Orchestrator> =
-            futures_util::future::join_all(probes).await.into_iter().collect::<Result<_, _>>()?;
-        if found.len() > 1 {
-            self.introduce(&found).await;
+        let found: Vec<Orchestrator> = join_all(probes).await.into_iter().collect::<Result<_, _>>()?;
+        if found.iter().any(|node| node.key != found[0].key) {
+            self.connect(&found).await?;
         }
         Ok(found)
     }
 
-    /// Exchanges the address records of these orchestrators among them.
-    async fn introduce(&self, nodes: &[Orchestrator]) {
-        let give_up = self.env.clock.monotonic() + WORD_TIMEOUT;
+    /// Introduces orchestrators to each other until none of them is isolated.
+    async fn connect(&self, nodes: &[Orchestrator]) -> Result<(), Failure> {
+        let give_up = self.env.clock.monotonic() + CONNECT_TIMEOUT;
         loop {
-            let ask = |node: &Orchestrator| {
-                let subjects = vec![Subject::Address(node.id())];
-                let node = node.clone();
-                async move { self.ask(&node, wire::GetRecords::about(subjects)).await }
-            };
-            let said = futures_util::future::join_all(nodes.iter().map(ask)).await;
-            let records: Vec<SignedRecord> = said.into_iter().flatten().flat_map(|page| page.items).collect();
-            // An isolated orchestrator publishes its address shortly.
-            if records.len() >= nodes.len() || self.env.clock.monotonic() >= give_up {
-                let submit_to = |node| self.ask(node, wire::Submit { records: records.clone() });
-                futures_util::future::join_all(nodes.iter().map(submit_to)).await;
-                return;
+            self.introduce(nodes).await;
+            let checks = join_all(nodes.iter().map(|node| self.is_connected(node, nodes))).await;
+            let isolated = nodes.iter().zip(checks).filter(|(_, is_connected)| !is_connected);
+            let isolated: Vec<String> =
+                isolated.map(|(node, _)| format!("{} at {}", node.name, node.address)).collect();
+            if isolated.is_empty() {
+                return Ok(());
+            }
+            if self.env.clock.monotonic() >= give_up {
+                return Err(Failure::retry(format!(
+                    "this machine has saved the addresses, but these orchestrators do not reach the others: {}. Check \
+                     that UDP passes between those addresses, or give the ones at which they reach each other",
+                    isolated.join(", ")
+                )));
             }
             self.env.clock.sleep(PAUSE).await;
         }
+    }
+
+    /// Whether `node` reaches a majority of the roster, or all of `nodes`.
+    async fn is_connected(&self, node: &Orchestrator, nodes: &[Orchestrator]) -> bool {
+        let status = match self.ask(node, wire::Status {}).await {
+            Ok(status) => status,
+            // A person who may not see the status only needs the addresses saved.
+            Err(failure) => return failure.code == Code::Denied,
+        };
+        let alive: Vec<_> = status.peers.iter().filter(|peer| peer.alive).map(|peer| peer.node).collect();
+        2 * alive.len() > status.peers.len() || nodes.iter().all(|other| alive.contains(&other.id()))
+    }
+
+    /// Tells each orchestrator the address at which it has answered, and passes the address records that they then
+    /// sign to all of them. Failures are ignored, because the caller checks the effect.
+    pub(super) async fn introduce(&self, nodes: &[Orchestrator]) {
+        let answers = join_all(nodes.iter().map(|node| self.address_record(node))).await;
+        let records: Vec<SignedRecord> = answers.into_iter().flatten().flatten().collect();
+        if !records.is_empty() {
+            join_all(nodes.iter().map(|node| self.ask(node, wire::Submit { records: records.clone() }))).await;
+        }
+    }
+
+    async fn address_record(&self, node: &Orchestrator) -> Result<Option<SignedRecord>, Failure> {
+        // Orchestrators do not dial public addresses.
+        if is_address(&node.address) {
+            // An older orchestrator refuses this, and announces its local address instead.
+            let _ = self.ask(node, wire::Moved { to: node.address.clone() }).await;
+        }
+        let subject = Subject::Address(node.id());
+        let page = self.ask(node, wire::GetRecords::about(vec![subject])).await?;
+        // One foreign record would make the others refuse the whole submission.
+        let is_own = |signed: &SignedRecord| {
+            let record = Record::open(signed.clone(), &self.cluster);
+            record.is_ok_and(|record| record.subject() == subject && *record.author() == node.key)
+        };
+        Ok(page.items.into_iter().find(is_own))
     }
 }

@@ -49,6 +49,8 @@ impl Operator {
         }
         self.link.require_cluster_version(&*self.env.clock, cluster_version::RECOVERY, "a recovery token").await?;
 
+        // Update the addresses that the token carries.
+        self.located(&self.keyset_record().await?).await?;
         let token = RecoveryToken(self.trust().token(self.env.rng.array()));
         let recovery = RecoveryTerms {
             client: enrollment.client,

@@ -4,11 +4,13 @@
 //! majority shows.
 
 use actors_net::{AGENT, Pace};
+use control::network::addresses;
+use futures_util::future::join_all;
 use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
     ids::{Hash, PublicKey},
-    record::{Admin, Payload, Record, StorageFlag, Version},
+    record::{Admin, Orchestrator, Payload, Record, StorageFlag, Version},
     replicated::cluster_version,
     wire,
 };
@@ -83,24 +85,26 @@ impl Operator {
 
     /// Makes this operator an admin, who need not be one to do so.
     pub async fn regain(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
-        let newest = self.keyset_of_most().await?;
+        let (newest, reached) = self.keyset_of_most().await?;
         self.check_root(root)?;
         let admin = Admin::new(name, self.key());
         let mut keyset = keyset_of(&newest)?;
-        if keyset.admins.iter().all(|known| known.key != admin.key) {
+        let record = if keyset.admins.iter().all(|known| known.key != admin.key) {
             super::admins::check_newcomer(&keyset, &admin)?;
             keyset.admins.push(admin.clone());
             keyset.founds = false;
-            let record =
-                Record::sign(root, self.cluster, Version::first(newest.version().keyset + 1), Payload::Keyset(keyset));
-            // An orchestrator takes a newer keyset from anybody.
-            let adopt =
-                wire::Adopt { keyset: record.signed().clone(), root: self.trust().root, proof: Hash::default() };
-            self.call(adopt).await?;
-            self.spread(&record).await?;
+            Record::sign(root, self.cluster, Version::first(newest.version().keyset + 1), Payload::Keyset(keyset))
         } else {
-            self.spread(&newest).await?;
-        }
+            newest
+        };
+
+        // An orchestrator takes a newer keyset from anybody.
+        let adopt = wire::Adopt { keyset: record.signed().clone(), root: self.trust().root, proof: Hash::default() };
+        self.call(adopt.clone()).await?;
+        // They may have moved and lost each other, and only an admin can introduce them. `spread` checks the result.
+        join_all(reached.iter().map(|node| self.ask(node, adopt.clone()))).await;
+        self.introduce(&reached).await;
+        self.spread(&record).await?;
         self.add_admin(admin, root).await
     }
 
@@ -119,29 +123,39 @@ impl Operator {
         self.link.learn_keyset(keyset.signed().clone())
     }
 
-    /// The newest keyset in the orchestrators' `Hello` replies. A majority must answer.
-    async fn keyset_of_most(&self) -> Result<Record, Failure> {
-        // From the first that answers the link learns where the others are.
+    /// The newest keyset in the orchestrators' `Hello` replies, and its members that replied, each with the address at
+    /// which it did. They must be a majority.
+    async fn keyset_of_most(&self) -> Result<(Record, Vec<Orchestrator>), Failure> {
+        // The first connection gives the link a roster, and the owner of each address that it was given.
         let hello = || wire::Hello { agent: AGENT.into() };
         self.call(hello()).await?;
-        let trust = self.trust();
-        let mut records = self.trust().records();
-        let asked = trust.addresses.iter().map(|address| async move {
-            let peer = self.endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
+        let asked = self.link.roster().into_iter().map(|node| async move {
+            let all = addresses::with_public(&node);
+            let peer = self.endpoint.dial(&all, Some(node.key), Pace::Busy, TIMEOUT).await.ok()?;
             let shown = peer.call(hello(), TIMEOUT).await;
             peer.close();
-            Some((*peer.key(), Record::open(shown.ok()?.keyset?, &self.cluster).ok()?))
+            let shown = Record::open(shown.ok()?.keyset?, &self.cluster).ok()?;
+            Some((Orchestrator { address: peer.address().to_owned(), ..node }, shown))
         });
-        let (keys, shown): (Vec<_>, Vec<_>) = futures_util::future::join_all(asked).await.into_iter().flatten().unzip();
+        let (mut reached, shown): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().flatten().unzip();
+        let mut records = self.trust().records();
         records.insert_all(shown);
-        let roster = records.roster();
-        let answered = roster.iter().filter(|node| keys.contains(&node.key)).count();
-        match records.keyset_record().filter(|_| 2 * answered > roster.len()) {
-            Some(newest) => self.link.learn_keyset(newest.signed().clone()).map(|()| newest.clone()),
-            None => Err(Failure::retry(format!(
-                "only {answered} of {} orchestrators respond, which is not a quorum",
-                roster.len()
-            ))),
+        let newest = records.keyset_record().ok_or_else(|| Failure::retry("no orchestrator sent a valid keyset"))?;
+        self.link.learn_keyset(newest.signed().clone())?;
+
+        let roster = self.link.roster();
+        reached.retain(|node| roster.iter().any(|member| member.key == node.key));
+        if 2 * reached.len() > roster.len() {
+            return Ok((newest.clone(), reached));
         }
+        let silent = roster.iter().filter(|member| reached.iter().all(|node| node.key != member.key));
+        let silent: Vec<String> = silent.map(|member| format!("{} at {}", member.name, member.address)).collect();
+        Err(Failure::retry(format!(
+            "only {} of {} orchestrators respond, which is not a quorum: start {}, or add --orchestrator HOST:PORT for \
+             each one that has moved",
+            reached.len(),
+            roster.len(),
+            silent.join(" or ")
+        )))
     }
 }

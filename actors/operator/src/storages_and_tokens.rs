@@ -102,9 +102,11 @@ impl Operator {
 
     /// Creates a token. The orchestrators store its terms and enrollment secret, but never the token itself.
     pub async fn add_token(&self, new: NewToken, secrets: &Welcome) -> Result<Token, Failure> {
+        // This comes first, because it updates the addresses that the token carries.
+        let roster = self.roster().await?;
         let token = self.trust().token(self.env.rng.array());
         let release: [u8; 32] = self.env.rng.array();
-        let shown = match self.known_to_most(&self.roster().await?, vec![Subject::Policies]).await {
+        let shown = match self.known_to_most(&roster, vec![Subject::Policies]).await {
             Ok(shown) => shown,
             // A token can be made where no majority answers.
             Err(_) => self.records(vec![Subject::Policies]).await?,

@@ -1,13 +1,14 @@
 //! Announces this orchestrator's address to the other orchestrators and the clients.
 //!
-//! Invariant: an observed address is announced only if most peers report it or this node has verified it itself.
+//! Invariant: a reported address is announced only if most peers report it, this node has verified it itself, or an
+//! admin reports it while no peer is reachable.
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use control::network::addresses;
+use control::network::addresses::{self, OwnAddress};
 use protocol::{
     failure::Failure,
     ids::NodeId,
@@ -32,23 +33,47 @@ impl Address {
         Self { named, sightings: Arc::default() }
     }
 
-    /// Records where a peer reaches this node. Returns whether most of the `others` agree.
-    pub fn note(&self, by: NodeId, at: &str, others: usize) -> bool {
+    /// Records where a peer reaches this node, and returns the reports of all peers.
+    fn note(&self, by: NodeId, at: &str) -> BTreeMap<NodeId, String> {
         let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
         sightings.insert(by, at.to_owned());
-        addresses::is_agreed(&sightings, at, others)
+        sightings.clone()
     }
 }
 
+/// Handles a peer's report that it has reached this node at `at`.
+pub async fn take_peer_report(context: &Context, by: NodeId, at: &str) -> Result<(), Failure> {
+    let sightings = context.address.note(by, at);
+    if addresses::is_agreed(&sightings, at, context.peers.others().len()) {
+        announce_address(context, Some(OwnAddress::Proved(at))).await?;
+    } else if context.peers.is_there(at, context.identity.key()).await {
+        // This proves little, since the node also reaches itself at a loopback address.
+        announce_address(context, Some(addresses::minority_report(&sightings, at))).await?;
+    }
+    Ok(())
+}
+
+/// Handles an admin's report that it has reached this node at `at`. The admin may be on another network than the peers,
+/// so the report counts only while there is no peer to ask.
+pub async fn take_admin_report(context: &Context, at: &str) -> Result<(), Failure> {
+    let roster = context.records.set().read().roster();
+    let own = roster.iter().find(|node| node.id() == context.me);
+    let is_listed = own.is_some_and(|own| addresses::each(&own.address).any(|listed| listed == at));
+    if !is_listed && context.peers.is_alone() {
+        announce_address(context, Some(OwnAddress::Proved(at))).await?;
+    }
+    Ok(())
+}
+
 /// Signs and distributes a new address record if this node's address has changed.
-pub async fn announce_address(context: &Context, seen: Option<&str>) -> Result<(), Failure> {
+pub async fn announce_address(context: &Context, learned: Option<OwnAddress<'_>>) -> Result<(), Failure> {
     let record = {
         let records = context.records.set().read();
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };
         let own = keyset.orchestrators.iter().find(|node| node.id() == context.me);
         let Some(own) = own else { return Ok(()) };
         let Some(news) =
-            addresses::announcement(own, records.address(&context.me), context.address.named.as_deref(), seen)
+            addresses::announcement(own, records.address(&context.me), context.address.named.as_deref(), learned)
         else {
             return Ok(());
         };

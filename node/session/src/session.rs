@@ -171,9 +171,8 @@ impl OperatorSession {
     pub async fn disconnect(&self) -> Result<(), CliError> {
         let learnt = self.operator.trust();
         let kept = self.home.admin().and_then(|(_, cluster)| {
-            let known = cluster.trust()?;
-            let new = learnt.keyset_floor >= known.keyset_floor && learnt != known;
-            if new { self.home.save_cluster(&cluster.name, &learnt) } else { Ok(()) }
+            let mut known = cluster.trust()?;
+            if known.learn(learnt) { self.home.save_cluster(&cluster.name, &known) } else { Ok(()) }
         });
         self.operator.close().await;
         Ok(kept?)

@@ -64,6 +64,24 @@ pub struct NodeAddress {
     pub more: Extensions,
 }
 
+impl NodeAddress {
+    /// The extension with the earlier address. A program that skips it does not try that address.
+    const EARLIER: u32 = 2;
+
+    /// An address that was observed before `seen`. It is kept while no majority has confirmed `seen`.
+    pub fn earlier(&self) -> Option<String> {
+        self.more.read("address", Self::EARLIER).ok().flatten()
+    }
+
+    /// Sets or clears the earlier address.
+    pub fn set_earlier(&mut self, address: Option<&str>) {
+        match address {
+            Some(address) => self.more.set(Self::EARLIER, &address),
+            None => self.more.remove(Self::EARLIER),
+        }
+    }
+}
+
 impl Keyset {
     /// The extension with the release key. A program that skips it installs no releases.
     const RELEASE_KEY: u32 = 2;

@@ -3,7 +3,7 @@
 //! A client does not race, so that a fleet stays spread evenly. Neither does a failover, which would otherwise return
 //! to a nearby orchestrator that has just failed a call.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use protocol::{failure::Failure, record::Orchestrator};
 
@@ -14,13 +14,18 @@ use crate::{Peer, endpoint::first_of};
 const HEAD_START: Duration = Duration::from_millis(50);
 
 impl Link {
+    /// Makes a client's first dial race too, for a list in which most addresses may be out of date.
+    pub fn race_first_dial(&self) {
+        self.0.races.store(true, Relaxed);
+    }
+
     /// Connects to `chosen` or to another orchestrator, and returns the address. A failure is that of `chosen`.
     pub(super) async fn introduce_any(&self, chosen: &str) -> Result<(String, Peer, Orchestrator), Failure> {
         let introduce = |address: String| async move {
             let (peer, orchestrator) = self.introduce(&address).await?;
             Ok::<_, Failure>((address, peer, orchestrator))
         };
-        if !self.0.endpoint.is_persons || lock(&self.0.report).ever {
+        if !self.0.races.load(Relaxed) || lock(&self.0.report).ever {
             return introduce(chosen.to_owned()).await;
         }
         let mut others = self.trust().addresses;

@@ -6,17 +6,19 @@
 mod cluster_version;
 mod first_dial;
 mod reachability;
+mod replica;
 mod roster;
 mod route;
 mod trust;
 
 use std::{
     convert::Infallible,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 
 use control::network::{
+    address_book::AddressBook,
     addresses,
     failover::{Candidates, Next},
 };
@@ -25,7 +27,7 @@ use probe::{Limit, Point};
 use protocol::{
     backoff::Backoff,
     failure::{Code, Failure},
-    ids::{ClusterId, PublicKey},
+    ids::ClusterId,
     limits,
     record::Orchestrator,
     replicated::Enrollment,
@@ -94,11 +96,15 @@ struct Inner {
     /// Locked while connecting, so that concurrent callers share one dial.
     current: tokio::sync::Mutex<Option<Connected>>,
     report: Mutex<Accounts>,
-    /// The key and address of the orchestrator that answered last.
-    reached: Mutex<Option<(PublicKey, String)>>,
+    /// Locked before `trust` and `candidates`, and for the whole of each change to their addresses.
+    book: Mutex<AddressBook>,
     remedy: Remedy,
-    /// The addresses last seen on disk.
-    saved_addresses: Mutex<Vec<String>>,
+    /// The addresses that the link began with, until its first connection has tried them.
+    given: Mutex<Vec<String>>,
+    /// Whether the first dial goes to all orchestrators.
+    races: AtomicBool,
+    /// The state of reads that need no quorum.
+    replica_reads: Mutex<replica::ReplicaReads>,
     /// An additional cap on each call's retry budget.
     tries_for: Mutex<Duration>,
     /// Looks for a better route while a fallback is in use.
@@ -125,16 +131,18 @@ impl Link {
         let candidates = Candidates::new(&trust.addresses, u64::from_le_bytes(env.rng.array()));
         Self(Arc::new(Inner {
             env: env.clone(),
+            races: AtomicBool::new(endpoint.is_persons),
             endpoint,
             pace,
             cluster: trust.cluster(),
-            saved_addresses: Mutex::new(trust.addresses.clone()),
+            given: Mutex::new(trust.addresses.clone()),
             tries_for: Mutex::new(Duration::MAX),
             trust: Mutex::new(trust),
             candidates: Mutex::new(candidates),
             current: tokio::sync::Mutex::new(None),
             report: Mutex::default(),
-            reached: Mutex::default(),
+            book: Mutex::default(),
+            replica_reads: Mutex::default(),
             returning: Tasks::new(),
             remedy,
         }))
@@ -147,6 +155,9 @@ impl Link {
 
     /// Calls an orchestrator, and others if it does not answer.
     pub async fn call<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
+        if let Some(query) = self.replica_query(&call) {
+            return self.read_replica::<C>(query).await;
+        }
         self.exchange(|peer| {
             let call = call.clone();
             async move { peer.call(call, CALL_TIMEOUT).await }
@@ -353,6 +364,7 @@ impl Link {
         let address = self.next_address().await?;
         match Box::pin(self.introduce_any(&address)).await {
             Ok((address, peer, orchestrator)) => {
+                Box::pin(self.try_given_addresses()).await;
                 // The keyset that it sent may have changed its entry in `candidates`.
                 let is_its = |known: &&String| addresses::each(known).any(|one| one == peer.address());
                 let address = lock(&self.0.trust).addresses.iter().find(is_its).cloned().unwrap_or(address);
@@ -426,13 +438,16 @@ impl Link {
         let orchestrator = orchestrator.cloned().ok_or_else(|| {
             Failure::retry(format!("the node at {address} is not an orchestrator of this cluster and is ignored"))
         })?;
-        *lock(&self.0.reached) = Some((*peer.key(), address.to_owned()));
-        self.note_keyset(&keyset);
+        self.update_addresses(|book| {
+            book.note_keyset(&keyset.orchestrators);
+            book.note_proof(peer.key(), address);
+        });
         Ok((peer, Orchestrator { address: address.to_owned(), ..orchestrator }))
     }
 
     /// Verifies that an orchestrator is at `address`, and remembers the address.
     pub async fn find(&self, address: &str) -> Result<Orchestrator, Failure> {
+        self.0.endpoint.extend_to(&[address.to_owned()])?;
         let (peer, orchestrator) = self.0.endpoint.despite_slow_dns(address, || self.introduce(address)).await?;
         peer.close();
         Ok(orchestrator)

@@ -1,43 +1,65 @@
-//! Updates a link's list of orchestrators and their addresses from verified records.
+//! Updates a link's list of orchestrators and their addresses from verified records and handshakes.
 //!
 //! Invariant: a keyset is accepted only if the root signed it and it is no older than any seen before.
 
-use control::{RecordSet, network::addresses};
+use control::{
+    RecordSet,
+    network::address_book::{self, AddressBook},
+};
+use futures_util::future::join_all;
 use protocol::{
     failure::Failure,
     record::{Keyset, Orchestrator, Payload, Record, SignedRecord},
 };
 
-use super::{Link, Trust, lock};
+use super::{Link, lock};
+use crate::Peer;
 
 impl Link {
-    /// Replaces the orchestrator addresses.
-    pub fn set_addresses(&self, addresses: Vec<String>) {
-        lock(&self.0.candidates).replace(&addresses);
-        lock(&self.0.trust).addresses = addresses;
+    /// The orchestrators of the newest keyset, each with all its known addresses. Empty until one has answered.
+    pub fn roster(&self) -> Vec<Orchestrator> {
+        let book = lock(&self.0.book);
+        book.roster(&self.trust().addresses)
     }
 
-    /// Picks up addresses that another command has saved meanwhile, since this process may wait for hours.
+    /// Remembers the address of an orchestrator that the caller has dialed itself.
+    pub fn note_reached(&self, peer: &Peer) {
+        self.update_addresses(|book| book.note_proof(peer.key(), peer.address()));
+    }
+
+    /// Finds the owners of the initial addresses that the first keyset does not list, which would otherwise be lost.
+    pub(super) async fn try_given_addresses(&self) {
+        let given = lock(&self.0.given).clone();
+        let unlisted = address_book::unlisted(&given, &self.trust().addresses);
+        let probes = unlisted.iter().map(|address| async move {
+            match self.introduce(address).await {
+                Ok((peer, _)) => peer.close(),
+                Err(failure) => tracing::debug!(%address, %failure, "dropping an address without an orchestrator"),
+            }
+        });
+        join_all(probes).await;
+        lock(&self.0.given).clear();
+    }
+
+    /// Adds the addresses that another command has saved meanwhile, since this process may wait for hours.
     pub(super) fn reload_addresses(&self) {
-        let saved_trust = (self.0.remedy.read_saved)(&*self.0.env.disk);
-        let Some(Trust { addresses, .. }) =
-            saved_trust.filter(|saved_trust| saved_trust.keyset_floor >= self.trust().keyset_floor)
-        else {
+        let Some(saved) = (self.0.remedy.read_saved)(&*self.0.env.disk) else { return };
+        let _book = lock(&self.0.book);
+        let own = self.trust();
+        if saved.root != own.root {
             return;
-        };
-        if self.note_saved(&addresses) {
-            self.set_addresses(addresses);
         }
-    }
-
-    /// Records the addresses that are saved on disk. Returns whether they changed.
-    pub fn note_saved(&self, addresses: &[String]) -> bool {
-        std::mem::replace(&mut *lock(&self.0.saved_addresses), addresses.to_vec()) != addresses
+        self.set_addresses(if saved.keyset_floor > own.keyset_floor {
+            address_book::merge(&saved.addresses, &own.addresses)
+        } else {
+            address_book::merge(&own.addresses, &saved.addresses)
+        });
     }
 
     /// Verifies and applies a keyset that the caller obtained elsewhere.
     pub fn learn_keyset(&self, keyset: SignedRecord) -> Result<(), Failure> {
-        self.note_keyset(&self.verify_keyset(keyset)?);
+        let keyset = self.verify_keyset(keyset)?;
+        self.update_addresses(|book| book.note_keyset(&keyset.orchestrators));
         Ok(())
     }
 
@@ -45,22 +67,20 @@ impl Link {
     pub fn learn(&self, records: &RecordSet) -> Result<(), Failure> {
         let Some(keyset) = records.keyset_record() else { return Ok(()) };
         self.verify_keyset_record(keyset)?;
-        self.note_roster(&records.roster());
+        self.update_addresses(|book| book.note_records(records));
         Ok(())
     }
 
-    pub(super) fn note_keyset(&self, keyset: &Keyset) {
-        self.note_roster(&addresses::keep_known(&keyset.orchestrators, &self.trust().addresses));
+    /// Changes the address book, and applies it to the addresses in use.
+    pub(super) fn update_addresses(&self, change: impl FnOnce(&mut AddressBook)) {
+        let mut book = lock(&self.0.book);
+        change(&mut book);
+        self.set_addresses(book.entries(&self.trust().addresses));
     }
 
-    /// Remembers where the orchestrators are.
-    fn note_roster(&self, roster: &[Orchestrator]) {
-        let reached = lock(&self.0.reached).clone();
-        let reached = reached.as_ref().map(|(key, at)| (key, at.as_str()));
-        let addresses = addresses::of_roster(roster, reached);
-        if addresses != lock(&self.0.trust).addresses {
-            self.set_addresses(addresses);
-        }
+    fn set_addresses(&self, addresses: Vec<String>) {
+        lock(&self.0.candidates).replace(&addresses);
+        lock(&self.0.trust).addresses = addresses;
     }
 
     /// Checks a keyset, and remembers its number.

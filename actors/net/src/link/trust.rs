@@ -1,6 +1,6 @@
 //! The trust anchors and known orchestrator addresses of a client, operator or guest.
 
-use control::RecordSet;
+use control::{RecordSet, network::address_book};
 use protocol::{
     ids::{ClusterId, PublicKey},
     token::Token,
@@ -16,7 +16,7 @@ pub struct Trust {
     pub later_root: Option<PublicKey>,
     /// The lowest acceptable keyset number.
     pub keyset_floor: u64,
-    /// One entry per orchestrator, in the format of `control::network::addresses`.
+    /// One entry per orchestrator, in the format of `control::network::address_book`.
     pub addresses: Vec<String>,
 }
 
@@ -36,6 +36,17 @@ impl Trust {
         let mut token = Token::new(secret, self.root, self.keyset_floor, self.addresses.clone());
         token.later_root = self.later_root;
         token
+    }
+
+    /// Adopts a link's trust anchors, unless a newer keyset is known. Addresses that another process has saved for the
+    /// same orchestrators are kept. Returns whether anything changed.
+    pub fn learn(&mut self, learned: Self) -> bool {
+        let merged = Self { addresses: address_book::merge(&learned.addresses, &self.addresses), ..learned };
+        let is_new = merged.keyset_floor >= self.keyset_floor && merged != *self;
+        if is_new {
+            *self = merged;
+        }
+        is_new
     }
 
     /// The cluster's id.

@@ -101,9 +101,9 @@ impl Peers {
         !others.is_empty() && !others.iter().any(is_near)
     }
 
-    /// This node's address as seen locally.
-    pub fn own_address(&self) -> Option<SocketAddr> {
-        self.0.endpoint.own_address()
+    /// This node's local address on the route to `destination`, or on the default route.
+    pub fn own_address(&self, destination: Option<SocketAddr>) -> Option<SocketAddr> {
+        self.0.endpoint.own_address(destination)
     }
 
     /// Whether the node at `address` holds this key.

@@ -5,15 +5,17 @@
 //!
 //! Invariant: a record from the storage is trusted only by its signature, like any other.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use control::network::addresses::{self, OwnAddress};
 use env::{ObjectStore, store::StoreError};
+use futures_util::future::join_all;
 use protocol::{
     failure::Failure,
     format::address,
     ids::{Hash, NodeId, RepositoryId, Sha256},
-    record::{SignedRecord, Subject},
+    record::{SignedRecord, Subject, TunnelUrl},
 };
 
 use crate::{address::announce_address, context::Context, rounds};
@@ -57,7 +59,7 @@ impl Work {
         let should_search = self.alone >= ROUNDS_ALONE
             && (self.alone < ROUNDS_BETWEEN_LOOKUPS || self.alone.is_multiple_of(ROUNDS_BETWEEN_LOOKUPS));
         let own = if should_search { self.own_address().await } else { None };
-        announce_address(&self.context, own.as_deref()).await?;
+        announce_address(&self.context, own.as_deref().map(OwnAddress::Unconfirmed)).await?;
         self.store_address().await;
         if should_search {
             self.read_peer_addresses().await?;
@@ -67,19 +69,49 @@ impl Work {
 
     /// This node's local address, or its name in the keyset if that resolves to it.
     async fn own_address(&self) -> Option<String> {
-        let own = self.context.peers.own_address()?;
+        let own = self.local_address().await?;
         let named = {
             let records = self.context.records.set().read();
             let (_, keyset) = records.keyset()?;
             keyset.orchestrators.iter().find(|node| node.id() == self.context.me)?.address.clone()
         };
-        for address in control::network::addresses::each(&named) {
-            let led = tokio::time::timeout(TIMEOUT, self.context.env.net.resolve(address)).await;
-            if led.is_ok_and(|led| led.is_ok_and(|led| led.contains(&own))) {
+        for address in addresses::each(&named) {
+            if self.resolve(address).await.contains(&own) {
                 return Some(address.to_owned());
             }
         }
         Some(own.to_string())
+    }
+
+    /// The local address on the route to a peer's known address, on the default route, or on the route to a storage.
+    /// The last finds it on a network that has no default route and has changed its prefix.
+    async fn local_address(&self) -> Option<SocketAddr> {
+        let others = self.context.peers.others();
+        let peers: Vec<&str> = others.iter().flat_map(|other| addresses::each(&other.address)).collect();
+        let towards_peer = self.address_towards(&peers).await;
+        if let Some(own) = towards_peer.or_else(|| self.context.peers.own_address(None)) {
+            return Some(own);
+        }
+        let endpoints: Vec<TunnelUrl> = {
+            let records = self.context.records.set().read();
+            records.storages().filter_map(|storage| TunnelUrl::parse(&storage.endpoint)).collect()
+        };
+        let storages: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.authority.as_str()).collect();
+        self.address_towards(&storages).await
+    }
+
+    /// The local address on the route to the first of these destinations that has one, apart from loopback.
+    async fn address_towards(&self, destinations: &[&str]) -> Option<SocketAddr> {
+        let lookups: Vec<_> = destinations.iter().map(|destination| self.resolve(destination)).collect();
+        let resolved = join_all(lookups).await;
+        let own = resolved.into_iter().flatten().filter_map(|to| self.context.peers.own_address(Some(to)));
+        // IPv4 goes first, as in a dial.
+        own.filter(|own| !own.ip().is_loopback()).min_by_key(SocketAddr::is_ipv6)
+    }
+
+    async fn resolve(&self, address: &str) -> Vec<SocketAddr> {
+        let resolved = tokio::time::timeout(TIMEOUT, self.context.env.net.resolve(address)).await;
+        resolved.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     fn stores(&self) -> Vec<(RepositoryId, Arc<dyn ObjectStore>)> {

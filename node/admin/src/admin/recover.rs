@@ -36,7 +36,7 @@ pub struct Args {
     /// A copy of the file root.json from the operator's directory.
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
-    /// The address of an orchestrator. Can be repeated.
+    /// The address of an orchestrator. Can be repeated. If they have moved, name a majority of them.
     #[arg(long = "orchestrator", value_name = "HOST:PORT", required = true, value_parser = value_parsers::address_or_url)]
     orchestrators: Vec<String>,
     #[command(flatten)]

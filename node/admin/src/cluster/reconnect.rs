@@ -18,7 +18,7 @@ use serde::Serialize;
 /// other addresses.
 ///
 /// Orchestrators find each other through the storage. If the storage has moved too, give the new addresses of all
-/// orchestrators, and this command introduces them to each other.
+/// orchestrators, and this command introduces them to each other. It fails if they do not connect within 30 seconds.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Example:

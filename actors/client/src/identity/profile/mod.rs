@@ -186,11 +186,7 @@ impl Profile {
 
     /// Adopts a link's trust anchors, unless a newer keyset is known. Returns whether they changed.
     pub fn learn(&mut self, trust: Trust) -> bool {
-        let is_new = trust.keyset_floor >= self.trust.keyset_floor && trust != self.trust;
-        if is_new {
-            self.trust = trust;
-        }
-        is_new
+        self.trust.learn(trust)
     }
 
     /// Refuses versions of records that are older than one seen before.

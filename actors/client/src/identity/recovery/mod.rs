@@ -9,9 +9,13 @@ mod reader;
 
 use std::time::Duration;
 
-use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity};
-use control::network::addresses;
+use actors_net::{Endpoint, Link, Pace, Peer, Trust, any_port, identity::Identity};
+use control::network::{
+    address_book::{self, AddressBook},
+    addresses,
+};
 use env::Env;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use protocol::{
     crypto::sign,
     failure::{Code, Failure},
@@ -71,10 +75,11 @@ impl Recovery {
         let identity = Identity::of_client(env.rng.array(), env.rng.array());
         let endpoint = Endpoint::bind(env, &identity, any_port(&all), false)?;
         let give_up = env.clock.monotonic() + TIMEOUT;
-        let found = 'rounds: loop {
+        let found: Result<Self, Failure> = 'rounds: loop {
             let mut failures = Vec::new();
-            for address in &all {
-                match Self::ask(&endpoint, address, words, known.as_ref()).await {
+            let mut dials: FuturesUnordered<_> = all.iter().map(|address| dial(&endpoint, address)).collect();
+            while let Some(dialed) = dials.next().await {
+                match async { Self::ask(&dialed?, words, known.as_ref()).await }.await {
                     Ok(found) => break 'rounds Ok(found),
                     Err(failure) => failures.push(failure),
                 }
@@ -88,7 +93,12 @@ impl Recovery {
             env.clock.sleep(PAUSE).await;
         };
         endpoint.close().await;
-        found
+        let mut found = found?;
+        // The next link finds out whose the other addresses are.
+        let mut entries = address_book::merge(&found.trust.addresses, addresses);
+        entries.extend(address_book::unlisted(addresses, &entries));
+        found.trust.addresses = entries;
+        Ok(found)
     }
 
     /// Prepares a new kit for the client that is enrolled on this machine.
@@ -164,18 +174,17 @@ impl Recovery {
         }
     }
 
-    async fn ask(endpoint: &Endpoint, address: &str, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
+    async fn ask(peer: &Peer, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
-        let peer =
-            endpoint.despite_slow_dns(address, || endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT)).await?;
         let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
         let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_TIMEOUT).await;
         peer.close();
-        Self::of(words, *found?, address, known).map_err(|failure| Failure::retry(format!("{address}: {failure}")))
+        Self::of(words, *found?, peer, known)
+            .map_err(|failure| Failure::retry(format!("{}: {failure}", peer.address())))
     }
 
     /// Checks what an orchestrator has answered.
-    fn of(words: &KitWords, found: wire::Predecessor, address: &str, known: Option<&Trust>) -> Result<Self, Failure> {
+    fn of(words: &KitWords, found: wire::Predecessor, peer: &Peer, known: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
         let key = kit.ring_key(&KeyCertificate::open(&found.ring.key_certificate)?);
         let (key_certificate, mut ring) =
@@ -186,8 +195,10 @@ impl Recovery {
             trust.keyset_floor = number;
             trust.later_root = keyset.later_root();
         }
-        trust.addresses = vec![address.to_owned()];
-        trust.addresses.extend(addresses::of_roster(&configuration.records.roster(), None));
+        let mut book = AddressBook::default();
+        book.note_records(&configuration.records);
+        book.note_proof(peer.key(), peer.address());
+        trust.addresses = book.entries(&trust.addresses);
         let mut secrets = ring.welcome();
         configuration.add_generations(key_certificate.client, &kit.opener(), &mut secrets);
         ring.add_welcome(&secrets);
@@ -283,6 +294,10 @@ impl Recovery {
             done => done,
         }
     }
+}
+
+async fn dial(endpoint: &Endpoint, address: &str) -> Result<Peer, Failure> {
+    endpoint.despite_slow_dns(address, || endpoint.dial(address, None, Pace::Busy, DIAL_TIMEOUT)).await
 }
 
 /// Commits the profile's pending succession, if there is one.

@@ -66,6 +66,7 @@ impl TokenClient {
         let identity = Identity::of_client(env.rng.array(), env.rng.array());
         let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
         let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
+        link.race_first_dial();
         let found = Self::fetch(&link, token).await;
         link.close().await;
         found.map_err(explain)

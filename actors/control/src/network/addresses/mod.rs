@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use protocol::{
     codec::extensions::Extensions,
-    ids::{NodeId, PublicKey},
+    ids::NodeId,
     limits,
     record::{NodeAddress, Orchestrator, is_address},
 };
@@ -47,35 +47,16 @@ pub fn join<'a>(addresses: impl IntoIterator<Item = &'a str>) -> String {
     joined.join(",")
 }
 
+/// The valid addresses in an orchestrator's address record.
+pub fn announced(said: &NodeAddress) -> Vec<String> {
+    let all = [said.named.clone(), said.seen.clone(), said.earlier()];
+    all.into_iter().flatten().filter(|address| is_address(address)).collect()
+}
+
 /// An orchestrator's address list: those that it announced, followed by the keyset's.
 pub fn of(orchestrator: &Orchestrator, said: Option<&NodeAddress>) -> String {
-    let said = said.into_iter().flat_map(|said| said.named.iter().chain(&said.seen));
-    let said = said.map(String::as_str).filter(|address| is_address(address));
-    join(said.chain([orchestrator.address.as_str()]))
-}
-
-/// The address lists of a roster, including the address at which one member was just `reached`.
-pub fn of_roster(roster: &[Orchestrator], reached: Option<(&PublicKey, &str)>) -> Vec<String> {
-    let with = |node: &Orchestrator| {
-        let at = reached.filter(|(key, _)| **key == node.key).map(|(_, at)| at);
-        // Do not move a known address to the front, so that the list changes only when there is a new one.
-        // A public address from an earlier list is dropped, because the keyset may have replaced it.
-        let local = || each(&node.address).filter(|known| !is_public(known));
-        let public = node.public_address().map(|url| url.to_string());
-        let at = at.filter(|at| !local().any(|known| known == *at) && public.as_deref() != Some(*at));
-        with_public(&Orchestrator { address: join(at.into_iter().chain(local())), ..node.clone() })
-    };
-    roster.iter().map(with).collect()
-}
-
-/// Adds the `known` address lists to a roster that came from a keyset alone. A list is matched by its last entry, which
-/// is the keyset's address (see `of`).
-pub fn keep_known(roster: &[Orchestrator], known: &[String]) -> Vec<Orchestrator> {
-    let keep = |node: &Orchestrator| {
-        let more = known.iter().find(|known| each(known).last() == each(&node.address).last());
-        Orchestrator { address: more.cloned().unwrap_or_else(|| node.address.clone()), ..node.clone() }
-    };
-    roster.iter().map(keep).collect()
+    let announced = said.map(announced).unwrap_or_default();
+    join(announced.iter().chain([&orchestrator.address]).map(String::as_str))
 }
 
 /// Candidate addresses for an unreachable node that has connected from `from`. Its known ports are tried on that host
@@ -95,19 +76,49 @@ pub fn is_agreed(sightings: &BTreeMap<NodeId, String>, at: &str, others: usize) 
     sightings.values().filter(|seen| *seen == at).count() > others / 2
 }
 
+/// What an orchestrator concludes from a report of `at` that no majority shares, given all peers' `sightings`.
+pub fn minority_report<'a>(sightings: &'a BTreeMap<NodeId, String>, at: &'a str) -> OwnAddress<'a> {
+    match sightings.values().find(|seen| *seen != at) {
+        Some(other) => OwnAddress::Disputed(at, other),
+        None => OwnAddress::Unconfirmed(at),
+    }
+}
+
+/// An address that an orchestrator has learned for itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OwnAddress<'a> {
+    /// Most of its peers have reached it at this address, or an admin has while it had no peer.
+    Proved(&'a str),
+    /// Its local address, or one that a single peer reports. Others may not reach it there: it may be behind NAT, and
+    /// the peer may be compromised.
+    Unconfirmed(&'a str),
+    /// The addresses that two peers report. Either peer may be the honest one.
+    Disputed(&'a str, &'a str),
+}
+
 /// The address record that an orchestrator should announce, if it differs from its last one (`said`). `named` comes
-/// from its configuration, and `seen` is a newly observed address.
+/// from its configuration. An unconfirmed address is announced beside the last proved one.
 pub fn announcement(
     own: &Orchestrator,
     said: Option<&NodeAddress>,
     named: Option<&str>,
-    seen: Option<&str>,
+    learned: Option<OwnAddress<'_>>,
 ) -> Option<NodeAddress> {
+    let nothing = NodeAddress { node: own.id(), named: None, seen: None, more: Extensions::default() };
+    let said = said.unwrap_or(&nothing);
+    let said_earlier = said.earlier();
+    let (seen, earlier) = match learned {
+        None => (said.seen.as_deref(), said_earlier.as_deref()),
+        Some(OwnAddress::Proved(address)) => (Some(address), None),
+        Some(OwnAddress::Disputed(address, other)) => (Some(address), Some(other)),
+        Some(OwnAddress::Unconfirmed(address)) => (Some(address), said_earlier.as_deref().or(said.seen.as_deref())),
+    };
+
     let by_keyset = |address: &str| each(&own.address).any(|known| known == address);
     let named = named.filter(|address| !by_keyset(address));
-    let before = said.and_then(|said| said.seen.as_deref());
-    let seen = seen.or(before).filter(|address| !by_keyset(address) && Some(*address) != named);
-    let nothing = NodeAddress { node: own.id(), named: None, seen: None, more: Extensions::default() };
-    let news = NodeAddress { named: named.map(Into::into), seen: seen.map(Into::into), ..nothing.clone() };
-    (news != *said.unwrap_or(&nothing)).then_some(news)
+    let seen = seen.filter(|address| !by_keyset(address) && Some(*address) != named);
+    let earlier = earlier.filter(|address| Some(*address) != named && Some(*address) != seen);
+    let mut news = NodeAddress { named: named.map(Into::into), seen: seen.map(Into::into), ..nothing.clone() };
+    news.set_earlier(earlier);
+    (news != *said).then_some(news)
 }

@@ -1,4 +1,7 @@
-use super::*;
+use super::{
+    OwnAddress::{Proved, Unconfirmed},
+    *,
+};
 use crate::{
     RecordSet,
     testing::{ADMINS, ORCHESTRATORS, ROOT, cluster, key, keyset_of, record},
@@ -44,19 +47,6 @@ fn keyset_address_is_always_tried_and_invalid_ones_never() {
 }
 
 #[test]
-fn working_address_survives_a_roster_update() {
-    let roster = roster();
-    let plain: Vec<String> = roster.iter().map(|node| node.address.clone()).collect();
-    assert_eq!(of_roster(&roster, None), plain);
-    assert_eq!(of_roster(&roster, Some((&roster[1].key, &plain[1]))), plain, "nothing is new");
-    let found = of_roster(&roster, Some((&roster[1].key, NEW)));
-    assert_eq!(found, [plain[0].clone(), format!("{NEW},{}", plain[1]), plain[2].clone()]);
-    // Another orchestrator answers with only the keyset.
-    let kept = keep_known(&roster, &found);
-    assert_eq!(of_roster(&kept, Some((&roster[0].key, &plain[0]))), found);
-}
-
-#[test]
 fn one_that_moved_is_sought_where_it_calls_from() {
     let from: SocketAddr = "192.0.2.9:41000".parse().unwrap();
     assert_eq!(candidates_from(from, "one.example.org:7300,127.0.0.1:7300"), format!("{NEW},192.0.2.9:41000"));
@@ -80,13 +70,42 @@ fn address_is_announced_only_when_it_changes() {
     let own = &roster()[0];
     let at_home = own.address.as_str();
     assert_eq!(announcement(own, None, None, None), None);
-    assert_eq!(announcement(own, None, Some(at_home), Some(at_home)), None);
-    let moved = announcement(own, None, None, Some(NEW)).unwrap();
+    assert_eq!(announcement(own, None, Some(at_home), Some(Proved(at_home))), None);
+    let moved = announcement(own, None, None, Some(Proved(NEW))).unwrap();
     assert_eq!(moved, said(own, None, Some(NEW)));
-    assert_eq!(announcement(own, Some(&moved), None, Some(NEW)), None);
+    assert_eq!(announcement(own, Some(&moved), None, Some(Proved(NEW))), None);
     assert_eq!(announcement(own, Some(&moved), None, None), None, "nobody has seen it anew");
     let named = announcement(own, Some(&moved), Some("one.example.org:7300"), None).unwrap();
     assert_eq!(named, said(own, Some("one.example.org:7300"), Some(NEW)));
-    let back = announcement(own, Some(&named), None, Some(at_home)).unwrap();
+    let back = announcement(own, Some(&named), None, Some(Proved(at_home))).unwrap();
     assert_eq!(back, said(own, None, None));
+}
+
+#[test]
+fn unconfirmed_addresses_never_replace_a_proved_address() {
+    let own = &roster()[0];
+    let mut record = said(own, None, Some(NEW));
+    assert_eq!(announcement(own, Some(&record), None, Some(Unconfirmed(NEW))), None);
+    for guess in ["10.0.0.1:7300", "10.0.0.2:7300", "10.0.0.3:7300"] {
+        record = announcement(own, Some(&record), None, Some(Unconfirmed(guess))).unwrap();
+        assert_eq!(of(own, Some(&record)), format!("{guess},{NEW},{}", own.address));
+        assert_eq!(announcement(own, Some(&record), None, Some(Unconfirmed(guess))), None);
+        assert_eq!(announcement(own, Some(&record), None, None), None);
+    }
+    let at_home = announcement(own, Some(&record), None, Some(Unconfirmed(&own.address))).unwrap();
+    assert_eq!(of(own, Some(&at_home)), format!("{NEW},{}", own.address));
+    let proved = announcement(own, Some(&record), None, Some(Proved("192.0.2.10:7300")));
+    assert_eq!(proved, Some(said(own, None, Some("192.0.2.10:7300"))));
+}
+
+#[test]
+fn one_peer_cannot_displace_the_address_that_another_reports() {
+    let [own, honest, compromised] = &roster()[..] else { panic!("three orchestrators") };
+    let mut record = said(own, None, Some("192.0.2.1:7300"));
+    let mut sightings = BTreeMap::new();
+    for (peer, at) in [(honest, NEW), (compromised, "127.0.0.1:7300"), (compromised, "127.0.0.2:7300")] {
+        sightings.insert(peer.id(), at.to_owned());
+        record = announcement(own, Some(&record), None, Some(minority_report(&sightings, at))).unwrap();
+        assert!(announced(&record).contains(&NEW.to_owned()), "{record:?}");
+    }
 }

@@ -165,9 +165,10 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
     if args.rehearse {
         return rehearse(&remains, &trust, output).map(|()| exit);
     }
-    if trust.addresses.is_empty() {
-        check_lost(env, probe_seed, &Trust { addresses: remains.addresses(), ..trust.clone() }).await?;
-    }
+    // The storage may know of addresses that this directory has not learned.
+    let mut unchecked = remains.addresses();
+    unchecked.retain(|entry| !trust.addresses.contains(entry));
+    check_lost(env, probe_seed, &Trust { addresses: unchecked, ..trust.clone() }).await?;
     other_locations::refuse_stale(&remains)?;
     let plan = Plan::of(&remains, trust.keyset_floor);
     if !choose::decided(output, args.change.yes, &would(&remains, args), &plan) {

@@ -52,7 +52,7 @@ impl Sheet {
         let storage = client.storage().await;
         let earlier = client.profile().all().rev().skip(1).filter_map(MachineKeys::kit).collect();
         let known = client.link().trust().addresses;
-        let local = known.iter().filter_map(|all| addresses::each(all).find(|one| !addresses::is_public(one)));
+        let local = known.iter().flat_map(|all| addresses::each(all)).filter(|one| !addresses::is_public(one));
         let public = known.iter().filter_map(|all| addresses::each(all).find(|one| addresses::is_public(one)));
         let orchestrators = local.chain(public).map(str::to_owned).collect();
         Ok(Self { client: client.enrollment().clone(), kit, earlier, storage, orchestrators })
