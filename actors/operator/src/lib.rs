@@ -25,6 +25,7 @@ mod retention;
 mod root;
 mod roster;
 mod storages_and_tokens;
+mod survey;
 
 use std::time::Duration;
 
@@ -47,6 +48,7 @@ pub use rebuild::{OtherLocation, Rebuilt, Remains, Without, is_local, survivor};
 pub use recovery_tokens::NewRecoveryToken;
 pub use roster::{Changed, Roster};
 pub use storages_and_tokens::{Expect, NewToken, refuse_foreign, write_marker};
+pub use survey::Survey;
 
 /// The timeout for a call to one node.
 const TIMEOUT: Duration = Duration::from_secs(5);

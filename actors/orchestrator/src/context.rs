@@ -82,6 +82,8 @@ pub struct Context {
     pub unreached: Shared<Vec<String>>,
     /// The targets at which this node's weekly report does not arrive.
     pub unreported: Shared<Vec<String>>,
+    /// The targets of which a mail server rejects some recipients.
+    pub rejections: crate::delivery::Rejections,
     /// The space of the storages, the progress of backups, and the findings of the health checks.
     pub health: super::health::Observations,
     /// Pending entries for the audit trail.

@@ -13,6 +13,7 @@ pub mod consensus;
 pub(crate) mod context;
 mod copy;
 mod damage;
+mod delivery;
 mod enrollment_secrets;
 mod extents;
 mod gate;
@@ -21,6 +22,7 @@ mod health;
 pub(crate) mod index;
 mod jobs;
 mod marker_check;
+mod measured_store;
 mod metrics;
 mod prune;
 mod reads;
@@ -55,7 +57,7 @@ pub use self::gossip::read as read_gossip;
 pub use self::prune::mark;
 use self::{audit::Acts, context::Context, gate::Gate};
 pub use crate::consensus::disk_rollback::vouch;
-use crate::consensus::{Log, disk_rollback, disk_rollback::Verdict};
+use crate::consensus::{Log, disk_epoch, disk_rollback, disk_rollback::Verdict};
 
 /// Holds the root's public key and the keyset of the adoption: what a node needs
 /// to know which cluster it belongs to.
@@ -286,6 +288,10 @@ impl Actor for Orchestrator {
     }
 
     async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
+        if let Some(context) = state.gate.context() {
+            jobs::leadership::resign(&context).await;
+            disk_epoch::renew(&context.env, &context.log).await;
+        }
         state.close_parts(&myself).await;
         for endpoint in state.settings.for_people.iter().chain(&state.settings.for_tunnels).chain([&state.endpoint]) {
             endpoint.close().await;

@@ -31,11 +31,11 @@ use super::{
     secrets::Secrets,
 };
 use crate::{
-    consensus::{Log, Opening, disk_rollback, disk_rollback::Verdict, log_marker::LogMarker},
+    consensus::{Log, Opening, disk_epoch, disk_rollback, disk_rollback::Verdict, log_marker::LogMarker},
     damage::scrub::Scrubber,
 };
 
-const GENERATION_FILE: &str = "generation";
+pub const GENERATION_FILE: &str = "generation";
 
 impl State {
     /// Cancels the calls in progress and stops the actors, which closes their databases.
@@ -131,6 +131,7 @@ impl State {
             health: Default::default(),
             unreached: Shared::new(Vec::new()),
             unreported: Shared::new(Vec::new()),
+            rejections: Default::default(),
             acts: self.acts.clone(),
             // A new cluster starts with keyset 1, so a later founding keyset means a rebuild.
             rebuilds: keyset.version().keyset > 1 && founding.is_some(),
@@ -148,6 +149,8 @@ impl State {
         start("the index publisher", Box::pin(index::run(context.clone()))).await?;
         start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), report))).await?;
         start("the attestation job", Box::pin(jobs::attest::run(context.clone(), read_cache.clone()))).await?;
+        start("the leadership job", Box::pin(jobs::leadership::run(context.clone()))).await?;
+        start("the disk's epoch", Box::pin(disk_epoch::run(env.clone(), log.clone()))).await?;
         start("the address job", Box::pin(jobs::address::run(context.clone()))).await?;
         start("the health checks", Box::pin(jobs::health::run(context.clone()))).await?;
         start("the alert job", Box::pin(jobs::alerts::run(context.clone(), self.seen.clone()))).await?;
@@ -156,6 +159,7 @@ impl State {
         start("pruning", Box::pin(jobs::prune::run(context.clone()))).await?;
         start("copying", Box::pin(jobs::copies::run(context.clone()))).await?;
         start("the audit of pruning", Box::pin(jobs::integrity_check::run(context.clone()))).await?;
+        start("the event log", Box::pin(jobs::events::run(context.clone()))).await?;
         start("the lifecycle check", Box::pin(jobs::lifecycle::run(context.clone()))).await?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =

@@ -10,16 +10,24 @@ use std::time::Duration;
 use actors_net::small_file;
 use env::{Disk, Env, run_blocking};
 use protocol::failure::Failure;
+use serde::{Deserialize, Serialize};
 
 use super::Log;
-use crate::rounds;
+use crate::{rounds, startup::GENERATION_FILE};
 
 /// The file that is replaced.
 const FILE: &str = "disk-epoch";
-/// Holds its inode and birth time.
+/// Holds a `Record` of it.
 const RECORD_FILE: &str = "disk-epoch-mark";
 /// A copy from the last interval before a crash passes as current, and only the peers can reveal that it is not.
 const INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    inode: u64,
+    born_ns: i128,
+    generation: Vec<u8>,
+}
 
 /// The inode and birth time of a file. None if there is no birth time, because inode numbers alone are reused.
 fn identity(disk: &dyn Disk, name: &str) -> Option<(u64, i128)> {
@@ -27,10 +35,19 @@ fn identity(disk: &dyn Disk, name: &str) -> Option<(u64, i128)> {
     Some((marker.inode, marker.born_ns?))
 }
 
+/// The contents of `RECORD_FILE`, as they should be now.
+///
+/// A copy from a release up to 0.4.0 has neither of the two files, so restoring it leaves them as they are. It does
+/// bring back the generation of an earlier start.
+fn record(disk: &dyn Disk) -> Option<Record> {
+    let (inode, born_ns) = identity(disk, FILE)?;
+    Some(Record { inode, born_ns, generation: disk.read(GENERATION_FILE).ok()? })
+}
+
 /// Whether the directory is known to be the one that the node last wrote.
 pub(super) fn is_current(disk: &dyn Disk) -> bool {
-    let recorded = small_file::read::<(u64, i128)>(disk, RECORD_FILE).ok().flatten();
-    recorded.is_some() && recorded == identity(disk, FILE)
+    let recorded = small_file::read::<Record>(disk, RECORD_FILE).ok().flatten();
+    recorded.is_some() && recorded == record(disk)
 }
 
 fn replace(disk: &dyn Disk) -> Result<(), Failure> {
@@ -38,7 +55,7 @@ fn replace(disk: &dyn Disk) -> Result<(), Failure> {
         return Ok(());
     }
     small_file::write(disk, FILE, &())?;
-    identity(disk, FILE).map_or(Ok(()), |identity| small_file::write(disk, RECORD_FILE, &identity))
+    record(disk).map_or(Ok(()), |record| small_file::write(disk, RECORD_FILE, &record))
 }
 
 /// Makes every earlier copy of the directory recognizable. Returns whether it did.

@@ -7,7 +7,11 @@
 
 use std::time::Duration;
 
-use protocol::{failure::Failure, ids::NodeId, wire};
+use protocol::{
+    failure::{Code, Failure},
+    ids::NodeId,
+    wire,
+};
 
 use super::{Log, early_election::AFTER_LEASE, types::Raft};
 
@@ -46,9 +50,17 @@ impl Log {
         let core = &self.core;
         let transfer = async {
             let _no_writes = core.writing.write().await;
-            let node = self.first_with_whole_log(successors).await?;
             let _abstention = Abstention::begin(&core.raft);
-            core.peers.call(node, wire::TakeOver {}, TIMEOUT).await.map(|()| node)
+            let mut remaining = successors.to_vec();
+            loop {
+                let node = self.first_with_whole_log(&remaining).await?;
+                remaining.retain(|(_, other)| *other != node);
+                match core.peers.call(node, wire::TakeOver {}, TIMEOUT).await {
+                    // An older release does not know the call.
+                    Err(failure) if failure.code == Code::Invalid && !remaining.is_empty() => {}
+                    answer => return answer.map(|()| node),
+                }
+            }
         };
         let timed_out = |_| Failure::retry("no other orchestrator took over in time");
         tokio::time::timeout(TIMEOUT, transfer).await.map_err(timed_out)?

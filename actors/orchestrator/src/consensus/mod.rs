@@ -172,7 +172,8 @@ impl Log {
             arrivals,
             acknowledgements: acknowledgements.clone(),
         };
-        let raft = Raft::new(voter, config, network.clone(), store, machine).await.map_err(|error| refuse(&error))?;
+        let raft = Raft::new(voter, config, network.clone(), store.clone(), machine).await;
+        let raft = raft.map_err(|error| refuse(&error))?;
         let core = Core {
             env: env.clone(),
             raft,
@@ -187,7 +188,7 @@ impl Log {
             acknowledgements,
             writing: Arc::default(),
         };
-        let (actor, _) = Actor::spawn_linked(None, Proposer, core.clone(), supervisor.clone())
+        let (actor, _) = Actor::spawn_linked(None, Proposer, (core.clone(), store), supervisor.clone())
             .await
             .map_err(|error| refuse(&error))?;
         let credit = Arc::new(Semaphore::new(limits::PROPOSALS_WAITING_MAX));

@@ -18,7 +18,7 @@ use protocol::{
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::Core;
+use super::{Core, store::Store};
 
 /// A delay of several round trips that the simulator injects.
 const RARE_WAIT: Duration = Duration::from_millis(300);
@@ -61,9 +61,13 @@ pub struct State {
 impl Actor for Proposer {
     type Msg = Message;
     type State = State;
-    type Arguments = Core;
+    type Arguments = (Core, Store);
 
-    async fn pre_start(&self, myself: ActorRef<Message>, core: Core) -> Result<State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<Message>,
+        (core, store): (Core, Store),
+    ) -> Result<State, ActorProcessingErr> {
         let tasks = Tasks::new();
         let mut metrics = core.raft.metrics();
         tasks.spawn(async move {
@@ -75,6 +79,7 @@ impl Actor for Proposer {
             let _ = myself.cast(Message::Died(died.unwrap_or_else(|| "it panicked".to_owned())));
         });
         tasks.spawn(compact_after_drops(core.clone()));
+        tasks.spawn(save_commit_index(core.clone(), store));
         Ok(State { core, waiting: VecDeque::new(), busy: false, tasks })
     }
 
@@ -117,6 +122,20 @@ impl Actor for Proposer {
         state.waiting.clear();
         state.tasks.abort_all();
         Ok(())
+    }
+}
+
+/// Saves the commit index soon after the last entry, so that a node that restarts alone still applies that entry.
+async fn save_commit_index(core: Core, store: Store) {
+    const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+    loop {
+        let applied = *core.progress.borrow();
+        crate::rounds::wait(&*core.env.clock, INTERVAL).await;
+        // The store logs a failure, and the next entry saves the index anyway.
+        let _ = store.save_commit_index().await;
+        if core.progress.clone().wait_for(|now| *now > applied).await.is_err() {
+            return;
+        }
     }
 }
 

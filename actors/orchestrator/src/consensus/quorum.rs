@@ -11,9 +11,13 @@ use std::{
 use actors_net::shared::Shared;
 use control::voting::quorum::Acknowledged;
 use env::Clock;
-use protocol::{failure::Code, ids::NodeId, wire};
+use protocol::{
+    failure::{Code, Failure},
+    ids::NodeId,
+    wire,
+};
 
-use super::{Core, Log};
+use super::{Core, Log, retries};
 
 type Vote = openraft::Vote<u64>;
 
@@ -22,7 +26,7 @@ const RECENT: Duration = Duration::from_secs(2);
 /// The time for which the leader's report counts on a follower. It spans two requests.
 const REPORT_LIFETIME: Duration = Duration::from_millis(2500);
 /// The time without a quorum after which no election is expected to end soon.
-const CUT_OFF: Duration = Duration::from_secs(4);
+const CUT_OFF: Duration = Duration::from_secs(3);
 /// The interval at which a waiting request checks for that, and thus the shortest wait.
 const CUT_OFF_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -148,6 +152,15 @@ impl Log {
     /// Whether this node has been without a quorum for longer than an election takes. The same lock must be free.
     pub fn is_cut_off(&self) -> bool {
         self.core.is_cut_off()
+    }
+
+    /// Abandons work that ends in a commit, and may wait for the storage before, once this node is cut off.
+    pub async fn unless_cut_off<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            done = work => done,
+            () = self.core.until_cut_off() => Err(retries::no_quorum()),
+        }
     }
 
     /// Answers `GetAcknowledgements`. The list is empty unless this node leads.

@@ -183,6 +183,20 @@ impl Store {
         self.database.read(|transaction| meta(transaction, key)).map_err(|error| self.read_error(error))
     }
 
+    /// Saves the commit index if it has risen since the last entry was written.
+    pub async fn save_commit_index(&self) -> Result<(), StorageError> {
+        let Some(index) = *self.committed() else { return Ok(()) };
+        if self.read_meta::<Option<LogId>>(COMMITTED)?.flatten() >= Some(index) {
+            return Ok(());
+        }
+        let last = self.database.read(last_entry).map_err(|error| self.read_error(error))?;
+        // A restart applies the entries up to the saved index, so they must be on this disk.
+        if last.is_none_or(|entry| entry.log_id < index) {
+            return Ok(());
+        }
+        self.write_meta(COMMITTED, &Some(index)).await
+    }
+
     /// Saves a Raft snapshot as the current one, unless that is newer.
     pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
         let last = kept.last();

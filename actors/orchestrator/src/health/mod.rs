@@ -32,6 +32,8 @@ pub struct Observations {
     pub ledger_volumes: Shared<usize>,
     /// The results that take a pass over a client's records. Their locks are taken under the ledger's.
     pub summaries: Summaries,
+    /// Whether the last `status` of a person found a storage that this node cannot reach.
+    has_status_missed_storage: Shared<bool>,
     probes: Shared<BTreeMap<(RepositoryId, Slot), storages::Probe>>,
     backups: Shared<progress::Backups>,
 }
@@ -44,6 +46,7 @@ impl Default for Observations {
             backlog: Shared::new(Backlog::default()),
             ledger_volumes: Shared::new(0),
             summaries: Summaries::default(),
+            has_status_missed_storage: Shared::new(false),
             probes: Shared::new(BTreeMap::new()),
             backups: Shared::new(BTreeMap::new()),
         }

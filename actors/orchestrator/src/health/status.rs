@@ -12,6 +12,8 @@ use crate::{context::Context, marker_check::Marker};
 
 /// The timeout for a request to a storage. It is shorter than the caller's.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout when the leadership depends on the answer, because a busy storage must not look unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Targets that a status names as not reached.
 const UNREACHED_MAX: usize = 16;
 
@@ -55,14 +57,9 @@ pub async fn diagnostics_for(context: &Context, caller: &Standing) -> wire::Node
     }
     context.backups_asked.store(true, Ordering::Relaxed);
     storages::stores(context).iter().for_each(|store| store.request_expiry_check());
-    let all: Vec<Storage> = context.records.set().read().storages().cloned().collect();
-    let checks = all.into_iter().map(|storage| async move {
-        let why = reach(context, &storage).await.err()?;
-        Some(wire::Unreachable { storage: storage.name, why })
-    });
-    let checks = stream::iter(checks).buffered(storages::AT_ONCE).collect::<Vec<_>>();
-    let (unreachable, ()) = tokio::join!(checks, refresh_space(context));
-    wire::NodeDiagnostics { unreachable: unreachable.into_iter().flatten().collect(), ..last }
+    let (unreachable, ()) = tokio::join!(find_unreachable(context, STORAGE_TIMEOUT), refresh_space(context));
+    context.health.has_status_missed_storage.write(|has_missed| *has_missed = !unreachable.is_empty());
+    wire::NodeDiagnostics { unreachable, ..last }
 }
 
 /// The space on this node's disk, and the storages that did not answer when last asked.
@@ -79,16 +76,27 @@ pub async fn last_diagnostics(context: &Context) -> wire::NodeDiagnostics {
     }
 }
 
-/// Whether the last request to a storage, or the last ledger backup, has failed.
-pub fn has_storage_trouble(context: &Context) -> bool {
+/// Whether a request to a storage or a ledger backup has failed, so that `probe_storages` is worth its requests.
+pub fn take_storage_trouble(context: &Context) -> bool {
+    let has_status_failed = context.health.has_status_missed_storage.write(std::mem::take);
     let has_backup_failed = context.backups.borrow().as_ref().is_some_and(|backup| backup.trouble.is_some());
-    has_backup_failed || !storages::unreachable(context).is_empty()
+    has_status_failed || has_backup_failed || !storages::unreachable(context).is_empty()
 }
 
 /// Answers `ProbeStorages`.
 pub async fn probe_storages(context: &Context) -> Vec<String> {
-    storages::refresh(context, Scope::Online).await;
-    storages::unreachable(context).into_iter().map(|unreachable| unreachable.storage).collect()
+    find_unreachable(context, PROBE_TIMEOUT).await.into_iter().map(|unreachable| unreachable.storage).collect()
+}
+
+/// Reads the marker of every storage.
+async fn find_unreachable(context: &Context, timeout: Duration) -> Vec<wire::Unreachable> {
+    let all: Vec<Storage> = context.records.set().read().storages().cloned().collect();
+    let checks = all.into_iter().map(|storage| async move {
+        let why = reach(context, &storage, timeout).await.err()?;
+        Some(wire::Unreachable { storage: storage.name, why })
+    });
+    let found = stream::iter(checks).buffered(storages::AT_ONCE).collect::<Vec<_>>().await;
+    found.into_iter().flatten().collect()
 }
 
 /// Without an answer in time, the last one stands.
@@ -97,9 +105,9 @@ async fn refresh_space(context: &Context) {
 }
 
 /// Reads a storage's marker. The error is a message for the user.
-async fn reach(context: &Context, storage: &Storage) -> Result<(), String> {
+async fn reach(context: &Context, storage: &Storage, timeout: Duration) -> Result<(), String> {
     let store = context.secrets.verified_store(&storage.repository).map_err(|failure| failure.message)?;
-    match tokio::time::timeout(STORAGE_TIMEOUT, store.marker()).await {
+    match tokio::time::timeout(timeout, store.marker()).await {
         Ok(Ok(Marker::Missing)) => Err(marker_missing(storage)),
         Ok(Ok(marker)) => marker.objection().map_or(Ok(()), Err),
         // A built-in storage on a new disk has a new CA and credential, so its marker cannot even be asked for.

@@ -15,7 +15,7 @@ const STORAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after the orchestrators have compared their storages, because providers charge for each request.
 const COMPARISON_PAUSE: Duration = Duration::from_secs(30);
 /// Longer than the timeout of a request to a storage.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the job.
 pub async fn run(context: Context) {
@@ -105,7 +105,7 @@ async fn follow_storages(context: &Context) {
     loop {
         rounds::wait(&*context.env.clock, STORAGE_INTERVAL).await;
         let successors = context.log.successors();
-        if successors.is_empty() || !status::has_storage_trouble(context) {
+        if successors.is_empty() || !status::take_storage_trouble(context) {
             continue;
         }
         if let Some(successor) = better_connected(context, &successors).await {

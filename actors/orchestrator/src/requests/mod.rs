@@ -87,7 +87,9 @@ impl Requests {
             }
             Request::Configure(_) => configuration::configure(context, &caller).map(Reply::Configured),
             Request::Watch(call) => configuration::watch(context, &caller, &call).await.map(Reply::Watched),
-            Request::Grant(call) => leases::grant(context, &caller, call).await.map(Reply::Granted),
+            Request::Grant(call) => {
+                context.log.unless_cut_off(Box::pin(leases::grant(context, &caller, call))).await.map(Reply::Granted)
+            }
             Request::MintPuts(call) => tickets::mint_puts(context, &caller, &call).await.map(Reply::MintedPuts),
             Request::MintGets(call) => tickets::mint_gets(context, &caller, &call, None).await.map(Reply::MintedGets),
             Request::MintCopyGets(call) => {
@@ -98,12 +100,14 @@ impl Requests {
             }
             Request::GetCopies(_) => copies::status(context).await.map(Reply::Copies),
             Request::RunCopy(call) => copies::run(context, call).await.map(Reply::CopyRequested),
-            Request::Commit(call) => commits::commit(context, &self.commits, &caller, call).await.map(Reply::Committed),
+            Request::Commit(call) => {
+                let commit = Box::pin(commits::commit(context, &self.commits, &caller, call));
+                context.log.unless_cut_off(commit).await.map(Reply::Committed)
+            }
             Request::Close(call) => leases::close(context, &caller, call).await.map(Reply::Closed),
             Request::CheckStorage(call) => {
-                damage_reports::check_storage(context, &self.damage, &caller, call.repository)
-                    .await
-                    .map(Reply::CheckedStorage)
+                let check = Box::pin(damage_reports::check_storage(context, &self.damage, &caller, call.repository));
+                context.log.unless_cut_off(check).await.map(Reply::CheckedStorage)
             }
             Request::GetView(call) => damage_reports::get_view(context, &caller, &call).await.map(Reply::Surveyed),
             Request::Report(call) => {

@@ -30,9 +30,18 @@ pub fn advice_cures_an_orchestrator_whose_disk_no_peer_can_confirm() {
     cluster.wait_well();
     cluster.stop("three");
     cluster.stop("two");
-    // The directory is put back from a copy that is current. All files but one are overwritten in place.
+    // The directory is overwritten in place with a copy that lacks the epoch, as one from 0.4.0 does.
     copy_tree(&two, &aside);
-    std::fs::remove_file(two.join("disk-epoch")).unwrap();
+    cluster.again("two");
+    cluster.wait_status(|status| status["ok"] == true);
+    cluster.stop("two");
+    for name in ["disk-epoch", "disk-epoch-mark"] {
+        std::fs::remove_file(aside.join(name)).unwrap();
+    }
+    // Only the generation is old, so that vouching is right.
+    for name in ["log", "ledger", "records"] {
+        std::fs::remove_file(aside.join(name)).unwrap();
+    }
     copy_tree(&aside.join("."), &two);
     cluster.again("two");
 

@@ -38,7 +38,7 @@ const PARTITIONS: usize = 2;
 /// The time in which the orchestrators notice a cut link and elect a leader, or find each other again.
 const SETTLE: Duration = Duration::from_secs(8);
 /// The time in which a leader compares its storages with those of the others, and hands over.
-const HAND_OVER: Duration = Duration::from_secs(25);
+const HAND_OVER: Duration = Duration::from_secs(35);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for a small backup or restore, with an election and the client's search for the new leader.
 const JOB_TIMEOUT: Duration = Duration::from_secs(30);
@@ -106,7 +106,10 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     for _ in 0..PARTITIONS {
         run.partition()?;
     }
-    if run.stream.chance(500_000) { run.stop_leader() } else { run.cut_storage() }
+    if run.stream.chance(700_000) { run.stop_leader() } else { run.cut_storage() }?;
+    // The accidents that follow other scenarios would cost more than this one, and need all orchestrators.
+    run.stage.world.end();
+    Ok(())
 }
 
 impl Run<'_> {

@@ -60,8 +60,7 @@ impl Watch {
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
         let time = context.log.sync().await.ok().and(context.log.time());
         let mut rest = INTERVAL;
-        let text = "This orchestrator cannot reach a quorum, so it cannot check whether clients are backed up.";
-        let cut_off = self.of_itself(issues::of_cluster(IssueKind::OrchestratorDown, Severity::Critical, text));
+        let cut_off = self.of_itself(issues::cut_off());
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
         state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
         self.send_reminders(&mut state.of_itself, |_| true).await;
