@@ -1,10 +1,12 @@
 //! A scenario of a minority partition. One of three orchestrators and one client are isolated for ten minutes.
 //!
-//! Checks: the majority works normally. The isolated orchestrator serves policies and read tickets to known clients and
-//! accepts records, but commits nothing. A client that moves from the majority to the minority does not revert to older
-//! records (I1). Admin actions on both sides reach the audit trail. After healing, all disks hold identical records
-//! (I2) and log entries, and Raft snapshots of the same log position are identical.
+//! Checks: the majority works normally. The isolated orchestrator serves policies and restores to known clients, also
+//! after a power loss, and accepts records, but commits nothing. A client that reaches both sides reads from the
+//! majority. A client that moves from the majority to the minority does not revert to older records (I1). Admin actions
+//! on both sides reach the audit trail. After healing, all disks hold identical records (I2) and log entries, and Raft
+//! snapshots of the same log position are identical.
 
+mod reads;
 mod roles;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -16,7 +18,7 @@ use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::{
     Scenario,
-    stage::{ORCHESTRATORS, Stage, tree},
+    stage::{ORCHESTRATORS, Stage, background, tree},
 };
 use crate::{
     kernel::{
@@ -46,17 +48,21 @@ const ISLANDER: Node = Node(ORCHESTRATORS + 2);
 const NEWCOMER: Node = Node(ORCHESTRATORS + 3);
 /// The client that moves from the majority's side to the minority's.
 const COMMUTER: Node = Node(ORCHESTRATORS + 4);
+/// The client that reaches both sides.
+const BRIDGE: Node = Node(ORCHESTRATORS + 5);
 /// The time between the first backups and the partition.
 const HEARING: Duration = Duration::from_secs(5);
 /// The duration of the partition, and the time into it at which the commuter changes sides.
 const APART: Duration = Duration::from_secs(600);
 const COMMUTES: Duration = Duration::from_secs(300);
+/// The time for which the isolated orchestrator has no power, in the runs in which it loses that.
+const POWER_LOSS: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(900);
 
 /// The phase of the scenario.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
-    /// Both clients join and back up.
+    /// The first clients join and back up.
     #[default]
     Together,
     /// The network is split.
@@ -89,6 +95,12 @@ struct Script {
     ruled_alone: bool,
     /// Whether somebody restored on the side of the majority.
     restored: bool,
+    /// The number of restores through the isolated orchestrator.
+    restored_alone: u32,
+    /// Whether the majority prunes, and so may move data where the isolated orchestrator does not find it.
+    is_pruned: bool,
+    /// The number of listings of the bridge that the majority has answered.
+    found_quorum: u32,
     /// The number of the commuter's successful refreshes on the majority's side.
     heard: u32,
     commuted: bool,
@@ -122,13 +134,17 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         }
     }
     stage.person("commuter", roles::commute);
+    let bridge = stage.person("bridge", |me| roles::work(me, Step::Together));
+    tree::plant_little(&stage.world.files(bridge).context("a machine has files")?, "bridge")?;
     stage.prune_in_background()?;
+    let is_pruned = background::machine(stage.world).is_some();
+    stage.script().is_pruned = is_pruned;
     stage.world.boot_all();
 
     let has = |script: &Script, clients: usize| {
         script.acknowledged.len() == clients && script.acknowledged.values().all(|snapshots| !snapshots.is_empty())
     };
-    stage.wait("first backups", |script| has(script, 2))?;
+    stage.wait("first backups", |script| has(script, 3))?;
     // Let these backups replicate to the orchestrator that will be isolated.
     stage.pass_until(stage.world.now() + HEARING)?;
     let island = [Node(alone), ISLANDER];
@@ -136,6 +152,11 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     for (one, other) in mainland.flat_map(|one| island.map(|other| (one, other))) {
         stage.world.strike(Fault::Cut { from: one, to: other });
         stage.world.strike(Fault::Cut { from: other, to: one });
+    }
+    if stream.chance(500_000) {
+        stage.world.strike(Fault::PowerLoss(Node(alone)));
+        stage.pass_until(stage.world.now() + POWER_LOSS)?;
+        stage.world.strike(Fault::Boot(Node(alone)));
     }
     {
         let mut script = stage.script();
@@ -160,8 +181,10 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         ensure!(script.ruled_alone, "the minority took no record: {script:?}");
         ensure!(script.heard > 0 && script.asked_alone > 2, "the commuter did not commute: {script:?}");
         let since = script.acknowledged.values().map(Vec::len).sum::<usize>() - before;
-        ensure!(script.ruled && has(&script, 3) && since > 20, "the majority did not do everything: {script:?}");
+        ensure!(script.ruled && has(&script, 4) && since > 20, "the majority did not do everything: {script:?}");
         ensure!(script.served > 5, "the minority served nobody: {script:?}");
+        ensure!(script.restored_alone > 5 || is_pruned, "nobody restored through the minority: {script:?}");
+        ensure!(script.found_quorum > 5, "a client that reaches both sides stayed with the minority: {script:?}");
         ensure!(script.refused > 5, "the minority was not asked to decide: {script:?}");
     }
     stage.world.strike(Fault::Calm);

@@ -15,7 +15,7 @@ use protocol::{
     wire,
 };
 
-use super::{INSIDER, ISLANDER, NEWCOMER, OPERATOR, Script, Step};
+use super::{BRIDGE, INSIDER, ISLANDER, NEWCOMER, OPERATOR, Script, Step, reads};
 use crate::{
     history::What,
     scenario::stage::{
@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     ensure!(me.info.node == OPERATOR, "the operator comes first");
     let founded = found(&me.env).await?;
-    let token = founded.token(&me, "all", 4).await?;
+    let token = founded.token(&me, "all", 5).await?;
     let rekeyed = {
         let mut script = me.script();
         script.token = Some(token);
@@ -98,8 +98,11 @@ pub async fn work(me: Player<Script>, after: Step) -> anyhow::Result<()> {
             person::restore(&me, &mut client, snapshots.last().context("a snapshot")?, tree::TARGET).await?;
             me.script().restored = true;
         }
+        if me.info.node == BRIDGE && me.script().step == Step::Apart {
+            Box::pin(reads::list_from_both_sides(&me, outcome.snapshot)).await?;
+        }
         if me.info.node == ISLANDER {
-            // One backup is enough. During the partition it only probes the isolated orchestrator.
+            // One backup is enough. During the partition it only reads from the isolated orchestrator.
             me.until(|script| script.step >= last).await;
             break;
         }
@@ -112,11 +115,12 @@ pub async fn work(me: Player<Script>, after: Step) -> anyhow::Result<()> {
         let repository = alone_knows(&me, &client).await?;
         rule_alone(&me).await?;
         while me.script().step == Step::Apart {
+            Box::pin(reads::restore_alone(&me)).await?;
             ask_alone(&me, repository, &client).await?;
             me.env.clock.sleep(BETWEEN).await;
         }
     }
-    ensure!([INSIDER, ISLANDER, NEWCOMER].contains(&me.info.node), "somebody else plays a client");
+    ensure!([INSIDER, ISLANDER, NEWCOMER, BRIDGE].contains(&me.info.node), "somebody else plays a client");
     client.close().await?;
     Ok(())
 }
@@ -213,7 +217,7 @@ async fn ask_alone(me: &Player<Script>, repository: RepositoryId, client: &Clien
     Ok(())
 }
 
-/// Expects `Retry`, because a minority must neither commit nor serve stale reads.
+/// Expects `Retry`, because a minority must neither commit nor pass stale reads off as linearizable.
 fn refuse(answer: Result<(), Failure>) -> anyhow::Result<()> {
     match answer {
         Err(Failure { code: Code::Retry, .. }) => Ok(()),
