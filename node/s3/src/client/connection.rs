@@ -20,7 +20,7 @@ use reqx::{ResponseStream, TransportErrorKind};
 
 use super::{
     certificate_errors,
-    failover::Failover,
+    failover::{Failover, Unanswered},
     lifecycle::EXPIRATION_HEADER,
     location::{BucketLocation, invalid},
     proxy_fallback::ProxyFallback,
@@ -154,14 +154,18 @@ impl StorageConnection {
         if self.fallback.is_some() {
             return is_connect_failure(error) && self.test_proxy().await != bypassed_proxy;
         }
-        if !matches!(error, reqx::Error::Transport { .. }) {
-            // A request that has timed out is not repeated, but the next should not wait for the same server.
-            self.leave(route).await;
-            return false;
+        match error {
+            reqx::Error::Transport { kind: TransportErrorKind::Dns, .. } => false,
+            reqx::Error::Transport { kind, .. } => {
+                let is_unsent = matches!(kind, TransportErrorKind::Connect | TransportErrorKind::Tls);
+                self.leave(route).await && (is_read(method) || is_unsent)
+            }
+            _ => {
+                // A request that has timed out is not repeated, but the next should not wait for the same server.
+                self.leave(route).await;
+                false
+            }
         }
-        // With a name, the HTTP library tries all addresses for each new connection.
-        let has_moved = route.address.is_some() && self.leave(route).await;
-        has_moved && (is_read(method) || is_connect_failure(error))
     }
 
     /// Changes the route if a status may be that of one node which is cut off from the others, and returns whether it did.
@@ -202,7 +206,10 @@ impl StorageConnection {
             }
             let request = request.timeout(time_for(len)).total_timeout(time_for(len));
 
+            let unanswered = self.failover.as_ref().map(|failover| Unanswered::new(failover, &route));
             let answer = self.soon(what, &route, Box::pin(request.send_response_stream())).await;
+            unanswered.into_iter().for_each(Unanswered::end);
+
             let (result, should_repeat) = match answer {
                 Ok(Ok(stream)) => {
                     self.note_retry_after(stream.status(), stream.headers());

@@ -13,8 +13,8 @@ mod tests;
 use std::{
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -24,24 +24,33 @@ use futures_util::future::{BoxFuture, join_all};
 use hyper::Uri;
 use node_host::{UdpNet, proxy::Proxy};
 use rustls::pki_types::ServerName;
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
-use self::ping::{Pinger, Pong};
+use self::ping::{Pinger, Pong, Reaction};
 use super::{location::BucketLocation, route::Route};
 
 /// The addresses of one name that are considered.
 const ADDRESSES_MAX: usize = 8;
 const DNS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time in which any address must answer during a check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same in the search for another address. It is shorter, because the error of a failed request waits for it.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a waiting request looks at its progress.
 const TICK: Duration = Duration::from_millis(250);
 /// The time without progress after which a request starts a check.
 const SUSPICION: Duration = Duration::from_secs(1);
+/// The time without progress after which a request fails if it only may be at a dead address. Throttling and a
+/// server's disk cause shorter pauses.
+const DOUBTFUL_IDLE_MAX: Duration = Duration::from_secs(5);
 /// The time that an address gets to answer, plus a multiple of the latency of the one that has answered.
 const GRACE: Duration = Duration::from_millis(1500);
 const GRACE_LATENCIES: u32 = 4;
 /// The pause between two checks, or a multiple of the latency if that is longer, so that pings do not fill a slow link.
 const CHECK_PAUSE: Duration = Duration::from_secs(4);
 const CHECK_PAUSE_LATENCIES: u32 = 20;
+/// A request that its caller cancels after waiting this long counts as failed. Orchestrators wait four seconds or more.
+const CANCELLED_WAIT_MIN: Duration = Duration::from_secs(3);
 /// The time after which requests use the name again, and so follow DNS and need no relay.
 const PIN_LIFETIME: Duration = Duration::from_secs(600);
 
@@ -51,7 +60,8 @@ type Resolver = Box<dyn Fn() -> BoxFuture<'static, Vec<SocketAddr>> + Send + Syn
 /// The results of the checks of one route.
 #[derive(Default)]
 pub struct Liveness {
-    is_silent: AtomicBool,
+    /// Once the route is abandoned, the time without progress after which its requests fail.
+    idle_max: OnceLock<Duration>,
     /// The earliest start of the next check, by the monotonic clock.
     next_check: Mutex<Duration>,
 }
@@ -59,7 +69,7 @@ pub struct Liveness {
 impl Liveness {
     /// Whether the route was abandoned, because its address does not answer.
     pub fn is_silent(&self) -> bool {
-        self.is_silent.load(Relaxed)
+        self.idle_max.get().is_some()
     }
 }
 
@@ -73,8 +83,8 @@ pub struct Failover {
     current: Mutex<Current>,
     /// The earliest time of the next search for another address. Requests that fail together share one search.
     next_search: tokio::sync::Mutex<Duration>,
-    /// A check outlives the request that started it, or else each new connection would wait for the silent address.
-    checks: Mutex<JoinSet<()>>,
+    /// Checks and searches. They outlive the request that started them, or else each later one would wait as long.
+    tasks: Mutex<JoinSet<()>>,
 }
 
 struct Current {
@@ -107,7 +117,7 @@ impl Failover {
             resolve: Box::new(move || Box::pin(lookup(authority.clone()))),
             current: Mutex::new(Current { route: by_name, expires: None }),
             next_search: tokio::sync::Mutex::default(),
-            checks: Mutex::default(),
+            tasks: Mutex::default(),
         })
     }
 
@@ -129,13 +139,11 @@ impl Failover {
             let before = progress.load(Relaxed);
             self.clock.sleep(TICK).await;
             idle = if progress.load(Relaxed) == before { idle + TICK } else { Duration::ZERO };
-            if idle < SUSPICION {
-                continue;
+            match route.liveness.idle_max.get() {
+                Some(idle_max) if idle >= *idle_max => return,
+                None if idle >= SUSPICION => self.start_check(route),
+                _ => {}
             }
-            if route.liveness.is_silent() {
-                return;
-            }
-            self.start_check(route);
         }
     }
 
@@ -158,11 +166,11 @@ impl Failover {
             Some(address) => address,
             None if addresses.len() < 2 => return None,
             // The HTTP library does not say which address it has used, but it tries them in this order.
-            None => self.pinger.race(&addresses).await?.address,
+            None => addresses[0],
         };
         addresses.retain(|address| *address != failed);
         addresses.sort_by_key(|address| (*address < failed, *address));
-        Some(self.pinger.race(&addresses).await?.address)
+        Some(self.pinger.race(&addresses, SEARCH_TIMEOUT).await?.address)
     }
 
     /// Checks a route in the background, unless a check is running or has just ended.
@@ -176,9 +184,7 @@ impl Failover {
 
         let failover = self.clone();
         let route = route.clone();
-        let mut checks = lock(&self.checks);
-        while checks.try_join_next().is_some() {}
-        checks.spawn(async move {
+        self.spawn(async move {
             let latency = failover.check(&route).await.unwrap_or_default();
             let pause = CHECK_PAUSE.max(latency * CHECK_PAUSE_LATENCIES);
             *lock(&route.liveness.next_check) = failover.clock.monotonic() + pause;
@@ -195,8 +201,9 @@ impl Failover {
         if addresses.len() < 2 {
             return None;
         }
-        let Pong { address: alive, latency } = self.pinger.race(&addresses).await?;
+        let Pong { address: alive, latency } = self.pinger.race(&addresses, CHECK_TIMEOUT).await?;
 
+        let first = addresses[0];
         let may_be_in_use = |address: &SocketAddr| match route.address {
             Some(pinned) => *address == pinned,
             // Many networks carry only one IP version, and the HTTP library avoids the other by itself.
@@ -205,12 +212,20 @@ impl Failover {
         addresses.retain(|address| *address != alive && may_be_in_use(address));
         let grace = GRACE + latency * GRACE_LATENCIES;
         let mut pings = Vec::new();
-        for address in addresses {
-            pings.push(self.pinger.is_alive(address, grace));
+        for address in &addresses {
+            pings.push(self.pinger.test(*address, grace));
         }
-        if join_all(pings).await.contains(&false) {
-            self.pin(route, alive).await;
-            route.liveness.is_silent.store(!self.is_current(route), Relaxed);
+        let reactions = join_all(pings).await;
+        if reactions.iter().all(|reaction| *reaction == Reaction::Answers) {
+            return Some(latency);
+        }
+
+        self.pin(route, alive).await;
+        if !self.is_current(route) {
+            // Requests by name wait at the first address, unless it has refused them or DNS has changed the order.
+            let is_first_silent = addresses[0] == first && reactions[0] == Reaction::Silent;
+            let is_certain = route.address.is_some() || is_first_silent;
+            route.liveness.idle_max.get_or_init(|| if is_certain { SUSPICION } else { DOUBTFUL_IDLE_MAX });
         }
         Some(latency)
     }
@@ -228,8 +243,49 @@ impl Failover {
         }
     }
 
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // A request may be dropped after its runtime.
+        let Ok(runtime) = Handle::try_current() else { return };
+        let mut tasks = lock(&self.tasks);
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn_on(task, &runtime);
+    }
+
     fn is_current(&self, route: &Arc<Route>) -> bool {
         Arc::ptr_eq(&lock(&self.current).route, route)
+    }
+}
+
+/// Leaves a route if it is dropped while a request has long been waiting there for its response.
+///
+/// A server that hangs may still answer pings, and a caller with a short timeout never sees it fail.
+pub struct Unanswered<'a> {
+    failover: &'a Arc<Failover>,
+    route: &'a Arc<Route>,
+    /// The start of the wait, until it has ended.
+    since: Option<Duration>,
+}
+
+impl<'a> Unanswered<'a> {
+    pub fn new(failover: &'a Arc<Failover>, route: &'a Arc<Route>) -> Self {
+        Self { failover, route, since: Some(failover.clock.monotonic()) }
+    }
+
+    /// Ends the wait, which was not cancelled.
+    pub fn end(mut self) {
+        self.since = None;
+    }
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if self.since.is_some_and(|since| self.failover.clock.monotonic() >= since + CANCELLED_WAIT_MIN) {
+            let failover = self.failover.clone();
+            let route = self.route.clone();
+            self.failover.spawn(async move {
+                failover.leave(&route).await;
+            });
+        }
     }
 }
 

@@ -16,8 +16,6 @@ use tokio::{
 
 /// The head start of each address over the next (RFC 8305).
 const HEAD_START: Duration = Duration::from_millis(250);
-/// The time in which one of several addresses must answer.
-const RACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pings that an address must leave unanswered to count as silent. A congested link loses some of them.
 const ATTEMPTS: u32 = 4;
 
@@ -25,6 +23,15 @@ const ATTEMPTS: u32 = 4;
 pub struct Pong {
     pub address: SocketAddr,
     pub latency: Duration,
+}
+
+/// The result of several pings to one address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reaction {
+    Answers,
+    /// Connections fail at once, so that no request waits for them.
+    Refuses,
+    Silent,
 }
 
 /// Pings the addresses of one server name.
@@ -40,15 +47,19 @@ impl Pinger {
         Ok(Self { greeting, clock })
     }
 
-    /// The first address that answers. Earlier ones are preferred.
-    pub async fn race(&self, addresses: &[SocketAddr]) -> Option<Pong> {
-        timeout(RACE_TIMEOUT, self.first_pong(addresses, HEAD_START)).await.ok()?
+    /// The first address that answers within `limit`. Earlier ones are preferred.
+    pub async fn race(&self, addresses: &[SocketAddr], limit: Duration) -> Option<Pong> {
+        timeout(limit, self.first_pong(addresses, HEAD_START)).await.ok()?
     }
 
-    /// Whether an address answers any of several pings within `limit`.
-    pub async fn is_alive(&self, address: SocketAddr, limit: Duration) -> bool {
+    /// Pings an address several times within `limit`.
+    pub async fn test(&self, address: SocketAddr, limit: Duration) -> Reaction {
         let attempts = [address; ATTEMPTS as usize];
-        matches!(timeout(limit, self.first_pong(&attempts, limit / ATTEMPTS)).await, Ok(Some(_)))
+        match timeout(limit, self.first_pong(&attempts, limit / ATTEMPTS)).await {
+            Ok(Some(_)) => Reaction::Answers,
+            Ok(None) => Reaction::Refuses,
+            Err(_) => Reaction::Silent,
+        }
     }
 
     async fn first_pong(&self, addresses: &[SocketAddr], spacing: Duration) -> Option<Pong> {

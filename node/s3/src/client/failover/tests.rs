@@ -30,6 +30,12 @@ enum State {
     Silent,
     /// It sends half of a response on its next connection, and is silent from then on.
     Dying,
+    /// It answers pings, but no request for an object.
+    Hanging,
+    /// It closes every connection at once, as a proxy does whose server is down.
+    Closing,
+    /// It answers pings at once, and requests only after a check has ended.
+    Busy,
     /// It answers with 503, as a node does that is cut off from its peers.
     CutOff,
     /// It answers pings and requests only after a check would have given up on a fast link.
@@ -51,6 +57,9 @@ impl Node {
         let mut connections = JoinSet::new();
         loop {
             let (stream, _) = listener.accept().await.unwrap();
+            if self.state() == State::Closing {
+                continue;
+            }
             let node = self.clone();
             let tls = tls.clone();
             connections.spawn(async move {
@@ -76,15 +85,21 @@ impl Node {
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-        if request.uri().path() != "/" {
+        let is_ping = request.uri().path() == "/";
+        if !is_ping {
             assert!(request.headers()["host"].to_str().unwrap().starts_with("localhost:"));
             self.requests.fetch_add(1, Relaxed);
         }
-        let is_ping = request.uri().path() == "/";
+        if !is_ping && self.state() == State::Hanging {
+            std::future::pending::<()>().await;
+        }
         self.hang_if_silent().await;
         request.into_body().collect().await.unwrap();
         if self.state() == State::Slow {
             SystemClock::new().sleep(if is_ping { GRACE + TICK } else { 4 * GRACE }).await;
+        }
+        if self.state() == State::Busy && !is_ping {
+            SystemClock::new().sleep(2 * SUSPICION + GRACE).await;
         }
         let status = if self.state() == State::CutOff { 503 } else { 200 };
         Ok(Response::builder().status(status).body(Full::from("data")).unwrap())
@@ -269,6 +284,34 @@ async fn read_fails_with_the_servers_answer_when_every_address_does() {
     let error = site.get().await.unwrap_err();
     assert!(error.to_string().contains("503"), "{error}");
     assert_eq!(site.requests().iter().sum::<usize>(), 3);
+}
+
+#[tokio::test]
+async fn caller_that_gives_up_on_a_hanging_server_gets_another_address() {
+    let site = Site::new(false, [State::Hanging, State::Healthy, State::Healthy]).await;
+    let mut attempts = 0;
+    while timeout(CANCELLED_WAIT_MIN + SUSPICION, Box::pin(site.get())).await.is_err() {
+        attempts += 1;
+        assert!(attempts < 5, "every attempt goes to the hanging server");
+    }
+    assert_ne!(site.server_in_use().await, 0);
+}
+
+#[tokio::test]
+async fn requests_leave_an_address_that_accepts_connections_and_closes_them() {
+    with_and_without_tls(async |tls| {
+        let site = Site::new(tls, [State::Closing, State::Healthy, State::Closing]).await;
+        assert_eq!(site.get().await.unwrap(), "data");
+        assert_eq!(site.server_in_use().await, 1);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn upload_to_a_busy_server_survives_the_failure_of_other_addresses() {
+    let site = Site::new(false, [State::Busy, State::Silent, State::Closing]).await;
+    site.put().await.unwrap();
+    assert_eq!(site.requests(), [1, 0, 0]);
 }
 
 #[tokio::test]
