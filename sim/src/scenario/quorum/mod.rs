@@ -42,6 +42,8 @@ const HAND_OVER: Duration = Duration::from_secs(35);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for a small backup or restore, with an election and the client's search for the new leader.
 const JOB_TIMEOUT: Duration = Duration::from_secs(30);
+/// A client waits at each orchestrator that cannot reach the storage, until that one's requests time out.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(60);
 const DEADLINE: Duration = Duration::from_secs(400);
 
 /// A job that the checker gives to the admin or the client.
@@ -239,6 +241,6 @@ impl Run<'_> {
         }
         ensure!(!cut_off.contains(&new), "I26: {new} leads, but only others reach the storage");
         sometimes("quorum: a leader hands over because of the storage");
-        self.finish(Job::BackUp, JOB_TIMEOUT)
+        self.finish(Job::BackUp, JOB_TIMEOUT + STORAGE_TIMEOUT * cut_off.len() as u32)
     }
 }
