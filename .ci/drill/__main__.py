@@ -54,6 +54,10 @@ class Drill:
             server = self.machines[name]
             self.survive(server, "loses power", server.lose_power, server.boot)
             self.survive(server, "is cut off", server.cut_off, server.reconnect)
+        # A server that has just returned does not lead, so none of those cuts has hit the leader.
+        self.wait_until("there is a leader", lambda: bool(self.statuses[-1].leaders()))
+        leader = self.machines[self.statuses[-1].leaders()[0]]
+        self.survive(leader, "is cut off", leader.cut_off, leader.reconnect)
         for loop in self.loops:
             loop.stop()
         self.summarize(began)
