@@ -88,6 +88,19 @@ fn lost_mounts(before: &Measured<'_>, after: &Measured<'_>) -> impl Iterator<Ite
     mounts(&before.extent.coverage).filter(|digest| !after.extent.coverage.mounted.contains(digest))
 }
 
+/// Whether a snapshot has replaced its predecessor's data by that of an earlier snapshot, as a restore after ransomware
+/// does. Encrypted files do not compress, so such a restore can halve the series.
+fn is_return(before: &Measured<'_>, after: &Measured<'_>) -> bool {
+    let losses = after.comparison.as_ref().map_or(&[][..], |comparison| &comparison.losses);
+    let [of_predecessor, of_earlier @ ..] = losses else { return false };
+    let negligible = after.extent.size.bytes / 10;
+    let kept = before.extent.size.bytes.saturating_sub(of_predecessor.size.bytes);
+    after.is_good
+        && of_predecessor.base == before.sequence()
+        && kept <= negligible
+        && of_earlier.iter().any(|loss| loss.size.bytes <= negligible)
+}
+
 impl RecordSet {
     /// The last lease whose losses an admin has confirmed by releasing the holds.
     pub fn released_holds(&self, client: &ClientId) -> Option<LeaseId> {
@@ -202,6 +215,9 @@ impl Holds {
             let Some(cause) = cause.filter(|cause| Some(later[*cause].record.commit.lease) > released) else {
                 return false;
             };
+            if is_return(&series[index + cause], &later[cause]) {
+                return false;
+            }
             // A snapshot before the loss takes over the hold, and one after it shows that the data is back.
             let mut others = later[..cause].iter().filter(|it| it.is_judged).chain(&later[cause..]);
             !others.any(|it| it.is_good && is_about_as_large(size, it.extent.size))

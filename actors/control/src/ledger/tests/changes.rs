@@ -132,6 +132,22 @@ fn a_second_attack_is_held_after_a_restore_and_after_a_release() {
 }
 
 #[test]
+fn restoring_files_that_compress_better_does_not_hold_the_encrypted_ones() {
+    let mut series = Series::calm();
+    let clean = series.files.clone();
+    series.files = (1000..1300).collect();
+    assert_eq!(series.back_up(2), [3]);
+    series.files = clean.clone();
+    assert_eq!(series.back_up(1), []);
+
+    // Losing what was added since is no such return.
+    series.files.extend(2000..3000);
+    series.back_up(1);
+    series.files = clean;
+    assert_eq!(series.back_up(1), [7]);
+}
+
+#[test]
 fn encrypting_again_neither_ends_the_hold_nor_moves_it() {
     let mut series = Series::calm();
     for _ in 0..10 {
