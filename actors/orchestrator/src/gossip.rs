@@ -296,12 +296,14 @@ impl State {
 
     /// Updates the set of live nodes, and logs the changes for the operator.
     fn note_alive(&self, now: BTreeSet<NodeId>) {
+        let others = self.peers.others();
+        let name = |node: &NodeId| others.iter().find(|other| other.id() == *node).map(|other| other.name.as_str());
         self.gossip.alive.write(|alive| {
             for node in alive.difference(&now).filter(|node| **node != self.start.me) {
-                tracing::warn!(%node, "an orchestrator went offline");
+                tracing::warn!(name = name(node), %node, "an orchestrator went offline");
             }
             for node in now.difference(alive).filter(|node| **node != self.start.me) {
-                tracing::info!(%node, "an orchestrator is online");
+                tracing::info!(name = name(node), %node, "an orchestrator is online");
             }
             *alive = now;
         });

@@ -49,7 +49,10 @@ impl ClusterIssues {
                 _ => None,
             };
             if let Some(storage) = failing {
-                issue.next_step = check_storage(&storage.name, Some(storage));
+                // The advice may go on with the promotion of a copy.
+                let general = check_storage(&storage.name, None);
+                let rest = issue.next_step.strip_prefix(&general).unwrap_or_default();
+                issue.next_step = check_storage(&storage.name, Some(storage)) + rest;
             }
         }
     }

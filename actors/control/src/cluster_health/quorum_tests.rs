@@ -1,9 +1,10 @@
-use protocol::{ids::RepositoryId, wire::Unreachable};
+use protocol::{ids::RepositoryId, replicated::IssueKind, wire::Unreachable};
 
 use super::{
     tests::{NOW, Roster, answers, check_health, problems, silence, warnings, well},
     *,
 };
+use crate::health::table::new_issue;
 
 /// Sets the report of an orchestrator, whose index is its voter id minus one.
 fn report(roster: &mut Roster, index: usize, term: u64, leader: Option<u64>, acknowledging: &[u64]) {
@@ -116,8 +117,14 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
             stored: 0,
             space: None,
             is_full: false,
-            copies: vec![copy("old", Some(1)), copy("new", Some(2)), copy("usb", Some(3)), copy("empty", None)],
-            issues: Vec::new(),
+            copies: vec![
+                copy("old", Some(1)),
+                copy("new", Some(2)),
+                copy("usb", Some(3)),
+                copy("full", Some(4)),
+                copy("empty", None),
+            ],
+            issues: vec![("main/full".into(), new_issue(IssueKind::StorageFull, "", ""))],
             more: Default::default(),
         };
         let mut roster = acknowledged_by_all();
@@ -127,9 +134,10 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
         for seen in answers.examinations.iter_mut().flatten() {
             seen.unreachable.push(Unreachable { storage: "main".into(), why: "no route".into() });
         }
-        problems(&check_health(&roster, &answers, UnixMillis(NOW))).remove(0)
+        let issues = check_health(&roster, &answers, UnixMillis(NOW));
+        problems(&issues).into_iter().find(|problem| problem.contains("No orchestrator reaches")).unwrap()
     };
-    assert!(advice(&["old", "new", "empty"].map(String::from)).contains("`nuthatch storage copy promote new"));
+    assert!(advice(&["old", "new", "full", "empty"].map(String::from)).contains("`nuthatch storage copy promote new"));
     assert!(!advice(&["empty".into()]).contains("promote"));
 }
 

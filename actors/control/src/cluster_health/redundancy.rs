@@ -7,6 +7,9 @@ use protocol::{record::Storage, replicated::IssueKind, wire::StorageHealth};
 use super::{ClusterIssues, ClusterView, Wording, quorum};
 use crate::{advice::Cure, network::addresses};
 
+/// The issues of a copy that should not become the primary.
+const UNFIT: [IssueKind; 3] = [IssueKind::CopyDamaged, IssueKind::StorageFull, IssueKind::Lifecycle];
+
 /// A machine whose failure alone stops backups. It displays as a phrase with unescaped names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SinglePoint {
@@ -85,7 +88,12 @@ pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &Wording, issues
 
 fn promotion(storage: &StorageHealth, wording: &Wording) -> Option<String> {
     let standby = storage.standby_copies();
-    let is_healthy = |name: &String| standby.contains(name) && storage.issues.iter().all(|(about, _)| about != name);
+    // The rounds of every copy fail while the primary is down, so neither that nor lateness speaks against one.
+    let is_unfit = |name: &String| {
+        let own = storage.issues.iter().filter(|(about, _)| *about == format!("{}/{name}", storage.name));
+        own.map(|(_, issue)| &issue.kind).any(|kind| UNFIT.contains(kind))
+    };
+    let is_healthy = |name: &String| standby.contains(name) && !is_unfit(name);
     let complete = storage.copies.iter().filter_map(|(name, complete)| Some(((*complete)?, name)));
     let (complete, name) = complete.filter(|(_, name)| is_healthy(name)).max()?;
     Some(format!(

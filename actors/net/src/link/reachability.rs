@@ -85,7 +85,8 @@ async fn has_route(net: &dyn Net, address: &str) -> bool {
 }
 
 /// Advice for a cluster without a quorum.
-const READING: &str = "Use `nuthatch restore --from-storage` to read backups without the orchestrators";
+const READING: &str = "Backups and changes wait for the others. Machines can still restore, and `nuthatch restore --from-storage` needs no \
+                       orchestrator at all";
 
 #[cfg(test)]
 mod tests {

@@ -101,7 +101,7 @@ fn warn_of_holds(client: &ClientStatus, output: Output) {
     let issues = client.health().into_iter().flat_map(|health| health.issues);
     for held in issues.filter(|issue| issue.kind == IssueKind::Held) {
         output.note(&format!(
-            "Warning: {} To get the files from before, repeat this command with that id in place of `latest`, as \
+            "Warning: {} To get the files from before, repeat this command with a held snapshot, as \
              ID:PATH.",
             text::safe(&held.text)
         ));

@@ -3,11 +3,11 @@
 mod copies;
 mod fleet;
 mod floors;
-mod leadership;
 mod health;
 mod history;
 mod holds;
 mod keys;
+mod leadership;
 mod recovery;
 mod replica;
 mod report;
