@@ -12,7 +12,8 @@ use super::{Operator, PAUSE, Roster};
 
 /// How often the checks run while a finding may be transient. With the pause, this outlasts an election.
 const ATTEMPTS: u32 = 6;
-const BUDGET: Duration = Duration::from_secs(7);
+/// It leaves time for a last round that is slower than the others, and for the list of machines.
+const BUDGET: Duration = Duration::from_secs(6);
 
 /// The orchestrators' answers, and the health issues that follow from them.
 #[derive(Debug)]
@@ -38,11 +39,13 @@ impl Operator {
         let clock = &self.env.clock;
         let deadline = clock.monotonic() + BUDGET;
         let mut attempt = 1;
+        let mut longest = Duration::ZERO;
         loop {
             let began = clock.monotonic();
             let survey = self.survey_once(wording).await?;
             let now = clock.monotonic();
-            let has_time = now + PAUSE + (now - began) <= deadline;
+            longest = longest.max(now - began);
+            let has_time = now + PAUSE + longest <= deadline;
             if !survey.issues.is_transient() || attempt >= ATTEMPTS || !has_time {
                 self.leave_minority(&survey.roster).await;
                 return Ok(survey);

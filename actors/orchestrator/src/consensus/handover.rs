@@ -15,8 +15,11 @@ use protocol::{
 
 use super::{Log, early_election::AFTER_LEASE, types::Raft};
 
-/// The bound on a transfer, which spans the two elections that five voters need. Writes wait meanwhile.
+/// The bound on a transfer, which spans all of its elections. Writes wait meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(4);
+/// The time for each election. The other voters reject every candidate during the leader's lease, which ends later if
+/// the leader has sent another heartbeat before it stepped down.
+const ELECTION_TIMEOUTS: [Duration; 3] = [AFTER_LEASE, Duration::from_millis(700), AFTER_LEASE];
 
 /// Keeps a node from starting elections, in which the old leader could win its role back.
 struct Abstention<'a>(&'a Raft);
@@ -86,12 +89,11 @@ impl Log {
             return Err(Failure::retry("only the current leader can hand over"));
         };
         let mut metrics = self.core.raft.server_metrics();
-        // The second election follows the end of the lease, during which the other voters reject every candidate.
-        for _ in 0..2 {
+        for timeout in ELECTION_TIMEOUTS {
             let stopped = |error| Failure::retry(format!("Raft has stopped on this orchestrator: {error}"));
             self.core.raft.trigger().elect().await.map_err(stopped)?;
             let elected = metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|voter| voter != old_leader));
-            if tokio::time::timeout(AFTER_LEASE, elected).await.is_ok_and(|elected| elected.is_ok()) {
+            if tokio::time::timeout(timeout, elected).await.is_ok_and(|elected| elected.is_ok()) {
                 return Ok(());
             }
         }

@@ -12,8 +12,8 @@ use crate::{context::Context, marker_check::Marker};
 
 /// The timeout for a request to a storage. It is shorter than the caller's.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout when the leadership depends on the answer, because a busy storage must not look unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout when work moves to another orchestrator without an answer. A busy storage must not look unreachable.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Targets that a status names as not reached.
 const UNREACHED_MAX: usize = 16;
 

@@ -7,6 +7,7 @@ mod admin;
 mod commits;
 mod configuration;
 mod copies;
+mod cut_off;
 mod damage_reports;
 mod fleet;
 mod joining;
@@ -88,7 +89,9 @@ impl Requests {
             Request::Configure(_) => configuration::configure(context, &caller).map(Reply::Configured),
             Request::Watch(call) => configuration::watch(context, &caller, &call).await.map(Reply::Watched),
             Request::Grant(call) => {
-                context.log.unless_cut_off(Box::pin(leases::grant(context, &caller, call))).await.map(Reply::Granted)
+                let repository = call.repository;
+                let grant = Box::pin(leases::grant(context, &caller, call));
+                cut_off::unless_cut_off(context, repository, grant).await.map(Reply::Granted)
             }
             Request::MintPuts(call) => tickets::mint_puts(context, &caller, &call).await.map(Reply::MintedPuts),
             Request::MintGets(call) => tickets::mint_gets(context, &caller, &call, None).await.map(Reply::MintedGets),
@@ -101,13 +104,14 @@ impl Requests {
             Request::GetCopies(_) => copies::status(context).await.map(Reply::Copies),
             Request::RunCopy(call) => copies::run(context, call).await.map(Reply::CopyRequested),
             Request::Commit(call) => {
+                let repository = call.repository;
                 let commit = Box::pin(commits::commit(context, &self.commits, &caller, call));
-                context.log.unless_cut_off(commit).await.map(Reply::Committed)
+                cut_off::unless_cut_off(context, repository, commit).await.map(Reply::Committed)
             }
             Request::Close(call) => leases::close(context, &caller, call).await.map(Reply::Closed),
             Request::CheckStorage(call) => {
                 let check = Box::pin(damage_reports::check_storage(context, &self.damage, &caller, call.repository));
-                context.log.unless_cut_off(check).await.map(Reply::CheckedStorage)
+                cut_off::unless_cut_off(context, call.repository, check).await.map(Reply::CheckedStorage)
             }
             Request::GetView(call) => damage_reports::get_view(context, &caller, &call).await.map(Reply::Surveyed),
             Request::Report(call) => {
