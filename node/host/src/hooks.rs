@@ -174,7 +174,7 @@ mod tests {
     /// Runs a hook that times out once it has created the file `ready`, and returns the error and its directory.
     async fn time_out(text: &str, grace: Duration) -> (String, tempfile::TempDir) {
         let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir().unwrap();
-        script(&dir.path().join("hook"), &format!("cd {}\n{text}", dir.path().display()), 0o755);
+        script(&dir.path().join("hook"), &format!("cd '{}'\n{text}", dir.path().display()), 0o755);
         let actions = Hooks(dir.path().into());
         let timeout = Duration::from_secs(3600);
         let expire = async {

@@ -64,6 +64,8 @@ fn restore_every_kind(fleet: &Fleet, compare: impl Fn(&Path, &Path)) {
     drop(sparse);
     let allocated = meta(&source.join("sparse")).blocks() * 512;
     rustix::fs::mknodat(CWD, source.join("pipe"), FileType::Fifo, Mode::from_raw_mode(0o640), 0).unwrap();
+    // The umask has applied to that mode.
+    fs::set_permissions(source.join("pipe"), fs::Permissions::from_mode(0o640)).unwrap();
     rustix::fs::mknodat(CWD, source.join("socket"), FileType::Socket, Mode::from_raw_mode(0o600), 0).unwrap();
     symlink("nowhere/at all", source.join("link")).unwrap();
     for name in ["plain", "pipe", "link"] {

@@ -244,7 +244,7 @@ fn every_screen_shows_the_same_verdict_in_every_state() {
         (state.enter)(&screens.fleet);
         failures.extend(screens.disagreements(&state).into_iter().map(|reading| (state.word, reading)));
         if state.word == "held" {
-            let ordered = screens.fleet.operator(&["order", "restore", "a", &screens.fleet.file("source")]);
+            let ordered = screens.fleet.operator(&["order", "restore", "c", &screens.fleet.file("source")]);
             assert!(ordered.stderr.contains("A hold keeps the data"), "{ordered:?}");
         }
     }
