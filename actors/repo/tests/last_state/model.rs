@@ -149,14 +149,27 @@ impl Model {
             && !(backup.is_imported && inner.any(|source| path.starts_with(source) && !has_content(source)))
     }
 
+    /// A blank directory exists, although its backup says nothing about the files in it. Inside a directory that a newer
+    /// backup found blank, only a backup that covers the path counts.
+    fn deciding(&self, path: &Path) -> Option<&Backup> {
+        let mut is_inside_blank = false;
+        for backup in self.backups.iter().rev() {
+            if self.covers(backup, path) || !is_inside_blank && backup.tree.contains_key(path) {
+                return Some(backup);
+            }
+            let is_blank =
+                |directory: &Path| backup.tree.get(directory) == Some(&None) && !self.covers(backup, directory);
+            is_inside_blank |= path.ancestors().any(is_blank);
+        }
+        None
+    }
+
     /// Each path with its state from the newest backup that covered it.
     pub fn last_state(&self) -> Tree {
         let paths: BTreeSet<&PathBuf> = self.backups.iter().flat_map(|backup| backup.tree.keys()).collect();
         let mut state = Tree::new();
         for path in paths {
-            let mut newest_first = self.backups.iter().rev();
-            // A blank directory exists, although its backup says nothing about the files in it.
-            let deciding = newest_first.find(|backup| self.covers(backup, path) || backup.tree.contains_key(path));
+            let deciding = self.deciding(path);
             if let Some(content) = deciding.and_then(|backup| backup.tree.get(path)) {
                 let parents = path.ancestors().skip(1).filter(|parent| *parent != Path::new(""));
                 state.extend(parents.map(|parent| (parent.into(), None)));

@@ -4,7 +4,10 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::{advice::Issue, cluster, enroll};
+use super::{
+    advice::{Advice, Issue},
+    cluster, enroll,
+};
 use crate::{
     agent::eventually,
     fleet::{Fleet, Node, put},
@@ -176,7 +179,8 @@ pub fn advised_promotion_replaces_a_primary_that_stays_down() {
     fleet.storage.kill();
 
     let unreachable = Issue::of_cluster(&fleet, "storage_unreachable");
-    let advice = unreachable.advice("No orchestrator reaches the storage main");
+    // The advice has a date, which JSON writes in another form.
+    let advice = Advice::printed(&fleet, &["status"], 1);
     advice.says("cannot be restored until the old primary returns");
     advice.command("storage copy promote").run().says("--yes");
     advice.command("storage copy promote").adding(&["--yes"]).run();
