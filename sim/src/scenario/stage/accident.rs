@@ -46,6 +46,9 @@ const SOON: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// The time in which objects that have returned must leave the suspect set.
 const RELIED_WITHIN: Duration = Duration::from_secs(30 * 60);
+/// The time in which the leader must replace a lost index segment. A restore waits less, which is not enough while the
+/// leader is busy with a dishonest member's segments.
+const REINDEXED_WITHIN: Duration = Duration::from_secs(10 * 60);
 /// The first round number for new files, chosen to avoid the names of earlier rounds.
 const ROUND: u64 = 1_000_000;
 
@@ -292,8 +295,10 @@ async fn restore_earliest(me: &Player<Script>) -> anyhow::Result<()> {
     let made = me.script().made.clone();
     let mut made = snapshots.iter().filter(|snapshot| made.contains(&snapshot.id.to_string()));
     if let Some(earliest) = made.find(|snapshot| snapshot.client == own) {
+        let give_up = me.env.clock.monotonic() + REINDEXED_WITHIN;
         while let Err(error) = person::restore(me, &mut client, earliest, "/earliest").await {
-            ensure!(error.may_retry(), "I16: {error:#}");
+            let is_unindexed = format!("{error:#}").contains("is in no index segment");
+            ensure!(error.may_retry() || is_unindexed && me.env.clock.monotonic() < give_up, "I16: {error:#}");
             me.pause().await;
         }
     }
