@@ -1,14 +1,16 @@
-//! Starts an election as soon as it can succeed, when a request waits for a leader that sends no more packets.
+//! Starts an election as soon as it can succeed, when a request waits for a leader that sends no more packets,
+//! and starts none while it cannot succeed.
 //!
 //! Raft's own timer waits for the leader's lease and then for a random election timeout. Two candidates at once do no
 //! harm here, because openraft orders the votes of one term by voter.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use openraft::Instant;
 use protocol::ids::NodeId;
 
 use super::{Core, ELECTION_MS};
+use crate::rounds;
 
 /// Voters reject candidates during the leader's lease, which is the longest election timeout. The margin allows for
 /// another voter having received the last heartbeat a little later.
@@ -35,7 +37,26 @@ impl Core {
         let is_reachable = |voter: &u64| {
             *voter == self.voter || membership.get_node(voter).is_some_and(|it| !self.peers.is_silent(it.node))
         };
-        2 * membership.voter_ids().filter(is_reachable).count() > membership.voter_ids().count()
+        let has_majority =
+            |voters: &BTreeSet<u64>| 2 * voters.iter().filter(|it| is_reachable(it)).count() > voters.len();
+        membership.get_joint_config().iter().all(|voters| voters.is_empty() || has_majority(voters))
+    }
+
+    /// Stops Raft's own elections while this node reaches no majority, which stands in for a pre-vote.
+    pub(super) async fn suspend_hopeless_elections(self) {
+        let mut is_enabled = true;
+        let mut reached_before = true;
+        loop {
+            rounds::wait(&*self.env.clock, Duration::from_secs(1)).await;
+            let reaches = self.reaches_majority();
+            // A node that returns waits one round more, in which a healthy leader reaches it.
+            let may_elect = reaches && reached_before;
+            if may_elect != is_enabled {
+                self.raft.runtime_config().elect(may_elect);
+                is_enabled = may_elect;
+            }
+            reached_before = reaches;
+        }
     }
 
     /// Starts at most one election against a leader, however many requests wait for it.

@@ -79,6 +79,7 @@ impl Actor for Proposer {
             let _ = myself.cast(Message::Died(died.unwrap_or_else(|| "it panicked".to_owned())));
         });
         tasks.spawn(compact_after_drops(core.clone()));
+        tasks.spawn(core.clone().suspend_hopeless_elections());
         tasks.spawn(save_commit_index(core.clone(), store));
         Ok(State { core, waiting: VecDeque::new(), busy: false, tasks })
     }
