@@ -42,8 +42,8 @@ const HAND_OVER: Duration = Duration::from_secs(35);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for a small backup or restore, with an election and the client's search for the new leader.
 const JOB_TIMEOUT: Duration = Duration::from_secs(30);
-/// A client waits at each orchestrator that cannot reach the storage, and may meet it again after a failover.
-const STORAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A client waits at each orchestrator that cannot reach the storage, and again after each simulated failover.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(120);
 const DEADLINE: Duration = Duration::from_secs(400);
 
 /// A job that the checker gives to the admin or the client.
