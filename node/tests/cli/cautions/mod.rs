@@ -42,6 +42,8 @@ struct Machine {
     sites: Sites,
     /// The backed-up folder, in the local user's home.
     folder: TempDir,
+    /// The directory that `--from-storage` reads.
+    storage: String,
     faults: Vec<String>,
 }
 
@@ -51,7 +53,11 @@ impl Machine {
         let fleet = &sites.fleet;
         let folder = tempfile::tempdir_in(User::from_uid(0.into()).unwrap().unwrap().dir).unwrap();
         let sources = format!("sources={}", folder.path().display());
-        fleet.set("cluster", &[&sources, "schedule=manual", "local_users=status,restore", "keep_last=50"]);
+        // A scheduled check would report the damage that a test plants, and have it repaired.
+        fleet.set(
+            "cluster",
+            &[&sources, "schedule=manual", "verify=manual", "local_users=status,restore", "keep_last=50"],
+        );
         sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
         keep(fleet, "a", "kit");
 
@@ -59,8 +65,9 @@ impl Machine {
         put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n", fleet.path("a")));
         let mut program = nuthatch();
         program.env("NUTHATCH_SOCKET", fleet.path(SOCKET));
+        let storage = fleet.file("storage/objects/buckets/bucket/fleet");
         let machine =
-            Self { _agent: Node::start_as(program, &config, &["client "]), sites, folder, faults: Vec::new() };
+            Self { _agent: Node::start_as(program, &config, &["client "]), sites, folder, storage, faults: Vec::new() };
         eventually(|| run(&mut machine.command(Source::Agent, &["snapshots"])), |done| done.code == 0);
         machine
     }
@@ -94,7 +101,7 @@ impl Machine {
         let keys = ["--data-dir", &fleet.file("a")];
         let kit = ["--kit-file", &fleet.file("kit")];
         let orchestrator = ["--orchestrator", &fleet.orchestrator.said[0]];
-        let storage = ["--from-storage", &fleet.file("storage/objects/buckets/bucket/fleet")];
+        let storage = ["--from-storage", &self.storage];
         let copy = ["--from-copy", "far"];
 
         let mut command = nuthatch();
@@ -160,9 +167,13 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     fs::remove_file(&in_copy).unwrap();
     machine.expect(&[Copy, CopyByKit], &outdated);
     fs::write(&in_copy, &bytes).unwrap();
-    fs::write(&commit, vec![0; bytes.len()]).unwrap();
+    // The leader's jobs must not meet the damage, so the readers get a duplicate of the storage.
+    let duplicate = machine.fleet().file("duplicate");
+    let primary = std::mem::replace(&mut machine.storage, duplicate.clone());
+    assert_eq!(run(Command::new("cp").args(["-a", &primary, &duplicate])).code, 0);
+    fs::write(commit.to_str().unwrap().replace(&primary, &duplicate), vec![0; bytes.len()]).unwrap();
     machine.expect(&[Storage, StorageByKit], &Expected { is_damaged: true, ..outdated });
-    fs::write(&commit, &bytes).unwrap();
+    machine.storage = primary;
 
     // Ransomware replaces every file.
     fs::remove_file(&foreign).unwrap();
