@@ -165,6 +165,65 @@ pub struct Comparison {
     pub losses: Vec<Loss>,
 }
 
+impl Comparison {
+    /// The losses that are about earlier snapshots, the predecessor first.
+    pub fn of_snapshots(&self) -> &[Loss] {
+        let count = self.losses.iter().take_while(|loss| loss.base < Measure::WipedChunks.base()).count();
+        &self.losses[..count]
+    }
+
+    /// The recorded amount of a measure, which is zero unless it was notable.
+    pub fn amount(&self, measure: Measure) -> Amount {
+        let loss = self.losses.iter().find(|loss| loss.base == measure.base());
+        loss.map_or_else(Amount::default, |loss| Amount { seen: loss.size.chunks, unusual: loss.size.bytes })
+    }
+
+    /// Records an amount after the other losses, under a sequence number that no snapshot has. Releases that do not
+    /// know the measure thus keep the same ledger, and ignore it.
+    pub fn add_amount(&mut self, measure: Measure, amount: Amount) {
+        self.losses.push(Loss { base: measure.base(), size: TreeSize { chunks: amount.seen, bytes: amount.unusual } });
+    }
+}
+
+/// A way to count the changes to a part of a series, however small that part is beside the rest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Measure {
+    /// The new or changed files that look encrypted, as the client has counted them.
+    EncryptedFiles,
+    /// The chunks of the directories whose data was all replaced, as an orchestrator has measured them.
+    WipedChunks,
+}
+
+impl Measure {
+    /// Every measure.
+    pub const ALL: [Self; 2] = [Self::EncryptedFiles, Self::WipedChunks];
+
+    fn base(self) -> u64 {
+        match self {
+            Self::EncryptedFiles => u64::MAX,
+            Self::WipedChunks => u64::MAX - 1,
+        }
+    }
+}
+
+/// The change of one backup by a [`Measure`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Amount {
+    /// The whole change, which shows later backups what is usual.
+    pub seen: u64,
+    /// The part that has replaced earlier data, if that was unusual for the series. Otherwise zero.
+    pub unusual: u64,
+}
+
+/// The files of a complete backup, as the client has counted them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileCounts {
+    /// All regular files.
+    pub all: u64,
+    /// Those that begin with new data which looks random, and that have no known compressed format.
+    pub encrypted: u64,
+}
+
 /// The file data of one earlier snapshot that a snapshot lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {

@@ -17,7 +17,7 @@ impl Case<'_> {
 
         let date = |snapshot: &Held| ledger.corrected(snapshot.at).utc();
         let loss = match first.reason {
-            Reason::BeforeChange => "lack most of the earlier data, which is unusual for this machine",
+            Reason::BeforeChange => "have replaced or lost more files than is usual for this machine",
             Reason::BeforeMissingSource => "lack a source or disk that earlier ones have",
             _ => "have shrunk to less than half",
         };

@@ -5,38 +5,26 @@
 //! changes daily does not hide the loss of many documents.
 //!
 //! Invariant: the result depends only on the recorded comparisons, in their order. It needs no clock and no storage.
-//! A `SeriesSummary` stores the state after the older ones, so the types in `Memory` are a stored format.
+//! A `SeriesSummary` stores the state after the older ones.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use protocol::{
     codec::{self, blob::Blob},
     ids::LeaseId,
-    replicated::{Comparison, Loss, SeriesSummary, TreeSize},
+    replicated::{Amount, Comparison, Loss, Measure, SeriesSummary, TreeSize},
     time::UnixMillis,
 };
-use serde::{Deserialize, Serialize};
 
-use super::thresholds;
+use super::{
+    PartialChange, thresholds,
+    tracker::{Base, DAY_MS, LOSS_MEMORY_MS, Memory, RUN_MS, Tracker},
+};
 
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
-/// The time for which losses add up: five weekly slices and a day to spare.
-const WATCH_MS: u64 = 36 * DAY_MS;
-/// The time for which a loss shows what is usual. It covers two changes of a monthly dump.
-const LOSS_MEMORY_MS: u64 = 70 * DAY_MS;
-/// The same for growth, which shows how much a directory of dumps will lose once it drops the oldest ones.
-const GROWTH_MEMORY_MS: u64 = 15 * DAY_MS;
-/// A loss that follows a similar one within this time continues it, even if hourly backups lie between them.
-const RUN_MS: u64 = 36 * HOUR_MS;
 /// The time after a rotation of the domain in which files may be read again, and so be stored under new ids.
 const ROTATION_MS: u64 = 7 * DAY_MS;
-/// A change of less than one part in this many is ignored.
-const NOTABLE_PARTS: u64 = 20;
-/// The changes that are remembered, which bounds the work for each snapshot.
-const CHANGES_MAX: usize = 64;
-/// The watched snapshots, and the passed ones, for each measure. Each may cost a comparison after a backup.
-const BASES_MAX: usize = 4;
+/// The time for which a snapshot stays after large directories of it were replaced.
+const WIPED_MS: u64 = 30 * DAY_MS;
 
 /// A measured snapshot of a series.
 #[derive(Debug, Clone, Copy)]
@@ -58,8 +46,17 @@ pub struct Step<'a> {
 }
 
 impl Step<'_> {
-    fn losses(&self) -> &[Loss] {
-        self.comparison.map_or(&[], |comparison| &comparison.losses)
+    pub(super) fn losses(&self) -> &[Loss] {
+        self.comparison.map_or(&[], Comparison::of_snapshots)
+    }
+
+    fn amount(&self, measure: Measure) -> Amount {
+        self.comparison.map(|comparison| comparison.amount(measure)).unwrap_or_default()
+    }
+
+    /// Whether it has replaced an unusual part of its predecessor, and nothing explains that.
+    fn has_replaced(&self, measure: Measure) -> bool {
+        self.amount(measure).unusual > 0 && !self.is_released && !self.is_correction
     }
 }
 
@@ -70,6 +67,34 @@ struct Seen {
     at: UnixMillis,
     size: TreeSize,
     generation: Option<u32>,
+    is_compared: bool,
+    encrypted_files: u64,
+    wiped_chunks: u64,
+    /// Its predecessor, if large directories of that were replaced.
+    wiped: Option<u64>,
+}
+
+impl Seen {
+    fn of(step: &Step<'_>) -> Self {
+        let predecessor = step.losses().first().map(|loss| loss.base);
+        Self {
+            sequence: step.sequence,
+            at: step.at,
+            size: step.size,
+            generation: step.comparison.map(|comparison| comparison.generation),
+            is_compared: predecessor.is_some(),
+            encrypted_files: step.amount(Measure::EncryptedFiles).seen,
+            wiped_chunks: step.amount(Measure::WipedChunks).seen,
+            wiped: predecessor.filter(|_| step.has_replaced(Measure::WipedChunks)),
+        }
+    }
+
+    fn amount(&self, measure: Measure) -> u64 {
+        match measure {
+            Measure::EncryptedFiles => self.encrypted_files,
+            Measure::WipedChunks => self.wiped_chunks,
+        }
+    }
 }
 
 /// The changes of one series.
@@ -107,8 +132,7 @@ impl Changes {
 
     /// The `changes` of a summary that ends with the last snapshot that was added.
     pub(super) fn encode(self) -> Blob {
-        let memory = |Tracker { has_history, changes, run, bases, .. }| Memory { has_history, changes, run, bases };
-        Blob(codec::encode(&self.trackers.map(memory)))
+        Blob(codec::encode(&self.trackers.map(Tracker::into_memory)))
     }
 
     /// Adds the next snapshot.
@@ -120,37 +144,56 @@ impl Changes {
             for tracker in &mut self.trackers {
                 tracker.add(step, before.size, loss);
             }
+            // The first chunk of a large file is few of its bytes, so the chunks show best when the files are back.
+            let [_, by_chunks] = &mut self.trackers;
+            if step.has_replaced(Measure::EncryptedFiles) && !thresholds::is_tiny(before.size) {
+                by_chunks.hold_part(step, loss, step.amount(Measure::EncryptedFiles).unusual);
+            }
         }
-        let generation = step.comparison.map(|comparison| comparison.generation);
-        self.seen.push(Seen { sequence: step.sequence, at: step.at, size: step.size, generation });
+        self.seen.push(Seen::of(step));
     }
 
     /// The sequence numbers of the snapshots to hold.
     pub fn held(&self) -> BTreeSet<u64> {
-        self.bases().filter(|base| matches!(base.state, State::Held { .. })).map(|base| base.sequence).collect()
+        self.bases().filter(|base| base.is_held()).map(|base| base.sequence).collect()
     }
 
     /// The watched snapshots that have lost a quarter. They must outlast short rules, or the next slice would find
     /// nothing to hold.
     pub fn at_risk(&self) -> BTreeSet<u64> {
-        let is_at_risk = |base: &&Base| match base.state {
-            State::Watched(watch) => !watch.is_released && watch.lost >= base.size / 4,
-            _ => false,
-        };
-        self.bases().filter(is_at_risk).map(|base| base.sequence).collect()
+        self.bases().filter(|base| base.is_at_risk()).map(|base| base.sequence).collect()
+    }
+
+    /// The snapshots of which large directories were replaced in the 30 days before the last backup.
+    pub fn wiped(&self) -> BTreeSet<u64> {
+        let Some(last) = self.seen.last() else { return BTreeSet::new() };
+        self.seen.iter().filter(|seen| last.at.since(seen.at) <= WIPED_MS).filter_map(|seen| seen.wiped).collect()
+    }
+
+    /// The amounts to record for the next snapshot, which is committed `at` that time.
+    pub fn judge_parts(&self, change: &PartialChange, at: UnixMillis) -> Vec<(Measure, Amount)> {
+        let judge = |measure| Some((measure, change.judge(measure, self.usual(measure, at))?));
+        Measure::ALL.into_iter().filter_map(judge).collect()
+    }
+
+    /// The second largest recent amount, so that one attack does not excuse the next, or a larger one that the next
+    /// snapshot would continue. None if no snapshot was compared yet.
+    fn usual(&self, measure: Measure, now: UnixMillis) -> Option<u64> {
+        let within = |time_ms| self.seen.iter().filter(move |seen| now.since(seen.at) <= time_ms);
+        let mut recent: Vec<u64> = within(LOSS_MEMORY_MS).map(|seen| seen.amount(measure)).collect();
+        recent.sort_unstable();
+        let second_largest = recent.iter().rev().nth(1).copied().unwrap_or(0);
+        let continued = within(RUN_MS).chain(self.seen.last()).map(|seen| seen.amount(measure)).max().unwrap_or(0);
+        self.seen.iter().any(|seen| seen.is_compared).then_some(second_largest.max(continued))
     }
 
     /// The earlier snapshots to compare the next one with, given its size and what it lacks of its predecessor. The
     /// most important come first. There are none after an ordinary backup, so that it costs only one comparison.
     pub fn further_bases(&self, size: TreeSize, loss: &Loss) -> Vec<u64> {
         let Some(before) = self.find(loss.base) else { return Vec::new() };
-        let changed = self.trackers.iter().filter(|tracker| tracker.change(before.size, size, loss).is_notable());
-        let mut bases: Vec<&Base> = changed.flat_map(|tracker| &tracker.bases).collect();
-        bases.sort_by_key(|base| match base.state {
-            State::Watched(_) => 0,
-            State::Held { .. } => 1,
-            State::Passed => 2,
-        });
+        let changed = self.trackers.iter().flat_map(|tracker| tracker.changed_bases(before.size, size, loss));
+        let mut bases: Vec<&Base> = changed.collect();
+        bases.sort_by_key(|base| base.rank());
         let mut named = BTreeSet::from([loss.base]);
         bases.into_iter().map(|base| base.sequence).filter(|sequence| named.insert(*sequence)).collect()
     }
@@ -169,280 +212,5 @@ impl Changes {
 
     fn bases(&self) -> impl Iterator<Item = &Base> {
         self.trackers.iter().flat_map(|tracker| &tracker.bases)
-    }
-}
-
-/// The difference between a snapshot and its predecessor, by one measure.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Change {
-    /// The size of the predecessor.
-    before: u64,
-    lost: u64,
-    gained: u64,
-}
-
-impl Change {
-    fn is_notable(&self) -> bool {
-        // Smaller changes than a notable loss count too, because they can be similar to one.
-        is_similar(self.lost.max(self.gained), self.before.div_ceil(NOTABLE_PARTS))
-    }
-
-    fn is_notable_loss(&self) -> bool {
-        self.lost > 0 && self.lost >= self.before.div_ceil(NOTABLE_PARTS)
-    }
-
-    /// The part of the loss that counts towards a hold. A slice counts without the usual loss that came with it, or
-    /// two monthly updates of a busy disk image would add up to most of it.
-    fn unusual_loss(&self, usual: u64) -> u64 {
-        if !self.is_notable_loss() || is_similar(usual, self.lost) {
-            0
-        } else if self.lost > self.before / 2 {
-            self.lost
-        } else {
-            self.lost - usual
-        }
-    }
-
-    /// The same share of another size.
-    fn lost_of(&self, size: u64) -> u64 {
-        let scaled = u128::from(self.lost) * u128::from(size) / u128::from(self.before.max(1));
-        u64::try_from(scaled).unwrap_or(u64::MAX)
-    }
-}
-
-/// Whether an earlier amount is large enough to make this one unsurprising.
-fn is_similar(earlier: u64, amount: u64) -> bool {
-    earlier >= amount - amount / 3
-}
-
-/// An earlier snapshot that later ones are compared with.
-#[derive(Debug, Serialize, Deserialize)]
-struct Base {
-    sequence: u64,
-    /// The time of the first backup that lacked some of its data.
-    left_at: UnixMillis,
-    size: u64,
-    /// How much of its data the last comparison missed.
-    missing: u64,
-    state: State,
-}
-
-impl Base {
-    fn has_lost_most(&self) -> bool {
-        matches!(self.state, State::Watched(watch) if watch.lost > self.size / 2)
-    }
-}
-
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-enum State {
-    /// An unusual loss followed it.
-    Watched(Watch),
-    /// Most of its data is lost. The holds of one loss all end when the data of the first of them is back.
-    Held { first: u64 },
-    /// It needs no hold. Going back to its data, as a restore or a branch switch does, is not a loss.
-    Passed,
-}
-
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Watch {
-    /// The loss that was usual when the watch began. The slices of one attack must not make each other usual.
-    usual: u64,
-    /// Whether the loss that began it was less than a quarter.
-    is_minor: bool,
-    /// The data that unusual losses have taken, and that has not come back.
-    lost: u64,
-    /// Whether an admin has released the holds since the watch began.
-    is_released: bool,
-}
-
-/// The changes of a series by one measure.
-#[derive(Debug)]
-struct Tracker {
-    measure: fn(TreeSize) -> u64,
-    /// Whether an earlier snapshot was compared. Before that, nothing can be called unusual.
-    has_history: bool,
-    /// The notable changes with their times, oldest first. Returns to earlier data are left out.
-    changes: VecDeque<(UnixMillis, Change)>,
-    /// The last notable loss, while the next one may continue it.
-    run: Option<(UnixMillis, Change)>,
-    /// Oldest first.
-    bases: Vec<Base>,
-}
-
-/// The fields of a `Tracker` that a summary stores.
-#[derive(Serialize, Deserialize)]
-struct Memory {
-    has_history: bool,
-    changes: VecDeque<(UnixMillis, Change)>,
-    run: Option<(UnixMillis, Change)>,
-    bases: Vec<Base>,
-}
-
-impl Tracker {
-    fn new(measure: fn(TreeSize) -> u64) -> Self {
-        Self { measure, has_history: false, changes: VecDeque::new(), run: None, bases: Vec::new() }
-    }
-
-    /// Takes over a stored state. Dates after `latest` come from a clock that has been corrected since.
-    fn resume(&mut self, Memory { has_history, changes, run, bases }: Memory, latest: UnixMillis) {
-        *self = Self { measure: self.measure, has_history, changes, run, bases };
-        let changed_at = self.changes.iter_mut().chain(&mut self.run).map(|(at, _)| at);
-        for at in changed_at.chain(self.bases.iter_mut().map(|base| &mut base.left_at)) {
-            *at = latest.min(*at);
-        }
-    }
-
-    /// Confirms all losses so far.
-    fn release(&mut self) {
-        for base in &mut self.bases {
-            match &mut base.state {
-                State::Watched(watch) => watch.is_released = true,
-                State::Held { .. } => base.state = State::Passed,
-                State::Passed => {}
-            }
-        }
-    }
-
-    fn change(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> Change {
-        let before = (self.measure)(before);
-        let lost = (self.measure)(loss.size).min(before);
-        Change { before, lost, gained: (self.measure)(after).saturating_sub(before - lost) }
-    }
-
-    /// How much of a base's data a snapshot lacks, if the two were compared.
-    fn missing(measure: fn(TreeSize) -> u64, step: &Step<'_>, base: &Base) -> Option<u64> {
-        step.losses().iter().find(|loss| loss.base == base.sequence).map(|loss| measure(loss.size))
-    }
-
-    fn add(&mut self, step: &Step<'_>, before: TreeSize, loss: &Loss) {
-        self.drop_old_bases(step);
-        if step.is_correction {
-            self.bases.retain(|base| !matches!(base.state, State::Watched(_)));
-            return;
-        }
-
-        let change = self.change(before, step.size, loss);
-        let is_return = self.is_return(step, change);
-        if change.is_notable_loss() && !thresholds::is_tiny(before) {
-            let state = if is_return || !self.has_history { Some(State::Passed) } else { self.watch(step, change) };
-            if let Some(state) = state {
-                let size = change.before;
-                self.add_base(Base { sequence: loss.base, left_at: step.at, size, missing: change.lost, state });
-            }
-        }
-        self.update_bases(step, change);
-        self.hold_lost_bases(step);
-        self.remember(step, change, is_return);
-    }
-
-    fn drop_old_bases(&mut self, step: &Step<'_>) {
-        self.bases.retain(|base| {
-            let age = step.at.since(base.left_at);
-            match base.state {
-                // Losses after a release do not add to those that it confirmed.
-                State::Watched(watch) => age <= WATCH_MS && watch.is_released == step.is_released,
-                State::Held { .. } => true,
-                State::Passed => age <= LOSS_MEMORY_MS,
-            }
-        });
-    }
-
-    /// Whether most of a snapshot's new data is that of an earlier one.
-    fn is_return(&self, step: &Step<'_>, change: Change) -> bool {
-        self.bases.iter().any(|base| {
-            let regained = base.missing.saturating_sub(Self::missing(self.measure, step, base).unwrap_or(u64::MAX));
-            regained >= base.size.div_ceil(NOTABLE_PARTS) && regained >= change.gained / 2
-        })
-    }
-
-    /// The watch that a loss starts, unless the loss is usual or continues another.
-    fn watch(&self, step: &Step<'_>, change: Change) -> Option<State> {
-        let usual = self.usual_loss(step.at, change.before);
-        let is_continued = self.run.is_some_and(|(_, last)| is_similar(last.lost_of(change.before), change.lost));
-        let is_unusual = !is_similar(usual, change.lost) && !is_continued;
-        let is_minor = change.lost < change.before / 4;
-        is_unusual.then_some(State::Watched(Watch { usual, is_minor, lost: 0, is_released: step.is_released }))
-    }
-
-    /// The second largest recent change. The largest is left out, so that one attack does not excuse the next.
-    fn usual_loss(&self, now: UnixMillis, size: u64) -> u64 {
-        let mut largest = 0;
-        let mut second = 0;
-        for (at, change) in self.changes.iter().filter(|(at, _)| now.since(*at) <= LOSS_MEMORY_MS) {
-            let gained = if now.since(*at) <= GROWTH_MEMORY_MS { change.gained } else { 0 };
-            let amount = change.lost_of(size).max(gained);
-            second = second.max(amount.min(largest));
-            largest = largest.max(amount);
-        }
-        second
-    }
-
-    /// Beyond the limit the oldest watch stays, because it has lost the most, and the newest bases stay.
-    fn add_base(&mut self, base: Base) {
-        let is_same_kind = |other: &Base| std::mem::discriminant(&other.state) == std::mem::discriminant(&base.state);
-        let same_kind: Vec<usize> = (0..self.bases.len()).filter(|index| is_same_kind(&self.bases[*index])).collect();
-        if same_kind.len() >= BASES_MAX {
-            self.bases.remove(same_kind[usize::from(matches!(base.state, State::Watched(_)))]);
-        }
-        self.bases.push(base);
-    }
-
-    /// Takes over the comparisons of a snapshot, and ends the holds whose data is back.
-    fn update_bases(&mut self, step: &Step<'_>, change: Change) {
-        let mut back = Vec::new();
-        for base in &mut self.bases {
-            let Some(missing) = Self::missing(self.measure, step, base) else { continue };
-            base.missing = missing;
-            if let State::Watched(watch) = &mut base.state {
-                watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual)).min(missing);
-            }
-            if step.is_good && missing <= base.size / 10 {
-                back.push(base.sequence);
-            }
-        }
-        for base in &mut self.bases {
-            if matches!(base.state, State::Held { first } if back.contains(&first)) {
-                base.state = State::Passed;
-            }
-        }
-        self.bases.retain(|base| !matches!(base.state, State::Watched(watch) if watch.lost == 0));
-    }
-
-    /// Holds the oldest watched snapshot that has lost most of its data. The later watched ones are held with it,
-    /// because the first loss may have been intended, and then one of them is the last good snapshot.
-    fn hold_lost_bases(&mut self, step: &Step<'_>) {
-        let Some(newest) = self.bases.iter().rfind(|base| base.has_lost_most()).map(|base| base.left_at) else {
-            return;
-        };
-        // A small loss of days ago is no part of one that suffices by itself.
-        let is_unrelated = |base: &Base| {
-            matches!(base.state, State::Watched(watch) if watch.is_minor) && newest.since(base.left_at) > 2 * RUN_MS
-        };
-        self.bases.retain(|base| !is_unrelated(base));
-
-        let mut first = None;
-        for base in self.bases.iter_mut().filter(|base| matches!(base.state, State::Watched(_))) {
-            first = first.or(base.has_lost_most().then_some(base.sequence));
-            if let Some(first) = first {
-                base.state = if step.is_released { State::Passed } else { State::Held { first } };
-            }
-        }
-    }
-
-    fn remember(&mut self, step: &Step<'_>, change: Change, is_return: bool) {
-        self.has_history = true;
-        self.run = self.run.filter(|(at, _)| !is_return && step.at.since(*at) <= RUN_MS);
-        if is_return {
-            return;
-        }
-        if change.is_notable_loss() {
-            self.run = Some((step.at, change));
-        }
-        if change.is_notable() {
-            if self.changes.len() == CHANGES_MAX {
-                self.changes.pop_front();
-            }
-            self.changes.push_back((step.at, change));
-        }
     }
 }

@@ -32,7 +32,7 @@ pub struct Holds {
     pub held: BTreeMap<SnapshotId, Reason>,
     /// The snapshots that cannot be compared yet: the unmeasured ones, and those directly before them.
     pub(super) pending: BTreeSet<SnapshotId>,
-    /// The snapshots that are held if a loss in slices goes on.
+    /// The snapshots that stay without an alert: a loss in slices may go on, or large directories were replaced.
     pub(super) at_risk: BTreeSet<SnapshotId>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
     pub(super) with_disk: Vec<BTreeSet<SnapshotId>>,
@@ -91,7 +91,7 @@ fn lost_mounts(before: &Measured<'_>, after: &Measured<'_>) -> impl Iterator<Ite
 /// Whether a snapshot has replaced its predecessor's data by that of an earlier snapshot, as a restore after ransomware
 /// does. Encrypted files do not compress, so such a restore can halve the series.
 fn is_return(before: &Measured<'_>, after: &Measured<'_>) -> bool {
-    let losses = after.comparison.as_ref().map_or(&[][..], |comparison| &comparison.losses);
+    let losses = after.comparison.as_ref().map_or(&[][..], |comparison| comparison.of_snapshots());
     let [of_predecessor, of_earlier @ ..] = losses else { return false };
     let negligible = after.extent.size.bytes / 10;
     let kept = before.extent.size.bytes.saturating_sub(of_predecessor.size.bytes);
@@ -203,6 +203,7 @@ impl Holds {
             self.held.entry(id).or_insert(Reason::BeforeChange);
         }
         self.at_risk.extend(judged(changes.at_risk()));
+        self.at_risk.extend(judged(changes.wiped()).take(limits::HOLDS_MAX));
     }
 
     /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.

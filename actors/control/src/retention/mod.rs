@@ -9,10 +9,12 @@
 mod changes;
 mod evidence;
 mod holds;
+mod partial;
 mod rules;
 #[cfg(test)]
 mod tests;
 pub mod thresholds;
+mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +31,7 @@ use protocol::{
 pub use self::{
     changes::{Changes, Step},
     holds::Holds,
+    partial::PartialChange,
     rules::{Dated, Keep, Reason},
 };
 pub(crate) use self::{
@@ -103,6 +106,8 @@ pub struct History {
     holds: Holds,
     missing_data: BTreeSet<SnapshotId>,
     shared: BTreeSet<SnapshotId>,
+    /// The snapshots that the client's unfinished recovery reads. Their number is bounded.
+    recovering: Vec<SnapshotId>,
     /// The last lease whose imports are accepted.
     accepted: Option<LeaseId>,
 }
@@ -155,6 +160,7 @@ impl History {
             snapshots: present.map(|it| (dated(it), ledger.disposition_of(it))).collect(),
             missing_data: lacking,
             shared: ledger.shared_snapshots(client, now),
+            recovering: ledger.reported(client).and_then(|it| it.report.unfinished_recovery()).unwrap_or_default(),
             accepted,
         })
     }
@@ -187,6 +193,7 @@ impl History {
             let mut reasons = by_ledger.get(&snapshot.id).cloned().unwrap_or_default();
             reasons.extend((*disposition == Some(Disposition::Pinned)).then_some(Reason::Pinned));
             reasons.extend(self.shared.contains(&snapshot.id).then_some(Reason::Shared));
+            reasons.extend(self.recovering.contains(&snapshot.id).then_some(Reason::Recovering));
             reasons.extend(self.holds.held.get(&snapshot.id));
             match by_client.remove(&snapshot.id) {
                 _ if !reasons.is_empty() => {}

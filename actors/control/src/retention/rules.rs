@@ -40,6 +40,8 @@ pub enum Reason {
     Pinned,
     /// An open share reads it.
     Shared,
+    /// An unfinished recovery reads it.
+    Recovering,
     /// No rule is set.
     NoRules,
     /// It is the newest complete snapshot of its series.
@@ -74,9 +76,9 @@ pub enum Reason {
     BeforeShrinking,
     /// It is held, because it is the last one with a source or disk that is missing now.
     BeforeMissingSource,
-    /// It is held, because its series then lost most of its data, and that is unusual.
+    /// It is held, because its series then lost most of its data or had files encrypted, and that is unusual.
     BeforeChange,
-    /// Its series has lost a quarter of its data in an unusual way, so it is held if that goes on.
+    /// Its series has lost a quarter of its data or whole directories in an unusual way, which causes no alert.
     AtRisk,
     /// The rules keep it among the snapshots that have a source or disk which later ones lack.
     HasMissingSource,
@@ -100,6 +102,7 @@ impl fmt::Display for Reason {
         f.write_str(match self {
             Self::Pinned => "pinned",
             Self::Shared => "shared",
+            Self::Recovering => "needed by an unfinished recovery",
             Self::NoRules => "no retention is set",
             Self::Newest => "newest",
             Self::Last => "last",

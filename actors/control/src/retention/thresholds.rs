@@ -24,6 +24,11 @@ pub fn is_back(before: u64, after: u64) -> bool {
     after >= before - before / 10
 }
 
+/// Whether an earlier amount is large enough to make this one unsurprising.
+pub(super) fn is_similar(earlier: u64, amount: u64) -> bool {
+    earlier >= amount - amount / 3
+}
+
 /// Whether data was lost by any measure.
 pub fn has_halved(before: TreeSize, after: TreeSize) -> bool {
     measures(before, after).any(|(before, after)| is_lost(before, after))

@@ -8,12 +8,29 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use probe::Limit;
-use protocol::{failure::Failure, format::node::Needs, ids::ChunkId, replicated::TreeSize};
+use protocol::{
+    failure::Failure,
+    format::node::Needs,
+    ids::ChunkId,
+    replicated::{FileCounts, TreeSize},
+};
 
 use crate::damage::missing_chunks::{CHUNKS_AT_ONCE, NODES_AT_ONCE, check};
 
 /// The chunks that a balance tracks before it turns to a sample of them: about 30 MB.
 const BALANCE_MAX: usize = 512 << 10;
+
+/// The replaced nodes that are examined for a loss of all their data: about 8 MB.
+const REPLACED_NODES_MAX: usize = 128 << 10;
+/// The chunks of each that stand for all of them.
+const SAMPLE_CHUNKS: usize = 4;
+
+/// The facts of a commit from which a comparison starts.
+#[derive(Debug, Clone)]
+pub struct Tree {
+    pub roots: Vec<ChunkId>,
+    pub files: Option<FileCounts>,
+}
 
 /// Receives a tree node's references.
 pub type OnNode<'a> = &'a mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send);
@@ -21,8 +38,8 @@ pub type OnNode<'a> = &'a mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> 
 /// The trees of one client's snapshots in one repository.
 #[async_trait]
 pub trait Trees: Sync {
-    /// The root nodes of the snapshot with this sequence number. None if it is purged or forgotten, or its commit is lost.
-    async fn roots(&self, sequence: u64) -> Result<Option<Vec<ChunkId>>, Failure>;
+    /// The tree of the snapshot with this sequence number. None if it is purged or forgotten, or its commit is lost.
+    async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure>;
     /// Passes the references of these sorted nodes to the callback. Returns false if a node is missing.
     async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure>;
     /// The stored lengths of those of these sorted chunks that are known.
@@ -45,6 +62,29 @@ pub struct Compared {
     pub size: TreeSize,
     /// The file data of the base that it lacks.
     pub lost: TreeSize,
+    /// The lost chunks of those directories and large files that have lost all their data.
+    pub wiped: u64,
+    /// The file chunks that the base lacks.
+    pub gained: u64,
+}
+
+/// A node of the base that the other tree lacks.
+struct ReplacedNode {
+    chunks: u64,
+    /// The lowest hashes of its chunks, because a full balance keeps those longest.
+    sample: Vec<u64>,
+}
+
+impl ReplacedNode {
+    fn of(chunks: &[ChunkId]) -> Self {
+        let mut hashes: Vec<u64> = chunks.iter().map(hash_of).collect();
+        hashes.sort_unstable();
+        Self { chunks: chunks.len() as u64, sample: hashes.iter().take(SAMPLE_CHUNKS).copied().collect() }
+    }
+}
+
+fn hash_of(id: &ChunkId) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|index| id.0[index]))
 }
 
 /// For each chunk, the number of references to it in one tree minus that in another, unless they are equal.
@@ -82,7 +122,7 @@ impl Balance {
 
     fn add(&mut self, id: &ChunkId, length: u32, references: i32) {
         let hash = match self.identity {
-            Identity::Id => u64::from_le_bytes(std::array::from_fn(|index| id.0[index])),
+            Identity::Id => hash_of(id),
             // Multiplying by an odd number spreads the lengths, and keeps different ones apart.
             Identity::Length => u64::from(length).wrapping_mul(0x9e37_79b9_7f4a_7c15),
         };
@@ -106,6 +146,18 @@ impl Balance {
             lost.bytes = lost.bytes.saturating_add(count.saturating_mul(u64::from(*length)));
         }
         lost
+    }
+
+    fn gained(&self) -> u64 {
+        let references = self.chunks.values().filter_map(|(references, _)| u64::try_from(*references).ok());
+        references.sum::<u64>().saturating_mul(2_u64.saturating_pow(self.sample_bits))
+    }
+
+    /// Whether all chunks of a node's sample are lost. It is false where chunks are matched by their lengths.
+    fn is_wiped(&self, node: &ReplacedNode) -> bool {
+        let mut known = node.sample.iter().filter(|hash| hash.leading_zeros() >= self.sample_bits).peekable();
+        let is_lost = |hash: &u64| self.chunks.get(hash).is_some_and(|(references, _)| *references < 0);
+        known.peek().is_some() && known.all(is_lost)
     }
 }
 
@@ -152,6 +204,7 @@ pub async fn compare(
 ) -> Result<Option<Compared>, Failure> {
     let balance = Balance::new(identity, BALANCE_MAX);
     let mut totals = Totals { nodes: Difference::default(), chunks: Difference::default(), size: base_size, balance };
+    let mut replaced = Vec::new();
     let mut level = Difference::default();
     level.add(roots, 1);
     level.add(base, -1);
@@ -163,6 +216,9 @@ pub async fn compare(
                 below.add(&needs.nodes, references);
                 totals.chunks.add(&needs.chunks, references);
                 totals.nodes.add(&[node], references);
+                if references < 0 && !needs.chunks.is_empty() && replaced.len() < REPLACED_NODES_MAX {
+                    replaced.push(ReplacedNode::of(&needs.chunks));
+                }
                 check(level.0.len() + below.0.len() + totals.waiting())
             };
             let is_complete = trees.needs(nodes, &mut add_node).await?;
@@ -173,8 +229,14 @@ pub async fn compare(
         }
         level = below;
     }
-    let is_known = totals.drain(trees).await?;
-    Ok(is_known.then(|| Compared { size: totals.size, lost: totals.balance.lost() }))
+    if !totals.drain(trees).await? {
+        return Ok(None);
+    }
+
+    let Totals { size, balance, .. } = totals;
+    let lost = balance.lost();
+    let wiped: u64 = replaced.iter().filter(|node| balance.is_wiped(node)).map(|node| node.chunks).sum();
+    Ok(Some(Compared { size, lost, wiped: wiped.min(lost.chunks), gained: balance.gained() }))
 }
 
 #[cfg(test)]

@@ -7,15 +7,17 @@ mod tests;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use control::retention::{Changes, is_judged};
+use control::retention::{Changes, PartialChange, is_judged};
 use protocol::{
     failure::{Code, Failure},
+    format::commit::CommitBody,
     ids::{ChunkId, ClientId},
     limits,
-    replicated::{Command, Comparison, Extent, Loss, SnapshotRecord, TreeSize, cluster_version},
+    replicated::{Command, Comparison, Extent, Loss, Measure, SnapshotRecord, TreeSize, cluster_version},
+    time::UnixMillis,
 };
 
-use self::difference::{Identity, OnNode, Trees, compare};
+use self::difference::{Identity, OnNode, Tree, Trees, compare};
 use super::{context::Context, index::store::DomainStore, retention::read_commit};
 use crate::{
     damage::missing_chunks::{Missing, MissingChunkFinder},
@@ -38,12 +40,16 @@ struct StoredTrees<'a> {
     chain: &'a [(SnapshotRecord, Option<TreeSize>)],
 }
 
+fn tree_of(commit: &CommitBody) -> Tree {
+    Tree { roots: commit.nodes.clone(), files: commit.file_counts() }
+}
+
 #[async_trait]
 impl Trees for StoredTrees<'_> {
-    async fn roots(&self, sequence: u64) -> Result<Option<Vec<ChunkId>>, Failure> {
+    async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
         let found = self.chain.binary_search_by_key(&sequence, |(snapshot, _)| snapshot.commit.sequence);
         let Ok(index) = found else { return Ok(None) };
-        Ok(read_commit(self.context, &self.chain[index].0, self.reads).await?.map(|commit| commit.nodes.clone()))
+        Ok(read_commit(self.context, &self.chain[index].0, self.reads).await?.map(|commit| tree_of(&commit)))
     }
 
     async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure> {
@@ -107,7 +113,7 @@ async fn record(
         let ledger = context.log.ledger().read();
         Changes::before((&records, &ledger), snapshot)
     };
-    let measured = measure(trees, &commit.nodes, predecessor, &changes, generation).await;
+    let measured = measure(trees, &tree_of(&commit), snapshot.at, predecessor, &changes, generation).await;
     let Some((size, comparison)) = measured.or_else(skip_if_permanent)? else { return Ok(None) };
 
     let SnapshotRecord { client, repository, .. } = *snapshot;
@@ -132,39 +138,53 @@ fn skip_if_permanent<T>(failure: Failure) -> Result<Option<T>, Failure> {
     Ok(None)
 }
 
-/// Measures the tree below `roots`. None if it has lost data. If only its predecessor has, the whole tree is read.
+/// Measures a tree. None if it has lost data. If only its predecessor has, the whole tree is read.
 async fn measure(
     trees: &dyn Trees,
-    roots: &[ChunkId],
+    tree: &Tree,
+    committed_at: UnixMillis,
     predecessor: Option<Predecessor>,
     changes: &Changes,
     generation: u32,
 ) -> Result<Option<(TreeSize, Comparison)>, Failure> {
     let identity = |base| if changes.is_rotated_since(base, generation) { Identity::Length } else { Identity::Id };
+    let roots = &tree.roots;
     let mut first = None;
     if let Some(Predecessor { sequence, size }) = predecessor
-        && let Some(base) = trees.roots(sequence).await?
-        && let Some(compared) = compare(trees, roots, &base, size, identity(sequence)).await?
+        && let Some(base) = trees.tree(sequence).await?
+        && let Some(compared) = compare(trees, roots, &base.roots, size, identity(sequence)).await?
     {
-        first = Some((compared.size, Loss { base: sequence, size: compared.lost }));
+        let change = PartialChange {
+            files: tree.files.unwrap_or_default(),
+            is_count_comparable: base.files.is_some() && !changes.is_rotated_since(sequence, generation),
+            lost: compared.lost.chunks,
+            wiped: compared.wiped,
+            gained: compared.gained,
+        };
+        first = Some((compared.size, Loss { base: sequence, size: compared.lost }, change));
     }
-    let Some((size, loss)) = first else {
+    let Some((size, loss, change)) = first else {
         let whole = compare(trees, roots, &[], TreeSize::default(), Identity::Id).await?;
         return Ok(whole.map(|whole| (whole.size, Comparison { generation, losses: Vec::new() })));
     };
 
     let mut losses = vec![loss];
     for sequence in changes.further_bases(size, &loss) {
-        if losses.len() == limits::LOSSES_MAX {
+        if losses.len() + Measure::ALL.len() == limits::LOSSES_MAX {
             break;
         }
-        let Some(base) = trees.roots(sequence).await? else { continue };
-        match compare(trees, roots, &base, TreeSize::default(), identity(sequence)).await {
+        let Some(base) = trees.tree(sequence).await? else { continue };
+        match compare(trees, roots, &base.roots, TreeSize::default(), identity(sequence)).await {
             Ok(compared) => losses.extend(compared.map(|compared| Loss { base: sequence, size: compared.lost })),
             // The two differ in too many nodes, which must not leave the snapshot unmeasured.
             Err(failure) if failure.code == Code::Invalid => {}
             Err(failure) => return Err(failure),
         }
     }
-    Ok(Some((size, Comparison { generation, losses })))
+
+    let mut comparison = Comparison { generation, losses };
+    for (measure, amount) in changes.judge_parts(&change, committed_at) {
+        comparison.add_amount(measure, amount);
+    }
+    Ok(Some((size, comparison)))
 }

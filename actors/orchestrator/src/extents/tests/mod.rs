@@ -1,7 +1,9 @@
 //! Daily backups of realistic data, through the real backup, measurement and rules, in memory.
 
-#[path = "../../../repo/tests/support/mod.rs"]
+#[path = "../../../../repo/tests/support/mod.rs"]
 mod support;
+
+mod partial;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +28,7 @@ use protocol::{
 use repo::Keys;
 
 use self::support::{World, noise};
-use super::{OnNode, Predecessor, Trees, measure};
+use super::{OnNode, Predecessor, Tree, Trees, measure, tree_of};
 
 /// Chunks are 256 times smaller than by default, so a megabyte here stands for a quarter of a gigabyte.
 const CHUNKER: Chunker = Chunker { min: 1 << 10, average: 4 << 10, max: 16 << 10 };
@@ -35,14 +37,14 @@ const NONE: [u64; 0] = [];
 
 struct MemoryTrees {
     keeper: KeeperKey,
-    roots: BTreeMap<u64, Vec<ChunkId>>,
+    trees: BTreeMap<u64, Tree>,
     chunks: BTreeMap<ChunkId, Bytes>,
 }
 
 #[async_trait]
 impl Trees for MemoryTrees {
-    async fn roots(&self, sequence: u64) -> Result<Option<Vec<ChunkId>>, Failure> {
-        Ok(self.roots.get(&sequence).cloned())
+    async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
+        Ok(self.trees.get(&sequence).cloned())
     }
 
     async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure> {
@@ -75,7 +77,7 @@ impl Machine {
     fn new() -> Self {
         let world = World::with_chunker(CHUNKER);
         let trees =
-            MemoryTrees { keeper: world.context.keys.keeper(), roots: BTreeMap::new(), chunks: BTreeMap::new() };
+            MemoryTrees { keeper: world.context.keys.keeper(), trees: BTreeMap::new(), chunks: BTreeMap::new() };
         let changes = Changes::default();
         Self { world, trees, indexed_packs: BTreeSet::new(), changes, predecessor: None, ever_held: BTreeSet::new() }
     }
@@ -116,16 +118,17 @@ impl Machine {
         }
         let keys = &self.world.context.keys;
         let commit = objects.whole(&objects.paths(&facts.object.to_string())[0]);
-        let roots = CommitObject::open(&commit, keys.commit_keys()).unwrap().nodes;
+        let tree = tree_of(&CommitObject::open(&commit, keys.commit_keys()).unwrap());
 
-        let measured = measure(&self.trees, &roots, self.predecessor, &self.changes, keys.domain().generation).await;
-        let (size, comparison) = measured.unwrap().unwrap();
         let sequence = facts.sequence;
-        self.trees.roots.insert(sequence, roots);
+        let at = UnixMillis::of_day(sequence as u32);
+        let measured = measure(&self.trees, &tree, at, self.predecessor, &self.changes, keys.domain().generation).await;
+        let (size, comparison) = measured.unwrap().unwrap();
+        self.trees.trees.insert(sequence, tree);
         self.predecessor = Some(Predecessor { sequence, size });
         self.changes.add(&Step {
             sequence,
-            at: UnixMillis::of_day(sequence as u32),
+            at,
             size,
             comparison: Some(&comparison),
             is_released: false,
@@ -170,11 +173,11 @@ async fn replaced_files_are_held_until_they_are_restored() {
 #[tokio::test]
 async fn ransomware_that_runs_across_three_backups_is_held() {
     let mut machine = Machine::with_documents().await;
-    machine.encrypt_documents(0..20);
+    machine.encrypt_documents(0..18);
     assert_eq!(machine.back_up().await, NONE);
-    machine.encrypt_documents(20..40);
+    machine.encrypt_documents(18..36);
     assert_eq!(machine.back_up().await, [3]);
-    machine.encrypt_documents(40..60);
+    machine.encrypt_documents(36..54);
     assert_eq!(machine.back_up().await, [3]);
 }
 

@@ -1,0 +1,83 @@
+//! Judges the replacement of a part of a series, such as the documents beside a photo library.
+//!
+//! The shape of a tree cannot tell ransomware from an upgrade, so directories whose data was all replaced only keep the
+//! snapshot before them for a while. Files that have come to look encrypted, which only the client can count, hold it.
+//!
+//! Invariant: a snapshot is judged once, when it is measured, and its comparison records the result. Dropping the
+//! records that showed what was usual therefore changes no hold.
+
+use protocol::replicated::{Amount, FileCounts, Measure};
+
+use super::thresholds::is_similar;
+
+/// This many encrypted files are notable on a machine of any size.
+const ENCRYPTED_FILES: u64 = 20;
+/// Fewer are notable from this number on, if they are most of the files.
+const ENCRYPTED_FILES_MIN: u64 = 5;
+/// The replaced chunks that are notable. A file of less than a chunk counts as one.
+const WIPED_CHUNKS: u64 = 200;
+
+/// The difference between a snapshot and its predecessor.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PartialChange {
+    /// The client's counts of the snapshot's files.
+    pub files: FileCounts,
+    /// Whether the client's count can be unusual. It cannot be if the predecessor has none, or if a rotation makes all
+    /// data new.
+    pub is_count_comparable: bool,
+    /// The predecessor's file chunks that the snapshot lacks.
+    pub lost: u64,
+    /// Those of them in directories that have lost all their data.
+    pub wiped: u64,
+    /// The snapshot's file chunks that the predecessor lacks.
+    pub gained: u64,
+}
+
+impl PartialChange {
+    /// The amount to record. `usual` is None while nothing is known about the series.
+    pub(super) fn judge(&self, measure: Measure, usual: Option<u64>) -> Option<Amount> {
+        let (seen, replaced, notable) = match measure {
+            Measure::EncryptedFiles => {
+                let FileCounts { all, encrypted } = self.files;
+                // Each replaced file has lost a chunk, which the orchestrator sees for itself.
+                let replaced = if self.is_count_comparable { encrypted.min(self.lost) } else { 0 };
+                (encrypted, replaced, (all / 2 + 1).clamp(ENCRYPTED_FILES_MIN, ENCRYPTED_FILES))
+            }
+            Measure::WipedChunks => {
+                // Deleting a directory to save space must save it.
+                let replaced = self.wiped.min(self.gained);
+                (replaced, replaced, WIPED_CHUNKS)
+            }
+        };
+        let is_unusual = replaced >= notable && usual.is_some_and(|usual| !is_similar(usual, replaced));
+        is_similar(seen, notable).then_some(Amount { seen, unusual: if is_unusual { replaced } else { 0 } })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unusual_files(all: u64, encrypted: u64, lost: u64, usual: Option<u64>) -> u64 {
+        let files = FileCounts { all, encrypted };
+        let change = PartialChange { files, is_count_comparable: true, lost, ..PartialChange::default() };
+        change.judge(Measure::EncryptedFiles, usual).unwrap_or_default().unusual
+    }
+
+    #[test]
+    fn encrypted_files_are_unusual_if_they_are_many_and_new_for_the_series() {
+        assert_eq!(unusual_files(100_000, 200, 200, Some(0)), 200);
+        assert_eq!(unusual_files(10, 10, 10, Some(0)), 10, "they are few, but most");
+        assert_eq!(unusual_files(1000, 10, 10, Some(0)), 0);
+        assert_eq!(unusual_files(1000, 200, 3, Some(0)), 0, "the orchestrator sees no such loss");
+        assert_eq!(unusual_files(1000, 200, 200, Some(150)), 0, "an encrypted folder is in daily use");
+        assert_eq!(unusual_files(1000, 200, 200, None), 0);
+    }
+
+    #[test]
+    fn the_first_count_after_an_upgrade_only_shows_what_is_usual() {
+        let files = FileCounts { all: 1000, encrypted: 200 };
+        let change = PartialChange { files, lost: 200, ..PartialChange::default() };
+        assert_eq!(change.judge(Measure::EncryptedFiles, Some(0)), Some(Amount { seen: 200, unusual: 0 }));
+    }
+}

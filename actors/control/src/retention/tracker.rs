@@ -1,0 +1,348 @@
+//! Follows the losses of a series by one measure, and decides which snapshots are watched and held.
+//!
+//! Invariant: a `SeriesSummary` stores the types in `Memory`, so they are a stored format.
+
+use std::collections::VecDeque;
+
+use protocol::{
+    replicated::{Loss, TreeSize},
+    time::UnixMillis,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Step,
+    thresholds::{self, is_similar},
+};
+
+const HOUR_MS: u64 = 3_600_000;
+pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
+/// The time for which losses add up: five weekly slices and a day to spare.
+const WATCH_MS: u64 = 36 * DAY_MS;
+/// The time for which a loss shows what is usual. It covers two changes of a monthly dump.
+pub(super) const LOSS_MEMORY_MS: u64 = 70 * DAY_MS;
+/// The same for growth, which shows how much a directory of dumps will lose once it drops the oldest ones.
+const GROWTH_MEMORY_MS: u64 = 15 * DAY_MS;
+/// A loss that follows a similar one within this time continues it, even if hourly backups lie between them.
+pub(super) const RUN_MS: u64 = 36 * HOUR_MS;
+/// A change of less than one part in this many is ignored.
+const NOTABLE_PARTS: u64 = 20;
+/// The changes that are remembered, which bounds the work for each snapshot.
+const CHANGES_MAX: usize = 64;
+/// The watched snapshots, and the passed ones, for each measure. Each may cost a comparison after a backup.
+const BASES_MAX: usize = 4;
+/// A client's count adds no hold beyond this number, so that it cannot crowd out those that orchestrators measure.
+const COUNTED_HOLDS_MAX: usize = 2;
+
+/// The difference between a snapshot and its predecessor, by one measure.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Change {
+    /// The size of the predecessor.
+    before: u64,
+    lost: u64,
+    gained: u64,
+}
+
+impl Change {
+    fn is_notable(&self) -> bool {
+        // Smaller changes than a notable loss count too, because they can be similar to one.
+        is_similar(self.lost.max(self.gained), self.before.div_ceil(NOTABLE_PARTS))
+    }
+
+    fn is_notable_loss(&self) -> bool {
+        self.lost > 0 && self.lost >= self.before.div_ceil(NOTABLE_PARTS)
+    }
+
+    /// The part of the loss that counts towards a hold. A slice counts without the usual loss that came with it, or
+    /// two monthly updates of a busy disk image would add up to most of it.
+    fn unusual_loss(&self, usual: u64) -> u64 {
+        if !self.is_notable_loss() || is_similar(usual, self.lost) {
+            0
+        } else if self.lost > self.before / 2 {
+            self.lost
+        } else {
+            self.lost - usual
+        }
+    }
+
+    /// The same share of another size.
+    fn lost_of(&self, size: u64) -> u64 {
+        let scaled = u128::from(self.lost) * u128::from(size) / u128::from(self.before.max(1));
+        u64::try_from(scaled).unwrap_or(u64::MAX)
+    }
+}
+
+/// An earlier snapshot that later ones are compared with.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Base {
+    pub sequence: u64,
+    /// The time of the first backup that lacked some of its data.
+    left_at: UnixMillis,
+    /// Its size, or that of the lost part if a client's count has caused its hold.
+    size: u64,
+    /// How much of its data the last comparison missed.
+    missing: u64,
+    state: State,
+}
+
+impl Base {
+    pub fn is_held(&self) -> bool {
+        matches!(self.state, State::Held { .. })
+    }
+
+    /// Whether it is watched, and has lost a quarter.
+    pub fn is_at_risk(&self) -> bool {
+        matches!(self.state, State::Watched(watch) if !watch.is_released && watch.lost >= self.size / 4)
+    }
+
+    /// Orders the bases by the importance of comparing them.
+    pub fn rank(&self) -> u8 {
+        match self.state {
+            State::Watched(_) => 0,
+            State::Held { .. } => 1,
+            State::Passed => 2,
+        }
+    }
+
+    fn has_lost_most(&self) -> bool {
+        matches!(self.state, State::Watched(watch) if watch.lost > self.size / 2)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+enum State {
+    /// An unusual loss followed it.
+    Watched(Watch),
+    /// Most of its data is lost. The holds of one loss all end when the data of the first of them is back.
+    Held { first: u64 },
+    /// It needs no hold. Going back to its data, as a restore or a branch switch does, is not a loss.
+    Passed,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Watch {
+    /// The loss that was usual when the watch began. The slices of one attack must not make each other usual.
+    usual: u64,
+    /// Whether the loss that began it was less than a quarter.
+    is_minor: bool,
+    /// The data that unusual losses have taken, and that has not come back.
+    lost: u64,
+    /// Whether an admin has released the holds since the watch began.
+    is_released: bool,
+}
+
+/// The changes of a series by one measure.
+#[derive(Debug)]
+pub(super) struct Tracker {
+    measure: fn(TreeSize) -> u64,
+    /// Whether an earlier snapshot was compared. Before that, nothing can be called unusual.
+    has_history: bool,
+    /// The notable changes with their times, oldest first. Returns to earlier data are left out.
+    changes: VecDeque<(UnixMillis, Change)>,
+    /// The last notable loss, while the next one may continue it.
+    run: Option<(UnixMillis, Change)>,
+    /// Oldest first.
+    pub bases: Vec<Base>,
+}
+
+/// The fields of a `Tracker` that a summary stores.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Memory {
+    has_history: bool,
+    changes: VecDeque<(UnixMillis, Change)>,
+    run: Option<(UnixMillis, Change)>,
+    bases: Vec<Base>,
+}
+
+impl Tracker {
+    pub fn new(measure: fn(TreeSize) -> u64) -> Self {
+        Self { measure, has_history: false, changes: VecDeque::new(), run: None, bases: Vec::new() }
+    }
+
+    /// Takes over a stored state. Dates after `latest` come from a clock that has been corrected since.
+    pub fn resume(&mut self, Memory { has_history, changes, run, bases }: Memory, latest: UnixMillis) {
+        *self = Self { measure: self.measure, has_history, changes, run, bases };
+        let changed_at = self.changes.iter_mut().chain(&mut self.run).map(|(at, _)| at);
+        for at in changed_at.chain(self.bases.iter_mut().map(|base| &mut base.left_at)) {
+            *at = latest.min(*at);
+        }
+    }
+
+    pub fn into_memory(self) -> Memory {
+        let Self { has_history, changes, run, bases, .. } = self;
+        Memory { has_history, changes, run, bases }
+    }
+
+    /// The bases with which a snapshot must be compared, because it has changed notably for them.
+    pub fn changed_bases(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> impl Iterator<Item = &Base> {
+        let change = self.change(before, after, loss);
+        let may_be_back = move |base: &Base| base.is_held() && change.gained >= base.missing.div_ceil(NOTABLE_PARTS);
+        self.bases.iter().filter(move |base| change.is_notable() || may_be_back(base))
+    }
+
+    /// Holds a snapshot's predecessor until a later one lacks almost nothing of it, measured by the `size` of the part.
+    pub fn hold_part(&mut self, step: &Step<'_>, loss: &Loss, size: u64) {
+        let held: Vec<u64> = self.bases.iter().filter(|base| base.is_held()).map(|base| base.sequence).collect();
+        if held.len() >= COUNTED_HOLDS_MAX || held.contains(&loss.base) {
+            return;
+        }
+        self.bases.retain(|base| base.sequence != loss.base);
+        let missing = (self.measure)(loss.size);
+        let state = State::Held { first: loss.base };
+        self.bases.push(Base { sequence: loss.base, left_at: step.at, size, missing, state });
+    }
+
+    /// Confirms all losses so far.
+    pub fn release(&mut self) {
+        for base in &mut self.bases {
+            match &mut base.state {
+                State::Watched(watch) => watch.is_released = true,
+                State::Held { .. } => base.state = State::Passed,
+                State::Passed => {}
+            }
+        }
+    }
+
+    fn change(&self, before: TreeSize, after: TreeSize, loss: &Loss) -> Change {
+        let before = (self.measure)(before);
+        let lost = (self.measure)(loss.size).min(before);
+        Change { before, lost, gained: (self.measure)(after).saturating_sub(before - lost) }
+    }
+
+    /// How much of a base's data a snapshot lacks, if the two were compared.
+    fn missing(measure: fn(TreeSize) -> u64, step: &Step<'_>, base: &Base) -> Option<u64> {
+        step.losses().iter().find(|loss| loss.base == base.sequence).map(|loss| measure(loss.size))
+    }
+
+    pub fn add(&mut self, step: &Step<'_>, before: TreeSize, loss: &Loss) {
+        self.drop_old_bases(step);
+        if step.is_correction {
+            self.bases.retain(|base| !matches!(base.state, State::Watched(_)));
+            return;
+        }
+
+        let change = self.change(before, step.size, loss);
+        let is_return = self.is_return(step, change);
+        if change.is_notable_loss() && !thresholds::is_tiny(before) {
+            let state = if is_return || !self.has_history { Some(State::Passed) } else { self.watch(step, change) };
+            if let Some(state) = state {
+                let size = change.before;
+                self.add_base(Base { sequence: loss.base, left_at: step.at, size, missing: change.lost, state });
+            }
+        }
+        self.update_bases(step, change);
+        self.hold_lost_bases(step);
+        self.remember(step, change, is_return);
+    }
+
+    fn drop_old_bases(&mut self, step: &Step<'_>) {
+        self.bases.retain(|base| {
+            let age = step.at.since(base.left_at);
+            match base.state {
+                // Losses after a release do not add to those that it confirmed.
+                State::Watched(watch) => age <= WATCH_MS && watch.is_released == step.is_released,
+                State::Held { .. } => true,
+                State::Passed => age <= LOSS_MEMORY_MS,
+            }
+        });
+    }
+
+    /// Whether most of a snapshot's new data is that of an earlier one.
+    fn is_return(&self, step: &Step<'_>, change: Change) -> bool {
+        self.bases.iter().any(|base| {
+            let regained = base.missing.saturating_sub(Self::missing(self.measure, step, base).unwrap_or(u64::MAX));
+            regained >= base.size.div_ceil(NOTABLE_PARTS) && regained >= change.gained / 2
+        })
+    }
+
+    /// The watch that a loss starts, unless the loss is usual or continues another.
+    fn watch(&self, step: &Step<'_>, change: Change) -> Option<State> {
+        let usual = self.usual_loss(step.at, change.before);
+        let is_continued = self.run.is_some_and(|(_, last)| is_similar(last.lost_of(change.before), change.lost));
+        let is_unusual = !is_similar(usual, change.lost) && !is_continued;
+        let is_minor = change.lost < change.before / 4;
+        is_unusual.then_some(State::Watched(Watch { usual, is_minor, lost: 0, is_released: step.is_released }))
+    }
+
+    /// The second largest recent change. The largest is left out, so that one attack does not excuse the next.
+    fn usual_loss(&self, now: UnixMillis, size: u64) -> u64 {
+        let mut largest = 0;
+        let mut second = 0;
+        for (at, change) in self.changes.iter().filter(|(at, _)| now.since(*at) <= LOSS_MEMORY_MS) {
+            let gained = if now.since(*at) <= GROWTH_MEMORY_MS { change.gained } else { 0 };
+            let amount = change.lost_of(size).max(gained);
+            second = second.max(amount.min(largest));
+            largest = largest.max(amount);
+        }
+        second
+    }
+
+    /// Beyond the limit the oldest watch stays, because it has lost the most, and the newest bases stay.
+    fn add_base(&mut self, base: Base) {
+        let is_same_kind = |other: &Base| std::mem::discriminant(&other.state) == std::mem::discriminant(&base.state);
+        let same_kind: Vec<usize> = (0..self.bases.len()).filter(|index| is_same_kind(&self.bases[*index])).collect();
+        if same_kind.len() >= BASES_MAX {
+            self.bases.remove(same_kind[usize::from(matches!(base.state, State::Watched(_)))]);
+        }
+        self.bases.push(base);
+    }
+
+    /// Takes over the comparisons of a snapshot, and ends the holds whose data is back.
+    fn update_bases(&mut self, step: &Step<'_>, change: Change) {
+        let mut back = Vec::new();
+        for base in &mut self.bases {
+            let Some(missing) = Self::missing(self.measure, step, base) else { continue };
+            base.missing = missing;
+            if let State::Watched(watch) = &mut base.state {
+                watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual)).min(missing);
+            }
+            if step.is_good && missing <= base.size / 10 {
+                back.push(base.sequence);
+            }
+        }
+        for base in &mut self.bases {
+            if matches!(base.state, State::Held { first } if back.contains(&first)) {
+                base.state = State::Passed;
+            }
+        }
+        self.bases.retain(|base| !matches!(base.state, State::Watched(watch) if watch.lost == 0));
+    }
+
+    /// Holds the oldest watched snapshot that has lost most of its data. The later watched ones are held with it,
+    /// because the first loss may have been intended, and then one of them is the last good snapshot.
+    fn hold_lost_bases(&mut self, step: &Step<'_>) {
+        let Some(newest) = self.bases.iter().rfind(|base| base.has_lost_most()).map(|base| base.left_at) else {
+            return;
+        };
+        // A small loss of days ago is no part of one that suffices by itself.
+        let is_unrelated = |base: &Base| {
+            matches!(base.state, State::Watched(watch) if watch.is_minor) && newest.since(base.left_at) > 2 * RUN_MS
+        };
+        self.bases.retain(|base| !is_unrelated(base));
+
+        let mut first = None;
+        for base in self.bases.iter_mut().filter(|base| matches!(base.state, State::Watched(_))) {
+            first = first.or(base.has_lost_most().then_some(base.sequence));
+            if let Some(first) = first {
+                base.state = if step.is_released { State::Passed } else { State::Held { first } };
+            }
+        }
+    }
+
+    fn remember(&mut self, step: &Step<'_>, change: Change, is_return: bool) {
+        self.has_history = true;
+        self.run = self.run.filter(|(at, _)| !is_return && step.at.since(*at) <= RUN_MS);
+        if is_return {
+            return;
+        }
+        if change.is_notable_loss() {
+            self.run = Some((step.at, change));
+        }
+        if change.is_notable() {
+            if self.changes.len() == CHANGES_MAX {
+                self.changes.pop_front();
+            }
+            self.changes.push_back((step.at, change));
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Attacks and ordinary changes that spare most of a series.
+
+use super::*;
+
+/// Random bytes behind the signature of a compressed format.
+fn compressed(signature: &[u8], seed: u64, len: usize) -> Vec<u8> {
+    [signature, &noise(seed, len)].concat()
+}
+
+impl Machine {
+    /// A machine whose documents are a small part of its bytes and chunks, with three ordinary days behind it.
+    async fn with_photos(documents: u64) -> Self {
+        let mut machine = Self::new();
+        for number in 0..100 {
+            machine.write(&format!("photos/{number}.jpg"), compressed(b"\xff\xd8\xff", number, 30_000));
+        }
+        (0..documents).for_each(|number| machine.write_note(number, text(number, 900)));
+        for _ in 0..3 {
+            assert_eq!(machine.back_up().await, NONE);
+        }
+        machine
+    }
+
+    fn write_note(&self, number: u64, content: Vec<u8>) {
+        self.write(&format!("notes/{}/{number}", number / 50), content);
+    }
+}
+
+#[tokio::test]
+async fn encrypted_documents_beside_photos_are_held_until_they_are_restored() {
+    let mut machine = Machine::with_photos(25).await;
+    for number in 0..25 {
+        machine.remove(&format!("notes/0/{number}"));
+        machine.write(&format!("notes/0/{number}.locked"), compressed(b"Salted__", 7000 + number, 900));
+    }
+    (0..30).for_each(|number| machine.write(&format!("notes/{number}/README"), text(9000, 600)));
+    assert_eq!(machine.back_up().await, [3]);
+    assert_eq!(machine.back_up().await, [3]);
+    (0..25).for_each(|number| machine.write_note(number, text(number, 900)));
+    assert_eq!(machine.back_up().await, NONE);
+}
+
+#[tokio::test]
+async fn new_encrypted_files_and_unrelated_deletions_hold_nothing() {
+    let mut machine = Machine::with_photos(60).await;
+    (0..30).for_each(|number| machine.write(&format!("photos/attachment-{number}"), noise(7000 + number, 900)));
+    (0..40).for_each(|number| machine.remove(&format!("notes/0/{number}")));
+    assert_eq!(machine.back_up().await, NONE);
+}
+
+#[tokio::test]
+async fn videos_whose_start_is_encrypted_are_held() {
+    let mut machine = Machine::new();
+    let video = |number| compressed(b"\0\0\0\x20ftypisom", number, 200_000);
+    (0..10).for_each(|number| machine.write(&format!("{number}.mp4"), video(number)));
+    for _ in 0..3 {
+        assert_eq!(machine.back_up().await, NONE);
+    }
+    for number in 0..10 {
+        let mut content = video(number);
+        content[..600].copy_from_slice(&noise(100 + number, 600));
+        machine.write(&format!("{number}.mp4"), content);
+    }
+    assert_eq!(machine.back_up().await, [3]);
+}
+
+#[tokio::test]
+async fn replaced_directories_stay_for_thirty_days_whatever_the_client_counts() {
+    let mut machine = Machine::with_photos(250).await;
+    (0..250).for_each(|number| machine.write_note(number, compressed(b"PK\x03\x04", 7000 + number, 900)));
+    for _ in 0..=30 {
+        assert_eq!(machine.back_up().await, NONE);
+        assert_eq!(machine.changes.wiped(), BTreeSet::from([3]));
+    }
+    machine.back_up().await;
+    assert_eq!(machine.changes.wiped(), BTreeSet::new());
+}
+
+#[tokio::test]
+async fn deleted_and_moved_directories_do_not_stay() {
+    let mut machine = Machine::with_photos(500).await;
+    for number in 0..500 {
+        machine.remove(&format!("notes/{}/{number}", number / 50));
+        if number < 250 {
+            machine.write(&format!("archive/{}/{number}", number % 7), text(number, 900));
+        }
+    }
+    assert_eq!(machine.back_up().await, NONE);
+    assert_eq!(machine.changes.wiped(), BTreeSet::new());
+}
+
+#[tokio::test]
+async fn a_desktop_with_upgrades_a_browser_mail_and_builds_is_never_held() {
+    let mut machine = Machine::with_photos(100).await;
+    let mut kernel = None;
+    let mut most_kept = 0;
+    for day in 0..DAYS {
+        let seed = |kind: u64, number: u64| (1 + day) * 100_000 + kind * 1000 + number;
+        // Every third week, an upgrade replaces the kernel's modules, some programs and their manual pages.
+        if day % 21 == 0 {
+            for number in 0..220 {
+                kernel.iter().for_each(|old| machine.remove(&format!("usr/modules/{old}/{number}.ko.xz")));
+                let module = compressed(b"\xfd7zXZ\0", seed(0, number), 700);
+                machine.write(&format!("usr/modules/{day}/{number}.ko.xz"), module);
+            }
+            kernel = Some(day);
+            for number in 0..30 {
+                machine.write(&format!("usr/bin/{number}"), text(seed(1, number), 2000));
+                machine.write(&format!("usr/man/{number}.gz"), compressed(b"\x1f\x8b\x08", seed(2, number), 800));
+            }
+        }
+        // A browser rewrites its databases, and stores responses in Brotli, which has no signature.
+        machine.write("browser/places.sqlite", text(seed(3, 0), 20_000));
+        for number in 0..15 + pick(day, 15) {
+            machine.write(&format!("browser/storage/{number}"), noise(seed(4, number), 800));
+        }
+        // Mail arrives, is read on the next day, and is partly deleted after a week.
+        for number in 0..4 {
+            machine.write(&format!("mail/new/{day}.{number}"), text(4 * day + number + 50_000, 900));
+            if let Some(read) = day.checked_sub(1) {
+                machine.remove(&format!("mail/new/{read}.{number}"));
+                machine.write(&format!("mail/cur/{read}.{number}:2,S"), text(4 * read + number + 50_000, 900));
+            }
+        }
+        day.checked_sub(7).iter().for_each(|old| machine.remove(&format!("mail/cur/{old}.0:2,S")));
+        // A project is built anew on some days.
+        if pick(500 + day, 6) == 0 {
+            (0..80).for_each(|number| machine.write(&format!("project/build/{number}.o"), text(seed(5, number), 900)));
+        }
+        machine.back_up().await;
+        most_kept = most_kept.max(machine.changes.wiped().len());
+    }
+    assert_eq!(machine.ever_held, BTreeSet::new());
+    assert!((1..=2).contains(&most_kept), "{most_kept} snapshots stayed without an alert");
+}
