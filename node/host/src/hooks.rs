@@ -4,7 +4,7 @@
 //! modify them or any directory above them. They get no arguments.
 
 use std::{
-    io,
+    io::{self, Write as _},
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -12,8 +12,8 @@ use std::{
 
 use ::env::host::Hook;
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    process::{ChildStderr, Command},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    process::{Child, ChildStderr, ChildStdout, Command},
     time::timeout,
 };
 
@@ -21,9 +21,11 @@ use crate::{os, process_group::Group};
 
 const DIRECTORY: &str = "/etc/nuthatch/actions";
 /// Bytes kept from the end of a hook's stderr.
-const COMPLAINTS_BYTES: usize = 400;
-/// The timeout for draining stderr after a hook exits, because its children may keep the pipe open.
-const COMPLAINTS_TIMEOUT: Duration = Duration::from_millis(100);
+const WARNINGS_BYTES: usize = 4000;
+/// Those of them that a failed hook's error has.
+const ERROR_BYTES: usize = 400;
+/// The timeout for draining the output after a hook exits, because its children may keep the pipes open.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time between SIGTERM and SIGKILL for a hook that has timed out, in which it can release a lock or thaw a file system.
 const TERMINATION_GRACE: Duration = Duration::from_secs(10);
 /// The kinds of hooks on Windows, in the order in which they are tried for a name without one.
@@ -53,13 +55,11 @@ impl Hooks {
         command
             .envs(action.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
-            // Our stdout is reserved for the command's result.
-            .stdout(io::stderr())
+            .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let (mut child, mut group) = Group::spawn(&mut command).map_err(refused)?;
         let input = child.stdin.take();
-        let mut complaints = child.stderr.take();
-        let mut said = Vec::new();
+        let mut output = Output::of(&mut child);
         let feed = async move {
             // It need not read it.
             if let Some(mut input) = input {
@@ -67,26 +67,23 @@ impl Hooks {
             }
         };
         let attend = async {
-            tokio::join!(feed, listen(&mut complaints, &mut said));
+            tokio::join!(feed, output.read());
             std::future::pending().await
         };
         let ended = timeout(action.timeout, async {
             tokio::select! { ended = child.wait() => ended, never = attend => never }
         })
         .await;
-        let how = match ended {
+        let failure = match ended {
             Ok(ended) => {
                 group.has_ended();
                 let status = ended.map_err(refused)?;
-                if status.success() {
-                    return Ok(());
-                }
-                format!("failed ({status})")
+                (!status.success()).then(|| format!("failed ({status})"))
             }
             Err(_) => {
                 // The pipe is drained meanwhile, so that a hook cannot block on its last messages.
                 let drain = async {
-                    listen(&mut complaints, &mut said).await;
+                    output.read().await;
                     std::future::pending().await
                 };
                 let terminated = async {
@@ -94,11 +91,19 @@ impl Hooks {
                 };
                 let _ = timeout(grace, terminated).await;
                 drop(group);
-                format!("timed out after {}", control::units::duration_text(action.timeout))
+                Some(format!("timed out after {}", control::units::duration_text(action.timeout)))
             }
         };
-        let _ = timeout(COMPLAINTS_TIMEOUT, listen(&mut complaints, &mut said)).await;
-        Err(format!("the hook {name} {how}: {}", String::from_utf8_lossy(&said).trim()).trim_end_matches(": ").into())
+
+        let stderr = output.finish().await;
+        let last = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
+        if let Some(how) = failure {
+            return Err(format!("the hook {name} {how}: {}", last(ERROR_BYTES).trim()).trim_end_matches(": ").into());
+        }
+        for line in last(WARNINGS_BYTES).lines().filter(|line| !line.trim().is_empty()) {
+            tracing::warn!("the hook {name} says: {line}");
+        }
+        Ok(())
     }
 
     /// Resolves a hook's path, and fails if another user could modify it.
@@ -143,18 +148,66 @@ fn command(program: &Path) -> Command {
     command
 }
 
-/// Reads a pipe until it closes, and keeps the tail.
-async fn listen(pipe: &mut Option<ChildStderr>, said: &mut Vec<u8>) {
-    let (Some(pipe), mut buffer) = (pipe, [0; 1024]) else { return };
-    while let Ok(read @ 1..) = pipe.read(&mut buffer).await {
-        said.extend(&buffer[..read]);
-        said.drain(..said.len().saturating_sub(COMPLAINTS_BYTES));
+/// The pipes on which a hook writes. A service that it starts in the background inherits them.
+struct Output {
+    stdout: Option<ChildStdout>,
+    stderr: Option<ChildStderr>,
+    /// The end of what was read from `stderr`.
+    tail: Vec<u8>,
+}
+
+impl Output {
+    fn of(child: &mut Child) -> Self {
+        Self { stdout: child.stdout.take(), stderr: child.stderr.take(), tail: Vec::new() }
+    }
+
+    /// Reads both pipes until they close.
+    async fn read(&mut self) {
+        // Our stdout is reserved for the command's result.
+        let show = |bytes: &[u8]| _ = io::stderr().write_all(bytes);
+        let keep = |bytes: &[u8]| {
+            self.tail.extend(bytes);
+            self.tail.drain(..self.tail.len().saturating_sub(WARNINGS_BYTES));
+        };
+        tokio::join!(read_until_closed(&mut self.stdout, show), read_until_closed(&mut self.stderr, keep));
+    }
+
+    /// Reads what the hook has left in the pipes, and returns the end of its stderr.
+    async fn finish(mut self) -> Vec<u8> {
+        let _ = timeout(DRAIN_TIMEOUT, self.read()).await;
+        self.stdout.into_iter().for_each(discard_rest);
+        self.stderr.into_iter().for_each(discard_rest);
+        self.tail
     }
 }
 
+async fn read_until_closed(pipe: &mut Option<impl AsyncRead + Unpin>, mut take: impl FnMut(&[u8])) {
+    let mut buffer = [0; 1024];
+    while let Some(open) = pipe {
+        match open.read(&mut buffer).await {
+            Ok(len @ 1..) => take(&buffer[..len]),
+            _ => *pipe = None,
+        }
+    }
+}
+
+/// Gives a pipe a reader that outlives this process. Without one, a service would get SIGPIPE for its first log line.
+#[cfg(unix)]
+fn discard_rest(pipe: impl TryInto<Stdio, Error = io::Error>) {
+    let mut reader = Command::new("cat");
+    reader.stdout(Stdio::null()).stderr(Stdio::null()).current_dir("/").process_group(0);
+    if let Err(error) = pipe.try_into().and_then(|pipe| reader.stdin(pipe).spawn()) {
+        tracing::warn!("cannot run cat, so a program that a hook has started may end when it writes: {error}");
+    }
+}
+
+/// Windows ends no process for writing to a closed pipe, and a read in the background would delay our exit.
+#[cfg(windows)]
+fn discard_rest<T>(_pipe: T) {}
+
 #[cfg(test)]
 mod tests {
-    use std::{io::Write as _, os::unix::fs::PermissionsExt as _};
+    use std::os::unix::fs::PermissionsExt as _;
 
     use tokio::time::interval;
 

@@ -4,7 +4,10 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::fleet::{Done, Fleet, put, run};
+use super::{
+    agent::eventually,
+    fleet::{Done, Fleet, put, run},
+};
 
 struct Case {
     /// The changes to a policy whose backups are complete. `DIR` is the fleet's directory.
@@ -129,4 +132,44 @@ fn run_issue(fleet: &Fleet, name: &str) -> Option<&'static str> {
     let shown = fleet.operator(&["client", "show", name]).json();
     let issues = shown["concerns"].as_array().unwrap();
     ["failing", "empty", "file_errors"].into_iter().find(|kind| issues.iter().any(|issue| issue["kind"] == *kind))
+}
+
+#[test]
+fn a_service_that_a_hook_starts_outlives_the_backup_and_warnings_are_shown() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual", "after+=start"]);
+    // The service writes more than a pipe holds, once the backup has ended.
+    let service = format!(
+        "cd {:?}; for _ in $(seq 3000); do [ -e ended ] || sleep 0.1; done; seq 50000 && seq 50000 >&2 && touch alive",
+        fleet.dir.path()
+    );
+    fleet.install_hook("start", &format!("echo the dump is stale >&2\n({service}) &"));
+    fleet.enroll("a", &fleet.token(&[])).well();
+
+    let backup = back_up(&fleet, "a");
+    assert!(backup.stderr.contains("the hook start says: the dump is stale"), "{backup:?}");
+    backup.well();
+    put(&fleet.path("ended"), "");
+    eventually(|| fleet.path("alive").exists(), |is_alive| *is_alive);
+}
+
+#[test]
+fn a_monitor_learns_of_a_backup_that_cannot_start() {
+    let mut fleet = Fleet::ready().with_source(&["schedule=manual", "before+=stop", "after_upload+=monitor"]);
+    fleet.install_hook("monitor", &format!("echo $NUTHATCH_OUTCOME $NUTHATCH_RESULT >{:?}", fleet.path("monitored")));
+    fleet.install_hook("stop", &format!("touch {:?}", fleet.path("stopped")));
+    fleet.enroll("a", &fleet.token(&[])).well();
+    back_up(&fleet, "a").well();
+    assert_eq!(monitored(&fleet), ["complete", "stored"]);
+    fs::remove_file(fleet.path("stopped")).unwrap();
+
+    let fail = |fleet: &Fleet| {
+        let mut backup = fleet.client_command("a", &["backup", "--retry-for", "1s"]);
+        assert_ne!(run(backup.env("NUTHATCH_ACTIONS_DIR", fleet.path("actions"))).code, 0);
+        assert_eq!(monitored(fleet), ["failed", "failed"]);
+        assert!(!fleet.path("stopped").exists());
+    };
+    fleet.storage.kill();
+    fail(&fleet);
+    fleet.orchestrator.kill();
+    fail(&fleet);
 }

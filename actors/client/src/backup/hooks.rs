@@ -1,18 +1,27 @@
 //! Runs the hooks of a backup by policy.
 //!
 //! Invariant: once a `before` hook has started, the `after` hooks run however the backup ends. If this process dies,
-//! the agent runs them, or the next backup does so first.
+//! the agent runs them, or the next backup does so first. The `after_upload` hooks also run if a backup cannot start.
 
-use control::{policy::Values, run_outcome::RunOutcome};
+use control::{
+    policy::{Layers, Values},
+    run_outcome::RunOutcome,
+};
 use env::{Env, host::Hook};
-use protocol::{ids::SnapshotId, replicated::Cause};
+use protocol::{
+    ids::SnapshotId,
+    replicated::{Cause, Run},
+};
 use repo::{CancellationToken, Progress, RepoError};
 
 use super::{
     by_policy::{Failed, failed},
     fs_snapshot, lock,
 };
-use crate::agent::run_log::{PendingHooks, RunLog};
+use crate::agent::{
+    local::last_backup_policy,
+    run_log::{PendingHooks, RunLog},
+};
 
 /// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
 /// cannot be updated.
@@ -34,6 +43,17 @@ pub(super) async fn clean_up_after_crash(env: &Env) {
 
 pub(super) fn after_hooks(values: &Values) -> PendingHooks {
     PendingHooks { names: [&values.after[..], &values.after_upload[..]].concat(), timeout: values.action_timeout }
+}
+
+/// Runs the `after_upload` hooks of a backup that could not start, so that a monitor learns of it. The `after` hooks
+/// have nothing to undo. If the orchestrators have not answered, the policy of the last complete backup stands in.
+pub(super) async fn report_failed_start(env: &Env, policy: Option<Layers>, cause: Cause) {
+    clean_up_after_crash(env).await;
+    let Some(policy) = policy.or_else(|| last_backup_policy(env)) else { return };
+    let values = policy.resolve().values();
+    let hooks = PendingHooks { names: values.after_upload, timeout: values.action_timeout };
+    let outcome = RunOutcome::of(&Run { failed: Some(cause), ..Run::default() });
+    run_after(env, &hooks, None, outcome).await;
 }
 
 /// Runs the `before` hooks, and records that the `after` hooks are pending.
