@@ -3,7 +3,8 @@
 #   docker compose up -d && docker compose logs     an orchestrator, and its code
 #   docker compose run --rm you cluster init ...    any command of the operator; `you` keeps the root key
 #   docker compose run --rm -T client enroll --name NAME <token
-#   docker compose up -d client                     backs this machine up: policy set client:NAME sources=/host/etc ...
+#   docker compose up -d client                     backs this machine up; the paths in its policy are this machine's
+#   docker compose run --rm restore latest:/srv/www /host/srv/www-restored      /host is this machine's root
 #
 # The volumes have keys. `down --volumes` deletes them, and a copy of the orchestrator's is worse than none.
 
@@ -34,7 +35,7 @@ services:
     environment: { NUTHATCH_HOME: /operator }
     volumes: [operator:/operator, .:/files]
 
-  client:
+  client: &client
     <<: *node
     profiles: [client]
     restart: unless-stopped
@@ -43,6 +44,15 @@ services:
     user: "0"
     cap_add: [DAC_OVERRIDE, DAC_READ_SEARCH, CHOWN, FOWNER, FSETID]
     volumes: [client:/var/lib/nuthatch, /etc/localtime:/etc/localtime:ro, "${SOURCE:-/}:/host:ro"]
+
+  # The only service that can write to this machine's files.
+  restore:
+    <<: *client
+    profiles: [restore]
+    restart: "no"
+    entrypoint: [/usr/local/bin/nuthatch, restore]
+    command: [--help]
+    volumes: [client:/var/lib/nuthatch, /etc/localtime:/etc/localtime:ro, "${SOURCE:-/}:/host"]
 
 volumes:
   orchestrator: { name: nuthatch-orchestrator }

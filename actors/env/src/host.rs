@@ -1,13 +1,13 @@
 //! The host as policies see it: its properties, and the hooks that its owner has installed.
 
-use std::{convert::Infallible, io, time::Duration};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use protocol::path::PathBuf;
 
 use crate::{
-    Disk,
+    Disk, Files,
     fs_snapshot::{Scope, Snapshots},
 };
 
@@ -40,6 +40,10 @@ pub trait Host: Send + Sync {
     async fn run(&self, action: Hook<'_>) -> Result<(), String>;
     /// Empties the private scratch directory and returns its path. Blocks.
     fn scratch(&self) -> io::Result<PathBuf>;
+    /// The files of the machine around this process's container, if a policy with these sources means that machine.
+    fn outside_container(&self, _sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
+        None
+    }
     /// Takes a snapshot of each volume in the scope that can have one, and lists them in a journal on `disk`. Blocks.
     fn take_snapshots(&self, _disk: &dyn Disk, _scope: Scope<'_>) -> Snapshots {
         Snapshots::default()

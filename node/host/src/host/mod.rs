@@ -81,6 +81,11 @@ impl Host for ThisHost {
         self.actions.run(action).await
     }
 
+    #[cfg(target_os = "linux")]
+    fn outside_container(&self, sources: &[protocol::path::PathBuf]) -> Option<std::sync::Arc<dyn ::env::Files>> {
+        crate::files::container::outside(&self.data, sources)
+    }
+
     fn take_snapshots(&self, disk: &dyn Disk, scope: Scope<'_>) -> Snapshots {
         fs_snapshot::take(disk, scope)
     }

@@ -1,0 +1,116 @@
+//! The files of a container's host, under the paths that they have on the host.
+//!
+//! Invariant: the kernel resolves every path, with its absolute links and `..`, inside the host's root.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
+    fs,
+    io::{self, Read as _},
+    os::{
+        fd::OwnedFd,
+        unix::{ffi::OsStringExt as _, fs::MetadataExt as _},
+    },
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
+};
+
+use ::env::{Files, files::Directory};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
+
+use super::{HostFiles, directory::HostDirectory};
+
+/// Names the directory at which the host's root is mounted.
+const VARIABLE: &str = "NUTHATCH_HOST_ROOT";
+/// That directory in our own image, which is recognized by having neither a shell nor an `fstab`.
+const DEFAULT_ROOT: &str = "/host";
+/// The size up to which the host's lists of users and groups are read.
+const ACCOUNTS_BYTES_MAX: u64 = 16 << 20;
+
+/// The host's files, if this process is in a container and no source names one of the container's own volumes.
+pub fn outside(data_dir: &Path, sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
+    let is_absent = |path: &&str| fs::symlink_metadata(path).is_err();
+    let in_own_image = || ["/bin/sh", "/etc/fstab"].iter().all(is_absent).then(|| DEFAULT_ROOT.into());
+    let root = PathBuf::from(std::env::var_os(VARIABLE).filter(|root| !root.is_empty()).or_else(in_own_image)?);
+    let is_mounted = |source: &&PathBuf| source.starts_with(&root) || is_on_volume(source);
+    if let Some(mounted) = sources.iter().find(is_mounted) {
+        if let Some(other) = sources.iter().find(|source| !is_mounted(source)) {
+            tracing::warn!(
+                "the source {other:?} is read in this container and not on its host, because the source {mounted:?} is \
+                 a path of the container; write all sources as the host's paths"
+            );
+        }
+        return None;
+    }
+    let own = HostFiles::new();
+    Some(Arc::new(Outside { root, data_dir: data_dir.into(), own, users: OnceLock::new(), groups: OnceLock::new() }))
+}
+
+/// Whether a path lies in a file system that was mounted into the container, apart from its temporary directories.
+fn is_on_volume(path: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().filter(fs::Metadata::is_dir).map(|found| found.dev());
+    let is_temporary = ["/tmp", "/var/tmp", "/run"].iter().any(|directory| path.starts_with(directory));
+    !is_temporary && path.ancestors().find_map(device) != device(Path::new("/"))
+}
+
+struct Outside {
+    root: PathBuf,
+    /// The client's data directory, which a backup looks up in order to leave it out.
+    data_dir: PathBuf,
+    own: HostFiles,
+    users: OnceLock<BTreeMap<u32, OsString>>,
+    groups: OnceLock<BTreeMap<u32, OsString>>,
+}
+
+impl Outside {
+    fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+        let root = rustix::fs::open(&self.root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        let flags = flags | OFlags::RDONLY | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat2(root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT)?)
+    }
+
+    /// The names in the host's `/etc/passwd` or `/etc/group`, by their ids. Without the file, a snapshot has only ids.
+    fn accounts(&self, list: &str) -> BTreeMap<u32, OsString> {
+        let mut text = Vec::new();
+        if let Ok(file) = self.open(Path::new(list), OFlags::NONBLOCK) {
+            let _ = fs::File::from(file).take(ACCOUNTS_BYTES_MAX).read_to_end(&mut text);
+        }
+        let account = |line: &[u8]| {
+            let mut fields = line.split(|byte| *byte == b':');
+            let name = OsString::from_vec(fields.next()?.to_vec());
+            Some((str::from_utf8(fields.nth(1)?).ok()?.parse().ok()?, name))
+        };
+        // The first line of an id counts.
+        text.rsplit(|byte| *byte == b'\n').filter_map(account).collect()
+    }
+}
+
+impl Files for Outside {
+    fn directory(&self, path: &Path) -> io::Result<Arc<dyn Directory>> {
+        if path == self.data_dir {
+            return self.own.directory(path);
+        }
+        let opened = self.open(path, OFlags::DIRECTORY)?;
+        Ok(Arc::new(HostDirectory::start((opened, false), self.own.descriptors.clone())))
+    }
+
+    fn may_set_owner(&self) -> bool {
+        self.own.may_set_owner()
+    }
+
+    fn mapped(&self) -> Option<BTreeSet<u64>> {
+        self.own.mapped()
+    }
+
+    fn own_user(&self) -> Option<u32> {
+        self.own.own_user()
+    }
+
+    fn user(&self, id: u32) -> Option<OsString> {
+        self.users.get_or_init(|| self.accounts("/etc/passwd")).get(&id).cloned()
+    }
+
+    fn group(&self, id: u32) -> Option<OsString> {
+        self.groups.get_or_init(|| self.accounts("/etc/group")).get(&id).cloned()
+    }
+}
