@@ -109,7 +109,7 @@ impl Household {
                 let machine = &self.machines[index];
                 self.run_advised(machine.name, &format!("{line} < {}", machine.kit())).map(drop)
             }),
-            ["restore" | "verify" | "schedule" | "backup", ..] => machines.try_for_each(|index| {
+            ["restore" | "verify" | "schedule" | "backup" | "recover", ..] => machines.try_for_each(|index| {
                 self.shell.system("rm -rf restored");
                 self.run_advised(self.machines[index].name, &line).map(drop)
             }),

@@ -14,6 +14,7 @@ use super::{
     files::{difference, read_tree},
     household::Household,
     rules::{Checked, Rule},
+    secrets::WORDS,
     shell::{FRIEND, text},
     steps::Location,
 };
@@ -111,11 +112,26 @@ impl Household {
         };
 
         if is_restored {
-            let found = read_tree(&restored_path(&machine.files.root, &self.shell.path("out")));
-            let difference = difference(&run.backup.tree, &found, &run.unread);
-            Rule::RestoreIsExact.require(difference.is_none(), difference.unwrap_or_default())?;
+            self.check_restored(index, snapshot)?;
         }
         Ok(is_restored)
+    }
+
+    /// A friend reads a disk with the recovery key alone.
+    pub fn check_words_restore(&self, index: usize, snapshot: &Listed, from: Location) -> Checked {
+        let name = self.machines[index].name;
+        let source = format!("--kit-file {WORDS} --from-storage {} --client {name}", from.mount_point());
+        let done = self.restore_without_cache(FRIEND, &format!("restore {} out {source}", &snapshot.id[..12]));
+        Rule::WordsRestore.require(done.code == 0, format!("the words do not restore {}", snapshot.id))?;
+        self.check_restored(index, snapshot)
+    }
+
+    fn check_restored(&self, index: usize, snapshot: &Listed) -> Checked {
+        let machine = &self.machines[index];
+        let (_, run) = machine.run_of(snapshot);
+        let found = read_tree(&restored_path(&machine.files.root, &self.shell.path("out")));
+        let difference = difference(&run.backup.tree, &found, &run.unread);
+        Rule::RestoreIsExact.require(difference.is_none(), difference.unwrap_or_default())
     }
 
     /// A replacement would not have the cache, but the machine's later backups do.

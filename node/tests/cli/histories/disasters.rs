@@ -55,11 +55,7 @@ impl Household {
 
     /// Other rules ensure that a listed snapshot restores, or is given up only if no disk has it.
     fn check_survivors(&self, survivors: &[Vec<Listed>]) -> Checked {
-        let clients = self.shell.list("client list", "clients")?;
-        for (machine, survivors) in self.machines.iter().zip(survivors) {
-            if clients.iter().all(|client| client["name"] != machine.name) {
-                return Rule::MachineContinues.broken(format!("the cluster does not know {}", machine.name));
-            }
+        for (machine, survivors) in self.machines.iter().zip(survivors).filter(|(_, kept)| !kept.is_empty()) {
             let listed = self.shell.list(&format!("snapshot retention {}", machine.name), "snapshots")?;
             for Listed { id, .. } in survivors {
                 Rule::CopiedRestores.require(listed.iter().any(|row| row["id"] == *id), format!("{id} is gone"))?;
@@ -93,6 +89,38 @@ impl Household {
         self.reconnect_machines()
     }
 
+    /// Only the disk with the last round, the sheet and the words are left of the server. The disk stays a copy.
+    pub fn fire_and_paper(&mut self) -> Checked {
+        let survivors = self.expect_damage()?;
+        self.destroy_primary();
+        self.shell.system("rm -rf home && install -m 600 /dev/null sheet");
+        let survivor = self.newest_disk;
+        put(&self.shell.path("sheet"), &self.disks[&survivor].sheet);
+        for (index, copied) in survivors.iter().enumerate() {
+            copied.last().map_or(Ok(()), |newest| self.check_words_restore(index, newest, survivor))?;
+        }
+
+        self.shell.system(&format!("mount --bind {} usb", survivor.mount_point()));
+        let preview =
+            "setup --dir primary --from usb --root-key sheet --passphrase-file passphrase --no-service --no-run";
+        let previewed = self.shell.run(ADMIN, preview);
+        let has_changed = self.shell.path("home/admin.json").exists();
+        let done = self.shell.change(ADMIN, &format!("{preview} --yes"));
+        self.shell.system("umount --lazy usb");
+        Rule::PreviewChangesNothing.require(!has_changed, "the preview of a rebuild has left an admin key")?;
+        let has_succeeded = [previewed.code, done.code].iter().all(|code| matches!(code, 0 | 3));
+        Rule::CommandSucceeds.require(has_succeeded, "the rebuild has failed")?;
+        if self.hidden_rot.contains(&survivor) {
+            self.hidden_rot.insert(Location::Primary);
+        }
+
+        self.restart_server();
+        self.shell.succeed(ADMIN, "storage prune --enable")?;
+        self.check_survivors(&survivors)?;
+        self.reconnect_disks()?;
+        self.reconnect_machines()
+    }
+
     /// Starts a new server at the old address, with nothing but the primary's disk and a root key.
     fn rebuild(&mut self, root_key: &str) -> Checked {
         self.server = None;
@@ -119,13 +147,37 @@ impl Household {
         self.shell.succeed(ADMIN, "storage prune --enable").map(drop)
     }
 
+    /// Follows the errors of a machine whose keys, or whose knowledge of the root key, are newer than the disk.
+    fn readmit(&mut self, index: usize) -> Checked {
+        let name = self.machines[index].name;
+        let reconnect = format!("reconnect 127.0.0.1:{}", self.port);
+        if output(&self.shell.run(name, &reconnect)).contains("--accept-rebuild") {
+            self.shell.succeed(name, &format!("{reconnect} --accept-rebuild"))?;
+        }
+        let done = self.shell.run(name, "snapshot list --latest 1 --json");
+        if !json(&done)["snapshots"].is_null() {
+            return Ok(());
+        }
+
+        if !output(&done).contains("key rotate --new-kit --token-file") {
+            return Rule::MachineContinues.broken(format!("{name} is locked out"));
+        }
+        self.shell.system("rm -f token");
+        if self.shell.list("client list", "clients")?.iter().any(|client| client["name"] == name) {
+            self.shell.succeed(ADMIN, &format!("token create --recover {name} --output token"))?;
+            self.shell.succeed(name, "key rotate --new-kit --token-file token --yes")?;
+        } else {
+            self.shell.system(&format!("rm -rf {name}"));
+            self.shell.succeed(ADMIN, "token create --output token")?;
+            self.shell.succeed(name, &format!("enroll --token-file token --name {name} --no-start"))?;
+        }
+        self.save_kit(index)
+    }
+
     /// The admin repeats the changes of sources that the ledger backup lacked.
     fn reconnect_machines(&mut self) -> Checked {
         for index in 0..self.machines.len() {
-            let name = self.machines[index].name;
-            if json(&self.shell.run(name, "snapshot list --latest 1 --json"))["snapshots"].is_null() {
-                return Rule::MachineContinues.broken(format!("{name} is locked out"));
-            }
+            self.readmit(index).or_else(|fault| Rule::MachineContinues.broken(fault.finding))?;
             self.set_sources(index, self.machines[index].sources)?;
             self.back_up(index).or_else(|fault| Rule::MachineContinues.broken(fault.finding))?;
         }

@@ -23,6 +23,8 @@ pub struct Disk {
     last_round_ms: u64,
     /// The root key at that time.
     pub root_key: String,
+    /// The recovery sheet that was printed then.
+    pub sheet: String,
 }
 
 impl Location {
@@ -58,6 +60,7 @@ impl Household {
             self.newest_disk = *location;
             disk.last_round_ms = self.shell.now_ms();
             disk.root_key = fs::read_to_string(self.shell.path("home/root.json")).unwrap();
+            disk.sheet = self.shell.run(ADMIN, "storage copy list --sheet").stdout;
         }
         done
     }
@@ -68,7 +71,8 @@ impl Household {
         self.hidden_rot.remove(&location);
         self.disks_added += 1;
         let name = format!("{}-{}", location.mount_point(), self.disks_added);
-        self.disks.insert(location, Disk { name, port: reserve_port(), last_round_ms: 0, root_key: String::new() });
+        let disk = Disk { name, port: reserve_port(), last_round_ms: 0, root_key: String::new(), sheet: String::new() };
+        self.disks.insert(location, disk);
         self.set_up_disk(location, "")
     }
 

@@ -27,7 +27,7 @@ const KINDS: [Kind; 16] = [
     &["fill primary|even|odd"],
     &["lose-primary"],
     &["lose-server"],
-    &["fire"],
+    &["fire|fire-and-paper"],
     &["recover WHO", "recover WHO", "recover WHO --full-disk"],
     &["replace-kit WHO", "rotate-keys WHO"],
     &["rotate-domain", "rotate-root"],

@@ -72,6 +72,7 @@ impl Household {
         let token = text(&json(&self.shell.succeed(ADMIN, &line)?)["token"]);
         put(&self.shell.path("token"), &token);
         self.restart_server();
+        self.set_recovery_key()?;
 
         for name in ["laptop", "desk"] {
             self.shell.succeed(name, &format!("enroll --token-file token --name {name} --no-start"))?;

@@ -18,6 +18,8 @@ pub enum Rule {
     ProtectedRestores,
     /// A snapshot that is called copied restores from a disk with the kit.
     CopiedRestores,
+    /// The recovery key restores a copied snapshot from its disk, without the cluster.
+    WordsRestore,
     /// A disk that has missed its rounds is called late.
     LateCopyIsReported,
     /// A snapshot that is called damaged does not restore.
@@ -40,7 +42,7 @@ pub enum Rule {
     OldSecretIsRefused,
     /// After a rebuild, a disk gets its next round, or the error says how.
     DiskContinues,
-    /// After a rebuild, a surviving machine backs up.
+    /// After a rebuild, a surviving machine backs up, or its error names a cure that works.
     MachineContinues,
 }
 

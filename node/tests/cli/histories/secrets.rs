@@ -3,14 +3,25 @@
 use super::{
     household::Household,
     rules::{Checked, Rule},
-    shell::{ADMIN, json},
+    shell::{ADMIN, json, text},
 };
+use crate::{fleet::put, recovery_tokens::joined};
 
 /// The host on which replaced secrets are tried.
 pub const THIEF: &str = "thief";
 const TWIN: &str = "twin";
+/// The file that has the family's recovery key.
+pub const WORDS: &str = "words";
 
 impl Household {
+    pub fn set_recovery_key(&self) -> Checked {
+        let created = self.shell.query("escrow create --words", "words")?;
+        self.shell.system(&format!("install -m 600 /dev/null {WORDS}"));
+        put(&self.shell.path(WORDS), &joined(&created["words"]));
+        let line = format!("escrow set home {} --passphrase-file passphrase --yes", text(&created["key"]));
+        self.shell.succeed(ADMIN, &line).map(drop)
+    }
+
     /// Saves and confirms a machine's new kit.
     pub fn save_kit(&mut self, index: usize) -> Checked {
         let machine = &mut self.machines[index];

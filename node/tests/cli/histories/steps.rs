@@ -122,6 +122,8 @@ pub enum Step {
     LoseServer,
     /// The cluster is rebuilt from the disk that had the last round.
     Fire,
+    /// The words read the disk that had the last round, and `setup` rebuilds the server from it and the sheet.
+    FireAndPaper,
     /// A machine is lost, and recovered with its kit.
     Recover {
         who: Who,
@@ -186,6 +188,7 @@ impl Household {
             Step::LosePrimary => self.lose_primary(),
             Step::LoseServer => self.lose_server(),
             Step::Fire => self.fire(),
+            Step::FireAndPaper => self.fire_and_paper(),
             Step::Recover { who, full_disk } => self.recover(index(who), *full_disk),
             Step::ReplaceKit { who } => self.replace_kit(index(who)),
             Step::RotateKeys { who } => self.rotate_keys(index(who)),
