@@ -31,7 +31,7 @@ def browser(fleet):
     with server(["wine", PROGRAM, "web", "--json"], fleet.work / "web.log", r'"url":"(.*?)"', windows.env) as url:
         page = Browser(url[1])
         page.submit("Search", pattern="letter")
-        assert "Only in older snapshots" in page.page and r"\ada\Documents" in page.page, page.page
+        assert "Deleted or moved" in page.page and r"\ada\Documents" in page.page, page.page
         for link in ("letter to Zoë.txt", "Restore…", "In place"):
             page.follow(link)
         page.submit("Restore")

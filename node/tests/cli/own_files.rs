@@ -36,6 +36,7 @@ use super::{
     fleet::{Done, Fleet, Node, nuthatch, put, run},
     mount::Mounted,
     trees::{copy_tree, noise},
+    web::Web,
 };
 
 const SOCKET: &str = "run/agent.sock";
@@ -367,4 +368,28 @@ fn status_says_whether_the_callers_own_home_is_covered() {
         let listing = fleet.client("c", &["ls", "latest", "--recursive"]).stdout;
         assert_eq!(["ann-thesis", "bob-thesis"].map(|name| listing.contains(name)), expected.map(|it| it != "outside"));
     }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn my_backups_hides_dot_folders_and_searches_by_words() {
+    let machine = Machine::new();
+    let ann = &machine.ann;
+    for name in ["Taxes/2025.pdf", ".cache/taxes-2025.tmp"] {
+        let file = ann.home.join(name);
+        put(&file, "content");
+        file.ancestors().take(2).for_each(|path| ann.give(path));
+    }
+    machine.back_up();
+    let web = Web::start_as(ann.command(&["web", "--json"]), false);
+
+    let first = web.get("/restore").is(200, &["Taxes", " autofocus", "Show 1 hidden item<"]);
+    assert!(!first.body.contains(".cache"));
+    web.get("/restore?hidden=true").is(200, &[".cache", "Hide 1 hidden item<"]);
+
+    let search = |query: &str| web.get(&format!("/restore/search?pattern={query}"));
+    search("taxes+2025").is(200, &["1 result in", "2025.pdf", "Also search hidden"]);
+    search("taxes+2025&hidden=true").is(200, &["2 results in", "taxes-2025.tmp"]);
+    search(".cache").is(200, &["1 result in"]);
+    assert_eq!(ann.run(&["find", "taxes", "2025"]).well()["paths"], 2);
 }

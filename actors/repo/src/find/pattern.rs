@@ -6,6 +6,7 @@ use globset::{Candidate, GlobBuilder, GlobMatcher};
 use protocol::{
     codec::blob::Blob,
     format::tree::{Entry, What},
+    path::{OsStrExt as _, Path},
 };
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -28,6 +29,10 @@ pub struct NamePattern {
     is_path: bool,
     ignores_case: bool,
     is_directory_only: bool,
+    /// The parts of a search for several words, in the same form as `text`.
+    words: Vec<String>,
+    /// Hidden entries below these directories do not match. Each path ends with a slash.
+    hides_below: Vec<Vec<u8>>,
 }
 
 impl NamePattern {
@@ -51,16 +56,52 @@ impl NamePattern {
             ))
         })?;
         let glob = glob.map(|glob| glob.compile_matcher());
-        Ok(Self { text, glob, is_path, ignores_case, is_directory_only: pattern.ends_with('/') })
+        let is_directory_only = pattern.ends_with('/');
+        Ok(Self { text, glob, is_path, ignores_case, is_directory_only, words: Vec::new(), hides_below: Vec::new() })
+    }
+
+    /// Whether text can be one of several words, because it is neither a glob nor a path.
+    pub fn is_plain(text: &str) -> bool {
+        !text.contains(WILDCARDS) && !text.contains('/')
+    }
+
+    /// Compiles a search for paths that contain all of these plain words, at least one of them in the last name.
+    pub fn of_words(words: &[&str], ignore_case: bool) -> Result<Self, RepoError> {
+        if let Some(word) = words.iter().find(|word| word.is_empty() || !Self::is_plain(word)) {
+            return Err(RepoError::invalid(format!(
+                "{word:?} is not a plain word, so it must be the only pattern. Put a glob in quotes"
+            )));
+        }
+        let pattern = Self::parse(&words.join(" "), ignore_case)?;
+        let words = words.iter().map(|word| comparable((*word).into(), pattern.ignores_case).into_owned()).collect();
+        Ok(Self { words, ..pattern })
+    }
+
+    /// Leaves out the entries below these directories that have a name with a leading dot on their way.
+    pub fn without_hidden<'a>(self, directories: impl IntoIterator<Item = &'a Path>) -> Self {
+        let with_slash = |directory: &Path| [directory.as_os_str().as_bytes(), b"/"].concat();
+        Self { hides_below: directories.into_iter().map(with_slash).collect(), ..self }
+    }
+
+    fn is_hidden(&self, path: &[u8]) -> bool {
+        let mut below = self.hides_below.iter().filter_map(|directory| path.strip_prefix(&directory[..]));
+        below.any(|below| below.split(|byte| *byte == b'/').any(|name| name.starts_with(b".")))
     }
 
     /// Whether the entry at this absolute path matches.
     pub(super) fn matches(&self, path: &[u8], entry: &Entry) -> bool {
-        if self.is_directory_only && !matches!(entry.what, What::Directory { .. }) {
-            return false;
-        }
+        let has_wrong_type = self.is_directory_only && !matches!(entry.what, What::Directory { .. });
+        !has_wrong_type && self.matches_text(path, entry) && !self.is_hidden(path)
+    }
+
+    fn matches_text(&self, path: &[u8], entry: &Entry) -> bool {
         let subject = if self.is_path { path } else { &entry.name.0[..] };
         let text = comparable(String::from_utf8_lossy(subject), self.ignores_case);
+        if !self.words.is_empty() {
+            let has_all = |path: Cow<'_, str>| self.words.iter().all(|word| path.contains(word));
+            return self.words.iter().any(|word| text.contains(word))
+                && has_all(comparable(String::from_utf8_lossy(path), self.ignores_case));
+        }
         match &self.glob {
             None => match (self.text.rsplit_once('/'), text.rsplit_once('/')) {
                 // The match must end in the entry's own name, so that a directory is found without all its contents.
@@ -97,11 +138,35 @@ mod tests {
     use super::*;
 
     fn matches(pattern: &str, ignore_case: bool, path: &str) -> bool {
+        finds(&NamePattern::parse(pattern, ignore_case).unwrap(), path)
+    }
+
+    fn finds(pattern: &NamePattern, path: &str) -> bool {
         let what = if path.ends_with('/') { What::Directory { content: Vec::new() } } else { What::Fifo };
         let path = path.trim_end_matches('/');
         let name = Blob(path.rsplit('/').next().unwrap().as_bytes().to_vec());
         let entry = Entry::new(name, Default::default(), what);
-        NamePattern::parse(pattern, ignore_case).unwrap().matches(path.as_bytes(), &entry)
+        pattern.matches(path.as_bytes(), &entry)
+    }
+
+    #[test]
+    fn several_words_may_be_anywhere_in_the_path_if_one_is_in_the_name() {
+        let pattern = NamePattern::of_words(&["taxes", "2025"], false).unwrap();
+        for path in ["/a/Taxes/2025.pdf", "/a/2025/old/taxes.ods", "/a/2025 Taxes/"] {
+            assert!(finds(&pattern, path), "{path}");
+        }
+        for path in ["/a/Taxes/2024.pdf", "/a/Taxes/2025/receipt.jpg"] {
+            assert!(!finds(&pattern, path), "{path}");
+        }
+        assert!(NamePattern::of_words(&["taxes", "*.pdf"], false).is_err());
+        assert!(NamePattern::of_words(&["taxes", ""], false).is_err());
+    }
+
+    #[test]
+    fn only_dots_below_the_given_directories_hide_a_match() {
+        let pattern = NamePattern::parse("note", false).unwrap().without_hidden([Path::new("/.homes/a")]);
+        let paths = ["/.homes/a/docs/note.txt", "/.homes/a/.cache/x/note", "/.homes/a/.note"];
+        assert_eq!(paths.map(|path| finds(&pattern, path)), [true, false, false]);
     }
 
     #[test]

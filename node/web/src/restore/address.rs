@@ -24,6 +24,8 @@ pub(super) struct Address {
     pub(super) from: String,
     /// Whether a folder is listed by size instead of by name.
     pub(super) by_size: bool,
+    /// Whether My backups also lists the entries whose names start with a dot.
+    pub(super) hidden: bool,
     /// Whether a restore replaces the original.
     pub(super) in_place: bool,
     /// The digest of the paths that the user has agreed to overwrite.
@@ -55,6 +57,7 @@ impl Address {
             ("path", &*self.path),
             ("from", &*self.from),
             ("by_size", by_size),
+            ("hidden", if self.hidden { "true" } else { "" }),
             ("in_place", in_place),
         ];
         let pairs = pairs.into_iter().filter(|(_, value)| !value.is_empty());

@@ -42,6 +42,8 @@ struct FolderPage {
     crumbs: Vec<(String, String)>,
     address: Address,
     by_size: bool,
+    /// Whether the user has asked for hidden entries.
+    shows_hidden: bool,
     choices: Vec<Choice>,
     contents: Contents,
     /// The equivalent of each action, after its label.
@@ -73,6 +75,10 @@ struct Contents {
     position: Option<String>,
     /// The number of small entries that a listing by size leaves out.
     omitted: u64,
+    /// The number of hidden entries on this page, whether they are shown or not.
+    hidden: u64,
+    /// The query of this page with hidden entries shown if they are not, and left out if they are.
+    toggled: String,
     /// The reason why some entries are missing.
     damage: Option<String>,
     /// The reason why the folder cannot be shown at all.
@@ -94,7 +100,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     let here = Address::new(&id, &path);
     let contents = match entry.map(|entry| entry.what) {
         Ok(What::Directory { content }) if address.by_size => list_by_size(&state, &view, content, &id, &path).await?,
-        Ok(What::Directory { content }) => list(&state, &view, content, &id, &path, &address.from).await?,
+        Ok(What::Directory { content }) => list(&state, &view, content, &listed, &path, &address).await?,
         Ok(_) => return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, here.query())).into_response()),
         // The snapshot menu stays on the page, because another snapshot may have the folder.
         Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => {
@@ -113,8 +119,10 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     // The first page of a snapshot stands for all of it, also for sources that it has lost.
     let focus = (!address.path.is_empty()).then_some(&*path);
     let is_first_page = address.snapshot.is_empty() && focus.is_none() && listed.can_be_latest();
+    let frame = if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? };
     render(&FolderPage {
-        frame: if is_first_page { state.frame_of_all().await? } else { state.frame_of(&id, focus).await? },
+        frame: Frame { has_focus: focus.is_none(), ..frame },
+        shows_hidden: address.hidden,
         name: display::name(&path),
         crumbs: display::crumbs(&id, &path),
         address: here,
@@ -126,30 +134,46 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     })
 }
 
-/// Lists one page of a folder, starting at the name `from`.
+/// Lists the page of a folder that `address` asks for.
 async fn list(
     state: &State,
     view: &View,
     directory: Directory,
-    snapshot: &SnapshotId,
+    chosen: &ListedSnapshot,
     path: &Path,
-    from: &str,
+    address: &Address,
 ) -> Result<Contents, RepoError> {
+    let snapshot = &chosen.record.id;
+    let from = &address.from;
+    let query = |from: String, hidden: bool| Address { from, hidden, ..Address::new(snapshot, path) }.query();
     let mut listed = view.list(directory, just_before(address::decode(from)), ROWS_MAX + 1).await?;
     let following = if listed.entries.len() > ROWS_MAX { listed.entries.pop() } else { None };
-    let next = following.map(|entry| Address { from: address::encode(&entry.name.0), ..Address::new(snapshot, path) });
+    let next = following.map(|entry| query(address::encode(&entry.name.0), address.hidden));
     let is_paged = next.is_some() || !from.is_empty();
+
+    let sources = display::sources(chosen);
+    let leads_to_source =
+        |entry: &Entry| sources.iter().any(|it| it.starts_with(path.join(stored_path(&entry.name.0))));
+    let is_hidden = |entry: &Entry| state.is_own_files && entry.name.0.starts_with(b".") && !leads_to_source(entry);
+    let hidden = listed.entries.iter().filter(|entry| is_hidden(entry)).count() as u64;
+    listed.entries.retain(|entry| address.hidden || !is_hidden(entry));
+
     let sizes = sizes::measure_briefly(state, view, &listed.entries).await;
     let rows = listed.entries.iter().zip(sizes).map(|(entry, size)| row(snapshot, path, entry, size));
     let mut rows: Vec<Row> = rows.collect();
+    if address.hidden {
+        rows.iter_mut().filter(|row| row.is_folder).for_each(|row| row.href.push_str("&hidden=true"));
+    }
     // Pages have to follow the stored order, which is by bytes.
     if !is_paged {
         rows.sort_by_cached_key(|row| (!row.is_folder, row.name.to_lowercase()));
     }
     Ok(Contents {
         rows,
-        next: next.map(|next| next.query()),
-        position: is_paged.then(|| from.to_owned()),
+        next,
+        position: is_paged.then(|| from.clone()),
+        hidden,
+        toggled: query(from.clone(), !address.hidden),
         damage: listed.damage.map(|error| error.full_message()),
         ..Contents::default()
     })

@@ -189,10 +189,8 @@ pub(super) async fn start(state: Shared, page: Page, Form(address): Form<Address
 }
 
 async fn run(state: Arc<State>, request: RestoreRequest, job: Arc<Job>) {
-    let started = state.env.clock.monotonic();
     let done = Box::pin(state.catalog.restore(request, job.progress.clone(), job.cancel.clone())).await;
-    let seconds = (state.env.clock.monotonic() - started).as_secs_f64();
-    let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome, seconds));
+    let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome));
     report.paragraphs.extend(job.progress.warnings());
     let _ = job.report.set(report);
     job.ended.cancel();
@@ -249,7 +247,7 @@ pub(super) async fn cancel(state: Shared, page: Page, Path(number): Path<u64>) -
 }
 
 impl Report {
-    fn of_outcome(outcome: &RestoreOutcome, seconds: f64) -> Self {
+    fn of_outcome(outcome: &RestoreOutcome) -> Self {
         let is_whole = outcome.problems.count == 0 && outcome.skipped_data_dirs.is_empty();
         let (tone, title) = match (is_whole, outcome.is_empty()) {
             (true, _) if outcome.has_withheld => ("warning", "Only your own files were restored"),
@@ -257,7 +255,7 @@ impl Report {
             (false, false) => ("warning", "Some files could not be restored"),
             (false, true) => ("critical", "No file could be restored completely"),
         };
-        let mut paragraphs = vec![summary::text(outcome, seconds)];
+        let mut paragraphs = vec![format!("Restored {}.", summary::text(outcome))];
         paragraphs.extend(summary::notes(outcome));
         if outcome.no_room > 0 {
             paragraphs.push("There was not enough disk space. Free some space, and restore again.".into());
@@ -269,7 +267,7 @@ impl Report {
             ));
         }
         let cautions = Vec::from_iter(outcome.has_withheld.then_some(Caution::Withheld));
-        Self { tone, title, paragraphs, problems: problems(&outcome.problems), cautions }
+        Self { tone, title, paragraphs, problems: problems(&outcome.other_problems()), cautions }
     }
 
     fn of_error(error: RepoError) -> Self {

@@ -58,6 +58,8 @@ const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct State {
     /// The client's name.
     machine: String,
+    /// The client's id, if the pages read with this machine's own keys.
+    pub(super) client: Option<protocol::ids::ClientId>,
     /// Whether the pages show only the files of the user who runs them.
     is_own_files: bool,
     session: ReaderSession,
@@ -86,6 +88,8 @@ struct Frame {
     is_own_files: bool,
     /// The text in the search field.
     pattern: String,
+    /// Whether the search field has the keyboard's focus when the page opens.
+    has_focus: bool,
     /// The number of the restore that is running.
     running: Option<u64>,
     /// The cautions of the snapshots that the page shows.
@@ -123,7 +127,11 @@ impl State {
         session.client.link().try_for(ORCHESTRATOR_TIMEOUT);
         session.client.link().accept_isolated();
         let name = session.client.enrollment().name.clone();
-        Ok(Self::new(Source::of_client(session), &name, &DataArgs { data_dir: Some(data_dir.into()) }))
+        let client = Some(session.client.enrollment().client);
+        Ok(Self {
+            client,
+            ..Self::new(Source::of_client(session), &name, &DataArgs { data_dir: Some(data_dir.into()) })
+        })
     }
 
     /// Shows the snapshots that a recovery kit has opened. `data` names the directory that no restore may write to.
@@ -146,6 +154,7 @@ impl State {
         Self {
             machine: safe(name).into_owned(),
             is_own_files,
+            client: None,
             catalog: session.catalog.clone(),
             chunks: ChunkCache::default(),
             sizes: Default::default(),
@@ -231,6 +240,7 @@ impl State {
             machine: self.machine.clone(),
             is_own_files: self.is_own_files,
             pattern: String::new(),
+            has_focus: false,
             running: self.jobs.running(),
             notices,
         }

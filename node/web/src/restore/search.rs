@@ -30,7 +30,12 @@ use repo::{CancellationToken, FoundPath, NamePattern};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
-use super::{Frame, Shared, State, address::Address, display::Row, plan::is_of_this_system};
+use super::{
+    Frame, Shared, State,
+    address::Address,
+    display::{self, Row},
+    plan::is_of_this_system,
+};
 use crate::{
     command::CommandLine,
     error::PageError,
@@ -48,6 +53,8 @@ const GAP: &str = "<!--results-->";
 #[serde(default)]
 pub(super) struct SearchQuery {
     pattern: String,
+    /// Whether My backups also searches the entries whose names start with a dot.
+    hidden: bool,
 }
 
 #[derive(Template)]
@@ -57,6 +64,8 @@ struct SearchPage {
     frame: Frame,
     /// The reason why the pattern cannot be used.
     error: Option<PageError>,
+    /// The query of the same search with hidden entries, if this one leaves them out.
+    with_hidden: Option<String>,
     command: CommandLine,
 }
 
@@ -109,14 +118,27 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     let expanded = expand_home(&with_slashes(text, System::CURRENT), home);
     // An absolute Unix pattern keeps its case, so that the search reads only the directories that it names.
     let ignores_case = !expanded.starts_with('/') || is_windows(Path::new(&expanded));
-    let command = page.client_command("find").arg(&expanded);
+    let words: Vec<&str> = expanded.split_whitespace().collect();
+    let has_words = words.len() > 1 && NamePattern::is_plain(&expanded);
+    let arguments = if has_words { &words[..] } else { &[&*expanded] };
+    let command = arguments.iter().fold(page.client_command("find"), CommandLine::arg);
+    let hides = state.is_own_files && !query.hidden && !names_hidden(text);
+    let with_hidden = [("pattern", text), ("hidden", "true")];
     let shown = SearchPage {
         frame: Frame { pattern: text.to_owned(), ..state.frame_of_all().await? },
         error: None,
+        with_hidden: hides.then(|| form_urlencoded::Serializer::new(String::new()).extend_pairs(with_hidden).finish()),
         command: if ignores_case { command.flag("-i") } else { command },
         page,
     };
-    let pattern = match NamePattern::parse(&expanded, ignores_case) {
+
+    let parsed =
+        if has_words { NamePattern::of_words(&words, true) } else { NamePattern::parse(&expanded, ignores_case) };
+    let pattern = match parsed {
+        Ok(pattern) if hides => {
+            let listing = state.catalog.snapshots();
+            pattern.without_hidden(listing.iter().flat_map(display::sources).collect::<BTreeSet<_>>())
+        }
         Ok(pattern) => pattern,
         Err(error) => return render(&SearchPage { error: Some(error.into()), ..shown }),
     };
@@ -200,6 +222,11 @@ fn with_slashes(text: &str, system: System) -> String {
         System::Windows => text.replace('\\', "/"),
         System::Linux | System::MacOs => text.to_owned(),
     })
+}
+
+/// Whether a search asks for a hidden entry, as `.bashrc` and `~/.ssh/config` do.
+fn names_hidden(text: &str) -> bool {
+    text.split(['/', ' ']).any(|part| part.starts_with('.'))
 }
 
 /// Replaces a leading `~/`, as a shell would.

@@ -44,6 +44,9 @@ const PATHS_MAX: usize = 1_000_000;
 pub struct Args {
     /// A part of a name, or a glob. Quote a glob, so that the shell does not expand it.
     pattern: String,
+    /// More plain words. A path must then contain all the words, and its last name at least one.
+    #[arg(value_name = "WORD")]
+    more_words: Vec<String>,
     /// Ignore case. On Windows, it is always ignored.
     #[arg(long, short)]
     ignore_case: bool,
@@ -65,6 +68,7 @@ fn help() -> String {
         "\
 Examples:
   nuthatch find invoice
+  nuthatch find taxes 2025
   nuthatch find -i '*.{jpg,png}' --under ~/pictures --long
   nuthatch find 'nginx/**/*.conf' --at 2026-01-31
 
@@ -93,9 +97,15 @@ struct Report {
 /// Runs `find`.
 pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     args.ignore_case |= cfg!(windows);
-    let pattern =
+    let pattern = if args.more_words.is_empty() {
         NamePattern::parse(&resolve_dots(&patterns::with_slashes(&args.pattern, System::CURRENT))?, args.ignore_case)
-            .map_err(|error| CliError::usage(error.message))?;
+    } else {
+        let words: Vec<&str> = [&args.pattern].into_iter().chain(&args.more_words).map(String::as_str).collect();
+        let pattern = NamePattern::of_words(&words, args.ignore_case);
+        args.pattern = words.join(" ");
+        pattern
+    };
+    let pattern = pattern.map_err(|error| CliError::usage(error.message))?;
     let under = args.under.as_deref().map_or_else(|| Ok(PathBuf::from("/")), paths::in_snapshot)?;
     let session = args.read.open(output).await?;
     let done = Box::pin(find(&session, &args, pattern, &under, output)).await;
@@ -208,6 +218,9 @@ impl Table {
 fn summary(session: &ReaderSession, found: &SearchResults, versions: usize, args: &Args) -> String {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
     let Some((path, version)) = report::example(found, session) else {
+        if !args.more_words.is_empty() {
+            return format!("No path in {snapshots} has all of the words {:?}. Put a glob in quotes.", args.pattern);
+        }
         let may_be_case = !args.ignore_case && args.pattern.chars().any(|it| it.is_uppercase() || "*?[{/".contains(it));
         let advice = if may_be_case { " Add -i to ignore case." } else { "" };
         return format!("Nothing in {snapshots} matches {:?}.{advice}", args.pattern);
