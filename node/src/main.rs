@@ -28,6 +28,10 @@ fn run() -> ExitCode {
     }
     #[cfg(windows)]
     node_host::os::reset_default_owner();
+    #[cfg(target_os = "macos")]
+    if let Some(exit) = node::service::run_as_application() {
+        return exit;
+    }
     allocator::release_promptly();
     // A damaged database is reported as an error with advice, not as a panic.
     actors_net::db::hush_panics();

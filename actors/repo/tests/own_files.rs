@@ -151,6 +151,33 @@ async fn home_that_is_a_symbolic_link_is_followed_only_if_root_owns_the_link() {
 }
 
 #[tokio::test]
+async fn agent_on_a_mac_withholds_what_needs_full_disk_access() {
+    let mut world = World::new();
+    world.files.set_system(System::MacOs);
+    for file in ["Library/Mail/inbox", ".Trash/old", "Pictures/My.photoslibrary/db", "Documents/Library/book"] {
+        world.files.write(format!("/Users/ann/{file}"), "content");
+    }
+    // This directory needs several nodes.
+    (0..1500).for_each(|number| world.files.write(format!("/Users/ann/{number}"), noise(number, 400)));
+    world.backup(&["/Users"]).await;
+
+    let ann = agent(&world, "user-1000", "/Users/ann").await.unwrap();
+    let mut seen = paths(&world, &ann).await;
+    seen.retain(|path| !path.ends_with(|last: char| last.is_ascii_digit()));
+    let seen: Vec<_> = seen.iter().filter_map(|path| path.strip_prefix("/Users/ann/")).collect();
+    assert_eq!(seen, ["Documents", "Documents/Library", "Documents/Library/book", "Pictures"]);
+
+    // The reference to the home directory does not open it under the filter of a subdirectory, or of Linux.
+    let (_, home) = entries(&world, &ann).await.into_iter().find(|(path, _)| path == "/Users/ann").unwrap();
+    let What::Directory { content } = home.what else { panic!("{home:?}") };
+    for under in [Under::Generation(2 * ANN + 1), Under::Own(ANN)] {
+        let mut forged = content[0].clone();
+        forged.node.under = under;
+        assert_eq!(ann.names(&forged).await.err().map(|error| error.kind), Some(Kind::Denied));
+    }
+}
+
+#[tokio::test]
 async fn namesake_on_an_imported_host_is_somebody_else() {
     let mut world = machine();
     world.backup(&["/"]).await;

@@ -38,6 +38,8 @@ use repo::CancellationToken;
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
+#[cfg(target_os = "macos")]
+pub use self::manager::run_as_application;
 pub(crate) use self::process::go_on_as;
 
 /// Default log directives for libraries.

@@ -24,13 +24,22 @@ use crate::keys::Keys;
 pub(super) enum Filter {
     /// The entries with this stored uid.
     Owner(u32),
+    /// The same on a Mac, without the data that macOS keeps from a user's own programs. The agent has Full Disk
+    /// Access, and must not lend it to them.
+    Mac {
+        /// Less than 2^31 - 1, so that it fits into a reference.
+        uid: u32,
+        /// Whether the entries are those of the home directory itself.
+        is_home: bool,
+    },
     /// Everything in a Windows profile, except files with several hard links, which may be somebody else's.
     Profile,
 }
 
 impl Filter {
-    /// The user's filter, unless the snapshot can have none of their files.
-    pub fn of(user: &LocalUser, manifest: &Manifest) -> Option<Self> {
+    /// The filter for the user's home directory on a machine with this `system`, unless the snapshot can have none of
+    /// their files.
+    pub fn of(user: &LocalUser, manifest: &Manifest, system: System) -> Option<Self> {
         let is_profile = path::is_windows(&user.home);
         // The root directory or a whole drive is nobody's home.
         let parents = user.home.ancestors().count() - 1;
@@ -42,20 +51,34 @@ impl Filter {
         }
         // Numbers change with a new system, and names do not. As in a restore, nobody becomes root by a name.
         let owner = manifest.users.iter().find(|owner| owner.name.0 == user.name.as_bytes())?;
-        (owner.id != 0 || user.name == "root").then_some(Self::Owner(owner.id))
+        let uid = Some(owner.id).filter(|uid| *uid != 0 || user.name == "root")?;
+        if system == System::MacOs {
+            return (uid < u32::MAX / 2).then_some(Self::Mac { uid, is_home: true });
+        }
+        Some(Self::Owner(uid))
+    }
+
+    /// The filter for the subdirectories of a directory that has this one.
+    pub fn below(self) -> Self {
+        match self {
+            Self::Mac { uid, .. } => Self::Mac { uid, is_home: false },
+            other => other,
+        }
     }
 
     /// The filter that a masked reference claims.
     pub fn of_masked(reference: &ChunkRef) -> Self {
         match reference.under {
             Under::Own(uid) => Self::Owner(uid),
-            Under::Generation(_) => Self::Profile,
+            Under::Generation(0) => Self::Profile,
+            Under::Generation(code) => Self::Mac { uid: (code - 1) / 2, is_home: code.is_multiple_of(2) },
         }
     }
 
     fn code(self) -> Under {
         match self {
             Self::Owner(uid) => Under::Own(uid),
+            Self::Mac { uid, is_home } => Under::Generation(2 * uid + 1 + u32::from(is_home)),
             Self::Profile => Under::Generation(0),
         }
     }
@@ -63,6 +86,7 @@ impl Filter {
     pub fn admits(self, entry: &Entry) -> bool {
         match self {
             Self::Owner(uid) => entry.attributes.uid == uid,
+            Self::Mac { uid, is_home } => entry.attributes.uid == uid && !is_protected_on_macos(entry, is_home),
             Self::Profile => is_directory(entry) || entry.attributes.links <= 1,
         }
     }
@@ -75,7 +99,7 @@ impl Filter {
             Names::Entries(entries) => {
                 has_withheld = !entries.iter().all(|entry| self.admits(entry));
                 entries.retain(|entry| self.admits(entry));
-                entries.iter_mut().for_each(|entry| self.mask_entry(keys, user, entry));
+                entries.iter_mut().for_each(|entry| self.below().mask_entry(keys, user, entry));
             }
         }
         OwnNames { names, has_withheld }
@@ -97,4 +121,10 @@ impl Filter {
         reference.key.0.iter_mut().zip(pad).for_each(|(byte, pad)| *byte ^= pad);
         reference.under = self.code();
     }
+}
+
+/// Whether an entry holds data that needs Full Disk Access, such as mail and messages, or is a library of Photos.
+fn is_protected_on_macos(entry: &Entry, is_in_home: bool) -> bool {
+    let name = entry.name.0.to_ascii_lowercase();
+    name.ends_with(b".photoslibrary") || (is_in_home && matches!(&*name, b"library" | b".trash"))
 }

@@ -47,10 +47,11 @@ impl LocalUser {
         if is_foreign_import(snapshot, &view.context.host.name()) {
             return Ok(None);
         }
-        let Some(filter) = Filter::of(self, &snapshot.manifest) else { return Ok(None) };
+        let system = view.context.files.system();
+        let Some(filter) = Filter::of(self, &snapshot.manifest, system) else { return Ok(None) };
         let Some((home, mut way)) = self.find_home(view, snapshot, filter).await? else { return Ok(None) };
         let keys = &view.context.keys;
-        let Some(entry) = way.last_mut().filter(|entry| filter.admits(entry)) else {
+        let Some(entry) = way.last_mut().filter(|entry| filter.below().admits(entry)) else {
             return Ok(None);
         };
         let sources = own_sources(view, &snapshot.manifest, filter, &home, entry).await?;
@@ -181,12 +182,13 @@ async fn own_sources(
 }
 
 /// Whether the filter admits each entry of a path below `entry`.
-async fn is_visible(view: &View, filter: Filter, mut entry: Entry, below: &Path) -> Result<bool, RepoError> {
+async fn is_visible(view: &View, mut filter: Filter, mut entry: Entry, below: &Path) -> Result<bool, RepoError> {
     for name in below.iter() {
         let What::Directory { content } = entry.what else { return Ok(false) };
         let found = view.trees.find(content, &[paths::blob(name)]).await?;
         let Some(next) = found.filter(|next| filter.admits(next)) else { return Ok(false) };
         entry = next;
+        filter = filter.below();
     }
     Ok(true)
 }

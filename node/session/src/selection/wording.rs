@@ -68,8 +68,9 @@ impl Wording {
             Caution::Withheld => warning(
                 "withheld",
                 format!(
-                    "Files and folders that belong to other accounts were left out, with everything inside those \
-                     folders. Ask this computer's admin to restore the same folder {AS_ADMIN}."
+                    "Files and folders that belong to other accounts{} were left out, with everything inside those \
+                     folders. Ask this computer's admin to restore the same folder {AS_ADMIN}.",
+                    if cfg!(target_os = "macos") { ", or that macOS protects," } else { "" }
                 ),
             ),
             Caution::Partial(id) => warning(

@@ -36,7 +36,14 @@ pub async fn start() -> Result<(), CliError> {
     // Backups do not need these, so they come last.
     macos_desktop::install(Path::new("/"), PROGRAM).map_err(|error| {
         CliError::new("internal", format!("the agent is running, but My Backups cannot be installed: {error}"))
-    })
+    })?;
+
+    // macOS remembers a user's consent by the signature, which must cover the whole bundle.
+    let application = format!("/{}", macos_desktop::APPLICATION);
+    if let Err(error) = run("/usr/bin/codesign", &["--force", "--sign", "-", &application]).await {
+        tracing::warn!(%error, "My Backups is not signed, so macOS may keep it from restoring into Documents");
+    }
+    Ok(())
 }
 
 /// Stops the daemon and removes it, if it is installed.
@@ -64,14 +71,17 @@ async fn unload() -> Result<(), CliError> {
 }
 
 async fn launchctl(args: &[&str]) -> Result<(), CliError> {
-    let program = Path::new("/bin/launchctl");
+    run("/bin/launchctl", args).await
+}
+
+async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output().await;
-    let output = output.map_err(|error| CliError::file("run", program, &error))?;
+    let output = output.map_err(|error| CliError::file("run", Path::new(program), &error))?;
     if output.status.success() {
         return Ok(());
     }
     let reason = String::from_utf8_lossy(&output.stderr);
-    Err(CliError::new("internal", format!("`launchctl {}` failed: {}", args.join(" "), reason.trim())))
+    Err(CliError::new("internal", format!("`{program} {}` failed: {}", args.join(" "), reason.trim())))
 }
 
 fn plist() -> String {

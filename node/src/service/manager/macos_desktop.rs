@@ -1,13 +1,18 @@
 //! The desktop entries of a Mac: the application "My Backups", and the LaunchAgent that warns about late backups.
+//!
+//! The application's executable is a copy of this program. macOS asks the user for access to Documents and Desktop
+//! only on behalf of a real executable, and denies it to a script.
 
 use std::{
+    ffi::OsString,
     fs::{self, File, Permissions},
     io::{self, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
-const APPLICATION: &str = "Applications/My Backups.app";
+pub(super) const APPLICATION: &str = "Applications/My Backups.app";
+const EXECUTABLE: &str = "Contents/MacOS/my-backups";
 const LAUNCH_AGENT: &str = "Library/LaunchAgents/nuthatch-notify.plist";
 
 const APPLICATION_KEYS: &str = "\
@@ -16,7 +21,38 @@ const APPLICATION_KEYS: &str = "\
   <key>CFBundlePackageType</key><string>APPL</string>
   <key>CFBundleExecutable</key><string>my-backups</string>
   <key>LSArchitecturePriority</key><array><string>arm64</string></array>
+  <key>NSDesktopFolderUsageDescription</key><string>My Backups restores your files.</string>
+  <key>NSDocumentsFolderUsageDescription</key><string>My Backups restores your files.</string>
+  <key>NSDownloadsFolderUsageDescription</key><string>My Backups restores your files.</string>
   <key>LSUIElement</key><true/>";
+
+/// If this process was started as the application, starts the page and returns the exit code.
+///
+/// The application ends at once, because macOS does not start it again while it runs.
+#[cfg(target_os = "macos")]
+pub fn run_as_application() -> Option<std::process::ExitCode> {
+    use std::{
+        os::unix::process::CommandExt as _,
+        process::{Command, ExitCode, Stdio},
+    };
+
+    if !is_application(&std::env::args_os().collect::<Vec<_>>()) {
+        return None;
+    }
+    let started = std::env::current_exe().and_then(|program| {
+        let mut command = Command::new(program);
+        command.args(["web", "--open"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        // launchd ends the process group of an application that has exited.
+        command.process_group(0).spawn()
+    });
+    Some(if started.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Whether these are the arguments with which macOS starts the application. It may add a process serial number.
+fn is_application(args: &[OsString]) -> bool {
+    let Some((program, rest)) = args.split_first() else { return false };
+    Path::new(program).ends_with(EXECUTABLE) && rest.iter().all(|arg| arg.as_encoded_bytes().starts_with(b"-psn_"))
+}
 
 /// Installs both below `root`. launchd loads the LaunchAgent at each user's next login.
 pub(super) fn install(root: &Path, program: &str) -> io::Result<()> {
@@ -27,9 +63,10 @@ pub(super) fn install(root: &Path, program: &str) -> io::Result<()> {
         fs::set_permissions(&directory, Permissions::from_mode(0o755))?;
     }
     create(&application.join("Contents/Info.plist"), 0o644, &plist(APPLICATION_KEYS))?;
-    // The script ends at once, because macOS does not start an application again while it runs.
-    let script = format!("#!/bin/sh\nnohup {program} web --open >/dev/null 2>&1 &\n");
-    create(&application.join("Contents/MacOS/my-backups"), 0o755, &script)?;
+    // A link would not do, because the application gets a signature of its own.
+    let executable = application.join(EXECUTABLE);
+    fs::copy(program, &executable)?;
+    fs::set_permissions(&executable, Permissions::from_mode(0o755))?;
 
     let keys = format!(
         "<key>Label</key><string>nuthatch-notify</string>
@@ -64,18 +101,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_the_bundled_program_without_a_command_is_the_application() {
+        let bundled = format!("/{APPLICATION}/{EXECUTABLE}");
+        let judge = |args: &[&str]| is_application(&args.iter().map(OsString::from).collect::<Vec<_>>());
+        assert!(judge(&[&bundled]) && judge(&[&bundled, "-psn_0_1"]));
+        assert!(!judge(&[&bundled, "web", "--open"]) && !judge(&["/usr/local/bin/nuthatch"]) && !judge(&[]));
+    }
+
+    #[test]
     fn installation_can_be_repeated_and_removed() {
         let root = tempfile::tempdir().unwrap();
         let directories = ["Applications", "Library/LaunchAgents"].map(|name| root.path().join(name));
         directories.iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
-        install(root.path(), "/old/nuthatch").unwrap();
-        install(root.path(), "/new/nuthatch").unwrap();
-
-        let script = root.path().join(APPLICATION).join("Contents/MacOS/my-backups");
-        assert_eq!(script.metadata().unwrap().permissions().mode() & 0o777, 0o755);
-        for path in [script, root.path().join(LAUNCH_AGENT)] {
-            assert!(fs::read_to_string(path).unwrap().contains("/new/nuthatch"));
+        let program = root.path().join("nuthatch").to_str().unwrap().to_owned();
+        for version in ["old", "new"] {
+            fs::write(&program, version).unwrap();
+            install(root.path(), &program).unwrap();
         }
+
+        let executable = root.path().join(APPLICATION).join(EXECUTABLE);
+        assert_eq!(executable.symlink_metadata().unwrap().permissions().mode() & 0o777, 0o755);
+        assert_eq!(fs::read_to_string(executable).unwrap(), "new");
+        assert!(fs::read_to_string(root.path().join(LAUNCH_AGENT)).unwrap().contains(&program));
 
         remove(root.path()).unwrap();
         remove(root.path()).unwrap();

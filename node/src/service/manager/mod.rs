@@ -14,6 +14,8 @@ use env::Env;
 pub use node_session::advice::AGENT_CONFIG as CONFIG;
 use node_session::error::CliError;
 
+#[cfg(target_os = "macos")]
+pub use self::macos_desktop::run_as_application;
 #[cfg(not(target_os = "linux"))]
 pub use self::system::remove;
 
