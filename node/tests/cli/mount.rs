@@ -220,7 +220,7 @@ fn dump_writes_files_and_archives() {
     let newest = fleet.client("a", &["snapshots", "--path", &fleet.file("source"), "--latest", "1"]).well();
     assert_eq!(newest["snapshots"].as_array().unwrap().len(), 1);
 
-    fleet.client("a", &["dump", "latest:docs"]).fails(2, "usage", &["not absolute"]);
+    fleet.client("a", &["dump", "latest:docs"]).fails(2, "usage", &["--target"]);
     run(&mut dump(&fleet, "source", &["--json", "/etc"])).fails(2, "usage", &["two paths"]);
     run(&mut dump(&fleet, "source", &["--json", "--target", &fleet.file("out.tgz")])).fails(2, "usage", &["compress"]);
     run(&mut dump(&fleet, "source", &["--json"])).fails(2, "usage", &["--target"]);

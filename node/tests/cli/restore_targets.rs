@@ -90,6 +90,26 @@ fn latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it() {
 }
 
 #[test]
+fn the_path_of_an_address_may_be_relative_or_start_with_a_tilde() {
+    let fleet = backed_up();
+    let in_source = |args: &[&str]| {
+        run(fleet.client_command("a", args).current_dir(fleet.path("source")).env("HOME", fleet.dir.path()))
+    };
+    for path in ["sub/inner", "./sub/inner", "../source/sub/inner", "~/source/sub/inner"] {
+        assert_eq!(in_source(&["dump", &format!("latest:{path}")]).stdout, "inner\n", "{path}");
+    }
+    assert!(in_source(&["ls", "latest", "sub"]).stdout.contains("inner"));
+    in_source(&["share", "create", "latest:~/source/sub", "--json"]).well();
+    in_source(&["dump", "latest:absent", "--target", "out", "--json"]).fails(1, "not_found", &["source/absent"]);
+
+    fs::remove_file(fleet.path("source/top")).unwrap();
+    let done = in_source(&["restore", "latest:top", "top"]);
+    assert_eq!(done.stdout, format!("Restored 1 file to {}\n", fleet.file("source")), "{done:?}");
+    assert_eq!(read(&fleet.path("source/top")), "top\n");
+    in_source(&["restore", "latest:top", "out", "--yes", "--json"]).fails(2, "usage", &["--delete"]);
+}
+
+#[test]
 fn a_target_may_hold_other_files_but_none_that_collides() {
     let fleet = backed_up();
     chmod(&fleet.path("source"), 0o755);

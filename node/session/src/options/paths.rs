@@ -33,6 +33,21 @@ pub fn in_snapshot(path: &StoredPath) -> Result<StoredPathBuf, CliError> {
     local(&to_host(path))
 }
 
+/// Completes the path of a snapshot address. A relative one starts at the working directory, as in [`in_snapshot`].
+/// Shells do not expand the `~` in `latest:~/a`, so this does.
+pub fn in_address(path: StoredPathBuf) -> Result<StoredPathBuf, CliError> {
+    if path.is_absolute() {
+        return Ok(path);
+    }
+    #[cfg(unix)]
+    if let Ok(below) = path.strip_prefix("~") {
+        let unknown = || CliError::usage("`~` cannot be used, because HOME is not set: write the path in full");
+        let home = os::shell_home_dir().filter(|home| home.is_absolute()).ok_or_else(unknown)?;
+        return in_snapshot(&home.iter().chain(below).collect::<PathBuf>());
+    }
+    in_snapshot(&path)
+}
+
 /// The absolute, stored form of a source or a restore target on this machine.
 pub fn local(typed: &Path) -> Result<StoredPathBuf, CliError> {
     Ok(from_host(&on_host(typed)?))

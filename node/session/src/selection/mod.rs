@@ -17,33 +17,29 @@ pub use self::{
     reporter::{NextStep, Reporter},
     wording::{Level, Wording},
 };
-use crate::error::CliError;
+use crate::{error::CliError, options::paths};
 
-/// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8.
+/// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8, and is absolute in the result.
 pub fn address_parser() -> impl TypedValueParser<Value = SnapshotAddress> {
-    OsStringValueParser::new().try_map(|text| match *text.as_encoded_bytes() {
+    OsStringValueParser::new().try_map(|text| {
         // The drives A to F would otherwise be taken for the first digit of an id.
-        [_, b':', b'\\', ..] => Err("name the snapshot before the path, as in latest:PATH"),
-        _ => Ok(SnapshotAddress::parse(crate::options::paths::with_home(text))),
+        if matches!(text.as_encoded_bytes(), [_, b':', b'\\', ..]) {
+            return Err("name the snapshot before the path, as in latest:PATH".to_owned());
+        }
+        let mut address = SnapshotAddress::parse(paths::with_home(text));
+        address.path = address.path.map(paths::in_address).transpose().map_err(|error| error.message)?;
+        Ok(address)
     })
 }
 
-/// Refuses an address with a relative path.
-pub fn require_absolute(address: &SnapshotAddress) -> Result<(), CliError> {
-    if address.path.as_ref().is_some_and(|path| !path.is_absolute()) {
-        return Err(CliError::usage("the path in the snapshot is not absolute")
-            .hint("Write it as `nuthatch snapshot ls SNAPSHOT --recursive` shows it."));
-    }
-    Ok(())
-}
-
-/// The path of a command that takes both `SNAPSHOT:PATH` and `SNAPSHOT PATH`.
+/// The absolute path of a command that takes both `SNAPSHOT:PATH` and `SNAPSHOT PATH`.
 pub fn either_path(address: &SnapshotAddress, separate: Option<PathBuf>) -> Result<Option<PathBuf>, CliError> {
     match (&address.path, separate) {
         (Some(_), Some(_)) => {
             Err(CliError::usage("two paths were given").hint("Write either SNAPSHOT:PATH or SNAPSHOT PATH."))
         }
-        (path, separate) => Ok(separate.or_else(|| path.clone())),
+        (None, Some(separate)) => paths::in_address(separate).map(Some),
+        (path, None) => Ok(path.clone()),
     }
 }
 

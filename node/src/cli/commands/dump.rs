@@ -44,7 +44,7 @@ Examples:
 
 --json needs --target, because standard output carries the data otherwise."))]
 pub struct Args {
-    /// The snapshot, and the absolute path in it. Without a path, the whole snapshot is written.
+    /// The snapshot, and the path in it, which may be relative or start with `~`. Without a path, the whole snapshot is written.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     address: SnapshotAddress,
     /// The path, if it does not follow a colon.
@@ -76,7 +76,6 @@ struct Report {
 /// Runs `dump`.
 pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     args.address.path = selection::either_path(&args.address, args.path.take())?;
-    selection::require_absolute(&args.address)?;
     match &args.target {
         None if output.is_json() => {
             return Err(CliError::usage("--json and the data cannot share standard output").hint("Add --target FILE."));

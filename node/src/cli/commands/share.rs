@@ -52,7 +52,7 @@ Examples:
 
 In JSON, `share` is null if --output is given."))]
 pub struct CreateArgs {
-    /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally an absolute path in it.
+    /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally a path in it, which may be relative or start with `~`.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     source: SnapshotAddress,
     /// Move the share to each later backup of the same sources.

@@ -54,6 +54,20 @@ pub fn home_dir() -> Option<PathBuf> {
     std::env::var_os("HOME").map(PathBuf::from)
 }
 
+/// The directory that `~` means in the shell that has started this program. After `sudo nuthatch`, it is not `HOME`.
+pub fn shell_home_dir() -> Option<PathBuf> {
+    let of_sudo_user = || {
+        // A shell that `sudo -i` has started passes these variables on too, and there `~` is root's home.
+        let command = std::env::var("SUDO_COMMAND").ok()?;
+        let own = PathBuf::from(std::env::args_os().next()?);
+        if Path::new(command.split(' ').next()?).file_name() != own.file_name() {
+            return None;
+        }
+        Some(nix::unistd::User::from_name(&std::env::var("SUDO_USER").ok()?).ok()??.dir)
+    };
+    of_sudo_user().or_else(home_dir)
+}
+
 /// Fails unless this user may create entries in a directory.
 pub fn check_may_create_in(directory: &Path) -> io::Result<()> {
     Ok(rustix::fs::access(directory, Access::WRITE_OK | Access::EXEC_OK)?)

@@ -47,7 +47,7 @@ pub struct Args {
     /// The snapshot: an id prefix, `latest` or `latest~N`. `latest:PATH` lists PATH in the newest snapshot that has it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     address: SnapshotAddress,
-    /// The absolute path in the snapshot to list. Default: /.
+    /// The path in the snapshot to list. A relative one starts at the current directory. Default: /.
     #[arg(value_parser = paths::parser())]
     path: Option<PathBuf>,
     /// Accepted as in restic. The listing is always long.
@@ -82,7 +82,6 @@ struct Item {
 
 /// Runs `snapshot ls`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    selection::require_absolute(&args.address)?;
     let start = selection::either_path(&args.address, args.path)?.unwrap_or_else(|| "/".into());
     let session = args.read.open(output).await?;
     let listed = async {
