@@ -33,7 +33,7 @@ use protocol::{
 use repo::LocalUser;
 use serde::Serialize;
 
-pub(crate) use self::saved::{BackupPolicy, keep_last_complete, keep_policy_of_backup};
+pub(crate) use self::saved::{BackupPolicy, keep_last_complete, keep_policy_of_backup, last_backup_policy};
 pub use self::saved::{end_user_pause, user_pause};
 pub(super) use self::user_backup::UserBackup;
 use self::{files::OwnFiles, inquiry::Answer};

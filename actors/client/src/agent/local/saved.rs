@@ -92,6 +92,11 @@ pub(super) fn policy_of_backup(env: &Env, started: UnixMillis) -> Option<Layers>
     Some(Layers { token_tags: policy.token_tags, layers: policy.layers, system: env.files.system() })
 }
 
+/// The policy of the last complete backup.
+pub(crate) fn last_backup_policy(env: &Env) -> Option<Layers> {
+    policy_of_backup(env, state::BACKUP_POLICY.load(&*env.disk)?.started)
+}
+
 /// Saves the policy of a backup, if the backup is complete.
 pub(crate) async fn keep_policy_of_backup(env: &Env, run: &Run, policy: &Layers) {
     let policy = BackupPolicy { started: run.at, token_tags: policy.token_tags.clone(), layers: policy.layers.clone() };
