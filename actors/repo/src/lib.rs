@@ -10,6 +10,7 @@ mod chunker;
 mod contains;
 mod context;
 mod damage;
+mod data_dirs;
 mod decrypt;
 mod diff;
 mod encrypt;
@@ -39,8 +40,9 @@ mod window;
 
 pub use backup::{
     BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,
-    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, Skeleton, SnapshotFiles,
-    SnapshotPlan, StoredPack, Stream, Transfer, UploadMeter, backup, count, dry_run, is_unnamed_snapshot,
+    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, Shortfall, Skeleton,
+    SnapshotFiles, SnapshotPlan, StoredPack, Stream, Transfer, UploadMeter, backup, count, dry_run,
+    is_unnamed_snapshot,
 };
 pub use chunker::Cutter;
 pub use contains::{PathSearch, search_path};
@@ -64,10 +66,11 @@ pub use problems::{Problem, Problems};
 pub use progress::{Access, Progress, Tally};
 pub use region::Region;
 pub use restore::{
-    ACCOUNTS, CloudOnlyItems, DataDirGuard, DeletionOutcome, DeletionPlan, Left, Listing, Overwrite, RestoreAction,
-    RestoreJob, RestoreOptions, RestoreOutcome, Selection, StaleJournal,
+    ACCOUNTS, Affected, CloudOnlyItems, Continuation, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore, Left,
+    Limitations, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome,
+    Selection, StaleJournal,
     hard_links::{Links as HardLinks, Relation as LinkRelation},
-    plan_deletion, restore,
+    is_device_path, plan_deletion, restore,
 };
 pub use sizes::{Largest, Size, Sizes};
 pub use spelling::{on_disk_spelling, starts_with_ignoring_case};

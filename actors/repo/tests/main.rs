@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod as_they_are;
+mod coverage;
+mod data_dirs;
 mod diff;
 mod distance;
 mod failures;
@@ -28,5 +30,6 @@ mod slow_link;
 mod sqlite;
 mod support;
 mod unindexed;
+mod unreadable;
 mod verify;
 mod windows;

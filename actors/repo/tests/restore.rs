@@ -1043,3 +1043,47 @@ async fn a_kit_and_the_storage_restore_everything() {
     let error = world.try_backup(world.job(&["/src"])).await.unwrap_err();
     assert_eq!(error.kind, repo::Kind::Invalid, "{error:?}");
 }
+
+#[tokio::test]
+async fn a_file_never_replaces_a_device_node_nor_an_image_a_link() {
+    let mut world = World::new();
+    let files = world.files.clone();
+    for name in ["a-block", "b-char", "link", "whiteout"] {
+        files.write(format!("/dev/vg/{name}"), "image");
+    }
+    files.write("/dev/vg/first", "linked");
+    files.hard_link("/dev/vg/first".as_ref(), "/dev/vg/second".as_ref()).unwrap();
+    let sources = ["a-block", "b-char", "first", "link", "second", "whiteout"].map(|name| format!("/dev/vg/{name}"));
+    world.backup(&sources.each_ref().map(String::as_str)).await;
+
+    files.dir("/out/dev/vg");
+    let nodes = [("a-block", Kind::BlockDevice), ("b-char", Kind::CharDevice), ("second", Kind::BlockDevice)];
+    for (name, kind) in nodes {
+        files.special(format!("/out/dev/vg/{name}"), kind);
+        files.change(format!("/out/dev/vg/{name}"), |metadata| metadata.rdev = 0x700);
+    }
+    files.special("/out/dev/vg/whiteout", Kind::CharDevice);
+    files.link("../dm-0", "/out/dev/vg/link");
+
+    let outcome = world.restore_over(None, "/out", Overwrite::Always).await;
+    let kind = |name: &str| files.metadata(format!("/out/dev/vg/{name}").as_ref()).unwrap().kind;
+    assert_eq!(nodes.map(|(name, _)| (name, kind(name))), nodes);
+    assert_eq!((kind("link"), kind("whiteout")), (Kind::Symlink, Kind::File));
+    assert_eq!(
+        outcome.problems.named.iter().filter(|it| it.reason.contains("never replaced")).count(),
+        4,
+        "{outcome:?}"
+    );
+}
+
+#[tokio::test]
+async fn an_image_does_not_become_a_file_among_the_device_nodes() {
+    let mut world = World::new();
+    world.files.write("/dev/vg/vm", "image");
+    world.backup(&["/dev/vg/vm"]).await;
+    world.files.unlink("/dev/vg/vm");
+
+    let outcome = world.restore_over(None, "/", Overwrite::Always).await;
+    assert_eq!((outcome.files, outcome.problems.count), (0, 1));
+    assert!(world.files.metadata("/dev/vg/vm".as_ref()).is_err());
+}

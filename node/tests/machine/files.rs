@@ -26,6 +26,7 @@ fn attributes(kind: Kind, mode: u32, files: &ByPath) -> Attributes {
         kind,
         mode,
         owner,
+        group: None,
         mtime: FileTime { secs: 1_000_000_007, nanos: 123_456_789 },
         xattrs: Vec::new(),
         flags: 0,

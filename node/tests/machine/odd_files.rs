@@ -26,6 +26,7 @@ fn attributes(kind: Kind, mode: u32, xattrs: &[Xattr]) -> Attributes {
         kind,
         mode,
         owner: None,
+        group: None,
         mtime: FileTime { secs: 1_000_000_007, nanos: 5 },
         xattrs: xattrs.to_vec(),
         flags: 0,

@@ -187,5 +187,13 @@ fn hand_over(files: &dyn Files, private: &dyn Directory, copy: &Path) -> io::Res
 
 fn set_access(directory: &dyn Directory, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
     let mtime = directory.metadata()?.mtime;
-    directory.set_attributes(&Attributes { kind: Kind::Directory, mode, owner, mtime, xattrs: Vec::new(), flags: 0 })
+    directory.set_attributes(&Attributes {
+        kind: Kind::Directory,
+        mode,
+        owner,
+        group: None,
+        mtime,
+        xattrs: Vec::new(),
+        flags: 0,
+    })
 }

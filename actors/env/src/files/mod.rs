@@ -5,6 +5,8 @@
 //! Invariant: paths are used only to open a starting point. Each entry below it is reached by a single name from its
 //! open parent, so no symbolic link is followed, even if entries are renamed concurrently.
 
+mod access;
+mod limitation;
 mod names;
 
 use std::{any::Any, collections::BTreeSet, io, ops::Range, sync::Arc};
@@ -24,7 +26,12 @@ pub use protocol::{
     time::FileTime,
 };
 
-pub use self::names::{Name, Names};
+use self::access::lets_write;
+pub use self::{
+    access::{access_list, is_access_list, named, narrow_groups},
+    limitation::{Limitation, Unsupported},
+    names::{Name, Names},
+};
 
 /// The file type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -97,54 +104,11 @@ impl Metadata {
     }
 }
 
-/// The POSIX access control list among extended attributes.
-pub fn access_list(xattrs: &[Xattr]) -> Option<&[u8]> {
-    xattrs.iter().find(|xattr| xattr.name.0 == b"system.posix_acl_access").map(|xattr| &*xattr.value.0)
-}
-
-const VERSION_LEN: usize = 4;
-const USER: u16 = 2;
-const GROUP: u16 = 8;
-
-/// The named entries of a Linux ACL: whether each is a user rather than a group, and its little-endian id.
-pub fn named(list: &mut [u8]) -> impl Iterator<Item = (bool, &mut [u8; 4])> {
-    let entries = list.get_mut(VERSION_LEN..).unwrap_or_default().as_chunks_mut::<8>().0;
-    entries.iter_mut().filter_map(|[tag, tag_high, _, _, id @ ..]| match u16::from_le_bytes([*tag, *tag_high]) {
-        USER => Some((true, id)),
-        GROUP => Some((false, id)),
-        _ => None,
-    })
-}
-
-/// Whether an extended attribute is an access control list.
-pub fn is_access_list(xattr: &Xattr) -> bool {
-    matches!(&*xattr.name.0, b"system.posix_acl_access" | b"system.posix_acl_default")
-}
-
-/// Whether an ACL grants write access to a named user or group.
-fn lets_write(list: &[u8]) -> bool {
-    const MASK: u16 = 16;
-    const WRITE: u16 = 2;
-    let entries = list.get(VERSION_LEN..).unwrap_or_default().as_chunks::<8>().0;
-    let may_write = |tags: &[u16]| {
-        entries.iter().any(|[tag, tag_high, may, may_high, ..]| {
-            tags.contains(&u16::from_le_bytes([*tag, *tag_high])) && u16::from_le_bytes([*may, *may_high]) & WRITE != 0
-        })
-    };
-    may_write(&[USER, GROUP]) && may_write(&[MASK])
-}
-
 /// Whether a restore keeps this extended attribute although the snapshot lacks it. An unprivileged backup cannot see
 /// `trusted.*`, and overlay and cluster file systems store essential metadata there.
 pub fn is_preserved_xattr(xattr: &Blob) -> bool {
     xattr.0.starts_with(b"trusted.")
 }
-
-/// The payload of an error from `set_attributes` if everything was set except attributes that the system or the file
-/// system can never store. It names one of them.
-#[derive(Debug, thiserror::Error)]
-#[error("{0} cannot be stored here")]
-pub struct UnsupportedAttribute(pub String);
 
 #[derive(Debug, thiserror::Error)]
 #[error("it is stored only in the cloud")]
@@ -169,6 +133,8 @@ pub struct Attributes {
     pub mode: u32,
     /// Owner and group, if the restoring user may set them.
     pub owner: Option<(u32, u32)>,
+    /// The group, for a user who may not set the owner. If the entry cannot have it, see [`Self::for_group`].
+    pub group: Option<u32>,
     /// Last change of content.
     pub mtime: FileTime,
     /// Extended attributes, sorted by name. They replace the existing ones as far as privileges allow. A failure to set
@@ -199,6 +165,11 @@ pub trait SourceFile: Any + Send {
     fn seek(&mut self, offset: u64);
     /// As [`Handle::xattrs`].
     fn xattrs(&self) -> io::Result<Vec<Xattr>>;
+    /// Whether another process holds a write lock on any of these bytes. This takes no lock itself. False if the system
+    /// cannot say.
+    fn is_write_locked(&self, _range: Range<u64>) -> bool {
+        false
+    }
     /// Whether it has alternate data streams other than `Zone.Identifier`.
     fn has_streams(&self) -> bool {
         false
@@ -240,6 +211,16 @@ pub trait TargetFile: Send {
     }
 }
 
+/// A block device that an image is written to. Nothing can mount it while it is open.
+pub trait TargetDevice: Send {
+    /// Its size in bytes.
+    fn size(&self) -> u64;
+    /// Writes all of `bytes` at `offset`.
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Flushes it. Most write errors are reported only here.
+    fn sync(&mut self) -> io::Result<()>;
+}
+
 /// A handle to an inode, unaffected by later changes to its name.
 pub trait Handle: Any + Send + Sync {
     /// Returns the current metadata.
@@ -247,7 +228,8 @@ pub trait Handle: Any + Send + Sync {
     /// Its extended attributes, sorted by name; none where the file system has none.
     /// `FileTooLarge` if they are more than `limits::XATTRS_BYTES_MAX`.
     fn xattrs(&self) -> io::Result<Vec<Xattr>>;
-    /// Sets its attributes. `InvalidInput` if it is of another kind than they are for.
+    /// Sets its attributes. `InvalidInput` if it is of another kind than they are for. The error has an
+    /// [`Unsupported`] if everything was set that the entry can have.
     fn set_attributes(&self, attributes: &Attributes) -> io::Result<()>;
     /// Sets immutable or append-only flags ([`LOCKS`]).
     fn lock(&self, _flags: u32) -> io::Result<()> {
@@ -331,6 +313,10 @@ pub trait Directory: Handle {
     fn reopen_file(&self, _name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
         Err(io::ErrorKind::Unsupported.into())
     }
+    /// Opens a block device for writing, and refuses anything else. `ResourceBusy` if it is mounted or otherwise in use.
+    fn open_device(&self, _name: Name<'_>) -> io::Result<Box<dyn TargetDevice>> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "writing to a device needs Linux"))
+    }
     /// Makes a named pipe, a socket or a device, usable by its owner only until its
     /// attributes are set.
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>>;
@@ -389,6 +375,10 @@ pub trait Files: Send + Sync {
     /// The user that this process runs as, if that is known.
     fn own_user(&self) -> Option<u32> {
         None
+    }
+    /// The groups that this process belongs to. The last is its primary group.
+    fn own_groups(&self) -> &'static [u32] {
+        &[]
     }
     /// Looks up a user's name by id.
     fn user(&self, _: u32) -> Option<OsString> {

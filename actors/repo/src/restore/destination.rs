@@ -181,6 +181,24 @@ pub fn replace<T>(
     }
 }
 
+/// Fails if a file would replace a device node. An image does not replace a symbolic link either, because LVM and udev
+/// name devices by links.
+pub fn check_not_device(found: &Metadata, is_image: bool) -> io::Result<()> {
+    let reason = match found.kind {
+        Kind::BlockDevice => "a block device has its name",
+        Kind::Symlink if is_image => "a link that may lead to a block device has its name",
+        // Device number 0 is no device, but the mark of a deleted file in an overlay.
+        Kind::CharDevice if found.rdev != 0 => {
+            return Err(io::Error::other("a device has its name, and is never replaced by a file"));
+        }
+        _ => return Ok(()),
+    };
+    Err(io::Error::other(format!(
+        "{reason}, and is never replaced by a file. To write the file to that device, run `nuthatch restore \
+         SNAPSHOT:PATH DEVICE`"
+    )))
+}
+
 /// Adds advice to the error for a non-empty directory that cannot be replaced.
 pub fn in_the_way(error: io::Error) -> io::Error {
     match error.kind() {
@@ -204,6 +222,12 @@ pub fn stat_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result
 
 /// Whether `held`, whose metadata is `found`, has the `wanted` attributes.
 pub fn has_attributes(held: &dyn Handle, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<bool> {
+    let lacks_group = wanted.group.is_some_and(|gid| gid != found.gid && rights.is_member(gid));
+    if lacks_group && found.uid == rights.own.0 {
+        return Ok(false);
+    }
+
+    let wanted = wanted.for_group(found.gid);
     let mode = wanted.kind == Kind::Symlink || found.mode == wanted.mode;
     let owner = wanted.owner.is_none_or(|owner| owner == (found.uid, found.gid));
     if !mode || !owner || found.mtime != wanted.mtime {

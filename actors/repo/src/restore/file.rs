@@ -9,23 +9,24 @@
 
 use std::{io, ops::Range, sync::Arc};
 
-use env::files::{Directory, FLAGS, Kind, LOCKS, Metadata, SourceFile, TargetFile};
-use protocol::{
-    format::content::Piece,
-    path::{Path, PathBuf},
-};
+use env::files::{FLAGS, Kind, LOCKS, Limitation, Metadata, TargetFile};
+use protocol::{format::content::Piece, path::Path};
 
 use super::{
     RestoreOutcome, compare, copy,
     destination::{self, Destination, Identity},
+    locks::{Lock, Locked},
     privileges::Rights,
     steps::{PieceAt, PlannedPart, TargetState},
-    write_failures::{self, WriteFailures, WriteRefusal},
+    write_failures::{self, WriteFailures},
+    writing::Writing,
 };
 use crate::{progress::Progress, view::fetch::Fetched};
 
 /// Unchanged pieces are copied together, so that a clone has few extents, but no more than this, so that progress shows.
 const UNCHANGED_BYTES_MAX: u64 = 256 << 20;
+/// Holes that add up to less than this are not worth a note if the target fills them.
+const HOLES_NOTED_BYTES_MIN: u64 = 1 << 20;
 
 /// Writes one worker's share of a wave.
 pub struct PartWriter {
@@ -44,105 +45,6 @@ pub struct PartWriter {
     pub is_retry: bool,
 }
 
-/// Immutable or append-only flags to set on a restored entry.
-pub struct Lock {
-    pub what: Locked,
-    /// The path for error messages.
-    pub path: PathBuf,
-    /// A subset of `LOCKS`.
-    pub flags: u32,
-}
-
-impl Lock {
-    pub fn set(self, outcome: &mut RestoreOutcome) {
-        let locked = match self.what {
-            Locked::Directory(directory) => directory.lock(self.flags),
-            Locked::File(destination, made) => destination.hold(made).and_then(|held| held.lock(self.flags)),
-        };
-        if let Err(error) = locked {
-            outcome.failed(&self.path, &error, "its immutable or append-only flag could not be restored: ");
-        }
-    }
-}
-
-/// The entry to lock.
-pub enum Locked {
-    Directory(Arc<dyn Directory>),
-    /// A file, with the identity that it must still have.
-    File(Destination, Identity),
-}
-
-/// A file being restored.
-pub struct Writing {
-    destination: Destination,
-    /// Whether the destination did not exist.
-    is_new: bool,
-    /// `None` until the first write is needed, and after a failure.
-    handle: Option<Box<dyn TargetFile>>,
-    /// The temporary file, unless the file is written in place.
-    temporary: Option<Destination>,
-    /// The existing file, opened when data is first copied from it.
-    source: Option<Box<dyn SourceFile>>,
-    /// The range that has yet to be copied from it.
-    unchanged: Option<Range<u64>>,
-    /// The verified length of a resumed file, until the bytes after it have been cut off.
-    resumed_len: Option<u64>,
-    /// The reason why the file was abandoned.
-    failed: Option<Failure>,
-    written: u64,
-    /// The number of bytes that could not be restored. `reason` holds the first error.
-    lost: u64,
-    /// Whether stored data of the file could not be read.
-    has_damage: bool,
-    reason: Option<String>,
-}
-
-struct Failure {
-    reason: String,
-    refusal: Option<WriteRefusal>,
-    is_reported: bool,
-}
-
-impl Writing {
-    fn new(planned: &PlannedPart) -> Self {
-        Self {
-            destination: planned.destination.clone(),
-            is_new: matches!(planned.target_state, TargetState::New),
-            handle: None,
-            temporary: None,
-            source: None,
-            unchanged: None,
-            resumed_len: None,
-            failed: None,
-            written: 0,
-            lost: 0,
-            has_damage: false,
-            reason: None,
-        }
-    }
-
-    /// Abandons the file after a write of `more` bytes failed, and removes it to free its space.
-    fn give_up(&mut self, error: &io::Error, more: u64) {
-        if self.handle.take().is_some() {
-            let made = self.temporary.take().or_else(|| self.is_new.then(|| self.destination.clone()));
-            // The next restore replaces a leftover temporary file.
-            made.map(|made| made.remove());
-        }
-        let reason = self.not_restored_message(&error.to_string());
-        self.failed =
-            Some(Failure { reason, refusal: WriteRefusal::of(error, self.written + more), is_reported: false });
-    }
-
-    /// The refusal, if the file failed because the target is full or read-only.
-    pub fn refusal(&self) -> Option<WriteRefusal> {
-        self.failed.as_ref()?.refusal
-    }
-
-    fn not_restored_message(&self, reason: &str) -> String {
-        not_restored_message(self.is_new, reason)
-    }
-}
-
 /// Sets the inode flags that a new file needs before the first write.
 fn begun(mut handle: Box<dyn TargetFile>, planned: &PlannedPart) -> Box<dyn TargetFile> {
     let flags = planned.part.attributes.flags & FLAGS;
@@ -155,12 +57,6 @@ fn begun(mut handle: Box<dyn TargetFile>, planned: &PlannedPart) -> Box<dyn Targ
 fn is_zeros(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|block| ZEROS.starts_with(block))
-}
-
-/// The message for a file that was not restored at all.
-pub fn not_restored_message(is_new: bool, reason: &str) -> String {
-    let kept = if is_new { "" } else { ", and the existing file was kept" };
-    format!("it could not be restored{kept}: {reason}")
 }
 
 impl PartWriter {
@@ -205,9 +101,10 @@ impl PartWriter {
         let path = &writing.destination.path;
         if let Some(failed) = writing.failed.as_mut().filter(|failed| !failed.is_reported) {
             failed.is_reported = true;
-            match failed.refusal {
-                None => self.outcome.problems.add(path, &*failed.reason),
-                Some(lack) => {
+            match (failed.refusal, failed.limitation) {
+                (None, None) => self.outcome.problems.add(path, &*failed.reason),
+                (None, Some(limitation)) => self.outcome.limitations.add(limitation, path, &failed.reason),
+                (Some(lack), _) => {
                     self.outcome.refused(path, &*failed.reason, lack.reason);
                     self.write_failures.record_refusal(&writing.destination, lack);
                 }
@@ -429,6 +326,8 @@ impl PartWriter {
         metadata: io::Result<Metadata>,
         attributes_result: io::Result<()>,
     ) {
+        let has_holes = planned.part.len.saturating_sub(writing.written) >= HOLES_NOTED_BYTES_MIN;
+        let has_filled_holes = has_holes && metadata.as_ref().is_ok_and(|made| made.allocated >= made.len);
         let identity = metadata.map(|metadata| Identity::of(&metadata));
         if let Some(temporary) = &writing.temporary {
             // A concurrent restore to the same target may have replaced the temporary file.
@@ -450,6 +349,9 @@ impl PartWriter {
 
         if !writing.is_new {
             self.write_failures.freed();
+        }
+        if has_filled_holes {
+            self.outcome.failed(&planned.destination.path, &Limitation::Holes.into(), "");
         }
         self.outcome.files += 1;
         self.outcome.bytes += writing.written;

@@ -14,10 +14,14 @@ mod copy;
 mod data_dirs;
 mod delete;
 mod destination;
+mod device;
 mod file;
 mod flush;
 pub(crate) mod hard_links;
 mod journals;
+mod limitations;
+mod locks;
+mod older;
 mod owners;
 mod parents;
 mod partial;
@@ -35,10 +39,11 @@ mod torn_files;
 mod wave;
 mod write;
 mod write_failures;
+mod writing;
 
 use std::{fmt, io, sync::Arc};
 
-use env::files::{Attributes, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, UnsupportedAttribute};
+use env::files::{Attributes, Kind, Metadata, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, Unsupported};
 use protocol::{
     names::ObjectName,
     path::{Path, PathBuf},
@@ -50,9 +55,13 @@ pub use self::{
     cloud_only::CloudOnlyItems,
     data_dirs::DataDirGuard,
     delete::{DeletionOutcome, DeletionPlan, plan_deletion},
+    device::{DeviceRestore, is_device_path},
     journals::StaleJournal,
+    limitations::{Affected, Limitations},
+    older::OlderEntries,
     privileges::Left,
     select::Selection,
+    survey::Continuation,
 };
 use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress};
 
@@ -70,15 +79,20 @@ pub enum Overwrite {
     IfChanged,
     /// Compares the content of every file, and rewrites those that differ.
     Always,
+    /// Continues an unfinished restore. See [`Overwrite::continued`].
+    Continue(Continuation),
 }
 
 impl Overwrite {
     fn may_keep(self) -> bool {
-        matches!(self, Self::Never | Self::IfNewer)
+        matches!(self, Self::Never | Self::IfNewer | Self::Continue(_))
     }
 
     /// Whether the existing entry is kept. An entry that a restore left unfinished never is.
     fn keeps(self, found: &Metadata, wanted: &Attributes) -> bool {
+        if let Self::Continue(continuation) = self {
+            return continuation.keeps(found, wanted);
+        }
         !is_begun(found) && (self == Self::Never || self == Self::IfNewer && found.mtime >= wanted.mtime)
     }
 }
@@ -184,6 +198,8 @@ pub struct RestoreOutcome {
     pub unchanged: u64,
     /// Existing entries that the overwrite policy kept.
     pub kept: u64,
+    /// The first of them.
+    pub kept_paths: Vec<PathBuf>,
     /// Directories.
     pub directories: u64,
     /// Symbolic links, pipes, sockets, devices and additional hard links.
@@ -204,7 +220,11 @@ pub struct RestoreOutcome {
     pub ids_kept: u64,
     /// Attributes that this process lacked the privileges to restore.
     pub left: Left,
-    /// The number of items that lack an attribute because the target can never store it.
+    /// Whether this process has root's privileges, but the target does not store owners.
+    pub stores_no_owners: bool,
+    /// The names, types and basic attributes that the target cannot store.
+    pub limitations: Limitations,
+    /// The number of items that lack another attribute because the target can never store it.
     pub unsupported: u64,
     /// One of those items, with the attribute.
     pub unsupported_example: Option<(PathBuf, String)>,
@@ -224,6 +244,8 @@ pub struct RestoreOutcome {
     pub never_saved: u64,
     /// The items that the backup left out because they were cloud-only.
     pub cloud_only: CloudOnlyItems,
+    /// The entries that the backup could not read, and has in an older version.
+    pub older: OlderEntries,
     /// The selected files that changed while the backup read them, by their paths in the snapshot.
     pub torn_files: Vec<PathBuf>,
     /// Paths that were skipped because a data directory in use is there.
@@ -236,6 +258,13 @@ impl RestoreOutcome {
         self.files + self.unchanged + self.kept + self.others == 0
     }
 
+    /// The problems that no limitation of the target explains.
+    pub fn other_problems(&self) -> Problems {
+        let count = self.problems.count.saturating_sub(self.limitations.problems.count);
+        let named = self.problems.named.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
+        Problems { count, named: named.cloned().collect() }
+    }
+
     fn refused(&mut self, path: &Path, message: impl Into<String>, reason: io::ErrorKind) {
         self.no_room += u64::from(write_failures::is_full(reason));
         self.problems.add(path, message);
@@ -243,10 +272,14 @@ impl RestoreOutcome {
 
     /// Records a failure other than one to write file content. `what` is the prefix of the message.
     fn failed(&mut self, path: &Path, error: &io::Error, what: &str) {
-        if let Some(UnsupportedAttribute(attribute)) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        let Some(unsupported) = Unsupported::of(error) else {
+            return self.refused(path, format!("{what}{error}"), error.kind());
+        };
+        for limitation in &unsupported.limitations {
+            self.limitations.add(*limitation, path, &format!("{what}{limitation}"));
+        }
+        if let Some(attribute) = &unsupported.attribute {
             self.note_unsupported(path, attribute);
-        } else {
-            self.refused(path, format!("{what}{error}"), error.kind());
         }
     }
 
@@ -270,6 +303,7 @@ impl RestoreOutcome {
         self.stale_journals.extend(more.stale_journals);
         self.never_saved += more.never_saved;
         self.cloud_only.merge(more.cloud_only);
+        self.older.merge(more.older);
         self.torn_files.extend(more.torn_files);
         self.renumbered += more.renumbered;
         self.mistaken += more.mistaken;
@@ -278,6 +312,8 @@ impl RestoreOutcome {
         self.files += more.files;
         self.unchanged += more.unchanged;
         self.kept += more.kept;
+        self.kept_paths.extend(more.kept_paths);
+        self.kept_paths.truncate(protocol::limits::PROBLEMS_NAMED_MAX);
         self.directories += more.directories;
         self.others += more.others;
         self.copied += more.copied;
@@ -286,6 +322,8 @@ impl RestoreOutcome {
         self.skipped_data_dirs.extend(more.skipped_data_dirs);
         self.unsupported += more.unsupported;
         self.unsupported_example = self.unsupported_example.take().or(more.unsupported_example);
+        self.stores_no_owners |= more.stores_no_owners;
+        self.limitations.merge(more.limitations);
         self.left.merge(more.left);
         self.problems.merge(more.problems);
     }
@@ -296,11 +334,12 @@ pub async fn restore(context: Context, job: RestoreJob, progress: Arc<Progress>)
     let cancel = job.cancel.clone();
     let ignores_case = context.files.system().ignores_case();
     let chooser = select::Chooser::new(&job.options.selection, job.path.as_deref(), &job.target, ignores_case)?;
-    let outcome = tokio::select! {
+    let mut outcome = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
         result = Box::pin(plan::run(context, job, chooser.clone(), progress.clone())) => result,
     }?;
+    outcome.problems.merge(outcome.limitations.problems.clone());
     // A damaged directory may be the reason why a pattern matched nothing.
     if outcome.problems.count == 0 || !outcome.is_empty() {
         chooser.conclude(&progress)?;

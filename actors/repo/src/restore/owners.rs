@@ -2,13 +2,13 @@
 //! backed up.
 //!
 //! Invariant: no id is mapped to or from root. If a stored owner has no local account and its id belongs to another
-//! account, its files lose the corresponding setuid or setgid bit.
+//! account, its files lose the corresponding setuid or setgid bit. The permissions of such a group are dropped too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use env::{
     Files,
-    files::{is_access_list, named},
+    files::{is_access_list, named, narrow_groups},
 };
 use protocol::{
     format::{
@@ -20,12 +20,16 @@ use protocol::{
 
 const SETUID: u32 = 0o4000;
 const SETGID: u32 = 0o2000;
+/// An id that no group has.
+const NO_GROUP: u32 = u32::MAX;
 
 /// The mapping from stored user and group ids to local ones.
 #[derive(Debug, Default)]
 pub struct Owners {
     users: Known,
     groups: Known,
+    /// Whether entries get their stored ids even if those mean other accounts here, as they do for root.
+    keeps_ids: bool,
 }
 
 /// The mapping for either users or groups.
@@ -58,8 +62,9 @@ impl Known {
 
 impl Owners {
     /// Looks up the snapshot's users and groups on this machine.
-    pub fn here(manifest: &Manifest, files: &dyn Files) -> Self {
+    pub fn here(manifest: &Manifest, files: &dyn Files, keeps_ids: bool) -> Self {
         Self {
+            keeps_ids,
             users: Known::here(&manifest.users, |name| files.user_id(name), |id| files.user(id)),
             groups: Known::here(&manifest.groups, |name| files.group_id(name), |id| files.group(id)),
         }
@@ -74,8 +79,14 @@ impl Owners {
             attributes.mode &= !if user.contains(&attributes.uid) { SETUID } else { 0 };
             attributes.mode &= !if group.contains(&attributes.gid) { SETGID } else { 0 };
         }
+        let is_mistaken = |gid: u32| self.groups.others.contains(&gid);
+        let has_mistaken_group = is_mistaken(attributes.gid);
+        let is_narrowed = has_mistaken_group && self.keeps_ids && !matches!(entry.what, What::Symlink { .. });
+        let is_lost = |named: Option<u32>| named.map_or(is_narrowed, is_mistaken);
+        attributes.mode = narrow_groups(attributes.mode, &mut entry.xattrs, is_lost);
+
         attributes.uid = self.users.now(attributes.uid);
-        attributes.gid = self.groups.now(attributes.gid);
+        attributes.gid = if has_mistaken_group && !self.keeps_ids { NO_GROUP } else { self.groups.now(attributes.gid) };
         for list in entry.xattrs.iter_mut().filter(|xattr| is_access_list(xattr)) {
             for (is_user, id) in named(&mut list.value.0) {
                 let known = if is_user { &self.users } else { &self.groups };
@@ -122,8 +133,20 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_group_does_not_lend_its_permissions_to_the_one_with_its_id() {
+        let adapted = |gid, keeps_ids| {
+            let attributes = Attributes { gid, mode: 0o664, ..Attributes::default() };
+            let mut entry = Entry::new(Blob(b"a".to_vec()), attributes, What::Fifo);
+            Owners { groups: known(), keeps_ids, ..Owners::default() }.adapt(&mut entry);
+            (entry.attributes.gid, entry.attributes.mode)
+        };
+        assert_eq!([adapted(1000, true), adapted(1002, true)], [(1001, 0o664), (1002, 0o644)]);
+        assert_eq!(adapted(1002, false).0, NO_GROUP);
+    }
+
+    #[test]
     fn acl_entries_are_mapped_by_name() {
-        let owners = Owners { users: known(), groups: Known::default() };
+        let owners = Owners { users: known(), ..Owners::default() };
         let list = |user: u32| {
             let entries = [(1_u16, u32::MAX), (2, user), (8, 1000), (16, u32::MAX)];
             let entries = entries.map(|(tag, id)| [&tag.to_le_bytes()[..], &[6, 0], &id.to_le_bytes()].concat());

@@ -62,6 +62,6 @@ fn open_to_all(made: &dyn Directory) {
         let kind = found.kind;
         let mode = 0o755 | found.mode & SETGID;
         let mtime = found.mtime;
-        let _ = made.set_attributes(&Attributes { kind, mode, owner: None, mtime, xattrs, flags: 0 });
+        let _ = made.set_attributes(&Attributes { kind, mode, owner: None, group: None, mtime, xattrs, flags: 0 });
     }
 }

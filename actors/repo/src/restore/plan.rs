@@ -76,7 +76,8 @@ pub async fn run(
     if !job.options.numeric_owners && platform.has_owners() {
         let files = context.files.clone();
         let manifest = snapshot.manifest.clone();
-        owners = context.run(move || Owners::here(&manifest, &*files)).await;
+        let keeps_ids = prepared.rights.all;
+        owners = context.run(move || Owners::here(&manifest, &*files, keeps_ids)).await;
         has_accounts =
             Box::pin(accounts::are_restored(&context, (&view, &snapshot), &job, &chooser, &prepared)).await?;
     }
@@ -89,10 +90,14 @@ pub async fn run(
         parents::restore(&context, (&view, &snapshot), &job, &owners, &mut prepared, is_single_file).await?;
     target.outcome.never_saved = snapshot.manifest.stats.problems;
     target.outcome.torn_files = super::torn_files::selected(&snapshot.manifest.problems, job.path.as_deref(), &chooser);
+    if let Some(directory) = found.as_ref().filter(|_| !is_single_file) {
+        target.outcome.older.add(directory, &job.target);
+    }
     target.outcome.cloud_only = CloudOnlyItems::at_start(&snapshot.manifest, found.as_ref(), &job.target, &chooser);
     target.outcome.renumbered = if prepared.rights.all { owners.renumbered() } else { 0 };
     target.outcome.mistaken = if prepared.rights.all { owners.mistaken() } else { 0 };
     target.outcome.has_accounts = has_accounts;
+    target.outcome.stores_no_owners = context.files.may_set_owner() && !prepared.rights.all;
     if prepared.rights.all {
         target.outcome.ids_kept = unused_mapping.renumbered() + unused_mapping.mistaken();
     }

@@ -67,7 +67,7 @@ impl Prepared {
             "belongs to another user, and any user could have created it. Restore to a new directory or, if nobody \
              else is working there, add --trust-directories"
         } else if !self.is_empty
-            && options.overwrite != Overwrite::Never
+            && !options.overwrite.keeps_all()
             && found.mode & EVERYBODYS == EVERYBODYS
             && wanted.is_some_and(|wanted| wanted.mode & EVERYBODYS != EVERYBODYS)
         {
@@ -101,7 +101,7 @@ impl Prepared {
 
         let kept = swap_risk.keep(held, &self.rights, wanted, target, stays || is_another);
         let mut kept = kept.map_err(|error| refused(target, error))?;
-        if let Some(kept) = kept.as_mut().filter(|_| is_another && options.overwrite != Overwrite::Never) {
+        if let Some(kept) = kept.as_mut().filter(|_| is_another && !options.overwrite.keeps_all()) {
             kept.problem = Some(ANOTHER);
         }
 
@@ -173,7 +173,9 @@ pub fn prepare(
     let trusts_directories = options.trust_directories;
     // On Windows, files inherit their owner and rights even if an administrator restores them.
     let all = files.may_set_owner() && platform.target != System::Windows;
-    let assumed = Rights { all, own: (0, 0), modes: true, trusts_directories, platform };
+    let groups = files.own_groups();
+    let own = (files.own_user().filter(|_| !all).unwrap_or(0), groups.last().copied().unwrap_or(0));
+    let assumed = Rights { all, own, groups, modes: true, trusts_directories, platform };
 
     let Way { mut directory, mut swap_risk, mut within, missing } = match open(&**files, target) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
@@ -238,7 +240,7 @@ pub fn prepare(
         within = within.made();
     }
 
-    // A dry run cannot create the probe file, so it does not know the owner of new files.
+    // A dry run cannot create the probe file, so it assumes that new files get the ids of this process.
     let is_anybodys = !is_dry && has_world_writable_parent(&**files, target);
     let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
     let directory = Some(directory);
@@ -307,8 +309,8 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
     // Some file systems report success for chown but ignore it.
     let mut gives = |made: &Metadata| {
         let wanted = with_other_owner(made);
-        file.set_attributes(&wanted).is_ok()
-            && file.metadata().is_ok_and(|given| wanted.owner == Some((given.uid, given.gid)))
+        let _ = file.set_attributes(&wanted);
+        file.metadata().is_ok_and(|given| wanted.owner == Some((given.uid, given.gid)))
     };
     let all = assumed.all && made.as_ref().is_ok_and(&mut gives);
     probe.remove()?;
@@ -319,5 +321,5 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
 /// Returns attributes whose owner and group differ from those of `made`.
 fn with_other_owner(made: &Metadata) -> Attributes {
     let owner = Some((made.uid ^ 1, made.gid ^ 1));
-    Attributes { kind: Kind::File, mode: 0o600, owner, mtime: made.mtime, xattrs: Vec::new(), flags: 0 }
+    Attributes { kind: Kind::File, mode: 0o600, owner, group: None, mtime: made.mtime, xattrs: Vec::new(), flags: 0 }
 }

@@ -44,6 +44,8 @@ pub struct Rights {
     pub all: bool,
     /// The owner and group of the files that it creates.
     pub own: (u32, u32),
+    /// The groups that it belongs to, and so may give to its files.
+    pub groups: &'static [u32],
     /// Whether the file system stores modes, which are needed to mark unfinished files.
     pub modes: bool,
     /// Whether the administrator has declared that nobody has swapped directories in the target.
@@ -56,6 +58,11 @@ impl Rights {
     /// Whether setting `wanted` transfers ownership to another user.
     pub fn gives_away(&self, wanted: &files::Attributes) -> bool {
         self.all && wanted.owner.is_some_and(|(owner, _)| owner != self.own.0)
+    }
+
+    /// Whether its files can have this group even without root's privileges.
+    pub fn is_member(&self, gid: u32) -> bool {
+        gid == self.own.1 || self.groups.contains(&gid)
     }
 
     /// Returns the attributes that this process may set, and counts the others in `left`. The flags are those of the
@@ -80,20 +87,21 @@ impl Rights {
             let mtime = files::FileTime { nanos: mtime.nanos - mtime.nanos % WINDOWS_TICK_NANOS, ..mtime };
             let mode = kind.private_mode();
             let xattrs = Vec::new();
-            return files::Attributes { kind, mode, owner: None, mtime, xattrs, flags };
+            return files::Attributes { kind, mode, owner: None, group: None, mtime, xattrs, flags };
         }
         if self.all {
-            return files::Attributes { kind, mode, owner: Some((uid, gid)), mtime, xattrs, flags };
+            return files::Attributes { kind, mode, owner: Some((uid, gid)), group: None, mtime, xattrs, flags };
         }
 
         left.locks += u64::from(flags & LOCKS != 0);
-        let (own_uid, own_gid) = self.own;
-        left.owners += u64::from((uid, gid) != self.own);
+        let keeps_user = uid == self.own.0;
+        let keeps_both = keeps_user && self.is_member(gid);
+        left.owners += u64::from(!keeps_both);
         let before = mode;
-        if kind == Kind::File && uid != own_uid {
+        if kind == Kind::File && !keeps_user {
             mode &= !SETUID;
         }
-        if kind == Kind::File && (uid != own_uid || gid != own_gid) {
+        if kind == Kind::File && !keeps_both {
             mode &= !SETGID;
         }
         left.set_ids += u64::from(mode != before);
@@ -101,7 +109,8 @@ impl Rights {
         let count = xattrs.len();
         xattrs.retain(|xattr| self.may_set(&xattr.name));
         left.xattrs += (count - xattrs.len()) as u64;
-        files::Attributes { kind, mode, owner: None, mtime, xattrs, flags: flags & !LOCKS }
+        let group = self.platform.has_owners().then_some(gid);
+        files::Attributes { kind, mode, owner: None, group, mtime, xattrs, flags: flags & !LOCKS }
     }
 
     /// Whether it may set an extended attribute of this name.
@@ -115,16 +124,24 @@ mod tests {
     use super::*;
 
     const LINUX: Platform = Platform { source: System::Linux, target: System::Linux, has_drives: false };
+    const USER: Rights = Rights {
+        all: false,
+        own: (1000, 100),
+        groups: &[200],
+        platform: LINUX,
+        modes: true,
+        trusts_directories: false,
+    };
 
     #[test]
     fn a_file_of_another_owner_does_not_come_back_setuid() {
-        let rights = Rights { all: false, own: (1000, 100), platform: LINUX, modes: true, trusts_directories: false };
         let mut left = Left::default();
         let mut mode = |kind, uid, gid| {
             let attributes = Attributes { mode: 0o6755, uid, gid, ..Attributes::default() };
-            rights.attributes(kind, &attributes, 0, Vec::new(), &mut left).mode
+            USER.attributes(kind, &attributes, 0, Vec::new(), &mut left).mode
         };
         assert_eq!(mode(Kind::File, 1000, 100), 0o6755);
+        assert_eq!(mode(Kind::File, 1000, 200), 0o6755);
         assert_eq!(mode(Kind::File, 0, 100), 0o755);
         assert_eq!(mode(Kind::File, 1000, 0), 0o4755);
         assert_eq!(mode(Kind::Directory, 0, 0), 0o6755);
@@ -145,7 +162,7 @@ mod tests {
         let xattrs = names.map(|name| Xattr { name: Blob(name.into()), value: Blob::default() }).to_vec();
         let set = |all| {
             let mut left = Left::default();
-            let rights = Rights { all, own: (0, 0), platform: LINUX, modes: true, trusts_directories: false };
+            let rights = Rights { all, own: (0, 0), ..USER };
             let set = rights.attributes(Kind::File, &Attributes::default(), 0x10, xattrs.clone(), &mut left);
             (set.xattrs.len(), left.xattrs, set.flags, left.locks)
         };

@@ -39,5 +39,13 @@ impl Drop for Unlocked {
 fn set_mode(directory: &dyn Directory, mode: u32) -> io::Result<()> {
     let found = directory.metadata()?;
     let xattrs = directory.xattrs()?;
-    directory.set_attributes(&Attributes { kind: found.kind, mode, owner: None, mtime: found.mtime, xattrs, flags: 0 })
+    directory.set_attributes(&Attributes {
+        kind: found.kind,
+        mode,
+        owner: None,
+        group: None,
+        mtime: found.mtime,
+        xattrs,
+        flags: 0,
+    })
 }

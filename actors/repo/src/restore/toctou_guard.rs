@@ -191,7 +191,15 @@ pub struct Kept {
 /// Reads the current attributes of a directory.
 pub fn attributes(held: &dyn Directory, found: &Metadata, rights: &Rights) -> io::Result<Attributes> {
     let owner = rights.all.then_some((found.uid, found.gid));
-    Ok(Attributes { kind: found.kind, mode: found.mode, owner, mtime: found.mtime, xattrs: held.xattrs()?, flags: 0 })
+    Ok(Attributes {
+        kind: found.kind,
+        mode: found.mode,
+        owner,
+        group: None,
+        mtime: found.mtime,
+        xattrs: held.xattrs()?,
+        flags: 0,
+    })
 }
 
 /// Hashes the normalized path.
@@ -216,6 +224,7 @@ pub fn begin_at(made: &dyn Directory, path: &Path) {
         kind: Kind::Directory,
         mode: UNFINISHED_DIRECTORY_MODE,
         owner: None,
+        group: None,
         mtime,
         xattrs,
         flags: 0,
@@ -247,6 +256,17 @@ pub struct Way {
 
 /// Resolves an absolute path one component at a time, refusing untrusted symbolic links.
 pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
+    resolve_up_to(files, path, None)
+}
+
+/// Like [`resolve`], for the path of a block device. The device's name is then the only one in `missing`, and
+/// `swap_risk` is its own.
+pub fn resolve_device(files: &dyn Files, path: &Path) -> io::Result<Way> {
+    resolve_up_to(files, path, Some(Kind::BlockDevice))
+}
+
+/// Resolves a path, except for a last component of the kind `last`.
+fn resolve_up_to(files: &dyn Files, path: &Path, last: Option<Kind>) -> io::Result<Way> {
     let mut stack: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
     let mut names = split(path);
     let mut links = 0;
@@ -283,6 +303,9 @@ pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
             }
             found => found?,
         };
+        if names.is_empty() && last == Some(found.kind) {
+            return Ok(Way { directory, within, swap_risk: within.of(&found), missing: vec![name] });
+        }
         if found.kind != Kind::Symlink {
             let next = directory.directory(Name::new(&name)?)?;
             let found = next.metadata()?;

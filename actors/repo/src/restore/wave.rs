@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use env::files::{self, Directory, Kind};
+use env::files::{self, Directory, Kind, Limitation};
 use protocol::{
     format::{
         content::Piece,
@@ -15,6 +15,7 @@ use protocol::{
 
 use super::{
     Overwrite, destination,
+    device::is_device_path,
     hard_links::{First, Links, Relation},
     owners::Owners,
     privileges::{Left, Rights},
@@ -213,6 +214,9 @@ impl WaveReader {
         if self.chooser.is_within_paths(below) {
             filling.walked.outcome.cloud_only.add(&entry, &path);
         }
+        if verdict == Verdict::In {
+            filling.walked.outcome.older.add(&entry, &path);
+        }
 
         let mut left = Left::default();
         let flags = entry.flags_on(self.rights.platform.target);
@@ -239,7 +243,7 @@ impl WaveReader {
                 Err(error) => {
                     if !std::mem::replace(&mut level.is_refused, true) {
                         let reason = format!("nothing in it was restored: {error}; restore it by its own path");
-                        filling.walked.outcome.problems.add(&level.path, reason);
+                        filling.walked.outcome.limitations.add(Limitation::Name, &level.path, &reason);
                     }
                     return false;
                 }
@@ -262,11 +266,15 @@ impl WaveReader {
         let path = match platform.destination(&self.target, &path) {
             Ok(path) => path,
             Err(error) => {
-                return outcome
-                    .problems
-                    .add(&path, format!("{error}; save it under another name with `nuthatch dump`"));
+                let reason = format!("{error}; save it under another name with `nuthatch dump`");
+                return outcome.limitations.add(Limitation::Name, &path, &reason);
             }
         };
+        if matches!(entry.what, What::File { .. }) && self.images.contains(&path) && is_device_path(&path) {
+            let reason = "it is the image of a device: write it with `nuthatch restore SNAPSHOT:PATH DEVICE`";
+            return outcome.problems.add(&path, reason);
+        }
+        outcome.older.add(&entry, &path);
         if let Some(xattr) = entry.xattrs.first().filter(|_| platform.target == System::Windows) {
             outcome.note_unsupported(
                 &path,

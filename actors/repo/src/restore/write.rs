@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use env::files::{Kind, LOCKS};
+use env::files::{Kind, LOCKS, Unsupported};
 use protocol::path::{Path, PathBuf};
 
 use super::{
@@ -10,12 +10,14 @@ use super::{
     case_sensitivity::CaseSensitivity,
     compare, copy,
     destination::{self, Destination, Identity},
-    file::{Lock, Locked, PartWriter, Writing},
+    file::PartWriter,
     flush::{Disks, Flusher},
+    locks::{Lock, Locked},
     prepare::Prepared,
     privileges::Rights,
     steps::{After, HardLink, Loaded, PlannedPart, Wave},
     write_failures::WriteFailures,
+    writing::Writing,
 };
 use crate::{context::Context, error::RepoError, progress::Progress};
 
@@ -88,6 +90,9 @@ impl Target {
             After::HardLink(destination, link) => {
                 let linked = self.link(&destination, &link);
                 let linked = linked.map_err(|error| {
+                    if Unsupported::of(&error).is_some() {
+                        return error;
+                    }
                     let reason = format!(
                         "it is a hard link to {}, and the link could not be created: {error}",
                         link.first.path().display()
@@ -123,6 +128,10 @@ impl Target {
         if found.as_ref().is_some_and(|found| self.overwrite.keeps(found, &link.attributes)) {
             self.outcome.kept += 1;
             return Ok(());
+        }
+
+        if let Some(found) = found.as_ref().filter(|_| link.attributes.kind == Kind::File) {
+            destination::check_not_device(found, false)?;
         }
 
         let (first, identity) = link.first.there().ok_or_else(|| io::Error::other("that file was not restored"))?;

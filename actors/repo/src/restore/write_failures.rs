@@ -16,8 +16,8 @@ use protocol::path::{Path, PathBuf};
 
 use super::{
     destination::Destination,
-    file::not_restored_message,
     steps::{Part, PlannedPart, TargetState, Wave},
+    writing::not_restored_message,
 };
 
 /// The abandoned files that are remembered: far more than the waves that are loaded or written, which add one each.

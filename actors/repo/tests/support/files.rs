@@ -604,6 +604,9 @@ impl MemoryFiles {
         if tree.native.get(&inode).is_some_and(|native| native.is_cloud_only) {
             return Err(cloud_only());
         }
+        if tree.native.get(&inode).is_some_and(|native| native.lacks_key) {
+            return Err(io::Error::from_raw_os_error(126));
+        }
         let handle = tree.handles.entry(inode).or_default().clone();
         Ok(Box::new(Reading { files: self.clone(), path: path.into(), inode, at: 0, _handle: handle }))
     }

@@ -1,11 +1,23 @@
-//! A block device that is read as if it were a regular file.
+//! Block devices: one that is read as if it were a regular file, and one that an image is written to.
 
-use std::{io, ops::Range, path::Path};
+use std::{
+    io,
+    ops::Range,
+    os::fd::{BorrowedFd, OwnedFd},
+    path::Path,
+};
 
-use ::env::files::{Kind, Metadata, SourceFile, Xattr};
+use ::env::files::{Kind, Metadata, Name, SourceFile, TargetDevice, TargetFile as _, Xattr};
 use rustix::fs::{Mode, OFlags, SeekFrom};
 
-use super::{regular::HostSource, stat};
+use super::{
+    regular::{HostSource, HostTarget},
+    stat,
+};
+
+fn refusal() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "it is not a block device")
+}
 
 /// An open block device.
 pub struct BlockDevice {
@@ -17,7 +29,6 @@ pub struct BlockDevice {
 impl BlockDevice {
     /// Opens the device at a path, following links.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let refusal = || io::Error::new(io::ErrorKind::InvalidInput, "it is not a block device");
         // Opening another kind of device can have effects, such as rewinding a tape.
         if stat::kind_of(rustix::fs::stat(path)?.st_mode)? != Kind::BlockDevice {
             return Err(refusal());
@@ -55,5 +66,47 @@ impl SourceFile for BlockDevice {
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
         Ok(Vec::new())
+    }
+}
+
+/// A block device that is open for writing.
+pub struct HostDevice {
+    device: OwnedFd,
+    writer: HostTarget,
+    size: u64,
+}
+
+impl HostDevice {
+    /// Opens a device exclusively. Linux refuses that while the device or one of its partitions is mounted, in any
+    /// namespace, or is used for swap, RAID, LVM or encryption.
+    pub fn open(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
+        let found = stat::at(directory, name.as_os())?;
+        if found.kind != Kind::BlockDevice {
+            return Err(refusal());
+        }
+
+        let flags = OFlags::WRONLY | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let device = rustix::fs::openat(directory, name.as_os(), flags, Mode::empty())?;
+        let opened = stat::of(&device)?;
+        if (opened.kind, opened.rdev) != (found.kind, found.rdev) {
+            return Err(refusal());
+        }
+
+        let size = rustix::fs::seek(&device, SeekFrom::End(0))?;
+        Ok(Self { writer: HostTarget::new(device.try_clone()?), device, size })
+    }
+}
+
+impl TargetDevice for HostDevice {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.writer.write_at(offset, bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(rustix::fs::fsync(&self.device)?)
     }
 }

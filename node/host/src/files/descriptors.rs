@@ -14,10 +14,7 @@ use std::{
 
 use rustix::process::Resource;
 
-use super::{
-    attributes::{self, Of},
-    directory::Opened,
-};
+use super::{attributes::Of, directory::Opened};
 
 /// The most open directories: as many as the waves of a restore can touch.
 const OPEN_MAX: u64 = 8192;
@@ -55,7 +52,7 @@ impl Descriptor {
     /// Gives access to its attributes.
     pub fn of(&self) -> Of<'_> {
         let needs_proc = self.only_points && cfg!(target_os = "linux");
-        if needs_proc { Of::Pointed(attributes::pointed(self.fd())) } else { Of::Open(self.fd()) }
+        if needs_proc { Of::Pointed(self.fd()) } else { Of::Open(self.fd()) }
     }
 }
 

@@ -18,7 +18,7 @@ use std::{
 };
 
 use ::env::files::{
-    Attributes, Directory, FileTime, Handle, Kind, Metadata, Name, Names, SourceFile, TargetFile,
+    Attributes, Directory, FileTime, Handle, Kind, Limitation, Metadata, Name, Names, SourceFile, TargetFile,
     UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE, Xattr,
 };
 use rustix::{
@@ -29,7 +29,7 @@ use rustix::{
 use super::{
     attributes, creation_check,
     descriptors::{Descriptor, Descriptors, lock},
-    open_path,
+    limitations, open_path,
     regular::{self, HostSource, HostTarget},
     stat,
     system::{self, HostHandle},
@@ -247,7 +247,7 @@ impl Directory for HostDirectory {
 
     fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
         let at = self.0.descriptor()?;
-        let found = stat::at(at.fd(), name.as_os());
+        let found = stat::at(at.fd(), name.as_os()).map_err(|error| limitations::of_lookup(at.fd(), name, error));
         #[cfg(target_os = "linux")]
         let found = found.map_err(|error| super::snapshot_mounts::explain(at.fd(), name.as_os(), error));
         found
@@ -283,7 +283,8 @@ impl Directory for HostDirectory {
 
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
         let at = self.0.descriptor()?;
-        rustix::fs::mkdirat(at.fd(), name.as_os(), stat::mode_of(UNFINISHED_DIRECTORY_MODE))?;
+        rustix::fs::mkdirat(at.fd(), name.as_os(), stat::mode_of(UNFINISHED_DIRECTORY_MODE))
+            .map_err(|error| limitations::of_name(at.fd(), name, error))?;
         let made = self.open(&at, name)?;
         if creation_check::is_shared(&at)?
             && !(made.names()?.is_empty() && creation_check::is_ours(&at, &made.metadata()?))
@@ -298,7 +299,8 @@ impl Directory for HostDirectory {
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let at = self.0.descriptor()?;
-        let file = rustix::fs::openat(at.fd(), name.as_os(), flags, stat::mode_of(UNFINISHED_FILE_MODE))?;
+        let file = rustix::fs::openat(at.fd(), name.as_os(), flags, stat::mode_of(UNFINISHED_FILE_MODE))
+            .map_err(|error| limitations::of_name(at.fd(), name, error))?;
         #[cfg(target_os = "macos")]
         system::mark_unfinished(file.as_fd(), UNFINISHED_FILE_MODE);
         Ok(Box::new(HostTarget::new(file)))
@@ -306,6 +308,11 @@ impl Directory for HostDirectory {
 
     fn reopen_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
         Ok(Box::new(HostTarget::reopen(self.0.descriptor()?.fd(), name)?))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn open_device(&self, name: Name<'_>) -> io::Result<Box<dyn ::env::files::TargetDevice>> {
+        Ok(Box::new(super::block_device::HostDevice::open(self.0.descriptor()?.fd(), name)?))
     }
 
     fn create_node(&self, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<Box<dyn Handle>> {
@@ -317,13 +324,22 @@ impl Directory for HostDirectory {
             Kind::File | Kind::Directory | Kind::Symlink => return Err(io::ErrorKind::InvalidInput.into()),
         };
         let at = self.0.descriptor()?;
-        system::create_node(at.fd(), name.as_os(), raw_kind, rdev)?;
+        if let Err(error) = system::create_node(at.fd(), name.as_os(), raw_kind, rdev) {
+            // The FUSE driver of exFAT creates an empty file instead, and the kernel then reports an I/O error.
+            let is_empty_file = || self.stat(name).is_ok_and(|made| made.kind == Kind::File && made.len == 0);
+            if Errno::from_io_error(&error) == Some(Errno::IO) && limitations::is_foreign(at.fd()) && is_empty_file() {
+                self.remove(name)?;
+                return Err(Limitation::SpecialFile.into());
+            }
+            return Err(limitations::of_type(at.fd(), name, error, Limitation::SpecialFile));
+        }
         Ok(Box::new(creation_check::made(&at, name, kind, rdev)?))
     }
 
     fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>> {
         let at = self.0.descriptor()?;
-        rustix::fs::symlinkat(target, at.fd(), name.as_os())?;
+        rustix::fs::symlinkat(target, at.fd(), name.as_os())
+            .map_err(|error| limitations::of_type(at.fd(), name, error, Limitation::Symlink))?;
         Ok(Box::new(creation_check::made(&at, name, Kind::Symlink, 0)?))
     }
 
@@ -335,7 +351,8 @@ impl Directory for HostDirectory {
 
     fn rename(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
         let at = self.0.descriptor()?;
-        Ok(rustix::fs::renameat(at.fd(), from.as_os(), at.fd(), to.as_os())?)
+        rustix::fs::renameat(at.fd(), from.as_os(), at.fd(), to.as_os())
+            .map_err(|error| limitations::of_name(at.fd(), to, error))
     }
 
     fn rename_new(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
@@ -351,7 +368,7 @@ impl Directory for HostDirectory {
                     Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
                 }
             }
-            renamed => Ok(renamed?),
+            renamed => renamed.map_err(|error| limitations::of_name(at.fd(), to, error)),
         }
     }
 

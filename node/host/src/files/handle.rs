@@ -39,12 +39,12 @@ impl Handle for HostHandle {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        Of::Pointed(attributes::pointed(self.0.as_fd())).xattrs()
+        Of::Pointed(self.0.as_fd()).xattrs()
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
         attributes::expect(self.metadata()?.kind, wanted)?;
-        Of::Pointed(attributes::pointed(self.0.as_fd())).set(wanted)
+        Of::Pointed(self.0.as_fd()).set(wanted)
     }
 
     fn lock(&self, flags: u32) -> io::Result<()> {
@@ -52,6 +52,6 @@ impl Handle for HostHandle {
         if self.metadata()?.kind != Kind::File {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        Of::Pointed(attributes::pointed(self.0.as_fd())).lock(flags)
+        Of::Pointed(self.0.as_fd()).lock(flags)
     }
 }

@@ -174,7 +174,18 @@ pub fn at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
 
 /// As [`at`], without asking the server of a network or FUSE file system, and without triggering an automount.
 pub fn cached_at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
-    stat_entry(directory, name, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC)
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    stat_entry(&directory, name, flags).or_else(|error| private_mount(directory.as_fd(), name, flags).ok_or(error))
+}
+
+/// Describes another user's FUSE mount, of which even root learns only the device, and only by asking for nothing else.
+/// It gets the owner of its parent directory.
+fn private_mount(directory: BorrowedFd<'_>, name: &OsStr, flags: AtFlags) -> Option<Metadata> {
+    let found = rustix::fs::statx(directory, name, flags, StatxFlags::empty())
+        .ok()
+        .filter(|found| found.stx_mask & StatxFlags::TYPE.bits() == 0)?;
+    let device = makedev(found.stx_dev_major, found.stx_dev_minor);
+    Some(Metadata { device, inode: 0, mode: 0o700, ..of(directory).ok()? })
 }
 
 fn stat_entry(at: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Metadata> {

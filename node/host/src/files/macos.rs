@@ -11,7 +11,7 @@ use std::{
 };
 
 pub use ::env::files::MACOS_FLAGS as FLAGS;
-use ::env::files::{FileTime, Metadata, cloud_only};
+use ::env::files::{FileTime, Limitation, Metadata, cloud_only};
 use node_sys::macos;
 pub use rustix::fs::fsync as sync_data;
 use rustix::{
@@ -152,7 +152,7 @@ pub fn mark_unfinished(created: BorrowedFd<'_>, mode: u32) {
 
 pub fn create_node(at: BorrowedFd<'_>, name: &OsStr, kind: FileType, _rdev: u64) -> io::Result<()> {
     if kind != FileType::Fifo {
-        return Err(io::Error::new(io::ErrorKind::Unsupported, "sockets and devices are not restored on macOS"));
+        return Err(Limitation::SpecialFile.into());
     }
     macos::create_fifo(at, &CString::new(name.as_bytes())?)
 }

@@ -6,11 +6,14 @@
 mod attributes;
 #[cfg(target_os = "linux")]
 mod block_device;
+#[cfg(target_os = "linux")]
+pub(crate) mod container;
 mod creation_check;
 mod descriptors;
 mod directory;
 #[cfg(target_os = "linux")]
 mod handle;
+mod limitations;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]
@@ -32,7 +35,7 @@ use std::{
     ffi::{OsStr, OsString},
     io,
     path::Path,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use ::env::{Files, files::Directory};
@@ -94,6 +97,14 @@ impl Files for HostFiles {
 
     fn own_user(&self) -> Option<u32> {
         Some(rustix::process::geteuid().as_raw())
+    }
+
+    fn own_groups(&self) -> &'static [u32] {
+        static GROUPS: OnceLock<Vec<u32>> = OnceLock::new();
+        GROUPS.get_or_init(|| {
+            let supplementary = rustix::process::getgroups().unwrap_or_default();
+            supplementary.into_iter().chain([rustix::process::getegid()]).map(|gid| gid.as_raw()).collect()
+        })
     }
 
     fn user(&self, id: u32) -> Option<OsString> {

@@ -108,7 +108,8 @@ mod tests {
             system::create_node(at, "entry".as_ref(), file_type, 0).unwrap();
             let handle = NamedHandle::new(at, name("entry")).unwrap();
             let mtime = handle.metadata().unwrap().mtime;
-            let with_mode = |mode| Attributes { kind, mode, owner: None, mtime, xattrs: Vec::new(), flags: 0 };
+            let with_mode =
+                |mode| Attributes { kind, mode, owner: None, group: None, mtime, xattrs: Vec::new(), flags: 0 };
             handle.set_attributes(&with_mode(0o640)).unwrap();
             handle.link(at, name("link")).unwrap();
             assert_eq!(mode_of("link"), 0o640);

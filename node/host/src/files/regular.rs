@@ -10,16 +10,20 @@ use ::env::files::{Attributes, Metadata, Name, SourceFile, TargetFile, Xattr};
 use rustix::{
     fs::{FileType, FlockOperation, Mode, OFlags, SeekFrom},
     io::Errno,
+    process::{Flock, FlockType},
 };
 
 use super::{
     attributes::Of,
-    open_path, stat,
+    limitations, open_path, stat,
     system::{self, FLAGS},
 };
 
 /// Write-back of a large file starts each time that so many bytes were written to it.
 const WRITE_BACK_BYTES: u64 = 8 << 20;
+
+/// A hole that the file system refuses is filled with writes of this length.
+const ZEROS_BYTES: usize = 1 << 20;
 
 /// Opens a regular file for reading, and refuses anything else without blocking on it.
 pub fn open(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<OwnedFd> {
@@ -92,6 +96,11 @@ impl SourceFile for HostSource {
         }
     }
 
+    fn is_write_locked(&self, range: Range<u64>) -> bool {
+        let wanted = Flock { start: range.start, length: range.end - range.start, ..FlockType::ReadLock.into() };
+        rustix::process::fcntl_getlk(&self.file, &wanted).is_ok_and(|conflict| conflict.is_some())
+    }
+
     fn seek(&mut self, offset: u64) {
         self.offset = offset;
     }
@@ -127,6 +136,21 @@ impl HostTarget {
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(Self { end: stat::of(&file)?.len, file, dirty_bytes: 0 })
     }
+
+    /// Writes zeros up to `offset` if `error` means that the file system has refused to leave a hole there.
+    fn fill_hole(&mut self, offset: u64, error: Errno) -> io::Result<()> {
+        let fd = self.file.as_fd();
+        let is_refused = limitations::is_refusal(fd, error) || (error == Errno::INVAL && limitations::is_foreign(fd));
+        if offset <= self.end || !is_refused {
+            return Err(error.into());
+        }
+        let zeros = vec![0; ZEROS_BYTES];
+        while self.end < offset {
+            let len = (offset - self.end).min(ZEROS_BYTES as u64) as usize;
+            self.write_at(self.end, &zeros[..len])?;
+        }
+        Ok(())
+    }
 }
 
 impl TargetFile for HostTarget {
@@ -142,14 +166,20 @@ impl TargetFile for HostTarget {
     fn write_at(&mut self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
         self.dirty_bytes += bytes.len() as u64;
         while !bytes.is_empty() {
-            let written = again(|| rustix::io::pwrite(&self.file, bytes, offset))?;
+            let written = match again(|| rustix::io::pwrite(&self.file, bytes, offset)) {
+                Ok(written) => written,
+                Err(error) => {
+                    self.fill_hole(offset, error)?;
+                    continue;
+                }
+            };
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             offset += written as u64;
             bytes = &bytes[written..];
+            self.end = self.end.max(offset);
         }
-        self.end = self.end.max(offset);
         if self.dirty_bytes >= WRITE_BACK_BYTES {
             #[cfg(target_os = "linux")]
             system::start_write_back(self.file.as_fd(), self.end);
@@ -192,7 +222,7 @@ impl TargetFile for HostTarget {
                 // looks finished.
                 system::sync_data(&self.file)?;
             }
-            rustix::fs::ftruncate(&self.file, len)?;
+            rustix::fs::ftruncate(&self.file, len).or_else(|error| self.fill_hole(len, error))?;
         }
         // NFS and others buffer writes, and report a full server only when a descriptor is closed.
         let attempt = again(|| match self.file.try_clone() {

@@ -3,7 +3,7 @@
 use std::io;
 
 use ::env::files::{Attributes, FileTime, Kind, Metadata};
-use rustix::fs::{FileType, Mode, RawMode, Stat, Timespec, Timestamps, UTIME_OMIT};
+use rustix::fs::{FileType, Mode, RawMode, Stat, Timespec, Timestamps};
 
 pub use super::system::{at, cached_at, flags, lock, of, set_flags};
 
@@ -32,10 +32,14 @@ pub fn mode_of(permissions: u32) -> Mode {
     Mode::from_raw_mode(permissions as RawMode)
 }
 
-pub fn times_of(attributes: &Attributes) -> Timestamps {
+/// The times to set on an entry that is as `found`. Its access time is passed back instead of being omitted, because
+/// many FUSE file systems ignore a call that sets only one time.
+#[allow(clippy::useless_conversion, reason = "these types differ between systems")]
+pub fn times_of(attributes: &Attributes, found: &Stat) -> Timestamps {
     let FileTime { secs, nanos } = attributes.mtime;
+    let access_nanos = u32::try_from(found.st_atime_nsec).unwrap_or(0);
     Timestamps {
-        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_access: Timespec { tv_sec: found.st_atime.into(), tv_nsec: i64::from(access_nanos) },
         last_modification: Timespec { tv_sec: secs, tv_nsec: i64::from(nanos) },
     }
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, io};
 
-use ::env::files::{Kind, UnsupportedAttribute, Xattr, is_access_list, is_preserved_xattr};
+use ::env::files::{Kind, Limitation, Unsupported, Xattr, is_access_list, is_preserved_xattr};
 use protocol::{codec::blob::Blob, limits};
 use rustix::io::Errno;
 
@@ -78,19 +78,21 @@ fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix
 /// Replaces a file's attributes. Tries all of them and returns the first failure. The caller must set the mode
 /// afterwards, because this may add the owner's write permission.
 ///
-/// An attribute that can never be stored there is no failure. The first of those is returned.
-pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr]) -> io::Result<Option<UnsupportedAttribute>> {
+/// An attribute that can never be stored there is no failure. It is recorded in `unsupported`.
+pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr], unsupported: &mut Unsupported) -> io::Result<()> {
     let current = read(of)?;
     let mut current: BTreeMap<Blob, Blob> = current.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
     let mut failed = None;
-    let mut unsupported = None;
+    let mut lacks_list = false;
     for xattr @ Xattr { name, value } in wanted {
         if current.remove(name).is_some_and(|there| there == *value) {
             continue;
         }
         if let Err(error) = as_writer(of, || of.label(host_name(name)?, &value.0)) {
             if is_unsupported(kind, xattr, error) {
-                unsupported.get_or_insert_with(|| UnsupportedAttribute(format!("the extended attribute {name:?}")));
+                unsupported.attribute.get_or_insert_with(|| format!("the extended attribute {name:?}"));
+            } else if is_access_list(xattr) && [Errno::NOTSUP, Errno::NOSYS].contains(&error) {
+                lacks_list = true;
             } else {
                 failed.get_or_insert_with(|| describe(name, error));
             }
@@ -105,7 +107,8 @@ pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr]) -> io::Result<Option<Uns
             }
         }
     }
-    failed.map_or(Ok(unsupported), Err)
+    unsupported.limitations.extend(lacks_list.then_some(Limitation::AccessList));
+    failed.map_or(Ok(()), Err)
 }
 
 /// Whether an error means that neither privileges nor free space would let this kind of file have the attribute.

@@ -2,7 +2,9 @@
 
 use std::{any::Any, io, sync::Arc};
 
-use ::env::files::{Directory, Handle, Kind, LinkKind, Metadata, Name, Names, SourceFile, TargetFile, cloud_only};
+use ::env::files::{
+    Directory, Handle, Kind, Limitation, LinkKind, Metadata, Name, Names, SourceFile, TargetFile, cloud_only,
+};
 use node_sys::windows::{
     file::{self, DELETE, FILE_GENERIC_WRITE, FILE_LIST_DIRECTORY, FILE_WRITE_ATTRIBUTES, Mode, READ_CONTROL},
     file_info, oplock,
@@ -153,7 +155,7 @@ impl Directory for HostHandle {
     }
 
     fn create_node(&self, _: Name<'_>, _: Kind, _: u64) -> io::Result<Box<dyn Handle>> {
-        Err(unsupported("Windows cannot store named pipes, sockets or devices"))
+        Err(Limitation::SpecialFile.into())
     }
 
     fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>> {
@@ -171,7 +173,7 @@ impl Directory for HostHandle {
                 return Ok(Box::new(made));
             }
             Err(error) if !file::is_unsupported(&error) => error,
-            _ => unsupported("the file system cannot store symbolic links or junctions"),
+            _ => Limitation::Symlink.into(),
         };
         // The first error matters more than an empty entry that stays behind.
         let _ = file::delete(&made.file);

@@ -1,5 +1,6 @@
 //! The steps around a restore that `restore`, `recover` and the web page share.
 
 pub mod delete;
+pub mod device;
 pub mod summary;
 pub mod target;

@@ -1,14 +1,31 @@
 //! The summary of a restore, as `restore` and `recover` print it.
 
+use env::files::Limitation;
 use node_host::{
     human,
     text::{safe, safe_path},
 };
-use repo::RestoreOutcome;
+use protocol::path::Path;
+use repo::{Affected, RestoreOutcome};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{render::job_result::FileError, terminal::output::Output};
+use crate::{
+    error::Exit,
+    render::job_result::{self, FileError},
+    terminal::output::Output,
+};
+
+/// The number of older entries that get a note each. The rest are counted.
+const OLDER_NOTED_MAX: usize = 10;
+
+/// An entry that is older than its snapshot.
+#[derive(Debug, Serialize, JsonSchema)]
+struct OlderEntry {
+    path: String,
+    /// The start of the last backup that could read it.
+    from_ms: u64,
+}
 
 /// The statistics of a restore.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -34,6 +51,8 @@ pub struct RestoreStats {
     no_room: u64,
     never_saved: u64,
     cloud_only: u64,
+    older_files: u64,
+    older: Vec<OlderEntry>,
     torn_files: Vec<String>,
     skipped_data_dirs: Vec<String>,
 }
@@ -62,28 +81,75 @@ pub fn json(outcome: &RestoreOutcome, seconds: f64) -> RestoreStats {
         no_room: outcome.no_room,
         never_saved: outcome.never_saved,
         cloud_only: outcome.cloud_only.count,
+        older_files: outcome.older.files,
+        older: outcome
+            .older
+            .named
+            .iter()
+            .map(|(path, from)| OlderEntry { path: path.to_string_lossy().into_owned(), from_ms: from.0 })
+            .collect(),
         torn_files: outcome.torn_files.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
         skipped_data_dirs: outcome.skipped_data_dirs.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
     }
 }
 
-/// The statistics as one line of text.
-pub fn text(outcome: &RestoreOutcome, seconds: f64) -> String {
-    let mut text = human::counted(outcome.files, "file");
-    for (count, word) in [(outcome.unchanged, "unchanged"), (outcome.kept, "kept")] {
-        if count > 0 {
-            text.push_str(&format!(", {} {word}", human::count(count)));
-        }
+/// The totals in a few words, such as `1 file (2 unchanged)`. Links and other entries without content count as files.
+pub fn text(outcome: &RestoreOutcome) -> String {
+    format!("{}{}", restored(outcome), untouched(outcome))
+}
+
+/// The same with a target, such as `1 file to /tmp/out (2 unchanged)`.
+pub fn text_with_target(outcome: &RestoreOutcome, target: &Path) -> String {
+    format!("{} to {}{}", restored(outcome), safe_path(target), untouched(outcome))
+}
+
+fn restored(outcome: &RestoreOutcome) -> String {
+    human::counted(outcome.files + outcome.others, "file")
+}
+
+fn untouched(outcome: &RestoreOutcome) -> String {
+    let counts = [(outcome.unchanged, "unchanged"), (outcome.kept, "kept")].into_iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<_> = counts.map(|(count, word)| format!("{} {word}", human::count(count))).collect();
+    if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+}
+
+/// Lists the file errors that no note explains, and returns the exit code of all of them.
+pub fn finish(outcome: &RestoreOutcome, output: Output) -> Exit {
+    let mut limitations = outcome.limitations.affected.iter();
+    if limitations.any(|(kind, affected)| kind.is_error() && affected.count > affected.examples.len() as u64) {
+        output.status("With --json, a restore lists the paths that it could not restore completely.");
     }
-    format!(
-        "{text}, {} {}, {}, {} in {} ({})",
-        human::count(outcome.directories),
-        if outcome.directories == 1 { "directory" } else { "directories" },
-        human::counted(outcome.others, "other item"),
-        human::bytes(outcome.bytes),
-        human::seconds(seconds),
-        human::speed(outcome.bytes, seconds),
-    )
+    job_result::finish(&outcome.other_problems(), "could not be restored completely", output);
+    if outcome.problems.count == 0 { Exit::Success } else { Exit::FileErrors }
+}
+
+/// The one sentence for everything that a limitation of the destination affects.
+fn limitation_note(limitation: Limitation, affected: &Affected) -> String {
+    let text = match limitation {
+        Limitation::Name => "Not restored, because the destination does not allow such names",
+        Limitation::Symlink => "Not restored, because the destination cannot store symbolic links",
+        Limitation::SpecialFile => "Not restored, because the destination cannot store pipes, sockets or devices",
+        Limitation::AccessList => "Restored without access control lists, which the destination cannot store",
+        Limitation::Owner => "Restored without the original owners, which the destination does not accept",
+        Limitation::GroupAccess => "Restored without the group's permissions, because that group could not be set",
+        Limitation::Mode => "Restored without the original permissions, which the destination does not keep",
+        Limitation::Time => "Restored without the original modification times, which the destination does not keep",
+        Limitation::Holes => "Restored at full size, because the destination does not keep the holes of sparse files",
+    };
+    let examples: Vec<_> = affected.examples.iter().map(safe_path).collect();
+    let rest = affected.count.saturating_sub(examples.len() as u64);
+    let more = if rest > 0 { format!(" and {} more", human::count(rest)) } else { String::new() };
+    let advice = match limitation {
+        Limitation::Name => {
+            " A directory counts with all its contents. Restore them to another disk, or save them \
+             under other names with `nuthatch dump`."
+        }
+        Limitation::Symlink | Limitation::AccessList => {
+            " To keep them, restore to another disk, or write a tar archive with `nuthatch dump`."
+        }
+        _ => "",
+    };
+    format!("{text}: {}{more}.{advice}", examples.join(", "))
 }
 
 /// Prints one note for each kind of path or metadata that the restore skipped or changed.
@@ -100,6 +166,17 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             safe_path(path)
         ));
     }
+    for (path, from) in outcome.older.named.iter().take(OLDER_NOTED_MAX) {
+        notes.push(format!(
+            "Warning: {} is as it was on {}, because later backups could not read it.",
+            safe_path(path),
+            human::time(*from)
+        ));
+    }
+    if outcome.older.named.len() > OLDER_NOTED_MAX {
+        let files = human::counted(outcome.older.files, "file");
+        notes.push(format!("Warning: {files} in all are older than the snapshot. --json lists more paths."));
+    }
     if outcome.cloud_only.count > 0 {
         let location = match &outcome.cloud_only.example {
             Some(directory) => {
@@ -115,18 +192,19 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     }
     for path in &outcome.skipped_data_dirs {
         notes.push(format!(
-            "Note: {} was skipped, because it is the data directory in use. This machine keeps its current keys.",
+            "Note: {} was skipped, because it belongs to a data directory in use. This machine keeps its current keys.",
             safe_path(path)
         ));
     }
     let left = &outcome.left;
+    let only_root = if outcome.stores_no_owners { "the destination does not accept" } else { "only root may set" };
     if left.owners > 0 {
         let set_ids = match left.set_ids {
             0 => String::new(),
             count => format!(" The setuid and setgid bits of {} were dropped.", human::counted(count, "file")),
         };
         notes.push(format!(
-            "You now own {} that had another owner or group, because only root may set owners.{set_ids}",
+            "The owner or group of {} has changed, because {only_root} other owners.{set_ids}",
             human::counted(left.owners, "item")
         ));
     }
@@ -147,7 +225,7 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     if outcome.mistaken > 0 {
         notes.push(format!(
             "The snapshot has {} unknown on this machine, where other users or groups have the same numeric ids. \
-             Those now own the files, without setuid and setgid bits.",
+             Those now own the files, without setuid and setgid bits and without the permissions of those groups.",
             human::counted(outcome.mistaken, "owner")
         ));
     }
@@ -159,7 +237,7 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     }
     if left.xattrs > 0 {
         notes.push(format!(
-            "The restore skipped {} that only root may set.",
+            "The restore skipped {} that {only_root}.",
             human::counted(left.xattrs, "extended attribute")
         ));
     }
@@ -173,9 +251,23 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     }
     if left.locks > 0 {
         notes.push(format!(
-            "The immutable or append-only flag (chattr +i, +a) was not restored on {}, because only root may set it.",
+            "The immutable or append-only flag (chattr +i, +a) was not restored on {}, because {only_root} it.",
             human::counted(left.locks, "item")
         ));
     }
+    notes.extend(outcome.limitations.affected.iter().map(|(kind, affected)| limitation_note(*kind, affected)));
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_names_only_what_has_happened() {
+        let one = RestoreOutcome { files: 1, directories: 2, bytes: 5, ..RestoreOutcome::default() };
+        assert_eq!(text(&one), "1 file");
+        let more = RestoreOutcome { others: 1, unchanged: 3, kept: 4, ..one };
+        assert_eq!(text_with_target(&more, Path::new("/out")), "2 files to /out (3 unchanged, 4 kept)");
+    }
 }

@@ -37,6 +37,8 @@ pub struct Reporter {
 #[derive(Default)]
 struct Shown {
     cautions: Vec<Caution>,
+    /// The wording of those, and of the command's own cautions.
+    worded: Vec<Wording>,
     postponed: Vec<Caution>,
     /// Whether the user has not got the files that they asked for.
     has_fallen_short: bool,
@@ -98,9 +100,19 @@ impl Reporter {
             shown.cautions.push(caution.clone());
             shown.has_fallen_short |= *caution == Caution::Withheld;
         }
+        self.print(Wording::of(caution), advice);
+    }
+
+    /// Shows a caution that only one command has.
+    pub fn show_worded(&self, wording: Wording) {
+        self.print(wording, |id| self.restore_advice(id));
+    }
+
+    fn print(&self, wording: Wording, advice: impl Fn(SnapshotId) -> String) {
+        self.shown().worded.push(wording.clone());
         self.output.attach("cautions", self.json());
 
-        let Wording { level, mut text, alternative, .. } = Wording::of(caution);
+        let Wording { level, mut text, alternative, .. } = wording;
         text.extend(alternative.map(|id| format!(" To get its files, {}.", advice(id))));
         match level {
             Level::Standing => self.output.status(&text),
@@ -111,11 +123,8 @@ impl Reporter {
 
     /// The cautions so far, as the value of the JSON key `cautions`.
     pub fn json(&self) -> Value {
-        let item = |caution: &Caution| {
-            let Wording { kind, text, alternative, .. } = Wording::of(caution);
-            json!({ "kind": kind, "message": text, "alternative": alternative.map(|id| id.to_string()) })
-        };
-        self.shown().cautions.iter().map(item).collect()
+        let item = |Wording { kind, text, alternative, .. }: &Wording| json!({ "kind": kind, "message": text, "alternative": alternative.map(|id| id.to_string()) });
+        self.shown().worded.iter().map(item).collect()
     }
 
     /// The earlier snapshots that the cautions have named for having more data.

@@ -14,17 +14,18 @@ use node_session::{
     options::{paths, patterns},
     reader::{ReadArgs, ReaderSession},
     render::{
-        job_result::{JobFailure, finish, note_never_saved, stopped},
+        job_result::{JobFailure, note_never_saved, stopped},
         json_lines::json_line,
     },
     restore::{
         delete::{Deletion, DeletionReport},
+        device::{self, DeviceRequest},
         summary,
         summary::RestoreStats,
         target,
         target::OverwriteMode,
     },
-    selection::{NextStep, address_parser, require_absolute, unreadable},
+    selection::{NextStep, address_parser, unreadable},
     terminal::{
         json_help,
         output::{Output, line},
@@ -51,7 +52,8 @@ const OTHERS_LISTED_MAX: usize = 5;
 ///
 /// A whole snapshot is restored below DEST with its absolute paths. With SNAPSHOT:PATH, the contents of a directory go
 /// directly into DEST, and a file becomes DEST/NAME. If DEST is PATH, the file returns to its place. `latest:PATH` is
-/// the newest complete snapshot that contains PATH.
+/// the newest complete snapshot that contains PATH. A relative PATH starts at the current directory, and `~` is your
+/// home directory.
 ///
 /// If an earlier snapshot has much data that this one lacks, a warning names that snapshot. The exit code is 3 if
 /// `latest` had to pass over a snapshot that cannot be read, or if files of other accounts were left out.
@@ -65,13 +67,16 @@ const OTHERS_LISTED_MAX: usize = 5;
 ///
 /// A file that can be restored only in part is named NAME.nuthatch-damaged. Owners, devices and attributes that you
 /// lack the privileges to restore are skipped and reported. The data directory in use is never written to.
+///
+/// If DEST is a block device, the file at PATH is written to it as an image, after a question or with --yes. A device
+/// that is mounted or too small is refused.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
 pub struct Args {
-    /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally an absolute path in it.
+    /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally a path in it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = address_parser())]
     source: SnapshotAddress,
-    /// The directory to restore into. It is created if it does not exist.
+    /// The directory to restore into, which is created if it does not exist, or a block device.
     #[arg(value_name = "DEST", required_unless_present = "target")]
     destination: Option<std::path::PathBuf>,
     /// Another way to give DEST, as in restic.
@@ -107,8 +112,8 @@ pub struct Args {
     /// directories, storages and everything outside the backed-up paths. Nothing is deleted if the restore has errors.
     #[arg(long)]
     delete: bool,
-    /// Restore and delete, instead of previewing.
-    #[arg(long, requires = "delete")]
+    /// With --delete, restore and delete instead of previewing. With a block device, overwrite it without asking.
+    #[arg(long)]
     yes: bool,
     #[command(flatten)]
     read: ReadArgs,
@@ -120,6 +125,8 @@ fn help() -> String {
 Examples:
   nuthatch restore latest /tmp/restored
   nuthatch restore latest:/home/ann/letters /tmp/letters
+  nuthatch restore latest:~/Documents /tmp/documents
+  nuthatch restore 3fa9:/dev/vg0/vm /dev/vg0/vm
   nuthatch restore 3fa9:/etc /etc --overwrite if-changed --dry-run
   nuthatch restore 3fa9:/srv/www /srv/www --overwrite if-changed --delete
   nuthatch restore latest /tmp/some --include '/home/*/docs/' \\
@@ -156,6 +163,19 @@ struct Report<'a> {
     failure: Option<JobFailure>,
 }
 
+impl Report<'_> {
+    fn new(session: &ReaderSession, snapshot: &SnapshotRecord, outcome: &RestoreOutcome, seconds: f64) -> Self {
+        Self {
+            snapshot: snapshot.id.to_string(),
+            complete: snapshot.commit.complete && !outcome.has_withheld,
+            larger_snapshots: session.cautions.larger_snapshots().iter().map(ToString::to_string).collect(),
+            stats: summary::json(outcome, seconds),
+            deletion: None,
+            failure: failure(outcome),
+        }
+    }
+}
+
 /// One line of a dry run.
 #[derive(Serialize, JsonSchema)]
 struct PlannedAction {
@@ -167,7 +187,8 @@ struct PlannedAction {
 pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let destination = args.destination.as_deref().or(args.target.as_deref());
     let target = paths::local(destination.ok_or_else(|| CliError::usage("give the directory to restore into"))?)?;
-    require_absolute(&args.source)?;
+    let is_device = device::is_block_device(&target)?;
+    check_options(&args, is_device)?;
     if args.source.path.is_none() && destination.is_some_and(target::is_all_drives) {
         return Err(CliError::usage("Windows has no root directory above its drives, so nothing was restored").hint(
             "To restore files to their original locations, name each drive twice: nuthatch restore latest:C:\\ C:\\ \
@@ -187,14 +208,60 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     allocator::reuse_restore_buffers();
     let mut session = args.read.open(output).await?;
     session.cautions.next_step = NextStep::RepeatElsewhere;
-    let done = Box::pin(restore(&session, &args, &target, output)).await;
+    let done = match args.source.path.as_deref().filter(|_| is_device) {
+        Some(image) => Box::pin(restore_device(&session, &args, image, &target, output)).await,
+        None => Box::pin(restore(&session, &args, &target, output)).await,
+    };
     session.close(done).await
 }
 
-async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
+/// Refuses the options that do not apply to this kind of destination.
+fn check_options(args: &Args, is_device: bool) -> Result<(), CliError> {
+    let has_selection = !(args.paths.is_empty() && args.include.is_empty() && args.exclude.is_empty());
+    let may_keep = matches!(args.overwrite, Some(OverwriteMode::Never | OverwriteMode::IfNewer));
+    let refusal = if !is_device {
+        (args.yes && !args.delete).then_some("--yes needs --delete, or a block device as the destination")
+    } else if args.source.path.is_none() {
+        Some("the destination is a block device: name the image for it, as SNAPSHOT:PATH")
+    } else {
+        (args.delete || has_selection || may_keep).then_some(
+            "a block device is overwritten with one whole image: leave out --delete, --overwrite, --path, --include \
+             and --exclude",
+        )
+    };
+    refusal.map_or(Ok(()), |refusal| Err(CliError::usage(refusal)))
+}
+
+async fn select(session: &ReaderSession, args: &Args, output: Output) -> Result<SnapshotRecord, CliError> {
     let snapshot = session.resolve(&args.source, None).await?;
+    output.status(&format!("Snapshot {} from {}", snapshot.id.short(), human::time(snapshot.taken_at())));
+    Ok(snapshot)
+}
+
+async fn restore_device(
+    session: &ReaderSession,
+    args: &Args,
+    image: &Path,
+    device: &Path,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let snapshot = select(session, args, output).await?;
+    let trusts_directories = args.trust_directories;
+    let request = DeviceRequest { image, device, is_dry_run: args.dry_run, is_confirmed: args.yes, trusts_directories };
+    let started = session.env().clock.monotonic();
+    let outcome = Box::pin(device::restore(session, &snapshot, &request, output)).await?;
+    let seconds = (session.env().clock.monotonic() - started).as_secs_f64();
+
+    output.result(Report::new(session, &snapshot, &outcome, seconds), || {
+        let verb = if args.dry_run { "Would write" } else { "Wrote" };
+        format!("{verb} the image of {} to the device {}", human::bytes(outcome.bytes), safe_path(device))
+    });
+    Ok(Exit::Success)
+}
+
+async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
+    let snapshot = select(session, args, output).await?;
     let id = snapshot.id;
-    output.status(&format!("Snapshot {} from {}", id.short(), human::time(snapshot.taken_at())));
     let other_series = match args.source.snapshot {
         SnapshotRef::Latest => newest_of_other_series(session.catalog.records().await?.to_vec(), &snapshot),
         _ => Vec::new(),
@@ -226,26 +293,16 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
         None => None,
     };
 
-    let failure = failure(&outcome);
-    let has_failed = failure.is_some();
-    let report = Report {
-        snapshot: id.to_string(),
-        complete: snapshot.commit.complete && !outcome.has_withheld,
-        larger_snapshots: session.cautions.larger_snapshots().iter().map(ToString::to_string).collect(),
-        stats: summary::json(&outcome, seconds),
-        deletion: deletion.as_ref(),
-        failure,
-    };
+    let report = Report { deletion: deletion.as_ref(), ..Report::new(session, &snapshot, &outcome, seconds) };
+    let has_failed = report.failure.is_some();
     output.result(report, || {
         let verdict = match (has_failed, args.dry_run) {
-            (true, _) => "Nothing could be restored from",
-            (false, true) => "Would restore",
-            (false, false) if outcome.has_withheld => "Restored only your own files of",
-            (false, false) => "Restored",
+            (true, _) => format!("Nothing could be restored to {}", safe_path(target)),
+            (false, true) => format!("Would restore {}", summary::text_with_target(&outcome, target)),
+            (false, false) => format!("Restored {}", summary::text_with_target(&outcome, target)),
         };
-        let stats = summary::text(&outcome, seconds);
         let deleted = deletion.as_ref().map(|deletion| format!("\n{}", deletion.text())).unwrap_or_default();
-        format!("{verdict} snapshot {} to {}\n{stats}{deleted}", id.short(), safe_path(target))
+        format!("{verdict}{deleted}")
     });
 
     if outcome.has_withheld {
@@ -254,7 +311,7 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
     summary::left(&outcome, output);
     note_absent_files(&outcome, &other_series, output);
-    let exit = finish(&outcome.problems, "could not be restored completely", output);
+    let exit = summary::finish(&outcome, output);
     if outcome.no_room > 0 {
         let option = resume_options(args.overwrite.is_some());
         // The advice names the id, because `latest` may be another snapshot by then.

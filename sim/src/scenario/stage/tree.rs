@@ -76,6 +76,7 @@ pub fn plant(files: &SimFiles, stream: &mut Stream) -> anyhow::Result<()> {
         kind: Kind::File,
         mode: 0o4750,
         owner: Some((1000, 100)),
+        group: None,
         mtime: FileTime { secs: 981_173_106, nanos: 123_456_789 },
         xattrs: vec![Xattr { name: Blob(b"user.label".to_vec()), value: Blob(b"kept".to_vec()) }],
         flags: 0,
@@ -125,7 +126,8 @@ pub fn edit(files: &dyn Files, day: usize, salt: &[u8; 32]) -> std::io::Result<(
 pub fn make(directory: &dyn Directory, name: &str, content: &[u8], mtime: FileTime) -> std::io::Result<()> {
     let mut file = directory.create_file(Name::new(name)?)?;
     file.write_at(0, content)?;
-    let attributes = Attributes { kind: Kind::File, mode: 0o644, owner: None, mtime, xattrs: Vec::new(), flags: 0 };
+    let attributes =
+        Attributes { kind: Kind::File, mode: 0o644, owner: None, group: None, mtime, xattrs: Vec::new(), flags: 0 };
     file.finish(content.len() as u64, &attributes)
 }
 

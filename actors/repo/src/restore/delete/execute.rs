@@ -141,7 +141,15 @@ impl Drop for Open {
         {
             let Metadata { kind, mode, mtime, .. } = self.before;
             // Only the owner may set the time, and a wrong time loses no data.
-            let _ = self.directory.set_attributes(&Attributes { kind, mode, owner: None, mtime, xattrs, flags: 0 });
+            let _ = self.directory.set_attributes(&Attributes {
+                kind,
+                mode,
+                owner: None,
+                group: None,
+                mtime,
+                xattrs,
+                flags: 0,
+            });
         }
     }
 }

@@ -26,7 +26,15 @@ pub(super) fn unfinished_files(repository: &mut Repository) -> CheckResult {
     }
     file.finish(
         0,
-        &Attributes { kind: Kind::File, mode: 0o600, owner: None, mtime: found.mtime, xattrs: Vec::new(), flags: 0 },
+        &Attributes {
+            kind: Kind::File,
+            mode: 0o600,
+            owner: None,
+            group: None,
+            mtime: found.mtime,
+            xattrs: Vec::new(),
+            flags: 0,
+        },
     )?;
     ensure(directory.stat(name)?.mode != UNFINISHED_FILE_MODE, "a finished file is still marked as unfinished")
 }

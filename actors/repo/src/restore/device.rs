@@ -1,0 +1,133 @@
+//! Writes an image from a snapshot to a block device.
+//!
+//! Invariant: nothing is written unless the device is unused and large enough, and its path passes the guard against
+//! swaps. The image is written in place and in full, because a device does not read as zeros where it has holes.
+
+use std::{io, sync::Arc};
+
+use env::{
+    Files,
+    files::{Name, TargetDevice},
+};
+use protocol::{
+    format::tree::What,
+    names::ObjectName,
+    path::{Path, PathBuf},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    OlderEntries, RestoreOutcome,
+    toctou_guard::{self, SwapRisk},
+};
+use crate::{ChunkCache, FileReader, context::Context, error::RepoError, progress::Progress, view::View};
+
+/// The length of one write. It is a multiple of every sector size, so that the kernel reads nothing back.
+const WRITE_BYTES: usize = 4 << 20;
+
+/// Whether a path is among the system's device nodes. A file there is kept in memory, and is gone after a restart.
+pub fn is_device_path(path: &Path) -> bool {
+    path.starts_with("/dev") && !path.starts_with("/dev/shm")
+}
+
+/// An image and the device for it, which are checked and open.
+pub struct DeviceRestore {
+    context: Context,
+    image: FileReader,
+    device: Box<dyn TargetDevice>,
+    target: PathBuf,
+    outcome: RestoreOutcome,
+}
+
+impl DeviceRestore {
+    /// Opens the file at `path` in a snapshot, and the block device at `target`. Nothing is written yet.
+    pub async fn open(
+        view: Arc<View>,
+        commit: ObjectName,
+        path: &Path,
+        target: &Path,
+        trusts_directories: bool,
+    ) -> Result<Self, RepoError> {
+        let refusal =
+            |reason: &str| RepoError::invalid(format!("cannot restore to the device {}{reason}", target.display()));
+        let snapshot = view.snapshot(commit).await?;
+        let entry = view.lookup(&snapshot, path).await?;
+        let mut older = OlderEntries::default();
+        older.add(&entry, target);
+        let is_understood = entry.understood().is_ok();
+        let (What::File { len, content }, true) = (entry.what, is_understood) else {
+            return Err(refusal(&format!(
+                ", because {} is not an image in this snapshot. Name a regular file, or the backup of a device",
+                path.display()
+            )));
+        };
+
+        let context = view.context.clone();
+        let files = context.files.clone();
+        let device_path = target.to_path_buf();
+        let opened = context.run(move || open_device(&*files, &device_path, trusts_directories)).await;
+        let device = opened.map_err(|error| match error.kind() {
+            io::ErrorKind::ResourceBusy => refusal(
+                ", because it is mounted or in use. Unmount it and its partitions, and stop any swap, RAID, LVM or \
+                 encryption on it",
+            ),
+            _ => refusal("").because(error),
+        })?;
+        if device.size() < len {
+            let size = device.size();
+            return Err(refusal(&format!(", because it is too small: it has {size} bytes, and the image has {len}")));
+        }
+
+        let is_torn = snapshot.manifest.problems.iter().any(|it| it.is_torn() && Path::new(it.path.as_str()) == path);
+        let outcome = RestoreOutcome {
+            files: 1,
+            bytes: len,
+            older,
+            never_saved: snapshot.manifest.stats.problems,
+            torn_files: Vec::from_iter(is_torn.then(|| path.into())),
+            ..RestoreOutcome::default()
+        };
+        let image = FileReader::new(view, ChunkCache::default(), content);
+        Ok(Self { context, image, device, target: target.into(), outcome })
+    }
+
+    /// The outcome that [`Self::run`] has if it succeeds.
+    pub fn preview(&self) -> &RestoreOutcome {
+        &self.outcome
+    }
+
+    /// The size of the device in bytes.
+    pub fn device_bytes(&self) -> u64 {
+        self.device.size()
+    }
+
+    /// Writes the image. After an error, the device may hold a part of it.
+    pub async fn run(self, progress: &Progress, cancel: &CancellationToken) -> Result<RestoreOutcome, RepoError> {
+        let Self { context, mut image, mut device, target, outcome } = self;
+        let failed =
+            |error: io::Error| RepoError::invalid(format!("cannot write to {}", target.display())).because(error);
+
+        for offset in (0..image.size()).step_by(WRITE_BYTES) {
+            let reading = cancel.run_until_cancelled(Box::pin(image.read_at(offset, WRITE_BYTES)));
+            let bytes = reading.await.ok_or_else(RepoError::cancelled)??;
+            progress.bytes.add(bytes.len() as u64);
+            let write = move || device.write_at(offset, &bytes).map(|()| device);
+            device = context.run(write).await.map_err(failed)?;
+        }
+
+        context.run(move || device.sync()).await.map_err(failed)?;
+        progress.files.add(1);
+        Ok(outcome)
+    }
+}
+
+fn open_device(files: &dyn Files, path: &Path, trusts_directories: bool) -> io::Result<Box<dyn TargetDevice>> {
+    let way = toctou_guard::resolve_device(files, path)?;
+    let [name] = &way.missing[..] else { return Err(io::ErrorKind::NotFound.into()) };
+    if files.may_set_owner() && way.swap_risk != SwapRisk::Nobody && !trusts_directories {
+        let reason = "another user could have swapped it for a different device. Name it by its path in /dev or, if \
+                      nobody else is working there, add --trust-directories";
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+    }
+    way.directory.open_device(Name::new(name)?)
+}

@@ -1,0 +1,90 @@
+//! The state of a file that is being restored, which may last for several waves.
+
+use std::{io, ops::Range};
+
+use env::files::{Limitation, SourceFile, TargetFile, Unsupported};
+
+use super::{
+    destination::Destination,
+    steps::{PlannedPart, TargetState},
+    write_failures::WriteRefusal,
+};
+
+/// A file being restored.
+pub struct Writing {
+    pub destination: Destination,
+    /// Whether the destination did not exist.
+    pub is_new: bool,
+    /// `None` until the first write is needed, and after a failure.
+    pub handle: Option<Box<dyn TargetFile>>,
+    /// The temporary file, unless the file is written in place.
+    pub temporary: Option<Destination>,
+    /// The existing file, opened when data is first copied from it.
+    pub source: Option<Box<dyn SourceFile>>,
+    /// The range that has yet to be copied from it.
+    pub unchanged: Option<Range<u64>>,
+    /// The verified length of a resumed file, until the bytes after it have been cut off.
+    pub resumed_len: Option<u64>,
+    /// The reason why the file was abandoned.
+    pub failed: Option<Failure>,
+    pub written: u64,
+    /// The number of bytes that could not be restored. `reason` holds the first error.
+    pub lost: u64,
+    /// Whether stored data of the file could not be read.
+    pub has_damage: bool,
+    pub reason: Option<String>,
+}
+
+pub struct Failure {
+    pub reason: String,
+    pub refusal: Option<WriteRefusal>,
+    pub limitation: Option<Limitation>,
+    pub is_reported: bool,
+}
+
+impl Writing {
+    pub fn new(planned: &PlannedPart) -> Self {
+        Self {
+            destination: planned.destination.clone(),
+            is_new: matches!(planned.target_state, TargetState::New),
+            handle: None,
+            temporary: None,
+            source: None,
+            unchanged: None,
+            resumed_len: None,
+            failed: None,
+            written: 0,
+            lost: 0,
+            has_damage: false,
+            reason: None,
+        }
+    }
+
+    /// Abandons the file after a write of `more` bytes failed, and removes it to free its space.
+    pub fn give_up(&mut self, error: &io::Error, more: u64) {
+        if self.handle.take().is_some() {
+            let made = self.temporary.take().or_else(|| self.is_new.then(|| self.destination.clone()));
+            // The next restore replaces a leftover temporary file.
+            made.map(|made| made.remove());
+        }
+        let reason = self.not_restored_message(&error.to_string());
+        let refusal = WriteRefusal::of(error, self.written + more);
+        let limitation = Unsupported::of(error).and_then(|unsupported| unsupported.limitations.first().copied());
+        self.failed = Some(Failure { reason, refusal, limitation, is_reported: false });
+    }
+
+    /// The refusal, if the file failed because the target is full or read-only.
+    pub fn refusal(&self) -> Option<WriteRefusal> {
+        self.failed.as_ref()?.refusal
+    }
+
+    pub fn not_restored_message(&self, reason: &str) -> String {
+        not_restored_message(self.is_new, reason)
+    }
+}
+
+/// The message for a file that was not restored at all.
+pub fn not_restored_message(is_new: bool, reason: &str) -> String {
+    let kept = if is_new { "" } else { ", and the existing file was kept" };
+    format!("it could not be restored{kept}: {reason}")
+}

@@ -1,0 +1,44 @@
+//! Recognises the errors with which a file system says that it cannot store something.
+//!
+//! FAT, exFAT, SMB and FUSE use error numbers for this that have their usual meaning on other file systems.
+
+use std::{io, os::fd::BorrowedFd};
+
+use ::env::files::{Limitation, Name};
+use rustix::io::Errno;
+
+use super::system;
+
+/// Whether the file system is one of those that need not follow POSIX. They are also the ones that invent inodes.
+pub fn is_foreign(fd: BorrowedFd<'_>) -> bool {
+    system::has_stable_inodes(fd).is_ok_and(|is_stable| !is_stable)
+}
+
+/// Whether an error means that the file system of `fd` lacks the operation.
+pub fn is_refusal(fd: BorrowedFd<'_>, error: Errno) -> bool {
+    [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS].contains(&error) || (error == Errno::PERM && is_foreign(fd))
+}
+
+/// Converts the error of looking up a name. A missing entry stays what it is.
+pub fn of_lookup(at: BorrowedFd<'_>, name: Name<'_>, error: io::Error) -> io::Error {
+    let is_about_name = error.kind() != io::ErrorKind::NotFound && is_foreign(at);
+    if is_about_name { of_name(at, name, error) } else { error }
+}
+
+/// Converts the error of creating an entry under a name.
+pub fn of_name(at: BorrowedFd<'_>, name: Name<'_>, error: impl Into<io::Error>) -> io::Error {
+    let error = error.into();
+    let breaks_windows_rules = || name.check_windows().is_err() || name.is_reserved_on_windows();
+    match Errno::from_io_error(&error) {
+        Some(Errno::ILSEQ | Errno::NAMETOOLONG) => Limitation::Name.into(),
+        Some(Errno::INVAL | Errno::NOENT) if breaks_windows_rules() && is_foreign(at) => Limitation::Name.into(),
+        _ => error,
+    }
+}
+
+/// Converts the error of creating an entry of a type that not every file system has.
+pub fn of_type(at: BorrowedFd<'_>, name: Name<'_>, error: impl Into<io::Error>, kind: Limitation) -> io::Error {
+    let error = error.into();
+    let is_refused = Errno::from_io_error(&error).is_some_and(|error| is_refusal(at, error));
+    if is_refused { kind.into() } else { of_name(at, name, error) }
+}
