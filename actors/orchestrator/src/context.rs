@@ -26,7 +26,7 @@ use crate::{
     audit::Acts,
     configurations::Configurations,
     consensus::{Forgery, Log, log_marker::LogMarker},
-    damage::scrub::Scrubber,
+    damage::{rescue::Rescues, scrub::Scrubber},
     enrollment_secrets::EnrollmentSecrets,
     gossip::Gossip,
     records::Records,
@@ -67,6 +67,8 @@ pub struct Context {
     pub enrollment_secrets: EnrollmentSecrets,
     /// Checks objects that are reported as damaged.
     pub scrubber: Scrubber,
+    /// The timing of the rescue of damaged packs.
+    pub rescues: Rescues,
     pub connections: Connections,
     /// Bytes from clients over connections that have ended.
     pub client_bytes: Arc<Meter>,

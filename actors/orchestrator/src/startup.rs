@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     consensus::{Log, Opening, disk_epoch, disk_rollback, disk_rollback::Verdict, log_marker::LogMarker},
-    damage::scrub::Scrubber,
+    damage::{rescue::Rescues, scrub::Scrubber},
 };
 
 pub const GENERATION_FILE: &str = "generation";
@@ -122,6 +122,7 @@ impl State {
             peers,
             address: Address::new(self.settings.address.clone()),
             scrubber: Scrubber::default(),
+            rescues: Rescues::default(),
             connections: self.connections.clone(),
             client_bytes: self.client_bytes.clone(),
             backups: reported,
@@ -149,6 +150,7 @@ impl State {
         start("the index publisher", Box::pin(index::run(context.clone()))).await?;
         start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), report))).await?;
         start("the attestation job", Box::pin(jobs::attest::run(context.clone(), read_cache.clone()))).await?;
+        start("the rescue job", Box::pin(jobs::rescue::run(context.clone()))).await?;
         start("the leadership job", Box::pin(jobs::leadership::run(context.clone()))).await?;
         start("the disk's epoch", Box::pin(disk_epoch::run(env.clone(), log.clone()))).await?;
         start("the address job", Box::pin(jobs::address::run(context.clone()))).await?;

@@ -55,7 +55,9 @@ impl Task {
     pub async fn repair_suspects(&self, mut keys: Vec<ObjectKey>) -> Result<(), Failure> {
         let waiting = self.segments_awaiting_round();
         keys.retain(|key| !waiting.contains(key));
-        self.repair_suspects_from(&self.online_copies().await, keys).await
+        let repaired = self.repair_suspects_from(&self.online_copies().await, keys.clone()).await;
+        self.context.rescues.note_repair(self.repository(), &keys);
+        repaired
     }
 
     pub(super) async fn repair_suspects_from(

@@ -10,4 +10,5 @@ pub mod inventory;
 pub mod missing_chunks;
 pub(crate) mod prefetch;
 pub mod recheck;
+pub mod rescue;
 pub(crate) mod scrub;

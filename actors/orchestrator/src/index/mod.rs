@@ -10,6 +10,7 @@
 pub mod heads;
 pub mod lookup;
 pub mod merge;
+pub mod new_pack;
 mod own_segments;
 mod publications;
 mod read_ahead;

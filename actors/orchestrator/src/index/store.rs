@@ -350,14 +350,23 @@ impl Publisher {
     /// Publishes under this node's claim, and takes a new one if it has none.
     pub async fn open(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<Self, Failure> {
         let store = DomainStore::open(context, repository, domain)?;
-        let claim = match store.reuse(Reuse::claim).flatten() {
-            Some((claim, node)) if node == context.me => claim,
-            _ => match context.log.propose(Command::ClaimPublisher { node: context.me, repository, domain }).await? {
-                Applied::Claimed(claim) => claim,
-                other => return Err(unexpected(&other)),
-            },
-        };
-        Ok(Self { store, claim, signer: context.identity.signer() })
+        match store.reuse(Reuse::claim).flatten() {
+            Some((claim, node)) if node == context.me => Ok(Self { store, claim, signer: context.identity.signer() }),
+            _ => Self::with_new_claim(context, repository, domain).await,
+        }
+    }
+
+    /// Publishes under a claim that no object has in its name yet.
+    pub async fn with_new_claim(
+        context: &Context,
+        repository: RepositoryId,
+        domain: DomainId,
+    ) -> Result<Self, Failure> {
+        let store = DomainStore::open(context, repository, domain)?;
+        match context.log.propose(Command::ClaimPublisher { node: context.me, repository, domain }).await? {
+            Applied::Claimed(claim) => Ok(Self { store, claim, signer: context.identity.signer() }),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// An empty publication.

@@ -107,6 +107,11 @@ impl Work {
         let Some(Unattested { domain, keepers, mut found, base, fresh, again }) = due else {
             return Ok(());
         };
+        // Until then, the intact chunks of a damaged pack would count as missing.
+        let awaits_rescue = || self.context.rescues.is_awaited(&self.context, (*repository, domain));
+        if awaits_rescue() {
+            return Ok(());
+        }
         let clock = &self.context.env.clock;
         let began = clock.monotonic();
         let storage = self.context.secrets.verified_store(repository)?;
@@ -143,6 +148,8 @@ impl Work {
         // A copy may return the data of old snapshots only, so no snapshot stands for the others.
         let has_copies =
             self.context.records.set().read().storage(repository).is_some_and(|it| !it.copies().is_empty());
+        // The same goes for the rescue of a damaged pack.
+        let checks_all = has_copies || store.suspects().iter().any(|suspect| !suspect.is_missing);
         for snapshot in &again {
             let (missing, _) = self.missing(&store, &finder, snapshot, &whole).await?;
             found.lacking.retain(|lacking| lacking.snapshot != snapshot.id);
@@ -154,12 +161,13 @@ impl Work {
                 }
             }
             // The others probably miss the same chunks. They are rechecked when more is published.
-            if whole_again == 0 && lack == AGAIN_IN_VAIN && !has_copies {
+            if whole_again == 0 && lack == AGAIN_IN_VAIN && !checks_all {
                 break;
             }
         }
-        // A prune may have deleted the segments that this began with. That is no reason for an alarm.
-        if !found.lacking.is_empty() && batch() != batch_before {
+        // A prune may have deleted the segments that this began with, or a pack may have just been found damaged.
+        // Neither is a reason for an alarm yet.
+        if !found.lacking.is_empty() && (batch() != batch_before || awaits_rescue()) {
             return Ok(());
         }
         if !again.is_empty() {

@@ -13,6 +13,7 @@ pub mod leadership;
 pub mod ledger_backup;
 pub mod lifecycle;
 pub mod prune;
+pub mod rescue;
 pub mod retention;
 pub mod roster;
 mod turns;

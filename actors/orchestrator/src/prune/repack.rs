@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use env::store::StoreError;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
     failure::Failure,
@@ -16,7 +15,7 @@ use protocol::{
         keys::IndexKeys,
         pack::{self, PackWriter},
     },
-    ids::{ChunkId, Sha256},
+    ids::ChunkId,
     limits,
     names::ObjectName,
 };
@@ -28,8 +27,9 @@ use super::{
     mark::{self, Home, MarkedPack},
 };
 use crate::index::{
+    new_pack,
     reindex::publish_rows,
-    store::{Location, Publisher, Read, unanswered, with_retries},
+    store::{Location, Publisher, Read, with_retries},
 };
 
 /// New packs that are filled, hashed or uploaded at the same time.
@@ -180,29 +180,8 @@ impl Run<'_> {
             return Ok(Some(Copies { sources, ..Copies::default() }));
         }
 
-        let store = &self.store;
-        let index = IndexKeys::of(vec![store.index.get("pack", key)?.clone()]);
-        let index = index.ok_or_else(|| Failure::internal("a pack has no index key"))?;
-        let finish = move || {
-            let pack = writer.finish(&index);
-            (Sha256::of(&pack.bytes), pack)
-        };
-        let (hash, pack::Pack { bytes, rows, tail }) = store.run(finish).await;
-        let pack = PackRow { name: ObjectName { lease: self.claim, hash }, len: bytes.len() as u32, tail };
-
-        let path = store.pack(pack.name).to_string();
-        let bytes = Bytes::from(bytes);
-        let put = || async {
-            match store.objects.put_hashed(&path, bytes.clone(), &hash).await {
-                Ok(()) | Err(StoreError::Exists { .. }) => Ok(true),
-                Err(StoreError::Full { .. }) => Ok(false),
-                Err(error) => Err(unanswered(&error)),
-            }
-        };
-        let is_stored = with_retries(&store.env, put).await?;
-
-        let rows = rows.into_iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len });
-        Ok(is_stored.then(|| Copies { rows: rows.collect(), sources, bytes: pack.len.into(), is_full: false }))
+        let stored = new_pack::store_pack(&self.store, self.claim, writer, key).await?;
+        Ok(stored.map(|(pack, rows)| Copies { rows, sources, bytes: pack.len.into(), is_full: false }))
     }
 
     async fn publish_copies(&self, copies: &mut Copies) -> Result<(), Failure> {
@@ -236,7 +215,10 @@ fn needed_chunks(index: &IndexKeys, source: &MarkedPack, bytes: &Bytes) -> Optio
 
 #[cfg(test)]
 mod tests {
-    use protocol::{format::keys::IndexKey, ids::LeaseId};
+    use protocol::{
+        format::keys::IndexKey,
+        ids::{LeaseId, Sha256},
+    };
 
     use super::*;
 

@@ -37,6 +37,8 @@ impl Run<'_> {
             self.drop_records(times).await?;
         }
 
+        // A damaged pack can go only after its intact chunks have another location.
+        context.rescues.wait(context, (store.repository, store.domain)).await;
         let census = census::take(context, store, None, self.activity).await?;
         if !census.missing_data.is_empty()
             && let Err(failure) = Box::pin(inventory::check_all(context, store.repository, store.domain)).await

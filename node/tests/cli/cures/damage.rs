@@ -10,7 +10,7 @@ use crate::{
     agent::eventually,
     fleet::{Fleet, Node, put},
     retention::admin,
-    shared::{objects, plant, published},
+    shared::{number, objects, plant, published},
     trees::files_below,
 };
 
@@ -72,6 +72,31 @@ pub fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
     snapshot.assert_clears();
     objects.assert_clears();
     admin(&fleet, "storage prune --now").well();
+}
+
+#[test]
+fn snapshot_that_needs_only_the_intact_chunks_of_a_damaged_pack_is_whole() {
+    let fleet = cluster();
+    enroll(&fleet, "laptop", &["schedule=manual"]);
+    let old = back_up(&fleet, 1);
+    let pack = largest(objects(&fleet, "/pack/"));
+    rot(&pack);
+    let verified = fleet.client("laptop", &["verify", "--read-data"]).json();
+    let is_f0_damaged = verified["damage_list"][0]["files"][0].as_str().unwrap().ends_with("f0");
+    let snapshot = Issue::of_machine(&fleet, "laptop", "damaged");
+    snapshot.advice("cannot be fully restored");
+
+    // No later backup stores this intact file again.
+    fs::remove_file(fleet.path(if is_f0_damaged { "laptop-files/f1" } else { "laptop-files/f0" })).unwrap();
+    let stored = number(&fleet.client("laptop", &["backup"]).well(), "bytes_stored");
+    assert!(stored < 400_000, "the backup has stored intact chunks again: {stored} bytes");
+    snapshot.assert_clears();
+
+    admin(&fleet, "storage prune --now").well();
+    assert!(!pack.exists());
+    Issue::of_cluster(&fleet, "objects_damaged").assert_clears();
+    fleet.client("laptop", &["restore", &old, &fleet.file("target")]).well();
+    fleet.client("laptop", &["verify", "--read-data"]).well();
 }
 
 /// Backs up files that depend on `seed`, and returns the snapshot's id.

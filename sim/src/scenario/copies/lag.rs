@@ -3,8 +3,10 @@
 //! Invariant: one round returns to the primary whatever its snapshots need from the copy (I24), a snapshot counts as
 //! copied only if the copy has it whole (I25), and the copy's pruned packs cause no lasting report of damage (I16).
 
+use std::collections::BTreeSet;
+
 use anyhow::ensure;
-use protocol::replicated::PruneAction;
+use protocol::{ids::SnapshotId, replicated::PruneAction};
 
 use super::{
     Director, MAIN, Member, OFFSITE, SECOND_USB, USB, cluster_size,
@@ -42,12 +44,15 @@ const ACCIDENTS: &[(&str, Episode)] = &[
     ("the older disk refills the primary first", older_disk_refills_first),
     ("a commit is absent while its snapshot is attested", commit_is_absent_during_attestation),
     ("a restore reads the pruned pack of a disk", restore_reads_pruned_pack),
+    ("damage spares some snapshots of a pack", damage_spares_some_snapshots),
 ];
 
 /// The time in which attestation notices a change, in seconds.
 const ATTESTATION_SECS: u64 = 15;
 /// The time in which the leader notices that a missing object is back, in seconds.
 const RECHECK_SECS: u64 = 120;
+/// The time in which the leader rescues the chunks of a damaged pack and attests the snapshots, in seconds.
+const RESCUE_SECS: u64 = 120;
 /// The time in which an urgent round ends, in seconds.
 const URGENT_ROUND_SECS: u64 = 90;
 
@@ -158,6 +163,36 @@ fn disk_is_plugged_in_for_one_repair(director: &mut Director<'_>, member: Member
     director.pass(45)?;
     director.visit(USB)?;
     ensure!(!director.has_damage(MAIN), "I24: the round has left a pack damaged that the disk has intact");
+    director.restore_from_each(&[MAIN, USB])
+}
+
+/// One pack has three files, and each is the only file of a later snapshot. Only the snapshots that do not restore count
+/// as damaged, and a prune keeps the damaged pack for the disk to repair.
+fn damage_spares_some_snapshots(director: &mut Director<'_>, member: Member) -> anyhow::Result<()> {
+    let contents = director.fresh::<3>();
+    director.back_up(member, &contents)?;
+    let packs = new_data_packs(director, &Contents::new())?;
+    for content in contents {
+        director.back_up(member, &[content])?;
+    }
+    director.add_disk(USB)?;
+    let harm = director.draw(&[Harm::Rot, Harm::Truncation])?;
+    packs.iter().try_for_each(|path| director.harm(MAIN, path, harm))?;
+    director.run_copy(MAIN, SCRUB)?;
+    director.pass(RESCUE_SECS)?;
+
+    let attests = director
+        .admin("client list", |it| async move { Ok(it.me.decide(|| it.operator.clients_missing_data()).await?) })?;
+    let lacking = attests.iter().flat_map(|result| &result.attest.lacking);
+    let damaged: BTreeSet<SnapshotId> = lacking.map(|lacking| lacking.snapshot).collect();
+    // Rot hits the second file, and truncation the third as well.
+    let expected = if harm == Harm::Rot { 2 } else { 3 };
+    ensure!(damaged.len() == expected, "I24: {} snapshots count as damaged instead of {expected}", damaged.len());
+
+    director.prune()?;
+    let whole = director.listed(member)?.into_iter().filter(|id| !damaged.contains(id)).collect();
+    director.check_restorable(&whole)?;
+    director.visit(USB)?;
     director.restore_from_each(&[MAIN, USB])
 }
 

@@ -26,7 +26,9 @@ use self::partitions::Partitions;
 pub use self::{
     cache::cache_name,
     load::PackListing,
-    read::{Home, PackSource, TABLES_IN_FLIGHT, Visitor, read_chunks, read_chunks_across, reread_table},
+    read::{
+        Home, PackSource, TABLES_IN_FLIGHT, Visitor, download_table, read_chunks, read_chunks_across, reread_table,
+    },
     walk::{Found, Tree, Walk},
 };
 pub use super::Activity;

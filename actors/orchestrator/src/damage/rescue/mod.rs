@@ -1,0 +1,166 @@
+//! Rescues the intact chunks of damaged packs: copies them into new packs, and publishes those.
+//!
+//! Attestation, backups, prunes and copies all treat a suspect pack as lost. After a rescue, that affects only the
+//! snapshots which need a chunk that is really damaged.
+//!
+//! Invariant: a rescue only adds, and publishes only chunks that it has hashed (I11). The damaged pack stays suspect
+//! (I12). A prune keeps it while a snapshot needs its other chunks, so that a copy can still repair it (I13, I24).
+
+mod intact;
+mod schedule;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use protocol::{
+    failure::Failure,
+    format::pack::{PackWriter, Row},
+    ids::{ChunkId, DomainId, RepositoryId},
+    names::ObjectName,
+};
+
+use self::intact::{IntactChunks, read_intact};
+pub use self::schedule::{Damage, Pass, Rescues};
+use super::inventory;
+use crate::{
+    context::Context,
+    index::{
+        heads::Heads,
+        lookup,
+        new_pack::store_pack,
+        reindex::publish_rows,
+        store::{DomainStore, Publisher, Read, Whole, with_retries},
+    },
+    prune::mark::{PackSource as _, download_table},
+};
+
+/// The packs without a table whose rows one scan of the index collects. It bounds the rows in memory.
+const PACKS_PER_SCAN: usize = 64;
+
+/// A damaged pack.
+struct Source {
+    name: ObjectName,
+    /// Its length in the storage.
+    len: u64,
+    /// The number of the index key for the new pack's table. The recovery kits that open the source must open it too.
+    key: u32,
+    /// The chunks that it should hold.
+    rows: Vec<Row>,
+}
+
+/// Rescues the chunks of a domain's damaged packs that have no other usable location. Repeating it stores nothing twice.
+pub async fn rescue(
+    context: &Context,
+    (repository, domain): (RepositoryId, DomainId),
+    damage: &Damage,
+) -> Result<Pass, Failure> {
+    inventory::require_marker(context, &repository).await?;
+    let store = DomainStore::open(context, repository, domain)?;
+    let mut packs: Vec<_> = damage.packs().collect();
+    // The older ones have had their turn, and may be slow to read.
+    packs.sort_by_cached_key(|key| Reverse(store.suspects_since(key)));
+
+    let mut is_complete = true;
+    let mut without_table = Vec::new();
+    for key in packs.into_iter().filter(|key| store.is_damaged(key)) {
+        let name = key.name;
+        let Ok(len) = store.objects.head(&key.to_string()).await else {
+            is_complete = false;
+            continue;
+        };
+        if let Some((table, _)) = download_table(&store, &store.index, (name, len)).await? {
+            is_complete &= rescue_pack(context, &store, Source { name, len, key: table.key, rows: table.rows }).await?;
+        } else if store.read_range(name, 0..1).await?.is_some() {
+            without_table.push((name, len));
+        } else {
+            // The whole pack is unreadable or archived, so a scan of the index would be in vain.
+            is_complete = false;
+        }
+    }
+
+    // The key of a lost table is unknown, and every recovery kit has the oldest one.
+    let key = store.index.iter().last().unwrap_or(store.index.newest()).number;
+    for some in without_table.chunks(PACKS_PER_SCAN) {
+        let names: Vec<ObjectName> = some.iter().map(|(name, _)| *name).collect();
+        let mut indexed = indexed_rows(&store, &names).await?;
+        for (name, len) in some.iter().copied() {
+            // Its rows may still await publication.
+            let Some(rows) = indexed.remove(&name) else {
+                is_complete = false;
+                continue;
+            };
+            is_complete &= rescue_pack(context, &store, Source { name, len, key, rows }).await?;
+        }
+    }
+    Ok(if is_complete { Pass::Complete } else { Pass::Partial })
+}
+
+/// The chunks that the published segments locate in these packs.
+async fn indexed_rows(store: &DomainStore, packs: &[ObjectName]) -> Result<BTreeMap<ObjectName, Vec<Row>>, Failure> {
+    let mut rows: BTreeMap<ObjectName, Vec<Row>> = BTreeMap::new();
+    for (segment, _) in store.published(|_| true) {
+        let named = lookup::named(store, segment, packs).await?.unwrap_or_default();
+        if named.is_empty() {
+            continue;
+        }
+        let Read::Sound(bytes) = with_retries(&store.env, || store.read(store.segment(segment))).await? else {
+            continue;
+        };
+        let index = store.index.clone();
+        let locations = store.run(move || Whole::open(bytes, &index)?.all_locations()).await?;
+        for location in locations.into_iter().filter(|location| named.contains(&location.pack.name)) {
+            let row = Row { id: location.id, offset: location.offset, len: location.len };
+            rows.entry(location.pack.name).or_default().push(row);
+        }
+    }
+    Ok(rows)
+}
+
+/// Returns whether the storage answered every read, so that another attempt would find nothing more.
+async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> Result<bool, Failure> {
+    let Source { name, len, key, mut rows } = source;
+    let usable = usable_elsewhere(store, &rows).await?;
+    rows.retain(|row| !usable.contains(&row.id));
+    let wanted = rows.len();
+    let IntactChunks { chunks, is_complete } = read_intact(store, (name, len), rows).await?;
+    if chunks.is_empty() {
+        return Ok(is_complete);
+    }
+
+    // A temporary fault must not double the data (I16).
+    let pack = store.pack(name);
+    if chunks.len() == wanted && matches!(store.judge(pack).await, Ok(None)) {
+        return store.clear_suspect(&[pack]).await.map(|()| true);
+    }
+
+    let rescued = chunks.len();
+    let mut writer = PackWriter::new(chunks.iter().map(|(_, encrypted)| encrypted.len()).sum());
+    for (id, encrypted) in chunks {
+        writer.push(id, &encrypted);
+    }
+    let _publishing = context.publishing.lock().await;
+    // Under an earlier claim, the same chunks could get the name of a pack that is damaged by now.
+    let publisher = Publisher::with_new_claim(context, store.repository, store.domain).await?;
+    let Some((_, locations)) = store_pack(&publisher, publisher.claim, writer, key).await? else {
+        return Err(Failure::retry("the storage is full"));
+    };
+    publish_rows(&publisher, None, locations).await?;
+    tracing::warn!(%pack, rescued, lost = wanted - rescued, "copied the intact chunks out of a damaged pack");
+    Ok(is_complete)
+}
+
+/// The chunks among these that every member finds in a pack which is neither suspect nor about to be deleted.
+async fn usable_elsewhere(store: &DomainStore, rows: &[Row]) -> Result<BTreeSet<ChunkId>, Failure> {
+    let ids: BTreeSet<ChunkId> = rows.iter().map(|row| row.id).collect();
+    let ids: Vec<ChunkId> = ids.into_iter().collect();
+    let suspect_keys = store.suspect_keys();
+    let withdrawn = store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
+    let mut segments = store.published(Option::is_none);
+    segments.retain(|(name, _)| !suspect_keys.contains(&store.segment(*name)));
+
+    let (found, _) = lookup::seek(store, segments, &ids, &Heads::default()).await?;
+    let is_usable = |pack: ObjectName| !suspect_keys.contains(&store.pack(pack)) && !withdrawn.contains(&pack);
+    Ok(found.into_iter().filter(|location| is_usable(location.pack.name)).map(|location| location.id).collect())
+}

@@ -1,0 +1,220 @@
+//! The timing of rescues. New damage goes to the copies first, then to the rescue, and only then to attestation and
+//! prunes, so that no snapshot is reported as damaged for chunks that are intact.
+//!
+//! Invariant: every wait is bounded. The state is safe to lose, because a pass can be repeated.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use control::ledger::Reuse;
+use protocol::{
+    backoff::Backoff,
+    ids::{DomainId, RepositoryId},
+    names::{ObjectKey, ObjectPrefix},
+    replicated::Suspect,
+};
+
+use crate::{context::Context, rounds};
+
+/// The longest time for which a rescue waits for the attempt to repair a pack from the copies.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest time for which other work waits for a rescue. A copy's round waits longer for attestation.
+const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pauses after a pass that has failed.
+const AFTER_FAILURE: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
+/// The pauses while parts of a pack stay unreadable.
+const AFTER_PARTIAL: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(24 * 3600));
+
+type DomainKey = (RepositoryId, DomainId);
+
+/// The suspect packs and segments of a domain. Each change needs a pass, because it may have hit rescued chunks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Damage(Vec<Suspect>);
+
+impl Damage {
+    /// The current damage, without the packs that a prune is about to delete.
+    fn of(context: &Context, (repository, domain): DomainKey) -> Self {
+        let relevant = |reuse: &Reuse| {
+            let withdrawn = reuse.pruning().withdrawn();
+            let is_shared = |suspect: &&Suspect| !matches!(suspect.key.prefix, ObjectPrefix::Snapshot(_));
+            let shared = reuse.suspects().filter(is_shared);
+            Self(shared.filter(|suspect| !withdrawn.contains(&suspect.key.name)).copied().collect())
+        };
+        context.log.ledger().read().reuse(&repository, &domain).map(relevant).unwrap_or_default()
+    }
+
+    /// The packs that are damaged, and not missing.
+    pub fn packs(&self) -> impl Iterator<Item = ObjectKey> {
+        let damaged = self.0.iter().filter(|suspect| !suspect.is_missing).map(|suspect| suspect.key);
+        damaged.filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_)))
+    }
+}
+
+/// The outcome of one pass over a domain's damaged packs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pass {
+    /// Everything that is intact has been rescued.
+    Complete,
+    /// Some parts could not be read, and may be readable later.
+    Partial,
+    /// The storage or the log has failed.
+    Failed,
+}
+
+/// The state of one domain. Its times are monotonic.
+#[derive(Debug, Default)]
+struct Schedule {
+    /// The damage with which the last pass began.
+    handled: Damage,
+    /// The time since which the damage has differed from that.
+    changed_at: Option<Duration>,
+    /// The packs that the leader has tried to repair from the copies.
+    repair_tried: BTreeSet<ObjectKey>,
+    /// The last pause after an incomplete pass, and its end.
+    retry: Option<(Duration, Duration)>,
+}
+
+impl Schedule {
+    /// The time for which new damage has awaited a pass.
+    fn waited(&mut self, damage: &Damage, now: Duration) -> Option<Duration> {
+        if damage.packs().next().is_none() {
+            *self = Self::default();
+            return None;
+        }
+        if *damage == self.handled {
+            self.changed_at = None;
+            return None;
+        }
+        Some(now.saturating_sub(*self.changed_at.get_or_insert(now)))
+    }
+
+    fn is_awaited(&mut self, damage: &Damage, now: Duration) -> bool {
+        self.waited(damage, now).is_some_and(|waited| waited < RESCUE_TIMEOUT)
+    }
+
+    fn is_due(&mut self, damage: &Damage, has_copies: bool, now: Duration) -> bool {
+        let Some(waited) = self.waited(damage, now) else {
+            return self.retry.is_some_and(|(_, until)| until <= now);
+        };
+        !has_copies || waited >= REPAIR_TIMEOUT || damage.packs().all(|pack| self.repair_tried.contains(&pack))
+    }
+
+    fn finish(&mut self, damage: Damage, pass: Pass, now: Duration) {
+        let previous = self.retry.filter(|_| damage == self.handled).map_or(Duration::ZERO, |(pause, _)| pause);
+        let pause = match pass {
+            Pass::Complete => None,
+            Pass::Partial => Some(AFTER_PARTIAL.after(previous)),
+            Pass::Failed => Some(AFTER_FAILURE.after(previous)),
+        };
+        self.retry = pause.map(|pause| (pause, now + pause));
+        self.repair_tried = damage.packs().collect();
+        self.handled = damage;
+    }
+}
+
+/// The leader's schedules. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Rescues(Arc<Mutex<BTreeMap<DomainKey, Schedule>>>);
+
+impl Rescues {
+    fn with<R>(&self, key: DomainKey, access: impl FnOnce(&mut Schedule) -> R) -> R {
+        access(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default())
+    }
+
+    /// A domain's damage, if a pass is due.
+    pub fn due(&self, context: &Context, key: DomainKey) -> Option<Damage> {
+        let damage = Damage::of(context, key);
+        let has_copies = damage.packs().next().is_some()
+            && context.records.set().read().storage(&key.0).is_some_and(|storage| !storage.copies().is_empty());
+        let now = context.env.clock.monotonic();
+        self.with(key, |schedule| schedule.is_due(&damage, has_copies, now)).then_some(damage)
+    }
+
+    /// Records the end of a pass that began with this damage.
+    pub fn finish(&self, key: DomainKey, damage: Damage, pass: Pass, now: Duration) {
+        self.with(key, |schedule| schedule.finish(damage, pass, now));
+    }
+
+    /// Records that the leader has tried to repair these objects from the copies.
+    pub fn note_repair(&self, repository: RepositoryId, objects: &[ObjectKey]) {
+        for object in objects {
+            if let ObjectPrefix::Pack(domain) = object.prefix {
+                self.with((repository, domain), |schedule| schedule.repair_tried.insert(*object));
+            }
+        }
+    }
+
+    /// Whether work that judges a domain's snapshots should wait for a pass.
+    pub fn is_awaited(&self, context: &Context, key: DomainKey) -> bool {
+        let damage = Damage::of(context, key);
+        self.with(key, |schedule| schedule.is_awaited(&damage, context.env.clock.monotonic()))
+    }
+
+    /// Waits for that pass.
+    pub async fn wait(&self, context: &Context, key: DomainKey) {
+        while context.log.leads() && self.is_awaited(context, key) {
+            rounds::wait(&*context.env.clock, Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Forgets everything, because another leader may change the storage.
+    pub fn clear(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        ids::{LeaseId, Sha256},
+        names::ObjectName,
+    };
+
+    use super::*;
+
+    const START: Duration = Duration::ZERO;
+
+    fn packs(count: u8, is_missing: bool) -> Damage {
+        let name = |number| ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([number; 32]) };
+        let key = |number| ObjectPrefix::Pack(DomainId([0; 16])).object(name(number));
+        Damage((0..count).map(|number| Suspect { key: key(number), is_missing }).collect())
+    }
+
+    #[test]
+    fn each_change_of_the_damage_gets_one_pass() {
+        let mut schedule = Schedule::default();
+        assert!(!schedule.is_due(&packs(1, true), false, START) && !schedule.is_awaited(&packs(1, true), START));
+        for damage in [packs(1, false), packs(2, false)] {
+            assert!(schedule.is_due(&damage, false, START) && schedule.is_awaited(&damage, START));
+            schedule.finish(damage.clone(), Pass::Complete, START);
+            assert!(!schedule.is_due(&damage, false, Duration::MAX) && !schedule.is_awaited(&damage, START));
+        }
+    }
+
+    #[test]
+    fn copies_come_first_and_no_wait_is_endless() {
+        let damage = packs(1, false);
+        let mut schedule = Schedule::default();
+        assert!(!schedule.is_due(&damage, true, START));
+        assert!(schedule.is_due(&damage, true, REPAIR_TIMEOUT) && schedule.is_awaited(&damage, REPAIR_TIMEOUT));
+        assert!(!schedule.is_awaited(&packs(2, false), RESCUE_TIMEOUT), "more damage does not prolong the wait");
+
+        let mut schedule = Schedule { repair_tried: damage.packs().collect(), ..Schedule::default() };
+        assert!(schedule.is_due(&damage, true, START));
+    }
+
+    #[test]
+    fn incomplete_pass_is_repeated_after_growing_pauses_and_delays_nothing() {
+        let damage = packs(1, false);
+        let mut schedule = Schedule::default();
+        for (pass, seconds) in [(Pass::Failed, 5), (Pass::Partial, 10), (Pass::Failed, 20)] {
+            schedule.finish(damage.clone(), pass, START);
+            assert!(!schedule.is_awaited(&damage, START));
+            assert!(!schedule.is_due(&damage, true, Duration::from_secs(seconds - 1)));
+            assert!(schedule.is_due(&damage, true, Duration::from_secs(seconds)));
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The leader's job of rescuing the intact chunks of damaged packs. It is a job of its own, because a read of a failing
+//! disk may hang.
+
+use std::time::Duration;
+
+use crate::{
+    context::Context,
+    damage::rescue::{Pass, rescue},
+    rounds,
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the job.
+pub async fn run(context: Context) {
+    let clock = &*context.env.clock;
+    loop {
+        rounds::wait(clock, INTERVAL).await;
+        if !context.log.leads() {
+            context.rescues.clear();
+            continue;
+        }
+        for key in context.stored_domains() {
+            let Some(damage) = context.rescues.due(&context, key) else { continue };
+            let pass = Box::pin(rescue(&context, key, &damage)).await.unwrap_or_else(|failure| {
+                tracing::warn!(%failure, domain = key.1.short(), "cannot rescue the chunks of damaged packs yet");
+                Pass::Failed
+            });
+            context.rescues.finish(key, damage, pass, clock.monotonic());
+        }
+    }
+}
