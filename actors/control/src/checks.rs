@@ -1,4 +1,5 @@
-//! A machine's memory of its checks: the location whose turn it is, and the position at which reading continues there.
+//! A machine's checks: the snapshots that they cover, the location whose turn it is, and the position at which reading
+//! continues there.
 //!
 //! Invariant: each location has its own position, so that the checks of one location add up to all of its data.
 
@@ -8,9 +9,61 @@ use protocol::{
     ids::{ClientId, RepositoryId},
     limits,
     record::{Location, Slot, Storage, StorageFlag},
-    replicated::{CheckScope, PassedCheck},
+    replicated::{CheckScope, ClientAttest, PassedCheck, SnapshotRecord},
+    time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::{
+    policy::{Origin, Resolved},
+    snapshots::{DataState, in_time_order, newest_of_other_series},
+};
+
+/// The least that checks with the default share read in `FLOOR_PERIOD_MS`, so that a pass over 48 GB takes a year.
+const FLOOR_BYTES: u64 = 4_000_000_000;
+const FLOOR_PERIOD_MS: u64 = 30 * 86_400_000;
+/// A series is live if its newest snapshot is at most this much older than the machine's. A monthly one stays live.
+const LIVE_SECS: u64 = 40 * 86_400;
+/// The live series from which a check restores files. Each costs a walk of a whole snapshot.
+const SAMPLED_SERIES_MAX: usize = 8;
+
+/// The snapshots that a check covers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckedSnapshots {
+    /// The storage that has them all.
+    pub repository: RepositoryId,
+    /// Those whose structure and data it verifies, in the order of their commits.
+    pub verified: Vec<SnapshotRecord>,
+    /// The newest of each live series, from which it restores a sample.
+    pub sampled: Vec<SnapshotRecord>,
+}
+
+impl CheckedSnapshots {
+    /// Selects the complete snapshots that have the keys and the storage of the newest one. None if there is none.
+    ///
+    /// An older snapshot that is known to be damaged is left out. It has its own health issue, no backup may be able to
+    /// repair it, and it would keep the checks from ever getting past its pack.
+    pub fn select(mut snapshots: Vec<SnapshotRecord>, attests: &[ClientAttest]) -> Option<Self> {
+        snapshots.retain(|snapshot| snapshot.commit.complete);
+        let newest = in_time_order(&snapshots).into_iter().next_back()?.clone();
+        let repository = newest.repository;
+        snapshots.retain(|snapshot| snapshot.client == newest.client && snapshot.repository == repository);
+
+        let mut live = newest_of_other_series(snapshots.clone(), &newest);
+        live.retain(|other| other.taken_at().plus_secs(LIVE_SECS) >= newest.taken_at());
+        live.insert(0, newest);
+
+        let is_damaged = |snapshot: &SnapshotRecord| DataState::of(snapshot, attests).missing_chunks() > 0;
+        snapshots.retain(|snapshot| !is_damaged(snapshot) || live.contains(snapshot));
+        live.truncate(SAMPLED_SERIES_MAX);
+        Some(Self { repository, verified: snapshots, sampled: live })
+    }
+}
+
+/// Whether no policy sets the share that checks read. Only then does it have a floor, because downloads may cost money.
+pub fn has_default_share(policy: &Resolved) -> bool {
+    policy.items("verify_read").iter().all(|item| item.origin == Origin::Default)
+}
 
 /// The checks of the storage that has the machine's newest snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +115,14 @@ impl CheckLog {
         self.locations.get(&slot).and_then(|log| log.position).unwrap_or(u32::from_be_bytes([a, b, c, d]))
     }
 
+    /// The least that a check with the default share reads now. Frequent checks divide the floor between them.
+    pub fn floor_bytes(&self, now: UnixMillis) -> u64 {
+        let has_read = |check: &PassedCheck| check.scope.as_ref().is_some_and(|scope| scope.bytes_read > 0);
+        let last = self.passed().into_iter().find(has_read);
+        let elapsed_ms = last.map_or(FLOOR_PERIOD_MS, |check| now.since(check.at).min(FLOOR_PERIOD_MS));
+        (u128::from(FLOOR_BYTES) * u128::from(elapsed_ms) / u128::from(FLOOR_PERIOD_MS)) as u64
+    }
+
     /// Sets the position at which the next check of a location starts.
     pub fn continue_at(&mut self, slot: Slot, position: u32) {
         self.locations.entry(slot).or_default().position = Some(position);
@@ -109,10 +170,85 @@ fn reported_name(location: &Location) -> String {
 
 #[cfg(test)]
 mod tests {
-    use protocol::time::UnixMillis;
+    use protocol::{
+        format::commit::CommitFacts,
+        ids::{LeaseId, SnapshotId},
+        record::Selector,
+        replicated::{Attest, IncompleteSnapshot},
+    };
 
     use super::*;
-    use crate::testing::{client, storage_named};
+    use crate::{
+        policy::{Change, Layers},
+        testing::{client, object, repository, series_id, storage_named},
+    };
+
+    const DAY_MS: u64 = 86_400_000;
+
+    /// A complete snapshot whose sequence number is its day.
+    fn snapshot(day: u8, series: u8) -> SnapshotRecord {
+        let lease = LeaseId { incarnation: 1, index: day.into() };
+        let commit = CommitFacts {
+            lease,
+            object: object(lease, day),
+            sequence: day.into(),
+            previous: None,
+            series: series_id(series),
+            complete: true,
+            segments: Vec::new(),
+            bytes_stored: 0,
+        };
+        SnapshotRecord {
+            id: SnapshotId([day; 32]),
+            client: client(0),
+            repository: repository(0),
+            at: UnixMillis(u64::from(day) * DAY_MS),
+            epoch: 0,
+            commit,
+            adopted: Vec::new(),
+            more: Default::default(),
+        }
+    }
+
+    /// The days of the verified and of the sampled snapshots, if those of these days are known to be damaged.
+    fn selected(snapshots: &[SnapshotRecord], damaged: &[u8]) -> [Vec<u64>; 2] {
+        let incomplete =
+            |day: &u8| IncompleteSnapshot { snapshot: SnapshotId([*day; 32]), chunks: 1, never_stored: false };
+        let attest = Attest { lacking: damaged.iter().map(incomplete).collect(), ..Attest::default() };
+        let attests = [ClientAttest { client: client(0), repository: repository(0), attest }];
+        let checked = CheckedSnapshots::select(snapshots.to_vec(), &attests).unwrap();
+        [checked.verified, checked.sampled].map(|list| list.iter().map(|snapshot| snapshot.commit.sequence).collect())
+    }
+
+    #[test]
+    fn check_verifies_all_snapshots_and_samples_each_live_series() {
+        let mut snapshots =
+            [(1, 1), (2, 3), (70, 1), (71, 2), (99, 1), (100, 1)].map(|(day, series)| snapshot(day, series));
+        snapshots[0].repository = repository(1);
+        snapshots[5].commit.complete = false;
+        assert_eq!(selected(&snapshots, &[]), [vec![2, 70, 71, 99], vec![99, 71]]);
+        assert_eq!(selected(&snapshots, &[2, 70, 71, 99]), [vec![71, 99], vec![99, 71]]);
+        assert_eq!(CheckedSnapshots::select(snapshots[5..].to_vec(), &[]), None);
+    }
+
+    #[test]
+    fn floor_is_divided_between_frequent_checks() {
+        let mut log = CheckLog::default();
+        assert_eq!(log.floor_bytes(UnixMillis(0)), FLOOR_BYTES);
+        let scope = Some(CheckScope { bytes_read: 1, ..CheckScope::default() });
+        log.record_pass(0, PassedCheck { at: UnixMillis(DAY_MS), scope });
+        let floors = [0, 4, 31, 999].map(|day| log.floor_bytes(UnixMillis(day * DAY_MS)));
+        assert_eq!(floors, [0, FLOOR_BYTES / 10, FLOOR_BYTES, FLOOR_BYTES]);
+    }
+
+    #[test]
+    fn share_that_a_policy_sets_has_no_floor() {
+        assert!(has_default_share(&Layers::default().resolve()));
+        let mut layer = protocol::record::Layer::default();
+        Change::apply_all(&[Change::parse("verify_read=1%").unwrap()], &mut layer, None, Some(false));
+        let layers = Layers { layers: vec![(Selector::Cluster, layer)], ..Layers::default() };
+        assert!(!has_default_share(&layers.resolve()));
+    }
 
     fn with_copies(names: &[&str]) -> Storage {
         let mut storage = storage_named("main");

@@ -217,7 +217,7 @@ fn client_check(who: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut P
     let labels = [who[0], who[1], ("location", &scope.location)];
     let help = "Size of the file data that the client's last passed check has read.";
     page.gauge("client_last_check_read_bytes", help, &labels, Some(scope.bytes_read));
-    let help = "Size of the file data in the snapshot of that check.";
+    let help = "Size of the file data in the snapshots of that check.";
     page.gauge("client_last_check_snapshot_bytes", help, &labels, Some(scope.bytes_total));
 }
 

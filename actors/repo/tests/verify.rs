@@ -309,7 +309,9 @@ async fn successive_slices_find_one_flipped_bit_in_any_pack_within_one_period() 
 
     for path in &data {
         world.objects.damage(path, |bytes| bytes[50_000] ^= 1);
-        let check = async |from| verify_some(&world, vec![newest], ReadData::Slice { from, percent: PERCENT }).await;
+        let check = async |from| {
+            verify_some(&world, vec![newest], ReadData::Slice { from, percent: PERCENT, bytes_min: 0 }).await
+        };
         let mut report = check(7).await.unwrap();
         for _ in 1..100 / PERCENT {
             if !report.is_sound() {
@@ -323,10 +325,51 @@ async fn successive_slices_find_one_flipped_bit_in_any_pack_within_one_period() 
         assert_eq!(only(&report).0, path);
 
         // The smallest slice after a failure reads the damaged pack again.
-        let again = ReadData::Slice { from: report.next_slice.unwrap(), percent: 1 };
+        let again = ReadData::Slice { from: report.next_slice.unwrap(), percent: 1, bytes_min: 0 };
         assert_eq!(only(&verify_some(&world, vec![newest], again).await.unwrap()).0, path);
         world.objects.damage(path, |bytes| bytes[50_000] ^= 1);
     }
+}
+
+#[tokio::test]
+async fn slice_is_widened_to_its_floor_and_counts_no_pack_twice() {
+    let mut world = World::with_chunker(Chunker { min: 64 << 10, average: 256 << 10, max: 1 << 20 });
+    for number in 0..8 {
+        world.files.write(format!("/src/f{number}"), noise(number, 100_000));
+        world.backup(&["/src"]).await;
+    }
+    let check =
+        async |from, percent, bytes_min| verify_as(&world, ReadData::Slice { from, percent, bytes_min }).await.unwrap();
+
+    for percent in [1, 50] {
+        let all = check(7, percent, u64::MAX).await;
+        assert_eq!((all.bytes_read, all.bytes, all.packs_read, all.next_slice), (800_000, 800_000, 8, Some(7)));
+    }
+    let widened = check(7, 1, 400_000).await;
+    let half = check(7, 50, 0).await;
+    assert_eq!((widened.bytes_read, widened.next_slice), (half.bytes_read, half.next_slice));
+    assert_eq!(check(7, 0, u64::MAX).await.bytes_read, 0);
+}
+
+#[tokio::test]
+async fn check_reads_the_data_of_older_snapshots_and_walks_shared_directories_once() {
+    let mut world = World::new();
+    for number in 0..50 {
+        world.files.write(format!("/src/unchanged/f{number}"), noise(number, 10));
+    }
+    world.files.write("/src/changing/file", noise(100, 300_000));
+    world.backup(&["/src"]).await;
+    let old_data = data_pack(&world);
+    world.files.write("/src/changing/file", noise(101, 100_000));
+    world.backup(&["/src"]).await;
+
+    let everything = ReadData::Slice { from: 0, percent: 100, bytes_min: 0 };
+    let checked = verify_as(&world, everything).await.unwrap();
+    let verified = verify_as(&world, ReadData::All).await.unwrap();
+    assert_eq!((checked.bytes_read, checked.entries + 50), (verified.bytes, verified.entries));
+
+    world.objects.damage(&old_data, |bytes| bytes[150_000] ^= 1);
+    assert_eq!(only(&verify_as(&world, everything).await.unwrap()).0, old_data);
 }
 
 /// Each attempt would use up the whole retry budget.

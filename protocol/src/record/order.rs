@@ -60,7 +60,7 @@ pub enum Task {
     Pause(UnixMillis),
     /// End a pause.
     Resume,
-    /// Check the newest snapshot, and read this percentage of its packs.
+    /// Check the snapshots, and read this percentage of their packs.
     Verify(u8),
     /// Restore some files of the newest snapshot to a scratch directory, and compare them.
     TestRestore,

@@ -1,10 +1,10 @@
-//! The results of a client's checks, which verify its newest snapshot and restore a sample of its files.
+//! The results of a client's checks, which verify its snapshots and restore a sample of their files.
 //!
 //! Invariant: a share is rounded down, so that no result claims more than was read.
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClientReport, OrderAnswer};
+use super::{Cause, ClientReport, OrderAnswer};
 use crate::{limits, time::UnixMillis, wire::ClientStatus};
 
 /// The extension of a report, and of a client's status, that has the passed checks.
@@ -12,7 +12,12 @@ const PASSED: u32 = 34;
 /// The extension of a report that names a copy in which a check has found damage.
 const DAMAGED_COPY: u32 = 36;
 
-/// A check that found nothing wrong.
+impl Cause {
+    /// A check has restored a file correctly, and the original differs from it although its timestamps are unchanged.
+    pub const ORIGINAL_DIFFERS: Self = Self(50);
+}
+
+/// A check that found nothing wrong with the stored data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PassedCheck {
     /// Its start time.
@@ -21,7 +26,7 @@ pub struct PassedCheck {
     pub scope: Option<CheckScope>,
 }
 
-/// The data that a check has read, besides the structure of the snapshot.
+/// The data that a check has read, besides the structure of the snapshots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckScope {
     /// The name of the storage or copy, as the client has reported it.
@@ -30,13 +35,14 @@ pub struct CheckScope {
     pub is_copy: bool,
     /// The bytes of file data that were downloaded and decrypted for verification.
     pub bytes_read: u64,
-    /// The bytes of file data in the snapshot. Duplicates count once.
+    /// The bytes of file data in the machine's snapshots. Duplicates count once. A client of 0.4.0 counts only its
+    /// newest snapshot.
     pub bytes_total: u64,
     /// The number of files that were restored and compared.
     pub files_restored: u64,
 }
 
-/// A share of a snapshot's data, in hundredths of a percent.
+/// A share of a machine's data, in hundredths of a percent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareRead(u32);
 
@@ -45,6 +51,11 @@ impl ShareRead {
     pub const NONE: Self = Self(0);
     /// All file data.
     pub const ALL: Self = Self(10_000);
+
+    /// The share in hundredths of a percent.
+    pub fn basis_points(self) -> u64 {
+        self.0.into()
+    }
 }
 
 /// A percentage such as `0.25%`, `8.3%` or `100%`.
@@ -56,11 +67,11 @@ impl std::fmt::Display for ShareRead {
 }
 
 impl CheckScope {
-    /// The share of the snapshot's data that was read. A snapshot without file data is read whole with its structure.
+    /// The share of the data that was read. Without any file data, it is zero.
     pub fn share(&self) -> ShareRead {
         let all = u128::from(ShareRead::ALL.0);
         let share = (u128::from(self.bytes_read) * all).checked_div(self.bytes_total.into());
-        ShareRead(share.unwrap_or(all).min(all) as u32)
+        ShareRead(share.unwrap_or(0).min(all) as u32)
     }
 }
 
@@ -184,7 +195,7 @@ mod tests {
     #[test]
     fn share_is_rounded_down() {
         let cases = [(0, 9, "0%"), (1, 400, "0.25%"), (2, 3, "66.66%"), (1, 10, "10%"), (99_999, 100_000, "99.99%")];
-        for (read, total, text) in cases.into_iter().chain([(7, 7, "100%"), (8, 7, "100%"), (0, 0, "100%")]) {
+        for (read, total, text) in cases.into_iter().chain([(7, 7, "100%"), (8, 7, "100%"), (0, 0, "0%")]) {
             assert_eq!(scope(read, total).share().to_string(), text);
         }
     }

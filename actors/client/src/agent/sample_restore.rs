@@ -1,4 +1,8 @@
-//! Restores a random sample of a snapshot's files as a user's restore does, and compares them with their originals.
+//! Restores a random sample of files as a user's restore does, and compares them with their originals.
+//!
+//! Invariant: a restore authenticates every chunk, so it yields what the backup has read. If the original differs, the
+//! fault is on the machine, and the storage is not blamed. Such a file is part of every later sample, so that no check
+//! passes by missing it.
 
 use std::{io, sync::Arc};
 
@@ -17,7 +21,7 @@ use protocol::{
 use repo::{CancellationToken, RepoError};
 
 use super::run_log::Finished;
-use crate::{Client, JobLimits, Reader, RestoreRequest};
+use crate::{Client, JobLimits, Reader, RestoreRequest, state};
 
 /// The limits on the size of a sample.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +31,9 @@ pub(super) struct SampleSize {
 }
 
 impl SampleSize {
-    /// The sample of every check.
+    /// No random files.
+    pub const NONE: Self = Self { file_bytes_max: 0, total_bytes_max: 0 };
+    /// The sample of every check that reads data.
     pub const SMALL: Self =
         Self { file_bytes_max: limits::CHECK_SAMPLE_BYTES_MAX, total_bytes_max: limits::CHECK_SAMPLE_BYTES_MAX };
     /// The sample of an ordered test restore.
@@ -35,6 +41,8 @@ impl SampleSize {
 }
 
 struct SampledFile {
+    /// The position of its snapshot among the sampled ones.
+    snapshot: usize,
     path: PathBuf,
     entry: Entry,
     len: u64,
@@ -43,6 +51,8 @@ struct SampledFile {
 /// The result of restoring one file.
 enum Trial {
     Passed,
+    /// It was restored correctly, and the original has other content under the same timestamps.
+    OriginalDiffers,
     /// Its data is archived on purpose, which says nothing about its integrity.
     Archived,
     Failed(Cause, String),
@@ -52,29 +62,50 @@ impl Client {
     /// Adds failures to `finished`, and returns the number of files that were restored correctly.
     pub(super) async fn restore_sample(
         &mut self,
-        snapshot: &SnapshotRecord,
+        snapshots: &[SnapshotRecord],
         size: SampleSize,
         finished: &mut Finished,
         cancel: &CancellationToken,
     ) -> Result<u64, RepoError> {
-        let mut bytes_left = size.total_bytes_max;
+        let suspected = state::DIFFERING.load(&*self.env.disk).unwrap_or_default();
         let mut restored = 0;
-        for file in self.sample(snapshot, size.file_bytes_max, cancel).await? {
-            let Some(left) = bytes_left.checked_sub(file.len) else { continue };
-            bytes_left = left;
-
-            let path = file.path.clone();
-            let trial = self.restore_and_compare(snapshot, file, cancel).await;
+        let mut differing = Vec::new();
+        let mut still_suspected = Vec::new();
+        for file in self.sample(snapshots, size, &suspected, cancel).await? {
+            let path = file.path.to_string_lossy().into_owned();
+            let trial = self.restore_and_compare(&snapshots[file.snapshot], file, cancel).await;
             // If this fails, the next call empties the directory.
             let _ = self.empty_scratch_directory().await;
-            match trial? {
+            let trial = trial?;
+            let is_undecided = matches!(trial, Trial::Archived | Trial::Failed(..));
+            if matches!(trial, Trial::OriginalDiffers) || is_undecided && suspected.contains(&path) {
+                still_suspected.push(path.clone());
+            }
+            match trial {
                 Trial::Passed => restored += 1,
+                Trial::OriginalDiffers => {
+                    restored += 1;
+                    differing.push(path);
+                }
                 Trial::Archived => {}
                 Trial::Failed(cause, why) => {
                     finished.run.problems += 1;
-                    finished.fail(cause, &format!("{}: {why}", path.display()));
+                    finished.fail(cause, &format!("{path}: {why}"));
                 }
             }
+        }
+
+        // The first cause counts, and this one must not hide a failed restore.
+        for path in differing {
+            let why = "it differs from its intact backup, although its timestamps have not changed";
+            finished.run.problems += 1;
+            finished.fail(Cause::ORIGINAL_DIFFERS, &format!("{path}: {why}"));
+        }
+        still_suspected.truncate(limits::CHECK_SAMPLE_FILES_MAX);
+        if still_suspected != suspected
+            && let Err(failure) = state::DIFFERING.save(&self.env, still_suspected).await
+        {
+            tracing::warn!(%failure, "cannot save the list of files that differ from their backups");
         }
         Ok(restored)
     }
@@ -104,54 +135,88 @@ impl Client {
         let problem = outcome.problems.named.first().map(|problem| problem.reason.clone());
 
         let files = self.env.files.clone();
-        let compared = run_blocking(&*self.env.blocking, move || is_same(&*files, &copy, &file)).await;
+        let compared = run_blocking(&*self.env.blocking, move || compare(&*files, &copy, &file)).await;
         // A full disk on this machine is no reason to distrust the backup.
         let cause = if outcome.has_damage { Cause::DAMAGED } else { Cause::OTHER };
         Ok(match (compared, problem) {
-            (Ok(true), _) => Trial::Passed,
+            (Ok(Comparison::Same), _) => Trial::Passed,
             _ if outcome.has_archived => Trial::Archived,
             (_, Some(problem)) => Trial::Failed(cause, problem),
-            (Ok(false), None) => Trial::Failed(Cause::DAMAGED, "it differs from the original".into()),
+            (Ok(Comparison::OriginalDiffers), None) if !outcome.has_damage => Trial::OriginalDiffers,
+            (Ok(_), None) => Trial::Failed(Cause::DAMAGED, "it was not restored completely".into()),
             (Err(error), None) => Trial::Failed(cause, format!("the restored file cannot be read: {error}")),
         })
     }
 
-    /// Samples files uniformly (Vitter's algorithm R). Skips files whose flags would prevent deleting the copy.
+    /// Returns the `suspected` files, and a uniform sample of the others (Vitter's algorithm R). Skips files whose flags
+    /// would prevent deleting the copy.
     async fn sample(
         &mut self,
-        snapshot: &SnapshotRecord,
-        file_bytes_max: u64,
+        snapshots: &[SnapshotRecord],
+        size: SampleSize,
+        suspected: &[String],
         cancel: &CancellationToken,
     ) -> Result<Vec<SampledFile>, RepoError> {
-        let mut sample = Vec::new();
+        if size.file_bytes_max == 0 && suspected.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut chosen = Vec::new();
+        let mut random = Vec::new();
         let mut seen = 0_u64;
         let rng = self.env.rng.clone();
-        let mut visit = |path: &Path, entry: &Entry| {
-            if let What::File { len, .. } = entry.what
-                && (1..=file_bytes_max).contains(&len)
-                && entry.flags & LOCKS == 0
-            {
-                seen += 1;
-                let file = || SampledFile { path: path.to_owned(), entry: entry.clone(), len };
-                if sample.len() < limits::CHECK_SAMPLE_FILES_MAX {
-                    sample.push(file());
-                } else if let Some(slot) = sample.get_mut((u64::from_le_bytes(rng.array()) % seen) as usize) {
-                    *slot = file();
+        for (number, snapshot) in snapshots.iter().enumerate() {
+            let mut visit = |path: &Path, entry: &Entry| {
+                if let What::File { len, .. } = entry.what
+                    && entry.flags & LOCKS == 0
+                {
+                    let file = || SampledFile { snapshot: number, path: path.to_owned(), entry: entry.clone(), len };
+                    if suspected.iter().any(|other| *other == path.to_string_lossy()) {
+                        chosen.push(file());
+                    } else if (1..=size.file_bytes_max).contains(&len) {
+                        seen += 1;
+                        if random.len() < limits::CHECK_SAMPLE_FILES_MAX {
+                            random.push(file());
+                        } else if let Some(slot) = random.get_mut((u64::from_le_bytes(rng.array()) % seen) as usize) {
+                            *slot = file();
+                        }
+                    }
                 }
+                !cancel.is_cancelled()
+            };
+            self.ls(snapshot, "/".into(), true, &mut visit).await?;
+        }
+        if cancel.is_cancelled() {
+            return Err(RepoError::cancelled());
+        }
+
+        let mut bytes_left = size.total_bytes_max;
+        for file in random {
+            if let Some(left) = bytes_left.checked_sub(file.len) {
+                bytes_left = left;
+                chosen.push(file);
             }
-            !cancel.is_cancelled()
-        };
-        self.ls(snapshot, "/".into(), true, &mut visit).await?;
-        if cancel.is_cancelled() { Err(RepoError::cancelled()) } else { Ok(sample) }
+        }
+        Ok(chosen)
     }
 }
 
-/// Whether a copy has the stored length and, if the original is unchanged since the backup, the same content.
-fn is_same(files: &dyn Files, copy: &Path, file: &SampledFile) -> io::Result<bool> {
-    let SampledFile { path: original, entry, len: stored_len } = file;
+/// The result of comparing a restored file.
+enum Comparison {
+    Same,
+    WrongLength,
+    OriginalDiffers,
+}
+
+/// Compares a copy with the stored length and, if the original is unchanged since the backup, with its content.
+fn compare(files: &dyn Files, copy: &Path, file: &SampledFile) -> io::Result<Comparison> {
+    let SampledFile { path: original, entry, len: stored_len, .. } = file;
     let read =
         |path: &Path| files.open_parent(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
     let (len, restored) = read(copy)?;
+    if len != *stored_len {
+        return Ok(Comparison::WrongLength);
+    }
+
     let times = (entry.attributes.mtime, entry.attributes.ctime);
     let is_unchanged =
         || files.stat(original).is_ok_and(|now| (now.mtime, now.ctime) == times && now.usn == entry.usn());
@@ -159,7 +224,7 @@ fn is_same(files: &dyn Files, copy: &Path, file: &SampledFile) -> io::Result<boo
         && is_unchanged()
         && read(original).is_ok_and(|(_, there)| there != restored)
         && is_unchanged();
-    Ok(len == *stored_len && !differs)
+    Ok(if differs { Comparison::OriginalDiffers } else { Comparison::Same })
 }
 
 fn digest(mut file: Box<dyn SourceFile>) -> io::Result<(u64, Hash)> {

@@ -1,20 +1,17 @@
-//! The check of the newest snapshot. It verifies the structure, reads the next share of the packs, and restores a
+//! The check of a machine's snapshots. It verifies their structure, reads the next share of their packs, and restores a
 //! sample of the files. It runs on the client, which can decrypt them.
 //!
 //! Invariant: a result that found damage is replaced only by a completed check of the same location, which starts with
 //! the damaged pack.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use control::{
-    checks::{CheckLog, empty_scope},
-    snapshots::in_time_order,
-};
+use control::checks::{CheckLog, CheckedSnapshots, empty_scope};
 use protocol::{
     record::{Location, Storage},
     replicated::{Cause, CheckScope, PassedCheck, SnapshotRecord},
 };
-use repo::{CancellationToken, ReadData, RepoError};
+use repo::{CancellationToken, ReadData, RepoError, VerifyReport};
 
 use super::{
     check_log,
@@ -27,7 +24,12 @@ use crate::{Client, JobLimits, Need, Reader, backup::by_policy::cause};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
     /// The schedule. The check reads the location whose turn it is.
-    Scheduled(u8),
+    Scheduled {
+        /// The share to read.
+        percent: u8,
+        /// Whether it reads more of a small machine.
+        has_floor: bool,
+    },
     /// An order to verify. The check reads the primary, and each copy in which an earlier one found damage.
     Verify(u8),
     /// An order for a test restore. The check reads no share of the packs, and restores larger files.
@@ -37,7 +39,7 @@ pub enum Check {
 impl Check {
     fn percent(self) -> u8 {
         match self {
-            Self::Scheduled(percent) | Self::Verify(percent) => percent,
+            Self::Scheduled { percent, .. } | Self::Verify(percent) => percent,
             Self::Restore => 0,
         }
     }
@@ -47,17 +49,23 @@ impl Check {
         !matches!(self, Self::Restore | Self::Verify(0))
     }
 
-    fn sample_size(self) -> Option<SampleSize> {
+    fn sample_size(self) -> SampleSize {
         match self {
-            Self::Restore => Some(SampleSize::LARGE),
-            _ => (self.percent() > 0).then_some(SampleSize::SMALL),
+            Self::Restore => SampleSize::LARGE,
+            _ if self.percent() > 0 => SampleSize::SMALL,
+            _ => SampleSize::NONE,
         }
     }
 }
 
 /// Whether a check has come to a verdict about the data.
 fn is_complete(finished: &Finished) -> bool {
-    matches!(finished.run.failed, None | Some(Cause::DAMAGED))
+    has_passed(finished) || finished.run.failed == Some(Cause::DAMAGED)
+}
+
+/// Whether a check has found the stored data intact.
+fn has_passed(finished: &Finished) -> bool {
+    matches!(finished.run.failed, None | Some(Cause::ORIGINAL_DIFFERS))
 }
 
 /// A check in progress.
@@ -69,7 +77,7 @@ struct Checker<'a> {
 }
 
 impl Client {
-    /// Checks the newest complete snapshot, and records the result. Imports are ordered by their original time.
+    /// Checks the machine's complete snapshots, and records the result.
     pub async fn check(&mut self, check: Check, cancel: &CancellationToken) -> Finished {
         let log = check_log::load(&self.env);
         Box::pin(Checker { client: self, check, log, cancel }.run()).await
@@ -79,31 +87,31 @@ impl Client {
 impl Checker<'_> {
     async fn run(mut self) -> Finished {
         let mut finished = Finished::at(self.client.env.clock.now());
-        match self.newest_with_storage().await {
-            Ok(Some((snapshot, storage))) => return self.check_storage(snapshot, &storage).await,
+        match self.select_with_storage().await {
+            Ok(Some((snapshots, storage))) => return self.check_storage(snapshots, &storage).await,
             Ok(None) => finished.fail(Cause::NO_SNAPSHOT, "there is no snapshot yet"),
             Err(error) => finished.fail(cause(&error), &error.full_message()),
         }
-        self.record_run(&finished).await;
+        self.record_run(&finished, false).await;
         finished
     }
 
-    /// The newest complete snapshot in the location that the client reads.
-    async fn newest(&self) -> Result<Option<SnapshotRecord>, RepoError> {
+    /// The snapshots to check in the location that the client reads.
+    async fn select(&self) -> Result<Option<CheckedSnapshots>, RepoError> {
         let snapshots = self.client.snapshots().await?;
-        Ok(in_time_order(&snapshots).into_iter().rfind(|snapshot| snapshot.commit.complete).cloned())
+        Ok(CheckedSnapshots::select(snapshots, &self.client.attests().await))
     }
 
-    async fn newest_with_storage(&mut self) -> Result<Option<(SnapshotRecord, Storage)>, RepoError> {
-        let Some(snapshot) = self.newest().await? else { return Ok(None) };
+    async fn select_with_storage(&mut self) -> Result<Option<(CheckedSnapshots, Storage)>, RepoError> {
+        let Some(snapshots) = self.select().await? else { return Ok(None) };
         let configuration = self.client.configure_for(Need::Storage).await?;
-        let storage = configuration.storage_of(&snapshot.repository)?.clone();
-        Ok(Some((snapshot, storage)))
+        let storage = configuration.storage_of(&snapshots.repository)?.clone();
+        Ok(Some((snapshots, storage)))
     }
 
-    async fn check_storage(&mut self, snapshot: SnapshotRecord, storage: &Storage) -> Finished {
+    async fn check_storage(&mut self, snapshots: CheckedSnapshots, storage: &Storage) -> Finished {
         self.log.follow(storage);
-        if matches!(self.check, Check::Scheduled(_)) {
+        if matches!(self.check, Check::Scheduled { .. }) {
             for copy in self.log.copies_due(storage) {
                 if let Some(finished) = self.check_copy(&copy).await {
                     return finished;
@@ -111,10 +119,10 @@ impl Checker<'_> {
             }
         }
 
-        let mut finished = self.check_location(snapshot, &storage.primary(), false).await;
-        self.record_run(&finished).await;
+        let mut finished = self.check_location(snapshots, &storage.primary(), false).await;
+        self.record_run(&finished, is_complete(&finished) && self.check.replaces_damage()).await;
 
-        if matches!(self.check, Check::Verify(1..)) && finished.run.failed.is_none() {
+        if matches!(self.check, Check::Verify(1..)) && has_passed(&finished) {
             for copy in self.log.damaged_copies(storage) {
                 if let Some(failed) = self.check_copy(&copy).await.filter(|it| it.run.failed.is_some()) {
                     finished = failed;
@@ -128,9 +136,13 @@ impl Checker<'_> {
     /// for that.
     async fn check_copy(&mut self, copy: &Location) -> Option<Finished> {
         self.client.locations.read_only_from(Some(copy));
-        let checked = match self.cancel.run_until_cancelled(self.newest()).await {
-            Some(Ok(Some(snapshot))) => {
-                let finished = self.check_location(snapshot, copy, true).await;
+        let checked = match self.cancel.run_until_cancelled(self.select()).await {
+            Some(Ok(Some(snapshots))) => {
+                let finished = self.check_location(snapshots, copy, true).await;
+                // This finding concerns the machine, whichever location has shown it.
+                if finished.run.failed == Some(Cause::ORIGINAL_DIFFERS) {
+                    self.record_run(&finished, false).await;
+                }
                 if is_complete(&finished) { Ok(finished) } else { Err(finished.details) }
             }
             Some(Ok(None)) => Err("it has no snapshot of this machine yet".into()),
@@ -142,20 +154,20 @@ impl Checker<'_> {
         checked.inspect_err(|why| tracing::info!("the copy {name:?} is not checked: {}", why.trim_end())).ok()
     }
 
-    /// Checks a snapshot in the location that the client reads, and updates the `checks` file.
-    async fn check_location(&mut self, snapshot: SnapshotRecord, location: &Location, is_copy: bool) -> Finished {
+    /// Checks snapshots in the location that the client reads, and updates the `checks` file.
+    async fn check_location(&mut self, snapshots: CheckedSnapshots, location: &Location, is_copy: bool) -> Finished {
         let mut finished = Finished::at(self.client.env.clock.now());
         let mut scope = empty_scope(location, is_copy);
-        if let Err(error) = Box::pin(self.read(snapshot, location, &mut scope, &mut finished)).await {
+        if let Err(error) = Box::pin(self.read(snapshots, location, &mut scope, &mut finished)).await {
             finished.fail(cause(&error), &error.full_message());
         }
 
-        if finished.run.failed.is_none() {
+        if has_passed(&finished) {
             self.log.record_pass(location.slot, PassedCheck { at: finished.run.at, scope: Some(scope) });
         } else if is_copy && is_complete(&finished) {
             self.log.record_damage(location);
         }
-        if is_complete(&finished) && matches!(self.check, Check::Scheduled(_)) {
+        if is_complete(&finished) && matches!(self.check, Check::Scheduled { .. }) {
             self.log.end_turn(location.slot);
         }
         check_log::save(&self.client.env, self.log.clone()).await;
@@ -164,16 +176,16 @@ impl Checker<'_> {
 
     async fn read(
         &mut self,
-        snapshot: SnapshotRecord,
+        snapshots: CheckedSnapshots,
         location: &Location,
         scope: &mut CheckScope,
         finished: &mut Finished,
     ) -> Result<(), RepoError> {
         let from = self.log.position(location.slot, &self.client.enrollment.client);
-        let read = ReadData::Slice { from, percent: self.check.percent() };
-        let snapshots = std::slice::from_ref(&snapshot);
-        let cancel = self.cancel.clone();
-        let report = self.client.verify(snapshots, read, JobLimits::default(), Arc::default(), cancel).await?;
+        let has_floor = matches!(self.check, Check::Scheduled { has_floor: true, .. });
+        let bytes_min = if has_floor { self.log.floor_bytes(finished.run.at) } else { 0 };
+        let read = ReadData::Slice { from, percent: self.check.percent(), bytes_min };
+        let report = self.verify(snapshots.verified, read).await?;
         if let Some(position) = report.next_slice {
             self.log.continue_at(location.slot, position);
         }
@@ -185,25 +197,47 @@ impl Checker<'_> {
             finished.fail(Cause::DAMAGED, &format!("{}: {} {}", damage.object, damage.reason, damage.files.join(" ")));
         }
 
-        if let Some(size) = self.check.sample_size().filter(|_| report.is_sound()) {
-            scope.files_restored = self.client.restore_sample(&snapshot, size, finished, self.cancel).await?;
+        if report.is_sound() {
+            let size = self.check.sample_size();
+            scope.files_restored = self.client.restore_sample(&snapshots.sampled, size, finished, self.cancel).await?;
         }
         if self.check == Check::Restore {
             finished.run.files = scope.files_restored;
             if scope.files_restored == 0 && finished.run.failed.is_none() {
-                let why = "the snapshot has no file suitable for a test restore: all are empty, too large or archived";
+                let why = "no file is suitable for a test restore: all are empty, too large or archived";
                 finished.fail(Cause::OTHER, why);
             }
         }
         Ok(())
     }
 
-    /// Records a result about the primary in the run log.
-    async fn record_run(&self, finished: &Finished) {
+    /// Verifies snapshots. One that was forgotten meanwhile may have been pruned, which is no damage, so the others are
+    /// then verified again.
+    async fn verify(&mut self, mut snapshots: Vec<SnapshotRecord>, read: ReadData) -> Result<VerifyReport, RepoError> {
+        loop {
+            let cancel = self.cancel.clone();
+            let report = self.client.verify(&snapshots, read, JobLimits::default(), Arc::default(), cancel).await?;
+            if report.is_sound() {
+                return Ok(report);
+            }
+
+            let Some(Ok(listed)) = self.cancel.run_until_cancelled(self.client.snapshots()).await else {
+                return Ok(report);
+            };
+            let listed: BTreeSet<_> = listed.iter().map(|snapshot| snapshot.id).collect();
+            let count = snapshots.len();
+            snapshots.retain(|snapshot| listed.contains(&snapshot.id));
+            if snapshots.len() == count || snapshots.is_empty() {
+                return Ok(report);
+            }
+        }
+    }
+
+    /// Records a result in the run log. One that found damage in the primary stays, unless `replaces_damage` is set.
+    async fn record_run(&self, finished: &Finished, replaces_damage: bool) {
         if matches!(finished.run.failed, Some(Cause::INTERRUPTED | Cause::NO_SNAPSHOT)) {
             return;
         }
-        let replaces_damage = is_complete(finished) && self.check.replaces_damage();
         let record = |log: &mut RunLog| {
             let is_damaged = log.check.as_ref().is_some_and(|last| last.run.failed == Some(Cause::DAMAGED));
             if replaces_damage || !is_damaged {

@@ -39,6 +39,16 @@ pub fn words(cause: Cause) -> (&'static str, Adviser) {
             )
         }),
         Cause::DAMAGED => ("stored data is damaged or missing", repair),
+        Cause::ORIGINAL_DIFFERS => ("an unmodified file on the machine differs from its intact backup", |client| {
+            format!(
+                "The machine's disk may be failing, and the backup may be the only good version. {diagnose} names the \
+                 file. On the machine, run {restore} with its path, compare the two versions, and keep the good one. \
+                 Then run {check}.",
+                diagnose = Cure::Diagnose(client),
+                restore = Cure::Restore("latest:PATH"),
+                check = Cure::Check(client)
+            )
+        }),
         Cause::SOURCE_MISSING => ("a source path in the policy does not exist", |client| {
             format!("Mount the path, or change `sources`. {} lists the sources.", Cure::ExplainPolicy(client))
         }),

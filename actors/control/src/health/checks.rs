@@ -1,6 +1,6 @@
 //! The health issues about a machine's checks: one has failed, or none has passed for too long.
 
-use protocol::replicated::{HealthIssue, IssueKind, Severity};
+use protocol::replicated::{Cause, HealthIssue, IssueKind, Severity};
 
 use super::{Case, table::new_issue};
 use crate::{Ledger, advice::Cure, units::duration_text};
@@ -14,7 +14,16 @@ impl Case<'_> {
     fn check_failed(&self) -> Option<HealthIssue> {
         let report = self.report?;
         let (text, advice) = if let Some(cause) = report.check.and_then(|run| run.failed) {
-            let (why, advice) = self.explain(cause);
+            let (why, mut advice) = self.explain(cause);
+            if cause == Cause::DAMAGED {
+                advice = format!(
+                    "{advice} If the check still fails, only older snapshots may have that data: {verify_data} on the \
+                     machine lists the files. Restore what you need from those snapshots, and then give them up with \
+                     {forget}.",
+                    verify_data = Cure::VerifyData,
+                    forget = Cure::Forget(&self.word())
+                );
+            }
             (format!("The last check failed: {why}."), advice)
         } else {
             let copy = report.damaged_copy()?;

@@ -237,10 +237,10 @@ fields! {
     Machine after_upload: Vec<String> = list(parse::action, []) since "0.3.0";
     /// The timeout for each hook.
     Machine action_timeout: Duration = one(parse::positive_span, ["10m"]) from duration;
-    /// When to check the newest snapshot. It takes the same values as schedule. The first check follows the first backup.
+    /// When to check the snapshots. It takes the same values as schedule. The first check follows the first backup.
     Machine verify: Schedule = one(Schedule::parse, ["every 30d"]) from schedule;
-    /// The percentage of the snapshot's data that a scheduled check reads, from 0% to 100%. Each check continues where
-    /// the last one ended.
+    /// The percentage of the machine's data that a scheduled check reads, from 0% to 100%. Each check continues where
+    /// the last one ended. Unless a policy sets it, the checks read at least about 4 GB in 30 days.
     Machine verify_read: u8 = one(parse::percent, ["1%"]) from percent;
     /// The age of the newest snapshot at which a client is reported as late: a duration such as 36h, never, or auto.
     /// With auto, it is the schedule's longest gap plus a margin of half that gap, or of 2h if that is more.

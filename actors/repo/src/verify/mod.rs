@@ -26,6 +26,7 @@ use protocol::{
     format::{
         content::{Content, Piece},
         list::Cursor,
+        tree::{Entry, What},
     },
     ids::{ChunkId, SnapshotId},
     names::ObjectName,
@@ -127,6 +128,7 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
         damages: Damages::default(),
         found,
         checked: Checked::default(),
+        walked: Checked::default(),
         bad: BTreeMap::new(),
         unread: BTreeMap::new(),
         odd: BTreeSet::new(),
@@ -134,8 +136,11 @@ async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Resul
         met: BTreeSet::new(),
     };
     verifier.all(&job.snapshots).await?;
-    if let Some(pack) = verifier.chooser.choose_spare() {
+    let more = verifier.chooser.choose_more(verifier.report.bytes);
+    if !more.is_empty() {
         verifier.again(&job.snapshots).await?;
+    }
+    for pack in more {
         verifier.report.reads(verifier.context.keys.pack(pack));
     }
     // Skip suspect segments: their loss is known, and any affected file is already in the report.
@@ -162,6 +167,8 @@ struct Verifier {
     /// Damaged objects, for the caller.
     found: Arc<DamagedObjects>,
     checked: Checked,
+    /// The top nodes of the directories that a scheduled check has entered.
+    walked: Checked,
     /// Damaged chunks, and what is to blame.
     bad: BTreeMap<ChunkId, Thing>,
     /// Packs that could not be read at all, and why.
@@ -185,13 +192,14 @@ impl Verifier {
         Ok(())
     }
 
-    /// Goes through everything once more, for the data of a pack that was chosen late.
+    /// Goes through everything once more, for the data of the packs that were chosen late.
     async fn again(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
         let first = std::mem::take(&mut self.report);
         self.checked.clear();
+        self.walked.clear();
         self.all(snapshots).await?;
         let VerifyReport { bytes_read, packs, .. } = self.report;
-        self.report = VerifyReport { bytes_read, packs: first.packs + packs, ..first };
+        self.report = VerifyReport { bytes_read: first.bytes_read + bytes_read, packs: first.packs + packs, ..first };
         Ok(())
     }
 
@@ -240,7 +248,10 @@ impl Verifier {
         let mut wave = Wave::default();
         while let Some(event) = walk.next(&self.trees).await? {
             match event {
-                Event::Enter(path, _) => {
+                Event::Enter(path, entry) => {
+                    if !self.should_enter(&entry) {
+                        walk.skip();
+                    }
                     self.report.entries += 1;
                     self.progress.directories.add(1);
                     self.take_trees(&mut wave, &path);
@@ -265,6 +276,16 @@ impl Verifier {
         }
         self.take_trees(&mut wave, Path::new("/"));
         self.check(wave).await
+    }
+
+    /// A scheduled check walks a directory that snapshots share only once, so that a long history costs only its changes.
+    fn should_enter(&mut self, entry: &Entry) -> bool {
+        let (ReadData::Slice { .. }, What::Directory { content }) = (self.read_data, &entry.what) else { return true };
+        let mut has_new_node = false;
+        for branch in content {
+            has_new_node |= self.walked.insert(&branch.node.id);
+        }
+        has_new_node
     }
 
     /// Checks a wave when it is full.

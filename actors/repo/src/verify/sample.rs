@@ -1,6 +1,6 @@
 //! Selects the packs whose data a verification reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use env::Rng;
 use protocol::names::ObjectName;
@@ -23,6 +23,8 @@ pub enum ReadData {
         from: u32,
         /// The width of the range, as a percentage of all positions.
         percent: u8,
+        /// The range is widened until it has about this much file data, unless it is empty.
+        bytes_min: u64,
     },
     /// All.
     All,
@@ -65,7 +67,7 @@ impl Chooser {
         let chosen = match self.read {
             ReadData::Nothing => false,
             ReadData::All => true,
-            ReadData::Slice { from, percent } => u64::from(distance(from, pack)) < slice_width(percent),
+            ReadData::Slice { from, percent, .. } => u64::from(distance(from, pack)) < slice_width(percent),
             ReadData::Sample(share) => {
                 self.due -= share;
                 let chosen = self.due < 0.0;
@@ -89,8 +91,36 @@ impl Chooser {
         self.chosen.get(pack).copied().unwrap_or(false)
     }
 
-    /// Chooses one pack if the sample is empty. The caller must then walk the snapshots again.
-    pub fn choose_spare(&mut self) -> Option<ObjectName> {
+    /// Chooses further packs after a walk that has found `bytes_total` of file data, if the sample is too small. If there
+    /// are any, they replace the sample, and the caller must walk the snapshots again.
+    pub fn choose_more(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
+        let more = self.widen(bytes_total);
+        if more.is_empty() {
+            return self.choose_spare().into_iter().collect();
+        }
+        for (pack, is_chosen) in &mut self.chosen {
+            *is_chosen = more.contains(pack);
+        }
+        more
+    }
+
+    /// Widens a slice to its `bytes_min`, and returns the packs that this adds. A slice with damage stays as it is,
+    /// because the next one starts within it.
+    fn widen(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
+        let ReadData::Slice { from, percent: percent @ 1.., bytes_min } = self.read else { return BTreeSet::new() };
+        if self.first_damaged.is_some() {
+            return BTreeSet::new();
+        }
+        let percent_min = bytes_min.saturating_mul(100).div_ceil(bytes_total.max(1)).min(100) as u8;
+        let percent = percent.max(percent_min);
+        self.read = ReadData::Slice { from, percent, bytes_min };
+
+        let passed = self.chosen.iter().filter(|(_, is_chosen)| !**is_chosen).map(|(pack, _)| *pack);
+        passed.filter(|pack| u64::from(distance(from, pack)) < slice_width(percent)).collect()
+    }
+
+    /// Chooses one pack if the sample is empty.
+    fn choose_spare(&mut self) -> Option<ObjectName> {
         let is_partial = matches!(self.read, ReadData::Sample(_) | ReadData::Slice { percent: 1.., .. });
         let is_empty = is_partial && !self.chosen.values().any(|chosen| *chosen);
         let spare = self.spare.filter(|_| is_empty)?;
@@ -109,7 +139,7 @@ impl Chooser {
 
     /// The position at which the next slice starts: that of the first damaged pack, or else after all that were read.
     pub fn next_slice(&self) -> Option<u32> {
-        let ReadData::Slice { from, percent: percent @ 1.. } = self.read else { return None };
+        let ReadData::Slice { from, percent: percent @ 1.., .. } = self.read else { return None };
         let after_spare = self.spare.map_or(0, |spare| u64::from(distance(from, &spare)) + 1);
         let advance = self.first_damaged.map_or(slice_width(percent).max(after_spare), u64::from);
         // The cast wraps, as positions do.
@@ -162,10 +192,10 @@ mod tests {
     /// The packs that a slice reads, and the start of the next slice.
     fn slice(packs: &[ObjectName], from: u32, percent: u8) -> (Vec<ObjectName>, u32) {
         let rng = CountingRng(AtomicU64::new(0));
-        let mut chooser = Chooser::new(ReadData::Slice { from, percent }, &rng);
+        let mut chooser = Chooser::new(ReadData::Slice { from, percent, bytes_min: 0 }, &rng);
         let mut read = packs.to_vec();
         read.retain(|pack| chooser.choose(pack, &rng) == Choice::Chosen);
-        read.extend(chooser.choose_spare());
+        read.extend(chooser.choose_more(1));
         (read, chooser.next_slice().unwrap())
     }
 

@@ -160,7 +160,7 @@ async fn check_touches_only_its_share_and_skips_archived_packs() {
     aged.take_traffic();
 
     for percent in [0, 1, 25] {
-        let report = aged.verify(ReadData::Slice { from: 0, percent }).await;
+        let report = aged.verify(ReadData::Slice { from: 0, percent, bytes_min: 0 }).await;
         let paths = aged.take_traffic().reads.into_iter().map(|(path, _)| path);
         let touched: BTreeSet<String> = paths.filter(|path| data_packs.contains(path)).collect();
         assert_eq!(touched.is_empty(), percent == 0);
@@ -169,7 +169,7 @@ async fn check_touches_only_its_share_and_skips_archived_packs() {
     }
 
     *aged.recorder.archived.lock().unwrap() = data_packs[1..].to_vec();
-    let report = aged.verify(ReadData::Slice { from: 0, percent: 100 }).await;
+    let report = aged.verify(ReadData::Slice { from: 0, percent: 100, bytes_min: 0 }).await;
     assert_eq!(report.damages, []);
     assert_eq!(report.bytes_read, report.bytes / BACKUPS as u64);
     assert!(aged.world.restore(Some(HOME), "/out").await.unwrap().has_archived);
@@ -179,5 +179,5 @@ async fn check_touches_only_its_share_and_skips_archived_packs() {
     aged.recorder.archived.lock().unwrap().clear();
     aged.world.objects.remove(&data_packs[0]);
     assert!(!aged.verify(ReadData::Nothing).await.is_sound());
-    assert!(!aged.verify(ReadData::Slice { from: 0, percent: 0 }).await.is_sound());
+    assert!(!aged.verify(ReadData::Slice { from: 0, percent: 0, bytes_min: 0 }).await.is_sound());
 }

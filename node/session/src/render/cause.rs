@@ -48,6 +48,7 @@ impl Serialize for CauseText {
             | Cause::NOT_RESTORED
             | Cause::NOT_SELF_TESTED
             | Cause::STORAGE_FULL
+            | Cause::ORIGINAL_DIFFERS
             | Cause::FS_SNAPSHOT => control::health::words(self.0).0,
             _ => "something went wrong on the machine",
         })

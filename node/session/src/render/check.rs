@@ -49,7 +49,10 @@ pub fn share_text(check: &PassedCheck) -> Option<String> {
     if scope.bytes_read == 0 && scope.files_restored > 0 {
         return Some(format!("{} restored", human::counted(scope.files_restored, "file")));
     }
-    Some(format!("{} read", scope.share()))
+    if scope.bytes_total == 0 {
+        return Some("no data to read".into());
+    }
+    Some(format!("{} read", human::share(scope.share())))
 }
 
 /// The time of a check, and what it read.
@@ -70,7 +73,7 @@ pub fn scope_text(check: &PassedCheck) -> String {
         return format!("verified the structure in {location}, and restored {restored}");
     }
     let amount = format!("{} of {}", human::bytes(*bytes_read), human::bytes(*bytes_total));
-    format!("read {} of the data ({amount}) from {location}, and restored {restored}", scope.share())
+    format!("read {} of the data ({amount}) from {location}, and restored {restored}", human::share(scope.share()))
 }
 
 #[cfg(test)]
@@ -85,13 +88,21 @@ mod tests {
     #[test]
     fn text_states_what_was_read_and_nothing_more() {
         let text = scope_text(&check(200, 1));
-        assert_eq!(text, "read 66.66% of the data (200 B of 300 B) from the copy usb, and restored 1 file");
+        assert_eq!(text, "read 67% of the data (200 B of 300 B) from the copy usb, and restored 1 file");
         assert_eq!(scope_text(&check(0, 0)), "verified the structure in the copy usb, and restored no file");
 
         let now = UnixMillis(600_000);
-        assert_eq!(cell(Some(&check(3, 0)), now), "10 min ago, 1% read");
-        assert_eq!(cell(Some(&PassedCheck { at: UnixMillis(0), scope: None }), now), "10 min ago");
-        assert_eq!(cell(Some(&check(0, 8)), now), "10 min ago, 8 files restored");
+        assert_eq!(cell(Some(&check(3, 0)), now), "10 minutes ago, 1% read");
+        assert_eq!(cell(Some(&PassedCheck { at: UnixMillis(0), scope: None }), now), "10 minutes ago");
+        assert_eq!(cell(Some(&check(0, 8)), now), "10 minutes ago, 8 files restored");
         assert_eq!(cell(None, now), "never");
+    }
+
+    #[test]
+    fn check_without_data_claims_no_share() {
+        let scope = CheckScope { location: "main".into(), ..CheckScope::default() };
+        let check = PassedCheck { at: UnixMillis(0), scope: Some(scope) };
+        assert_eq!(share_text(&check).as_deref(), Some("no data to read"));
+        assert_eq!(scope_text(&check), "verified the structure in the storage main, and restored no file");
     }
 }

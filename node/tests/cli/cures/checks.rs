@@ -1,6 +1,6 @@
 //! The cure for a failed check, and what commands and metrics say about a passed one.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use super::{
     advice::{Advice, Issue},
@@ -8,9 +8,10 @@ use super::{
 };
 use crate::{
     agent::eventually,
+    fleet::{Fleet, put, run},
     metrics::{scrape, serve_metrics},
     shared::{number, objects, plant},
-    trees::put_noise,
+    trees::{noise, put_noise},
 };
 
 #[test]
@@ -77,4 +78,78 @@ fn successive_checks_cover_all_packs_across_restarts_of_the_agent() {
     let all_packs = (1 << PACKS) - 1;
     assert!(!checks.contains(&all_packs), "a check has read more than its share: {checks:?}");
     assert_eq!(checks.iter().fold(0, |read, packs| read | packs), all_packs, "{checks:?}");
+}
+
+#[test]
+fn check_covers_every_series_and_older_snapshots() {
+    const UNIT: usize = 100_000;
+    let fleet = cluster();
+    enroll(&fleet, "laptop", &["schedule=manual", "verify=every 1s", "on_battery=run"]);
+    for (version, source) in [(0, "one"), (1, "one"), (2, "other")] {
+        put_noise(&fleet.path(&format!("{source}/file")), [version], UNIT);
+        fleet.client("laptop", &["snapshot", "create", &fleet.file(source)]).well();
+    }
+    // The newest snapshot has no data.
+    put(&fleet.path("empty/file"), "");
+    fleet.client("laptop", &["snapshot", "create", &fleet.file("empty")]).well();
+
+    let _agent = fleet.start_agent("laptop");
+    let shown = fleet.shown_once("laptop", |shown| shown["passed_checks"][0].is_object());
+    let check = &shown["passed_checks"][0];
+    assert!(number(check, "bytes_read") >= UNIT as u64, "{check}");
+    assert_eq!((number(check, "bytes_total") / UNIT as u64, number(check, "files_restored")), (3, 2), "{check}");
+}
+
+/// A file system in the file `disk.img`, which is mounted on the machine's source.
+struct Disk<'a>(&'a Fleet);
+
+impl Disk<'_> {
+    fn sh(&self, script: &str) -> bool {
+        let script = format!("PATH=$PATH:/usr/sbin:/sbin; {script}");
+        run(Command::new("sh").args(["-ec", &script]).current_dir(self.0.dir.path())).code == 0
+    }
+}
+
+impl Drop for Disk<'_> {
+    fn drop(&mut self) {
+        self.sh("umount --lazy laptop-files");
+    }
+}
+
+#[test]
+#[ignore = "needs root and mkfs.ext4"]
+fn check_blames_the_machine_for_a_rotten_original() {
+    let fleet = cluster();
+    enroll(&fleet, "laptop", &["schedule=manual", "verify=manual"]);
+    let disk = Disk(&fleet);
+    assert!(disk.sh("truncate -s 32M disk.img; mkfs.ext4 -q -b 4096 disk.img; mount -o loop disk.img laptop-files"));
+    let photo = fleet.path("laptop-files/photo");
+    let good = noise([1], 100_000);
+    // A file with a low inode number may be taken for a mapped one, and is then not compared.
+    assert!(disk.sh("cd laptop-files; touch $(seq 5000) photo; rm $(seq 5000)"));
+    fs::write(&photo, &good).unwrap();
+    // The same goes for a file that has just changed, which the next backup reads again.
+    eventually(|| fleet.client("laptop", &["backup"]).well(), |made| number(made, "files_unchanged") == 1);
+
+    assert!(disk.sh("umount laptop-files"));
+    let mut image = fs::read(fleet.path("disk.img")).unwrap();
+    let block = image.chunks_mut(4096).find(|block| **block == good[8192..][..4096]).unwrap();
+    block[0] ^= 1;
+    fs::write(fleet.path("disk.img"), image).unwrap();
+    assert!(disk.sh("mount -o loop disk.img laptop-files"));
+
+    let _agent = fleet.start_agent("laptop");
+    fleet.operator(&["order", "test-restore", "client:laptop", "--wait", "2m"]);
+    let failed = Issue::of_machine(&fleet, "laptop", "check_failed");
+    let advice = failed.advice("differs from its intact backup");
+    let again = fleet.operator(&["order", "verify", "client:laptop", "--read", "0%", "--wait", "2m"]);
+    assert!(again.code == 1 && again.stdout.contains("differs"), "a check without a sample has passed: {again:?}");
+    advice.command("order diagnose").run().says("laptop-files/photo");
+    let address = format!("latest:{}", photo.display());
+    let restore = advice.command("restore").on("laptop").filling("latest:PATH", &address);
+    restore.filling("restored", &fleet.file("restored")).run();
+    fs::copy(fleet.path("restored/photo"), &photo).unwrap();
+    assert!(fs::read(&photo).unwrap() == good);
+    advice.command("order verify").run();
+    failed.assert_clears();
 }

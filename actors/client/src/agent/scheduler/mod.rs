@@ -15,7 +15,7 @@ use std::{
 };
 
 use actors_net::{Link, Pace};
-use control::{health, policy::Values, run_outcome::RunOutcome};
+use control::{checks::has_default_share, health, policy::Values, run_outcome::RunOutcome};
 use env::Env;
 use protocol::{
     ids::PublicKey,
@@ -255,14 +255,15 @@ impl Scheduler {
                 if !self.is_connected() || self.blocked_by(followed).await.is_some() {
                     return POLL_INTERVAL;
                 }
-                let Some((checked, _)) = self.perform(Work::Check(Check::Scheduled(values.verify_read)), true).await
-                else {
+                let has_floor = has_default_share(&followed.layers.resolve());
+                let check = Check::Scheduled { percent: values.verify_read, has_floor };
+                let Some((checked, _)) = self.perform(Work::Check(check), true).await else {
                     return RETRY_DELAY;
                 };
                 match checked.run.failed {
                     Some(Cause::INTERRUPTED) => return RETRY_DELAY,
                     Some(Cause::NO_SNAPSHOT) => {}
-                    None | Some(Cause::DAMAGED) => retry = None,
+                    None | Some(Cause::DAMAGED | Cause::ORIGINAL_DIFFERS) => retry = None,
                     // Only the sample has failed, as on a full disk. Each retry would download another share.
                     Some(Cause::OTHER) if checked.run.files > 0 => retry = None,
                     Some(_) => retry = Some(values.retry),
