@@ -2,9 +2,14 @@
 //!
 //! The data directory holds the client's keys, which a share of the snapshot would expose. A storage that is backed up
 //! into itself doubles with every backup. Both are recognised by identity instead of by path, so that symbolic links,
-//! bind mounts and hard links make no difference.
+//! bind mounts and hard links make no difference. The directories of other roles and clients are recognised by their
+//! contents; see `data_dirs`.
 
-use std::io;
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Mutex, PoisonError},
+};
 
 use env::{
     Files,
@@ -15,12 +20,15 @@ use protocol::{
     ids::RepositoryId,
     limits,
     names::MARKER,
-    path::{Path, PathBuf},
+    path::{OsStr, Path, PathBuf},
     record::Storage,
 };
 
 use super::rule_files::head;
-use crate::paths;
+use crate::{
+    data_dirs::{DataDir, Role, TEMPORARY},
+    paths,
+};
 
 /// The directories of the built-in storage that hold objects: complete ones, those being uploaded, and deleted ones.
 const BUCKETS: &str = "buckets";
@@ -44,7 +52,12 @@ impl ProtectedDirs {
 
     /// Looks up the identities. Blocks.
     pub(super) fn identify(&self, files: &dyn Files) -> io::Result<Identities> {
-        let mut identities = Identities { data_dir: None, data_files: Vec::new(), repository: self.repository.clone() };
+        let mut identities = Identities {
+            data_dir: None,
+            data_files: Vec::new(),
+            repository: self.repository.clone(),
+            examined: Mutex::default(),
+        };
         let Some(path) = &self.data_dir else { return Ok(identities) };
         let directory = files.directory(path)?;
         identities.data_dir = Some(directory.metadata()?);
@@ -60,16 +73,21 @@ impl ProtectedDirs {
 pub enum Protection {
     DataDirectory,
     Storage,
+    /// It is a key or the state of a role that was recognised by its contents.
+    Role(&'static Role),
 }
 
 impl Protection {
     /// A clause for a message that names the path.
-    pub fn reason(self) -> &'static str {
+    pub fn reason(self) -> String {
         match self {
             Self::DataDirectory => {
-                "it belongs to this client's data directory, which is never backed up; save the keys with `nuthatch key export`"
+                "it belongs to this client's data directory, which is never backed up; save the keys \
+                                    with `nuthatch key export`"
+                    .into()
             }
-            Self::Storage => "it belongs to the storage that this backup writes to",
+            Self::Storage => "it belongs to the storage that this backup writes to".into(),
+            Self::Role(role) => format!("it belongs to {}, whose keys are never backed up", role.title),
         }
     }
 }
@@ -80,6 +98,8 @@ pub struct Identities {
     /// The files directly in the data directory, the key file among them.
     data_files: Vec<Metadata>,
     repository: Option<(RepositoryId, PathBuf)>,
+    /// The directories at and above sources. A long list of files has few of them.
+    examined: Mutex<BTreeMap<PathBuf, Option<DataDir>>>,
 }
 
 impl Identities {
@@ -106,10 +126,28 @@ impl Identities {
 
     /// Checks a source and all directories above it.
     pub fn of_source(&self, files: &dyn Files, source: &Path) -> Option<Protection> {
-        paths::resolve_parents(files, source).ancestors().find_map(|path| {
+        let real = paths::resolve_parents(files, source);
+        let mut below = None;
+        real.ancestors().find_map(|path| {
+            let inner = std::mem::replace(&mut below, path.file_name());
             let (parent, name) = files.open_parent(path).ok()?;
-            self.of_entry(&*parent, path, &parent.stat(name).ok()?)
+            let entry = parent.stat(name).ok()?;
+            self.of_entry(&*parent, path, &entry).or_else(|| {
+                let found = (entry.kind == Kind::Directory).then(|| self.data_dir_at(files, path))??;
+                let is_withheld = |inner: &OsStr| found.withholds(inner) && TEMPORARY.iter().all(|name| inner != *name);
+                inner.map_or(found.is_whole, is_withheld).then_some(Protection::Role(found.role))
+            })
         })
+    }
+
+    fn data_dir_at(&self, files: &dyn Files, path: &Path) -> Option<DataDir> {
+        let examined = || self.examined.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(found) = examined().get(path) {
+            return *found;
+        }
+        let found = files.directory(path).ok().and_then(|directory| DataDir::recognize(&*directory, None));
+        examined().insert(path.into(), found);
+        found
     }
 
     /// Whether a directory holds this backup's repository in a `buckets` that only `owner` can write to. Without the

@@ -20,7 +20,7 @@ use super::{
     sources::prepare,
     tool_data,
 };
-use crate::progress::Progress;
+use crate::{data_dirs::DataDir, progress::Progress};
 
 /// The number of entries examined in one step.
 const STEP_NAMES: usize = 1000;
@@ -133,6 +133,9 @@ impl Count {
         let mut names = directory.names().ok()?;
         names.sort();
         if rules().any(|rules| rule_files::marker(rules, (&*directory, &metadata, &names), &|_, _| ()).is_some()) {
+            return None;
+        }
+        if DataDir::recognize(&*directory, Some(&names)).is_some_and(|found| found.is_whole) {
             return None;
         }
         let ignores_case = self.matcher.rules().ignores_case;

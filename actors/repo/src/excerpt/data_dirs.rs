@@ -1,15 +1,15 @@
-//! Refuses to share a client's data directory, which snapshots of release 0.1.0 may contain with its keys.
+//! Refuses to share a data directory, which snapshots of earlier releases may contain with its keys.
 //!
 //! A data directory is recognized by the files in it as well as by its path, because the snapshot may come from a
 //! machine that kept it elsewhere, or contain that of another user.
 
-use env::client_files::{COMPANIONS, KEYS};
 use protocol::{
     format::tree::{Entry, What},
     path::Path,
 };
 
 use crate::{
+    data_dirs::{COMPANIONS_MIN, ROLES, Role, is_of_expected_type},
     error::RepoError,
     paths,
     view::{
@@ -19,23 +19,23 @@ use crate::{
     },
 };
 
-/// The number of companion files that identifies a data directory. One alone may be a coincidence.
-const COMPANIONS_MIN: usize = 2;
-
 /// Fails if `shared` is a data directory of the snapshot, contains one or lies inside one.
 pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) -> Result<(), RepoError> {
-    let refusal = |directory: &Path| {
+    let refusal = |directory: &Path, role: &Role| {
         RepoError::invalid(format!(
-            "cannot share {} of snapshot {}: that would expose {}, a client's data directory with its keys. Share \
+            "cannot share {} of snapshot {}: that would expose {}, {} with its keys. Share \
              another path, or a snapshot without that directory",
             shared.display(),
             snapshot.id.short(),
-            directory.display()
+            directory.display(),
+            role.title
         ))
     };
-    for parent in shared.ancestors().skip(1) {
-        if is_data_dir(view, snapshot, parent, own).await? {
-            return Err(refusal(parent));
+    for (inner, parent) in shared.ancestors().zip(shared.ancestors().skip(1)) {
+        if let Some(role) = role_of(view, snapshot, parent, own).await?
+            && (role.is_whole || role.keys.iter().any(|key| inner.ends_with(key)))
+        {
+            return Err(refusal(parent, role));
         }
     }
     let content = match view.entry(snapshot, shared).await? {
@@ -46,10 +46,10 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) 
     let mut walk = Walk::new(shared.into(), content);
     while let Some(event) = walk.next(&view.trees).await? {
         match event {
-            Event::Other(mut path, entry) if entry.name.0 == KEYS.as_bytes() => {
+            Event::Other(mut path, entry) if ROLES.iter().any(|role| entry.name.0 == role.anchor.as_bytes()) => {
                 path.pop();
-                if is_data_dir(view, snapshot, &path, own).await? {
-                    return Err(refusal(&path));
+                if let Some(role) = role_of(view, snapshot, &path, own).await? {
+                    return Err(refusal(&path, role));
                 }
             }
             Event::Damaged(path, error) => {
@@ -62,18 +62,31 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) 
     Ok(())
 }
 
-async fn is_data_dir(view: &View, snapshot: &Snapshot, directory: &Path, own: &Path) -> Result<bool, RepoError> {
-    if !has_file(view, snapshot, &directory.join(KEYS)).await? {
-        return Ok(false);
+/// The role whose keys a directory of the snapshot has. A false match only refuses a share, so names are enough.
+async fn role_of(
+    view: &View,
+    snapshot: &Snapshot,
+    directory: &Path,
+    own: &Path,
+) -> Result<Option<&'static Role>, RepoError> {
+    for role in ROLES {
+        if count(view, snapshot, directory, &[role.anchor]).await? > 0
+            && count(view, snapshot, directory, role.keys).await? > 0
+            && (directory == own || count(view, snapshot, directory, role.companions).await? >= COMPANIONS_MIN)
+        {
+            return Ok(Some(role));
+        }
     }
-    let mut companions = 0;
-    for name in COMPANIONS {
-        companions += usize::from(has_file(view, snapshot, &directory.join(name)).await?);
-    }
-    Ok(directory == own || companions >= COMPANIONS_MIN)
+    Ok(None)
 }
 
-async fn has_file(view: &View, snapshot: &Snapshot, path: &Path) -> Result<bool, RepoError> {
-    let found = view.trees.find(snapshot.manifest.directory(), &paths::components(path)?).await?;
-    Ok(found.is_some_and(|entry| matches!(entry.what, What::File { .. })))
+/// The number of `names` that a directory has.
+async fn count(view: &View, snapshot: &Snapshot, directory: &Path, names: &[&str]) -> Result<usize, RepoError> {
+    let mut count = 0;
+    for name in names {
+        let found = view.trees.find(snapshot.manifest.directory(), &paths::components(&directory.join(name))?).await?;
+        count +=
+            usize::from(found.is_some_and(|entry| is_of_expected_type(name, matches!(entry.what, What::File { .. }))));
+    }
+    Ok(count)
 }

@@ -2,12 +2,24 @@
 //!
 //! Old snapshots may contain the client's data directory, and restoring it would replace live keys with revoked ones.
 //! Directories are recognized by device and inode, so symbolic links and bind mounts that lead to them are covered.
+//! Those of other roles and clients are recognized by their contents.
 
-use env::{Files, files::Metadata};
+use std::sync::Arc;
+
+use env::{
+    Files,
+    files::{Directory, Kind, Metadata},
+};
 use protocol::path::{Path, PathBuf};
 
-use super::destination::Identity;
-use crate::error::RepoError;
+use super::{
+    destination::{Destination, Identity},
+    is_begun,
+};
+use crate::{
+    data_dirs::{DataDir, TEMPORARY},
+    error::RepoError,
+};
 
 /// More directories than any path that the kernel accepts can lead through.
 const DEPTH_MAX: usize = 2048;
@@ -22,7 +34,7 @@ impl DataDirGuard {
         let mut all = Vec::new();
         for path in paths {
             // If the path is a symbolic link, replacing the link would lose the directory as well.
-            let found = [directory_at(files, path), files.stat(path).ok()];
+            let found = [Opened::at(files, path).map(|opened| opened.found), files.stat(path).ok()];
             all.extend(found.iter().flatten().map(|found| (Identity::of(found), path.clone())));
         }
         Self(all)
@@ -33,30 +45,38 @@ impl DataDirGuard {
         self.0.iter().find(|(identity, _)| *identity == Identity::of(found)).map(|(_, path)| &**path)
     }
 
+    /// Whether the entry `found` at a destination is a data directory, or a key in one. Blocks.
+    pub(super) fn protects(&self, destination: &Destination, found: &Metadata) -> bool {
+        let Ok(name) = destination.name() else { return false };
+        let parent = &*destination.directory;
+        let is_data_dir = || parent.directory(name).is_ok_and(|directory| is_whole_data_dir(&*directory, found));
+        let is_key =
+            || DataDir::has_key(parent, name.as_os()) && !parent.metadata().is_ok_and(|above| is_begun(&above));
+        self.find(found).is_some() || found.kind == Kind::Directory && is_data_dir() || is_key()
+    }
+
     /// Refuses a target that is a protected directory or lies inside one. Blocks.
     pub fn check_target(&self, files: &dyn Files, target: &Path) -> Result<(), RepoError> {
-        if self.0.is_empty() {
-            return Ok(());
-        }
-
         // The target may not exist yet, and its real parents differ from those in its path if that has symbolic links.
-        let existing = target.ancestors().find(|path| directory_at(files, path).is_some());
-        let mut path = existing.unwrap_or(target).to_path_buf();
+        let mut parents: Vec<_> = target.ancestors().filter_map(|path| Opened::at(files, path)).collect();
+        let mut path = parents.first().map_or(target, |existing| &existing.path).to_path_buf();
         let mut previous = None;
-        let mut parents: Vec<_> = target.ancestors().filter_map(|path| directory_at(files, path)).collect();
         for _ in 0..DEPTH_MAX {
             path.push("..");
-            let Some(parent) = directory_at(files, &path).filter(|found| previous != Some(Identity::of(found))) else {
+            let Some(parent) = Opened::at(files, &path).filter(|it| previous != Some(Identity::of(&it.found))) else {
                 break;
             };
-            previous = Some(Identity::of(&parent));
+            previous = Some(Identity::of(&parent.found));
             parents.push(parent);
         }
 
-        match parents.iter().find_map(|found| self.find(found)) {
+        let is_temporary = |data_dir: &Path| TEMPORARY.iter().any(|name| target.starts_with(data_dir.join(name)));
+        let nearest = || parents.iter().find(|it| is_whole_data_dir(&*it.directory, &it.found));
+        let by_content = || nearest().map(|it| &*it.path).filter(|data_dir| !is_temporary(data_dir));
+        match parents.iter().find_map(|parent| self.find(&parent.found)).or_else(by_content) {
             None => Ok(()),
             Some(data_dir) => Err(RepoError::invalid(format!(
-                "cannot restore to {}: {} is the data directory in use, and a restore never writes into it. Restore to \
+                "cannot restore to {}: {} is a data directory in use, and a restore never writes into it. Restore to \
                  another directory",
                 target.display(),
                 data_dir.display()
@@ -65,6 +85,21 @@ impl DataDirGuard {
     }
 }
 
-fn directory_at(files: &dyn Files, path: &Path) -> Option<Metadata> {
-    files.directory(path).and_then(|directory| directory.metadata()).ok()
+/// The unfinished copy of a data directory is not in use, and an interrupted restore must be able to complete it.
+fn is_whole_data_dir(directory: &dyn Directory, found: &Metadata) -> bool {
+    !is_begun(found) && DataDir::recognize(directory, None).is_some_and(|data_dir| data_dir.is_whole)
+}
+
+/// An open directory at or above a target.
+struct Opened {
+    path: PathBuf,
+    directory: Arc<dyn Directory>,
+    found: Metadata,
+}
+
+impl Opened {
+    fn at(files: &dyn Files, path: &Path) -> Option<Self> {
+        let directory = files.directory(path).ok()?;
+        Some(Self { path: path.into(), found: directory.metadata().ok()?, directory })
+    }
 }

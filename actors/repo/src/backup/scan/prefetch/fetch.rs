@@ -32,7 +32,7 @@ use crate::{
         },
         tool_data,
     },
-    paths,
+    data_dirs, paths,
 };
 
 /// The walk lists a larger directory itself, so that only one such listing is made at a time.
@@ -192,7 +192,7 @@ impl Fetcher {
 
         let has_marker = self.matcher.markers(path).any(|marker| names.has(marker));
         let has_ignore_file = IgnoreFile::names(&self.matcher, path).iter().any(|file| names.has(file));
-        let is_queued = !has_marker && !has_ignore_file;
+        let is_queued = !has_marker && !has_ignore_file && !data_dirs::is_suggested_by(&names);
         Some(Detail::Directory(Box::new(ListedDirectory { opened, names, listed_at, is_queued })))
     }
 

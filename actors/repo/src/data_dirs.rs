@@ -1,0 +1,158 @@
+//! Recognises the directories of Nuthatch's own roles by their contents, whichever path or file system leads to them.
+//!
+//! A backup leaves out their keys, a restore does not replace them, and a share does not expose them.
+//!
+//! Invariant: a name alone never identifies a role, because a false match would keep a user's files out of the backups.
+//! Nor can one user make the files of another count as keys.
+
+use env::{
+    client_files,
+    files::{Directory, Kind, Metadata, Name, Names},
+};
+use protocol::path::OsStr;
+
+/// The number of companions that identifies a role. One alone may be a coincidence.
+pub const COMPANIONS_MIN: usize = 2;
+
+/// The names in [`ROLES`] that belong to directories. All others belong to regular files.
+const DIRECTORIES: [&str; 2] = ["access", "buckets"];
+
+/// The subdirectories of a client's data directory in which checks and the self-test back up and restore files of their
+/// own. They hold no keys.
+pub const TEMPORARY: [&str; 2] = [client_files::SCRATCH, "self-test-files"];
+
+/// The layout of one role's directory.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Role {
+    /// The directory, as a noun phrase for messages.
+    pub title: &'static str,
+    /// A file that every such directory has, and that is never empty.
+    pub anchor: &'static str,
+    /// The entries of which it has at least [`COMPANIONS_MIN`].
+    pub companions: &'static [&'static str],
+    /// The lock files, of which it has at least one unless the list is empty. They have no content.
+    locks: &'static [&'static str],
+    /// The entries that hold keys.
+    pub keys: &'static [&'static str],
+    /// The further entries that a restore must not replace, although they are backed up.
+    irreplaceable: &'static [&'static str],
+    /// Whether all other entries are the role's state, which is harmful at any other time than its own.
+    pub is_whole: bool,
+}
+
+/// All roles. A directory with several has the first.
+pub const ROLES: &[Role] = &[
+    Role {
+        title: "a client's data directory",
+        anchor: client_files::KEYS,
+        companions: &client_files::COMPANIONS,
+        locks: &[client_files::BACKUP_LOCK, client_files::ENROLL_LOCK, client_files::PROFILE_LOCK],
+        keys: &[client_files::KEYS],
+        irreplaceable: &[],
+        is_whole: true,
+    },
+    Role {
+        title: "an orchestrator's data directory",
+        anchor: "identity",
+        companions: &["adoption-code", "cluster", "ledger", "records", "vault"],
+        locks: &["node", "log-began"],
+        keys: &["identity", "adoption-code", "ledger", "log", "records", "vault"],
+        irreplaceable: &[],
+        is_whole: true,
+    },
+    // The objects are encrypted, and somebody may want a backup of another cluster's storage.
+    Role {
+        title: "a built-in storage's data directory",
+        anchor: "id",
+        companions: &["access", "buckets"],
+        locks: &["lock"],
+        keys: &["access"],
+        irreplaceable: &[],
+        is_whole: false,
+    },
+    Role {
+        title: "the web service's data directory",
+        anchor: "web.toml",
+        companions: &["admin.json", "cluster.json", "login.json"],
+        locks: &[],
+        keys: &["admin.json", "login.json", "tls.pem"],
+        irreplaceable: &[],
+        is_whole: false,
+    },
+    // The root key is encrypted with its passphrase, and a backup may have its only copy.
+    Role {
+        title: "an operator's directory",
+        anchor: "cluster.json",
+        companions: &["admin.json", "lock", "root.json"],
+        locks: &["lock"],
+        keys: &["admin.json"],
+        irreplaceable: &["cluster.json", "root.json", "root-next.json"],
+        is_whole: false,
+    },
+];
+
+/// A directory that belongs to a role.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DataDir {
+    pub role: &'static Role,
+    /// Whether all entries belong to the role. In a directory that others can write to, only the keys do.
+    pub is_whole: bool,
+}
+
+impl DataDir {
+    /// Examines a directory. With its sorted `names`, an ordinary one costs no system call. Blocks.
+    pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<Self> {
+        let stat_any = |name: &str| {
+            let is_listed = names.is_none_or(|names| names.has(name.as_ref()));
+            directory.stat_cached(Name::new(name).ok().filter(|_| is_listed)?).ok()
+        };
+        let stat = |name: &str| stat_any(name).filter(|found| is_of_expected_type(name, found.kind == Kind::File));
+        ROLES.iter().filter(|role| names.is_none_or(|names| role.is_suggested_by(names))).find_map(|role| {
+            let anchor = stat(role.anchor).filter(|found| found.len > 0)?;
+            let is_lock = |found: Metadata| found.len == 0;
+            let has_lock = role.locks.is_empty() || role.locks.iter().any(|name| stat(name).is_some_and(is_lock));
+            if !has_lock || role.companions.iter().filter_map(|name| stat(name)).count() < COMPANIONS_MIN {
+                return None;
+            }
+
+            let found = directory.metadata().ok()?;
+            let is_private = !found.is_shared(|| directory.xattrs()) && [0, found.uid].contains(&anchor.uid);
+            let owns_keys = || {
+                role.keys
+                    .iter()
+                    .chain(role.irreplaceable)
+                    .filter_map(|name| stat_any(name))
+                    .all(|key| key.uid == anchor.uid)
+            };
+            (is_private || owns_keys()).then_some(Self { role, is_whole: role.is_whole && is_private })
+        })
+    }
+
+    /// Whether backups leave out an entry.
+    pub fn withholds(self, name: &OsStr) -> bool {
+        self.is_whole || self.role.keys.iter().any(|key| name == *key)
+    }
+
+    /// Whether an existing entry of `directory` is a role's key, which a restore must not replace. Blocks.
+    pub fn has_key(directory: &dyn Directory, name: &OsStr) -> bool {
+        let is_key = |role: &Role| role.keys.iter().chain(role.irreplaceable).any(|key| name == *key);
+        ROLES.iter().any(is_key) && Self::recognize(directory, None).is_some_and(|found| is_key(found.role))
+    }
+}
+
+impl Role {
+    fn is_suggested_by(&self, names: &Names) -> bool {
+        let is_listed = |name: &str| names.has(name.as_ref());
+        is_listed(self.anchor) && self.companions.iter().filter(|name| is_listed(name)).count() >= COMPANIONS_MIN
+    }
+}
+
+/// Whether a sorted listing has the names of some role's directory.
+pub fn is_suggested_by(names: &Names) -> bool {
+    ROLES.iter().any(|role| role.is_suggested_by(names))
+}
+
+/// Whether an entry with a name from [`ROLES`] can be the role's.
+pub fn is_of_expected_type(name: &str, is_file: bool) -> bool {
+    is_file != DIRECTORIES.contains(&name)
+}
