@@ -78,7 +78,8 @@ impl IgnoreFile {
 
         let mut list = Vec::new();
         let mut errors = Vec::new();
-        for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
+        let line_end = line_end(bytes);
+        for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n' || *byte == line_end)) {
             if number > limits::EXCLUDES_MAX {
                 errors.push(format!("only its first {} lines are used", limits::EXCLUDES_MAX));
                 break;
@@ -115,6 +116,13 @@ impl IgnoreFile {
         let starts = ["./", "../", "~/", "$HOME/"];
         texts.find(|text| starts.iter().any(|start| text.trim_start_matches('!').starts_with(start)))
     }
+}
+
+/// A lone CR ends a line only in a file whose lines do not end with LF. Elsewhere it is data, as in the usual pattern
+/// for the `Icon\r` files of macOS, which has it in brackets.
+fn line_end(bytes: &[u8]) -> u8 {
+    let has_data = bytes.trim_ascii_end().contains(&b'\n') || bytes.windows(2).any(|pair| pair == b"[\r");
+    if has_data { b'\n' } else { b'\r' }
 }
 
 /// Decodes UTF-16 with a byte order mark, which is what `>` writes in Windows PowerShell.
@@ -181,6 +189,20 @@ pub fn head(file: &mut dyn SourceFile, len_max: usize) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lone_carriage_return_ends_a_line_only_without_line_feeds() {
+        for (text, expected) in [
+            ("*.iso\rbuild/\r", &["*.iso", "build/"][..]),
+            ("# old\r*.iso\r\n", &["*.iso"]),
+            ("a\rb\n*.iso\n", &["a\rb", "*.iso"]),
+            ("Icon[\r]\n", &["Icon[\r]"]),
+        ] {
+            let (file, _) = IgnoreFile::parse(Path::new("/"), IGNORE_FILE.as_ref(), text.as_bytes(), false).unwrap();
+            let texts: Vec<&str> = file.patterns.list().iter().map(|pattern| &*pattern.text).collect();
+            assert_eq!(texts, expected, "{text:?}");
+        }
+    }
 
     #[test]
     fn ignore_file_may_be_utf16() {

@@ -3,6 +3,7 @@
 //! The last pattern that matches a path decides. A pattern that starts with `/` is anchored at the directory that the
 //! list belongs to; on the command line it is also tried as an absolute path.
 
+mod deeper;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use protocol::{
 };
 
 pub use self::{
+    deeper::DeeperMatches,
     syntax::{Dialect, Pattern, Route, escape_pattern},
     wildcard::{Expansion, Wildcard},
 };
@@ -97,6 +99,10 @@ impl Patterns {
     pub fn decide(&self, matches: impl IntoIterator<Item = usize>) -> Option<&Pattern> {
         let last = matches.into_iter().inspect(|index| self.matched[*index].store(true, Ordering::Relaxed)).max();
         last.map(|index| &self.list[index])
+    }
+
+    fn has_matched(&self, index: usize) -> bool {
+        self.matched[index].load(Ordering::Relaxed)
     }
 
     /// A warning for each pattern that has not matched any path and is probably written in another program's syntax.

@@ -78,6 +78,14 @@ impl Pattern {
         !self.glob.glob().starts_with("**/")
     }
 
+    /// The same exclusion at any depth, if only an inner slash anchors this one.
+    pub(super) fn at_any_depth(&self) -> Option<Self> {
+        if !self.is_path() || self.is_rooted || self.is_negated {
+            return None;
+        }
+        Self::parse_cased(&format!("**/{}", self.text), Dialect::Option, self.ignores_case).ok()?
+    }
+
     /// Explains a spelling that is valid, but means something else in other programs.
     pub fn pitfall(&self) -> Option<&'static str> {
         let mut letters = self.text.chars();
