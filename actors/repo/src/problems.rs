@@ -19,6 +19,9 @@ impl Problems {
     /// The reason of a database in use whose journal the backup leaves out. It starts as [`Problem::is_torn`] requires.
     pub const MISSING_JOURNAL: &str =
         "it changed while it was in use, and this backup leaves out its journal; back up both";
+    /// The reason of a database whose writer has no journal file. It starts in the same way.
+    pub const OPEN_TRANSACTION: &str = "it changed while it was locked by a program that writes no journal file, so it \
+        may be stored in the middle of a transaction; stop the program for the backup, or back up a dump";
 
     /// Counts a problem, and lists it if there is room.
     pub fn add(&mut self, path: &Path, reason: impl Into<String>) {

@@ -409,6 +409,10 @@ impl SourceFile for RedirectedFile {
         self.inner.data_after(offset)
     }
 
+    fn is_write_locked(&self, range: Range<u64>) -> bool {
+        self.inner.is_write_locked(range)
+    }
+
     fn has_streams(&self) -> bool {
         self.inner.has_streams()
     }

@@ -82,7 +82,7 @@ fn with_suffix(name: &Blob, suffix: &str) -> Blob {
     Blob([&name.0[..], suffix.as_bytes()].concat())
 }
 
-fn has_suffix(name: &[u8], suffix: &str) -> bool {
+pub(super) fn has_suffix(name: &[u8], suffix: &str) -> bool {
     name.len().checked_sub(suffix.len()).is_some_and(|at| name[at..].eq_ignore_ascii_case(suffix.as_bytes()))
 }
 
@@ -226,6 +226,11 @@ impl Scanner {
         (found.kind == Kind::File).then_some(found.len)
     }
 
+    /// Whether a database has a journal on the disk, even an empty or excluded one.
+    pub(super) fn has_journal_file(&self, database: &Blob) -> bool {
+        JOURNALS.iter().any(|suffix| self.cached_len(&self.journal_name(database, suffix)).is_some())
+    }
+
     fn has_content(&self, name: &Blob) -> bool {
         self.cached_len(name).is_some_and(|len| len > HEADER_BYTES as u64) && !self.is_cleared(name)
     }
@@ -250,7 +255,7 @@ impl Scanner {
     }
 
     /// The name of a journal. SQLite spells it as the program spelled the database, which may be in another case.
-    fn journal_name(&self, database: &Blob, suffix: &str) -> Blob {
+    pub(super) fn journal_name(&self, database: &Blob, suffix: &str) -> Blob {
         let name = with_suffix(database, suffix);
         let frame = self.stack.last().filter(|frame| self.system.ignores_case() && !frame.waiting.lists(&name.0, b""));
         frame.and_then(|frame| frame.waiting.spelling_of(&database.0, suffix.as_bytes())).cloned().unwrap_or(name)

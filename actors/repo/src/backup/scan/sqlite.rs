@@ -8,9 +8,11 @@
 //! - The database has not changed until its journals were pinned. If its timestamps could hide a change, a second
 //!   reading must confirm that.
 //!
-//! Invariant: a database for which neither holds is reported as a torn file.
+//! Neither helps against a writer that keeps its journal in memory, or has none. Only its lock shows its transaction.
+//!
+//! Invariant: a database for which neither holds, or that has such a writer, is reported as a torn file.
 
-use std::io;
+use std::{io, ops::Range};
 
 use env::files::Metadata;
 use protocol::{
@@ -31,11 +33,13 @@ use crate::{paths, problems::Problems};
 
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The smallest page size. The length of a database is a multiple of it, even if the database is encrypted.
-const PAGE_BYTES_MIN: u64 = 512;
+pub(super) const PAGE_BYTES_MIN: u64 = 512;
 /// A longer database is not copied into memory, and gets only one attempt.
 const COPY_BYTES_MAX: u64 = 64 << 20;
 /// The number of copies that are tried. One takes milliseconds and uploads nothing.
 const COPY_ATTEMPTS: u32 = 10;
+/// The bytes that SQLite locks for writing before it changes the file, and until it has committed.
+const SHARED_LOCK_BYTES: Range<u64> = 0x4000_0002..0x4000_0200;
 /// The reason of a torn database. It starts as [`Problem::is_torn`] requires.
 const TORN_DATABASE: &str = "it changed while it was being read; the stored database may not match its journal";
 
@@ -194,7 +198,12 @@ impl Scanner {
     /// Pins the journals of a database of which `read` bytes were just read, and judges the result.
     fn check_database(&mut self, open: &mut Open, read: u64, wal_header: Option<Header>) -> Verdict {
         let pinned = self.pin_journals(&open.path, &open.name, false);
-        open.lacks_journal = pinned.is_left_out;
+        open.torn_reason = pinned.is_left_out.then_some(Problems::MISSING_JOURNAL);
+        // This comes before the last `stat`, which shows the writes that end a transaction.
+        if open.file.is_write_locked(SHARED_LOCK_BYTES) && !self.has_journal_file(&open.name) {
+            open.torn_reason = Some(Problems::OPEN_TRANSACTION);
+            return Verdict::Inconsistent;
+        }
         // The journals do not belong to a file that has lost its name.
         let now = self.stat_again(&open.name).filter(|now| now.inode == open.metadata.inode);
         let Some(now) = now.filter(|_| !pinned.is_torn) else { return Verdict::Inconsistent };
@@ -226,10 +235,7 @@ impl Scanner {
         let (path, reason) = match &open.role {
             Role::Ordinary if self.is_wal_index(&open.name) => return,
             Role::Ordinary => (&open.path, Problem::TORN),
-            Role::Database { .. } | Role::CopiedDatabase(_) if open.lacks_journal => {
-                (&open.path, Problems::MISSING_JOURNAL)
-            }
-            Role::Database { .. } | Role::CopiedDatabase(_) => (&open.path, TORN_DATABASE),
+            Role::Database { .. } | Role::CopiedDatabase(_) => (&open.path, open.torn_reason.unwrap_or(TORN_DATABASE)),
             Role::Journal { database: Some(database), .. } => (database, TORN_DATABASE),
             Role::Journal { database: None, .. } => return,
         };
