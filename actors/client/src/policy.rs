@@ -1,8 +1,10 @@
 //! Translates a client's policy into the sources and rules of a backup.
 
+use std::sync::Arc;
+
 use control::policy::{KeptDirectory, Layers, Member, Origin, Resolved, shown_value};
 use env::{
-    Files,
+    Env, Files,
     files::{Kind, Metadata},
 };
 use protocol::{
@@ -98,12 +100,16 @@ pub(super) fn override_patterns(overrides: &Layer) -> Vec<String> {
 }
 
 /// A policy's sources, resolved on this machine.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Sources {
+    /// The files of the host, in which the sources lie if this process runs in a container.
+    pub outside: Option<Arc<dyn Files>>,
     /// The existing sources. Symbolic links are resolved, because a source such as `/home` means its content.
     found: Vec<PathBuf>,
     /// The sources that are symbolic links: the target of each, and the link.
     aliases: Vec<(PathBuf, PathBuf)>,
+    /// Those of `found` that are block devices, or links to them.
+    devices: Vec<PathBuf>,
     /// A reason for each source that cannot be backed up.
     pub missing: Vec<String>,
     /// The paths and wildcards that those reasons are about.
@@ -117,6 +123,14 @@ pub(super) struct Sources {
 }
 
 impl Sources {
+    /// Resolves the sources on this machine, or on its host if it is a container. Blocks.
+    pub fn find_on_host(env: &Env, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
+        let written: Vec<PathBuf> = layers.resolve().items("sources").iter().map(|item| (&item.text).into()).collect();
+        let outside = env.host.outside_container(&written);
+        let sources = Self::find(&**outside.as_ref().unwrap_or(&env.files), layers, protected, progress);
+        Self { outside, ..sources }
+    }
+
     /// Resolves the sources. Blocks.
     pub fn find(files: &dyn Files, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
         let mut sources =
@@ -147,7 +161,13 @@ impl Sources {
                         ));
                     }
                     sources.series.push(if path == literal { path.clone() } else { link_name(literal) });
-                    sources.add(path, literal);
+                    match files.stat(&path).map(|found| found.kind) {
+                        Ok(Kind::CharDevice | Kind::Fifo | Kind::Socket) => sources.miss(
+                            literal,
+                            format!("{text} is a pipe, a socket or a character device, which a backup cannot read"),
+                        ),
+                        _ => sources.add_named(files, path, literal),
+                    }
                 }
                 (Ok(None), _) if item.origin == Origin::Default => {}
                 (Ok(None), _) => {
@@ -184,9 +204,22 @@ impl Sources {
         request.sources = self.found;
         request.rules.path_rules = self.path_rules;
         request.rules.aliases = self.aliases;
+        request.rules.devices = self.devices;
         request.rules.missing_sources = self.missing_paths;
         request.rules.series = Some(self.series);
         Ok(())
+    }
+
+    /// Adds a source, and has it read if it is a block device.
+    fn add_named(&mut self, files: &dyn Files, mut path: PathBuf, named: &Path) {
+        if files.stat(&path).is_ok_and(|found| found.kind == Kind::BlockDevice) {
+            // The target of a link such as /dev/vg0/root can change at each boot.
+            if is_device_name(named) {
+                path = named.into();
+            }
+            self.devices.push(path.clone());
+        }
+        self.add(path, named);
     }
 
     fn add(&mut self, path: PathBuf, named: &Path) {
@@ -227,6 +260,8 @@ impl Sources {
         for matched in expansion.paths {
             match follow(files, &matched) {
                 Ok(Some(path)) if is_unfit(&path) => {}
+                // A wildcard elsewhere is not meant to read whole disks.
+                Ok(Some(path)) if is_device_name(written) => self.add_named(files, path, &matched),
                 Ok(Some(path)) => self.add(path, &matched),
                 Ok(None) => {}
                 Err(why) => self.miss(&matched, format!("{} {why}", matched.display())),
@@ -237,6 +272,12 @@ impl Sources {
             self.series.push(format!("wildcard:{text}").into());
         }
     }
+}
+
+/// Whether a path is in the part of /dev where only root can create or replace a link.
+pub fn is_device_name(path: &Path) -> bool {
+    let is_shared = path.starts_with("/dev/shm") || path.starts_with("/dev/mqueue");
+    path.starts_with("/dev") && !is_shared && path.iter().all(|name| name != "..")
 }
 
 /// The name in a series of a source that is reached through a symbolic link, wherever that leads today. The prefix

@@ -28,7 +28,9 @@ impl Client {
             // An older orchestrator would take the import for a new backup, and retention would expire its history.
             self.link.require_cluster_version(&*env.clock, cluster_version::HISTORY, "an import").await?;
         }
-        disk_layout::record(&env, &request, &progress, &cancel).await;
+        if snapshots.outside.is_none() {
+            disk_layout::record(&env, &request, &progress, &cancel).await;
+        }
 
         let mut moves = 0;
         // A backup by policy already has its sources and rules from this one.

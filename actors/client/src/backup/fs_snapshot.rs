@@ -32,6 +32,8 @@ pub(super) struct FsSnapshots {
     is_lost: bool,
     /// Whether this attempt was given up for a newer policy. Only an admin can cause that, so it needs no limit.
     pub is_outdated: bool,
+    /// The files of the host, if this is a backup by policy in a container.
+    pub outside: Option<Arc<dyn Files>>,
     /// The policy whose `before` hooks have run, and may have paused a database.
     pub paused_by: Option<Box<Values>>,
     /// The hooks that are still pending, if the `after` hooks ran as soon as the snapshots were taken.
@@ -49,6 +51,12 @@ impl FsSnapshots {
         cancel: &CancellationToken,
     ) -> Result<Arc<dyn Files>, RepoError> {
         if let Some(files) = &self.files {
+            return Ok(files.clone());
+        }
+        if let Some(files) = &self.outside {
+            if mode == FsSnapshot::Required {
+                return Err(RepoError::invalid("a container cannot take snapshots of its host: set fs_snapshot=auto"));
+            }
             return Ok(files.clone());
         }
         if mode == FsSnapshot::Off || request.stream.is_some() {

@@ -221,7 +221,9 @@ impl Backup<'_> {
         if progress.is_watched && request.stream.is_none() {
             env.clock.sleep(ESTIMATE_AFTER).await;
             if progress.bytes_expected().is_none() {
-                repo::count(env.files.clone(), &*env.blocking, &request.sources, &request.rules, progress).await;
+                // An estimate must not keep file system snapshots from being removed.
+                let files = if self.files.snapshot_time().is_some() { &env.files } else { &self.files };
+                repo::count(files.clone(), &*env.blocking, &request.sources, &request.rules, progress).await;
             }
         }
         std::future::pending().await

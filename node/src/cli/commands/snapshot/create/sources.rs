@@ -1,6 +1,7 @@
 //! The options that select the files or the stream to back up, and their conversion for the backup job.
 
 use std::{
+    collections::BTreeSet,
     ffi::{OsStr, OsString},
     fs::Metadata,
     io::{self, IsTerminal as _},
@@ -12,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use actors_client::policy::is_device_name;
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser as _};
 use env::Clock;
 use node_host::{os, text::safe_path};
@@ -41,7 +43,8 @@ pub struct SourceArgs {
     paths: Vec<PathBuf>,
     #[command(flatten)]
     lists: ListArgs,
-    /// Read each PATH that is a block device, or a link to one, and store its content as a regular file.
+    /// Read each PATH that is a block device, or a link to one, and store its content as a regular file. An argument
+    /// that is a block device, or a link to one in /dev, is read without this option.
     #[arg(long, conflicts_with_all = ["stdin", "stdin_from_command"])]
     read_special: bool,
     /// Make a snapshot even if the stream is empty, or if every PATH is a pipe, a device or a symbolic link.
@@ -116,11 +119,18 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
         if cfg!(not(target_os = "linux")) && args.read_special {
             return Err(CliError::linux_only("--read-special"));
         }
-        let given = [args.paths, args.lists.paths()?].concat();
+        let given = [&args.paths[..], &args.lists.paths()?].concat();
         if given.is_empty() && args.read_special {
             return Err(CliError::usage("--read-special needs a PATH").hint("Name the block device to back up."));
         }
-        let found = naming_stalls(&given, |path| Source::find(path, args.read_special))?;
+        // A list from `find` may have every disk of the machine, and --allow-empty asks for the device's node.
+        let is_named_device = |path: &Path| {
+            let may_follow = is_device_name(&from_host(path)) || !path.is_symlink();
+            !args.allow_empty && may_follow && path.metadata().is_ok_and(|found| is_block_device(&found))
+        };
+        let arguments: BTreeSet<&Path> = args.paths.iter().map(PathBuf::as_path).collect();
+        let reads_device = |path: &Path| args.read_special || arguments.contains(path) && is_named_device(path);
+        let found = naming_stalls(&given, |path| Source::find(path, reads_device(path)))?;
         check_content(&found, args.allow_empty, output)?;
         let paths: Vec<StoredPathBuf> = found.iter().map(|source| source.path.clone()).collect();
         let devices = found.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect();
