@@ -41,7 +41,9 @@ fn backup_and_restore_accept_the_same_spellings_of_a_path() {
     let spellings = [&thesis, "/docs/thesis", "./docs/thesis", "~/docs/thesis", "$HOME/docs/thesis"];
     for (number, pattern) in spellings.into_iter().enumerate() {
         let made = in_source(&fleet, &["snapshot", "create", &source, "--exclude", pattern]);
-        assert!(made.code == 0 && !made.stderr.contains("Warning"), "{made:?}");
+        // Only the first backup has a predecessor with the file.
+        let warnings = made.stderr.matches("Warning").count();
+        assert!(made.code == 0 && warnings == usize::from(made.stderr.contains("now excluded")), "{made:?}");
         assert_eq!(fleet.stored("c"), ["note"], "{pattern}");
 
         let restored = in_source(&fleet, &["restore", &whole, &source, "--overwrite", "always", "--exclude", pattern]);

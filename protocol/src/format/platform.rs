@@ -4,7 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{manifest::Manifest, tree::Entry};
+use super::{
+    manifest::Manifest,
+    tree::{Entry, KEPT_FROM_TAG},
+};
 use crate::system::System;
 
 const WINDOWS_TAG: u32 = 4;
@@ -14,7 +17,7 @@ const CLOUD_ONLY_TAG: u32 = 32;
 const ORIGIN_TAG: u32 = 20;
 const CLOUD_KEPT_TAG: u32 = 30;
 /// The extensions with which an entry may be reused from the parent snapshot.
-pub(super) const ENTRY_TAGS: [u32; 3] = [WINDOWS_TAG, MACOS_TAG, USN_TAG];
+pub(super) const ENTRY_TAGS: [u32; 4] = [WINDOWS_TAG, MACOS_TAG, USN_TAG, KEPT_FROM_TAG];
 
 /// The Windows attributes that are stored and restored: read-only, hidden, system and not indexed.
 pub const WINDOWS_FLAGS: u32 = 0x1 | 0x2 | 0x4 | 0x2000;

@@ -20,9 +20,11 @@ use crate::{
         node::{ChunkPositions, Finder, Kind, Needs, Node, PositionedRef, WHAT, malformed},
     },
     limits,
-    time::FileTime,
+    time::{FileTime, UnixMillis},
 };
 
+/// The extension that dates an entry which the backup could not read. It is even, so every release restores the entry.
+pub(super) const KEPT_FROM_TAG: u32 = 34;
 /// A node is not cut before it has this many bytes.
 const NODE_BYTES_MIN: usize = 32 << 10;
 /// A node is cut when it has this many bytes.
@@ -124,6 +126,19 @@ impl Entry {
     /// Whether the entry has no unknown streams or extensions, critical or not.
     pub fn is_known(&self) -> bool {
         self.streams.is_empty() && self.more.has_only(&super::platform::ENTRY_TAGS)
+    }
+
+    /// The start of the last backup that could read the entry, if this snapshot has only taken it over from that one.
+    pub fn kept_from(&self) -> Option<UnixMillis> {
+        self.more.read("entry", KEPT_FROM_TAG).ok().flatten()
+    }
+
+    /// Marks the entry as an older version, or as current.
+    pub fn set_kept_from(&mut self, time: Option<UnixMillis>) {
+        match time {
+            Some(time) => self.more.set(KEPT_FROM_TAG, &time),
+            None => self.more.remove(KEPT_FROM_TAG),
+        }
     }
 
     /// The contents of the file and of its streams.

@@ -8,6 +8,7 @@ use protocol::{
     ids::SnapshotId,
     names::ObjectName,
     replicated::Lease,
+    time::UnixMillis,
 };
 
 use super::{BackupJob, Outcome, scan::Disks};
@@ -17,7 +18,7 @@ use crate::{
     error::{Kind, RepoError},
     index::{Index, Suspects},
     progress::Progress,
-    view::snapshot,
+    view::snapshot::{self, Snapshot},
 };
 
 /// The data taken from the parent snapshots.
@@ -25,6 +26,8 @@ use crate::{
 pub struct Baseline {
     /// The root directories, the newest snapshot's first.
     pub roots: Vec<Directory>,
+    /// The time of the files in the last of `roots`.
+    pub oldest_at: Option<UnixMillis>,
     /// The mount points of the newest snapshot's volumes.
     pub volumes: Vec<Blob>,
     /// The mount points of the complete parent, if it has the same sources and exclusions.
@@ -82,6 +85,7 @@ impl Baseline {
                             baseline.cloud_counts = Some(CloudCounts { snapshot: parent.id, not_stored });
                         }
                     }
+                    baseline.oldest_at = Some(files_at(&snapshot));
                     baseline.roots.push(snapshot.manifest.directory());
                 }
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
@@ -93,6 +97,11 @@ impl Baseline {
         }
         Ok(baseline)
     }
+}
+
+/// The time at which a snapshot's files were current.
+pub fn files_at(snapshot: &Snapshot) -> UnixMillis {
+    snapshot.commit.imported().unwrap_or(snapshot.manifest.started)
 }
 
 /// The objects that became suspect after the parents were made, and that the parents may therefore reference.

@@ -12,6 +12,7 @@ use protocol::{
 };
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::shortfall::Shortfall;
 use crate::problems::Problems;
 
 /// One step of the walk.
@@ -25,6 +26,8 @@ pub enum Item {
     Omitted(protocol::format::manifest::Omissions),
     /// The directory that ends next has this many cloud-only entries that were not backed up.
     CloudOnly(u64),
+    /// The directory that ends next has lost or changed this many of its previous entries.
+    Displaced(u64),
     /// The directory ends.
     Leave,
     /// The next chunk of the batch is the next of the file being read.
@@ -66,7 +69,7 @@ pub enum Item {
     Skipped(Skipped),
 }
 
-/// Names that are not in the snapshot although nothing went wrong.
+/// The counts of the names that the walk has not read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Skipped {
     /// Left out by the rules.
@@ -78,6 +81,7 @@ pub struct Skipped {
     /// Deleted after their directory was listed. This is normal on a live system; reporting it as a problem would flag
     /// every backup and hide the real problems.
     pub vanished: u64,
+    pub shortfall: Shortfall,
 }
 
 /// A batch of plaintext chunks and walk items.
@@ -106,6 +110,8 @@ pub struct EncryptedChunk {
     pub reference: ChunkRef,
     /// The range of its ciphertext in the batch, or `None` if it is already stored.
     pub fresh: Option<Range<usize>>,
+    /// Whether a file that starts with it looks encrypted. False for a chunk that was known.
+    pub looks_encrypted: bool,
 }
 
 /// A batch after compression and encryption.

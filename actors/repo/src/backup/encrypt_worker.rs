@@ -165,7 +165,7 @@ impl Work {
                         self.unconfirmed.push(number);
                         self.learned.push(number);
                     }
-                    EncryptedChunk { reference: known.reference, fresh: None }
+                    EncryptedChunk { reference: known.reference, fresh: None, looks_encrypted: false }
                 }
                 None => {
                     self.learned.push(number);
@@ -200,6 +200,7 @@ impl Work {
         let plain = &self.batch.data[self.batch.chunks[number].clone()];
         let start = self.sealed.len();
         let reference = self.encryptor.seal((keys.chunk_key(under)?, under), key, plain, &mut self.sealed);
-        Ok(EncryptedChunk { reference, fresh: Some(start..self.sealed.len()) })
+        let looks_encrypted = super::file_type::looks_encrypted(plain);
+        Ok(EncryptedChunk { reference, fresh: Some(start..self.sealed.len()), looks_encrypted })
     }
 }

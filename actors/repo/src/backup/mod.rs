@@ -14,6 +14,7 @@ mod batch;
 mod built_in;
 mod checkpoint;
 mod encrypt_worker;
+mod file_type;
 mod fs_snapshot;
 mod import;
 mod journal;
@@ -32,6 +33,7 @@ pub(crate) mod rule_replay;
 mod rules;
 mod scan;
 mod segments;
+mod shortfall;
 mod size_estimate;
 mod sources;
 mod stream;
@@ -78,6 +80,7 @@ pub use self::{
     protected::ProtectedDirs,
     rules::Rules,
     scan::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
+    shortfall::Shortfall,
     size_estimate::count,
     stream::Stream,
     tool_data::is_unnamed_snapshot,
@@ -151,6 +154,8 @@ pub struct Outcome {
     pub not_stored: NotStored,
     /// The paths that could not be read.
     pub problems: Problems,
+    /// The files behind those problems.
+    pub shortfall: Shortfall,
     /// The way in which each source was read. It is empty if no file system snapshots were asked for.
     pub readings: Vec<Reading>,
 }
@@ -228,7 +233,7 @@ async fn run(
         let parents = checkpoint::along(&trees, baseline.roots, &checkpoint.assembly.path()).await?;
         checkpoint.resume(&job, parents, (suspects.clone(), known.clone()), assembly_arguments);
     } else {
-        let from_parents = (baseline.roots, baseline.volumes, baseline.disks);
+        let from_parents = (baseline.roots, baseline.oldest_at, baseline.volumes, baseline.disks);
         let chunks = (suspects.clone(), known.clone());
         *checkpoint =
             Some(first_checkpoint(&context, &job, from_parents, chunks, assembly_arguments, &progress).await?);
@@ -296,7 +301,7 @@ async fn run(
 async fn first_checkpoint(
     context: &Context,
     job: &Arc<BackupJob>,
-    (parents, volumes, mut disks): (Vec<Directory>, Vec<Blob>, Disks),
+    (parents, previous_at, volumes, mut disks): (Vec<Directory>, Option<UnixMillis>, Vec<Blob>, Disks),
     (suspects, known): (Arc<Suspects>, Arc<KnownChunks>),
     assembly_arguments: AssemblyArguments,
     progress: &Arc<Progress>,
@@ -328,6 +333,7 @@ async fn first_checkpoint(
         matcher,
         protected,
         parents,
+        previous_at,
         volumes: Volumes::new(volumes),
         disks,
         suspects,

@@ -52,6 +52,8 @@ pub enum Next {
 pub struct Parents {
     /// Each with the entry of the name that is looked for, once its lookup is done.
     directories: Vec<(ParentDirectory, Option<Option<Entry>>)>,
+    /// Whether the oldest of them had the name that was last looked up.
+    is_in_oldest: bool,
 }
 
 impl Parents {
@@ -59,7 +61,7 @@ impl Parents {
         // Identical directories need to be read only once.
         directories.dedup();
         let unlooked = directories.into_iter().map(|directory| (ParentDirectory::new(directory), None));
-        Self { directories: unlooked.collect() }
+        Self { directories: unlooked.collect(), is_in_oldest: false }
     }
 
     /// Looks up a name, which must sort after all earlier ones.
@@ -71,7 +73,19 @@ impl Parents {
                 Lookup::Needs(branch) => return Before::Needs(branch),
             });
         }
+        self.is_in_oldest = matches!(self.directories.last(), Some((_, Some(Some(_)))));
         Before::Found(self.directories.iter_mut().filter_map(|(_, loaded)| loaded.take().flatten()).collect())
+    }
+
+    /// The entry that can stand in for an unreadable one, among those that the last lookup has found. It is always from
+    /// the oldest parent, because a partial snapshot may end between a database and its journal.
+    pub fn previous<'a>(&self, found: &'a [Entry]) -> Option<&'a Entry> {
+        found.last().filter(|_| self.is_in_oldest)
+    }
+
+    /// The entries of the oldest parent's directory, as far as its nodes have been read.
+    pub fn entries_read(&self) -> u64 {
+        self.directories.last().map_or(0, |(directory, _)| directory.entries_read)
     }
 
     /// Finds the first name after `passed` that has not been looked up yet.
@@ -99,12 +113,18 @@ impl Parents {
 struct ParentDirectory {
     cursor: Cursor<Branch>,
     entries: Peekable<std::vec::IntoIter<Entry>>,
+    entries_read: u64,
     ended: bool,
 }
 
 impl ParentDirectory {
     fn new(directory: Directory) -> Self {
-        Self { cursor: Cursor::new(directory), entries: Vec::new().into_iter().peekable(), ended: false }
+        Self {
+            cursor: Cursor::new(directory),
+            entries: Vec::new().into_iter().peekable(),
+            entries_read: 0,
+            ended: false,
+        }
     }
 
     /// Looks up a name, which must sort after all earlier ones.
@@ -136,7 +156,10 @@ impl ParentDirectory {
     /// Supplies a node's content. If it is unreadable (`None`), all remaining names count as absent.
     fn supply(&mut self, names: Option<Names>) {
         match names {
-            Some(Names::Entries(entries)) => self.entries = entries.into_iter().peekable(),
+            Some(Names::Entries(entries)) => {
+                self.entries_read += entries.len() as u64;
+                self.entries = entries.into_iter().peekable();
+            }
             Some(Names::Branches(branches)) => self.cursor.enter(branches),
             None => self.ended = true,
         }

@@ -357,8 +357,21 @@ impl WriterState {
     /// Writes the commit object and reports the outcome.
     async fn commit(&mut self) -> Result<(), RepoError> {
         let Some(assembled) = self.assembled.take() else { return Ok(()) };
-        let Assembled { root, mut stats, not_stored, volumes, coverage, owners, held, mut problems, complete, .. } =
-            assembled;
+        let file_counts =
+            protocol::replicated::FileCounts { all: assembled.stats.files, encrypted: assembled.encrypted_files };
+        let Assembled {
+            root,
+            mut stats,
+            not_stored,
+            volumes,
+            coverage,
+            owners,
+            held,
+            mut problems,
+            shortfall,
+            complete,
+            ..
+        } = assembled;
         if self.job.lease.view.suspects.len() + limits::SUSPECTS_AT_ONCE > limits::SUSPECT_OBJECTS_MAX {
             problems.add(Path::new("/"), TOO_MANY_SUSPECTS);
             stats.problems += 1;
@@ -432,6 +445,8 @@ impl WriterState {
             more: Extensions::default(),
         }
         .with_coverage(&coverage)
+        .with_stored_key(keys.stored_key.as_ref())
+        .with_file_counts((complete && import.is_none()).then_some(file_counts))
         .with_imported(import.map(|import| import.origin.taken_at));
 
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));
@@ -444,7 +459,7 @@ impl WriterState {
         recheck::recheck(&self.context, newest.as_slice()).await?;
 
         let snapshot = SnapshotId(name.hash.0);
-        let outcome = Outcome { facts: body.facts(name), snapshot, stats, not_stored, problems, readings };
+        let outcome = Outcome { facts: body.facts(name), snapshot, stats, not_stored, problems, shortfall, readings };
         self.end(Ok(outcome))
     }
 

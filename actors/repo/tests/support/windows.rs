@@ -18,6 +18,8 @@ pub struct Native {
     pub link: Option<LinkKind>,
     pub has_streams: bool,
     pub is_cloud_only: bool,
+    /// Whether it is encrypted by fscrypt, and its key is absent.
+    pub lacks_key: bool,
 }
 
 /// Whether `name` finds the entry that is listed as `listed`.

@@ -33,8 +33,23 @@ impl Assembly {
         let owners = self.owners.clone();
         let coverage = self.coverage.clone();
         let not_stored = self.not_stored;
+        let shortfall = self.shortfall;
         let complete = self.complete;
-        Ok(Assembled { root, stats, not_stored, volumes, coverage, owners, held, problems, complete, ready })
+        let encrypted_files = self.encrypted_files;
+        Ok(Assembled {
+            encrypted_files,
+            root,
+            stats,
+            not_stored,
+            volumes,
+            coverage,
+            owners,
+            held,
+            problems,
+            shortfall,
+            complete,
+            ready,
+        })
     }
 
     /// Creates a node that references the chunks of the unfinished file and of imported files, which no tree does yet.

@@ -39,6 +39,7 @@ use crate::{
         batch::{EncryptedBatch, EncryptedChunk, Item},
         known_chunks::KnownChunks,
         pending_objects::{OpenPack, Ready, ReadyKind},
+        shortfall::Shortfall,
     },
     buffers::Buffers,
     encrypt::ChunkEncryptor,
@@ -64,6 +65,8 @@ pub struct Assembled {
     pub volumes: Vec<Blob>,
     /// The disks that a complete backup has read or missed.
     pub coverage: Coverage,
+    /// The files that have replaced others in their directories, and start with new data which looks encrypted.
+    pub encrypted_files: u64,
     /// The users and groups that its entries refer to.
     pub owners: Owners,
     /// The node that references the chunks of a file that continues in the next part.
@@ -74,6 +77,8 @@ pub struct Assembled {
     pub not_stored: NotStored,
     /// The paths that could not be read.
     pub problems: Problems,
+    /// The files behind those problems.
+    pub shortfall: Shortfall,
     /// Whether the walk came to its end.
     pub complete: bool,
     /// The last packs.
@@ -111,6 +116,9 @@ pub struct Assembly {
     directories: Vec<Directory>,
     /// The pieces of the current file.
     file: ListBuilder<Piece>,
+    /// Whether the current file starts with new data which looks encrypted. `None` before its first chunk.
+    is_encrypted: Option<bool>,
+    encrypted_files: u64,
     links: BTreeMap<(u32, u64), Linked>,
     imported: ImportedContents,
     owners: Owners,
@@ -125,6 +133,7 @@ pub struct Assembly {
     stats: Stats,
     not_stored: NotStored,
     problems: Problems,
+    shortfall: Shortfall,
     complete: bool,
 }
 
@@ -132,6 +141,8 @@ pub struct Assembly {
 struct Directory {
     /// The directory's entry, without content.
     entry: Entry,
+    /// Its files that start with new data which looks encrypted.
+    encrypted_files: u64,
     nodes: NodeBuilder,
     content: ListBuilder<Branch>,
 }
@@ -150,6 +161,8 @@ impl Assembly {
             sealed_buffers,
             directories: vec![Directory::default()],
             file: ListBuilder::default(),
+            is_encrypted: None,
+            encrypted_files: 0,
             links: BTreeMap::new(),
             imported: ImportedContents::default(),
             owners: Owners::default(),
@@ -162,6 +175,7 @@ impl Assembly {
             stats: Stats::default(),
             not_stored: NotStored::default(),
             problems: Problems::default(),
+            shortfall: Shortfall::default(),
             complete: true,
         })
     }
@@ -216,6 +230,10 @@ impl Assembly {
                     directory.entry.set_cloud_only(count);
                 }
             }
+            Item::Displaced(count) => {
+                self.encrypted_files +=
+                    self.directories.last().map_or(0, |directory| directory.encrypted_files).min(count);
+            }
             Item::Leave => {
                 let directory =
                     self.directories.pop().ok_or_else(|| RepoError::internal("the directory stack is empty"))?;
@@ -225,7 +243,10 @@ impl Assembly {
             }
             Item::Chunk => {}
             Item::Hole(len) => self.piece(Piece::Hole(len))?,
-            Item::Abort => self.file = ListBuilder::default(),
+            Item::Abort => {
+                self.file = ListBuilder::default();
+                self.is_encrypted = None;
+            }
             Item::Pause(volumes) => {
                 self.volumes = volumes;
                 self.complete = false;
@@ -244,13 +265,15 @@ impl Assembly {
                 self.stats.vanished += skipped.vanished;
                 self.not_stored.cloud_only += skipped.cloud_only;
                 self.not_stored.cloud_kept += skipped.cloud_kept;
+                self.shortfall.add(skipped.shortfall);
             }
         }
         Ok(())
     }
 
     fn chunk(&mut self, chunk: EncryptedChunk, sealed: &[u8]) -> Result<(), RepoError> {
-        let EncryptedChunk { reference, fresh } = chunk;
+        let EncryptedChunk { reference, fresh, looks_encrypted } = chunk;
+        self.is_encrypted.get_or_insert(looks_encrypted && fresh.is_some());
         self.stats.bytes_read += u64::from(reference.len);
         if let Some(range) = fresh
             && self.pending.insert(reference.id)
@@ -275,6 +298,9 @@ impl Assembly {
 
     fn end_file(&mut self, mut entry: Entry, linked: bool) -> Result<(), RepoError> {
         let file = std::mem::take(&mut self.file);
+        if let (Some(true), Some(directory)) = (self.is_encrypted.take(), self.directories.last_mut()) {
+            directory.encrypted_files += 1;
+        }
         let whole = file.finish(&mut |node| self.node(node))?;
         if let What::File { len, content } = &mut entry.what {
             if whole.is_empty() {

@@ -16,11 +16,12 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::{Item, Scanner, Step, frame::Waiting, xattrs_len};
-use crate::{
-    backup::parent::{Before, Next},
-    paths,
+use super::{
+    Scanner,
+    kept::{Unread, is_directory},
+    unchanged_files::Reuse,
 };
+use crate::{backup::plan::Plan, paths};
 
 impl Scanner {
     /// Keeps the previous version of a cloud-only file, or leaves the file out.
@@ -33,7 +34,8 @@ impl Scanner {
         let Some(mut entry) = before.into_iter().find(is_same) else { return self.leave_out_cloud_only(path) };
         // With its previous change time, the file is read again once it has been downloaded.
         entry.attributes = Attributes { ctime: entry.attributes.ctime, ..self.attributes(metadata) };
-        self.start_taking(entry, true);
+        entry.set_kept_from(None);
+        self.start_taking(entry, Reuse::CloudOnly);
     }
 
     /// Keeps the previous contents of a cloud-only directory, or leaves the directory out.
@@ -43,14 +45,14 @@ impl Scanner {
         if before.is_empty() {
             return self.leave_out_cloud_only(&path);
         }
-        self.enter_kept(path, before);
+        self.enter_cloud_only(path, before);
     }
 
     /// Counts a cloud-only file that has kept its previous version. An unsettled version may be torn or out of date, so
     /// it is reported too, unless the report of a kept directory covers it.
     pub(super) fn count_kept_file(&mut self, entry: &Entry) {
         self.skipped.cloud_kept += 1;
-        if entry.unsettled && self.stack.last().is_some_and(|frame| !frame.is_kept) {
+        if entry.unsettled && self.stack.last().is_some_and(|frame| frame.kept.is_none()) {
             self.skipped.excluded += 1;
             self.count_cloud_only(1);
         }
@@ -59,71 +61,19 @@ impl Scanner {
     /// Leaves out a cloud-only entry of the directory being walked.
     pub(super) fn leave_out_cloud_only(&mut self, path: &Path) {
         self.count_cloud_only(1);
-        if self.stack.last().is_some_and(|frame| frame.is_kept) {
+        if self.stack.last().is_some_and(|frame| frame.kept.is_some()) {
             self.skipped.excluded += 1;
         } else {
             self.leave_out(path, &cloud_only().to_string());
         }
     }
 
-    /// Takes the next entry of a kept directory from the parents. Returns `Some` if the step ends here.
-    pub(super) fn keep_next(&mut self) -> Option<Step> {
-        let frame = self.stack.last_mut()?;
-        let name = match frame.parents.next_after(&frame.passed) {
-            Next::Name(name) => name,
-            Next::Needs(branch) => return self.request_names(branch),
-            Next::End => {
-                self.leave();
-                return None;
-            }
-        };
-        let before = match frame.parents.lookup(&name) {
-            Before::Found(before) => before,
-            Before::Needs(branch) => return self.request_names(branch),
-        };
-        let path = paths::join(&self.path, &name);
-        frame.passed = name;
-
-        let entry = before.first()?.clone();
-        if self.excludes_kept(&path, &entry) {
-            self.skipped.excluded += 1;
-            return None;
-        }
-        match entry.what {
-            What::Directory { .. } if !self.fits(&path) => {}
-            What::Directory { .. } => self.enter_kept(path, before),
-            _ if !entry.is_known() => self.leave_out_cloud_only(&path),
-            What::File { .. } => self.start_taking(entry, true),
-            _ => {
-                let len = xattrs_len(&entry.xattrs);
-                self.item(Item::Whole { entry, linked: false }, len);
-            }
-        }
-        None
-    }
-
-    /// Enters and counts a directory that is known only from the parents.
-    fn enter_kept(&mut self, path: PathBuf, before: Vec<Entry>) {
-        let Some(was) = before.first() else { return };
-        let entry = Entry { name: was.name.clone(), attributes: was.attributes, ..Entry::default() };
-        let entry = Entry { xattrs: was.xattrs.clone(), ..entry }.with_flags(self.system, was.flags_on(self.system));
+    /// Enters and counts a cloud-only directory that is known only from the parents.
+    pub(super) fn enter_cloud_only(&mut self, path: PathBuf, before: Vec<Entry>) {
         let count = before.iter().map(count_when_kept).max().unwrap_or(1);
-        self.enter(path, None, entry, Waiting::named(Default::default()), before);
-        if let Some(frame) = self.stack.last_mut() {
-            frame.is_kept = true;
-            frame.omitted.set_unknown();
-        }
+        self.enter_kept(path, before, Plan::default(), Unread::CloudOnly);
         self.skipped.excluded += count;
         self.count_cloud_only(count);
-    }
-
-    /// Whether today's rules exclude an entry of a kept directory.
-    fn excludes_kept(&self, path: &Path, entry: &Entry) -> bool {
-        let by_pattern = match self.matcher.decide(path, &|| is_directory(entry), &self.sources, None) {
-            Some(pattern) => !pattern.is_negated,
-            None => self.is_ignored(path, is_directory(entry)),
-        };
-        by_pattern || matches!(entry.what, What::File { len, .. } if self.matcher.is_too_large(path, len))
     }
 
     fn count_cloud_only(&mut self, count: u64) {
@@ -140,8 +90,4 @@ fn count_when_kept(was: &Entry) -> u64 {
     // the same, which makes its large count one too low.
     let was_kept = matches!(was.more.read::<Omissions>("omissions", Omissions::TAG), Ok(Some(Omissions::Unknown)));
     if was_kept { was.cloud_only().max(1) } else { was.cloud_only().saturating_add(1) }
-}
-
-fn is_directory(entry: &Entry) -> bool {
-    matches!(entry.what, What::Directory { .. })
 }

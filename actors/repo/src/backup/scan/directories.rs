@@ -15,6 +15,7 @@ use super::{
     Scanner, describe,
     exclusions::OTHER_FILE_SYSTEM,
     frame::{Frame, Waiting},
+    kept::is_directory,
     prefetch::{Detail, Latency},
     walk::UNREACHABLE,
     xattrs_len,
@@ -23,6 +24,8 @@ use crate::{
     backup::{batch::Item, parent::Parents, plan::Plan},
     paths,
 };
+
+const LOCKED: &str = "it is encrypted and locked";
 
 /// An open directory with its attributes.
 pub struct OpenDirectory {
@@ -44,14 +47,18 @@ impl Scanner {
     /// Handles a directory that cannot be opened. Sources at or below it are reported, because a failed automount
     /// appears to exist until it is opened.
     fn unopened(&mut self, path: PathBuf, name: Blob, plan: Plan, before: Vec<Entry>, error: &io::Error) {
-        let named = plan.sources(path.clone());
+        let named = plan.clone().sources(path.clone());
         if is_cloud_only(error) && named.is_empty() {
             return self.cloud_only_directory(path, name, before);
         }
         if is_cloud_only(error) {
             return self.report_missing_sources(named, &error.to_string());
         }
-        if error.kind() == io::ErrorKind::NotFound && named.is_empty() && !self.is_there(&path) {
+        let reason = self.reason_if_unreadable(&path, error);
+        if reason.as_ref().is_some_and(|reason| self.keep_directory(&path, &plan, &before, reason)) {
+            return;
+        }
+        if reason.is_none() && named.is_empty() {
             self.note_vanished(&name, &before);
         }
         if error.kind() != io::ErrorKind::NotFound || named.is_empty() {
@@ -59,6 +66,11 @@ impl Scanner {
             return self.unvisited(&path, error);
         }
         self.report_missing_sources(named, UNREACHABLE);
+    }
+
+    /// Keeps and reports the previous contents of an unreadable directory. Returns false if it had none.
+    fn keep_directory(&mut self, path: &Path, plan: &Plan, before: &[Entry], reason: &str) -> bool {
+        self.keep_previous(path, self.previous(before).filter(is_directory), plan, reason)
     }
 
     /// Opens, lists and enters a subdirectory.
@@ -92,20 +104,29 @@ impl Scanner {
         }
 
         let listed = self.list(&path, &*directory, &metadata, names);
-        let is_listed = listed.is_ok();
-        let (names, has_all) = match listed {
+        let listed = match listed {
             Err(error) if error.kind() == io::ErrorKind::NotFound || is_cloud_only(&error) => {
                 return self.unopened(path, name, plan, before, &error);
             }
-            Err(error) => {
-                self.problem(
-                    &path,
-                    format!("cannot list the directory, so nothing in it is backed up: {}", describe(&error)),
-                );
+            Err(error) => Err(describe(&error)),
+            Ok((names, true)) if self.is_locked(&*directory, flags, &names, &before) => Err(LOCKED.into()),
+            Ok(listed) => Ok(listed),
+        };
+        let is_listed = listed.is_ok();
+        let (names, has_all) = match listed {
+            Ok(listed) => listed,
+            Err(reason) if self.keep_directory(&path, &plan, &before, &reason) => return,
+            Err(reason) => {
+                if reason == LOCKED {
+                    self.count_locked_files(&*directory);
+                }
+                self.problem(&path, format!("cannot list the directory, so nothing in it is backed up: {reason}"));
                 (Names::default(), false)
             }
-            Ok(listed) => listed,
         };
+        if is_listed && !has_all {
+            self.note_excluded_contents(&path, &before);
+        }
         if has_all && (!names.is_empty() || self.disks.is_expected(&path)) {
             self.record_mount(here, &path, &metadata);
         }
@@ -139,16 +160,19 @@ impl Scanner {
         self.note_listing(has_all && !unsettled);
         if has_all {
             self.watch_for_moves(&metadata);
-            self.allow_prefetch(metadata.device, is_queued);
+            if !self.recognize_data_dir() {
+                self.allow_prefetch(metadata.device, is_queued);
+            }
         }
     }
 
     /// Stores an excluded mount point as an empty directory, without opening it.
-    pub(super) fn mount_point(&mut self, path: PathBuf, name: Blob, metadata: &Metadata) {
+    pub(super) fn mount_point(&mut self, path: PathBuf, name: Blob, metadata: &Metadata, before: &[Entry]) {
         if self.fits(&path) {
+            let unsettled = self.report_new_mount(&path, before);
             self.skipped.excluded += 1;
             self.report_emptied(&path, None, OTHER_FILE_SYSTEM);
-            let entry = Entry { name, attributes: self.attributes_at(&path, metadata), ..Entry::default() };
+            let entry = Entry { name, attributes: self.attributes_at(&path, metadata), unsettled, ..Entry::default() };
             self.enter(path, None, entry, Waiting::named(Default::default()), Vec::new());
             self.note_listing(false);
         }
@@ -168,8 +192,12 @@ impl Scanner {
             What::Directory { content } => Some(content),
             _ => None,
         };
+        let is_in_oldest = self.stack.last().and_then(|above| above.previous(&before)).is_some_and(is_directory);
         self.path = path;
         self.push_frame(directory, waiting, before.into_iter().filter_map(content).collect());
+        if let Some(frame) = self.stack.last_mut() {
+            frame.is_in_oldest = is_in_oldest;
+        }
     }
 
     pub(super) fn push_frame(

@@ -76,6 +76,13 @@ impl Scanner {
         }
     }
 
+    /// Carries over the mount points at and below a directory that keeps its previous contents.
+    pub(super) fn keep_mounts(&mut self, path: &Path) {
+        for mount in self.disks.expected.extract_if(.., |mount| mount.starts_with(path)) {
+            push(&mut self.disks.coverage.mounted, digest(&self.keys, &mount));
+        }
+    }
+
     /// Records a source or mount point that was reported as missing, unreadable or newly empty.
     pub(super) fn record_emptied(&mut self, path: &Path) {
         self.disks.stop_expecting(path);

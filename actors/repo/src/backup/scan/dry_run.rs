@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Disks, Need, Scanner, ScannerArguments, Step, Supply, Volumes};
 use crate::{
-    backup::{batch::Item, plan::Plan, rules::Rules, sources},
+    backup::{baseline::files_at, batch::Item, plan::Plan, rules::Rules, sources},
     buffers::Buffers,
     chunker::Cutter,
     context::Context,
@@ -107,6 +107,7 @@ pub async fn dry_run(
             matcher,
             protected,
             parents: parents.iter().map(|parent| parent.manifest.directory()).collect(),
+            previous_at: parents.last().map(files_at),
             volumes: Volumes::new(parents.first().map(|newest| newest.manifest.volumes.clone()).unwrap_or_default()),
             disks,
             suspects: Arc::default(),

@@ -19,6 +19,8 @@ use crate::{
         rule_files::{self, IgnoreFile},
         tool_data,
     },
+    data_dirs::DataDir,
+    paths,
     patterns::{IsDirectory, Pattern},
 };
 
@@ -84,13 +86,21 @@ impl Scanner {
         Ok((names, marker.is_none()))
     }
 
+    /// Examines the directory that the walk has just listed and entered. Returns whether it has the keys of a role.
+    pub(super) fn recognize_data_dir(&mut self) -> bool {
+        let Some(frame) = self.stack.last_mut() else { return false };
+        let names = frame.waiting.names();
+        frame.data_dir = frame.directory.as_deref().and_then(|directory| DataDir::recognize(directory, Some(names)));
+        frame.data_dir.is_some()
+    }
+
     /// Whether a directory is on another file system than its source. Files are not compared, because an overlay shows
     /// them with the devices of its layers.
     pub(super) fn is_other_device(&self, metadata: &Metadata) -> bool {
         metadata.kind == Kind::Directory && self.within.last().is_some_and(|within| within.device != metadata.device)
     }
 
-    fn is_one_file_system(&self, path: &Path) -> bool {
+    pub(super) fn is_one_file_system(&self, path: &Path) -> bool {
         self.matcher.any_rule_at(path, |rules| rules.one_file_system)
     }
 
@@ -135,7 +145,7 @@ impl Scanner {
         }
     }
 
-    /// The reason, if a pattern excludes a listed entry of the directory being walked, and nothing of it is kept.
+    /// The reason, if a listed entry of the directory being walked is excluded by its name, and nothing of it is kept.
     /// `was_stored` says whether the previous backup has the entry.
     pub(super) fn exclusion_of_listed(
         &mut self,
@@ -143,7 +153,16 @@ impl Scanner {
         path: &Path,
         was_stored: bool,
     ) -> Option<String> {
-        let Exclusion { reason, default } = self.excluding_pattern(here, path, &self.sources)?;
+        let name = path.file_name()?;
+        let frame = self.stack.last()?;
+        if let Some(data_dir) = frame.data_dir.filter(|data_dir| data_dir.withholds(name)) {
+            return Some(Protection::Role(data_dir.role).reason());
+        }
+        let Some(Exclusion { reason, default }) = self.excluding_pattern(here, path, &self.sources) else {
+            let relative = paths::below(path, &self.sources.first()?.path);
+            self.deeper_matches.test(path, relative, &|| frame.waiting.names().may_be_directory(name));
+            return None;
+        };
         let Some(pattern) = default else { return Some(reason) };
         if self.enter_skeleton(here, path, &pattern, &reason) {
             return None;
@@ -218,8 +237,7 @@ impl Scanner {
             self.progress.warn(format!("{} is excluded: {}.", path.display(), Protection::Storage.reason()));
         }
         let is_too_large = metadata.kind == Kind::File && self.matcher.is_too_large(path, metadata.len);
-        let reason = protection.map(Protection::reason);
-        reason.or(is_too_large.then_some(TOO_LARGE)).map(Into::into)
+        protection.map(Protection::reason).or_else(|| is_too_large.then(|| TOO_LARGE.into()))
     }
 
     /// Excludes an entry that no backup stores. This is a problem only if it was named as a source.
@@ -276,6 +294,7 @@ impl Scanner {
     /// Warns of patterns on the command line that the whole walk has not matched, if they name a path or look mistaken.
     pub(super) fn report_unmatched(&self) {
         self.matcher.command_line().mistakes().for_each(|warning| self.progress.warn(warning));
+        self.deeper_matches.warnings(self.matcher.command_line()).for_each(|warning| self.progress.warn(warning));
         if let Some(patterns) = self.matcher.unmatched() {
             self.progress.warn(format!("Nothing in the sources matches the exclude pattern {patterns}."));
         }

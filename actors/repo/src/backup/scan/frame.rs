@@ -9,12 +9,17 @@ use std::{
 use env::files::{Directory, Names};
 use protocol::{
     codec::blob::Blob,
+    format::tree::Entry,
     path::{OsStr, OsStrExt as _},
 };
 
-use super::{journals::is_journal_name, moved_directories::Watch, omissions::Omitted, read_file::Open};
+use super::{
+    journals::is_journal_name, kept::Unread, kept_databases::Databases, moved_directories::Watch, omissions::Omitted,
+    read_file::Open,
+};
 use crate::{
     backup::{parent::Parents, plan::Plan},
+    data_dirs::DataDir,
     paths,
 };
 
@@ -26,6 +31,10 @@ pub struct Frame {
     pub is_left_out: bool,
     pub waiting: Waiting,
     pub parents: Parents,
+    /// The parents' entries that are still there, and that were not read again.
+    pub retained: u64,
+    /// Whether the oldest parent snapshot has it.
+    pub is_in_oldest: bool,
     /// Whether no parent snapshot has it, so that all its files will be read.
     pub is_new: bool,
     /// Its device, if its entries may be prefetched.
@@ -35,8 +44,11 @@ pub struct Frame {
     pub omitted: Omitted,
     /// The number of its entries that are not backed up because they are cloud-only.
     pub cloud_only: u64,
-    /// Whether it is cloud-only, or inside such a directory, so that its entries come from the parents.
-    pub is_kept: bool,
+    /// The reason, if it or a directory above it cannot be listed, so that its entries come from the parents.
+    pub kept: Option<Unread>,
+    pub databases: Databases,
+    /// Present if it has the keys of one of Nuthatch's roles.
+    pub data_dir: Option<DataDir>,
     /// The last name that was taken from the parents rather than from a listing.
     pub passed: Blob,
     /// `None` unless the walk visits its whole listing.
@@ -52,16 +64,25 @@ impl Frame {
             is_left_out: false,
             waiting,
             parents,
+            retained: 0,
+            is_in_oldest: true,
             is_new: false,
             prefetch_device: None,
             unfound: Vec::new(),
             omitted: Omitted::default(),
             cloud_only: 0,
-            is_kept: false,
+            kept: None,
+            databases: Databases::default(),
+            data_dir: None,
             passed: Blob::default(),
             watch: None,
             journals: BTreeMap::new(),
         }
+    }
+
+    /// The oldest parent snapshot's entry among those that the last lookup has found.
+    pub fn previous<'a>(&self, found: &'a [Entry]) -> Option<&'a Entry> {
+        self.parents.previous(found).filter(|_| self.is_in_oldest)
     }
 }
 

@@ -6,6 +6,7 @@
 //! Invariant: a read error affects only its path. Only a stream, which cannot be read again, fails the whole backup.
 
 mod appended;
+mod attributes;
 mod cloud_only;
 mod correction;
 mod directories;
@@ -18,6 +19,10 @@ mod frame;
 mod hard_links;
 mod imported;
 mod journals;
+mod kept;
+mod kept_databases;
+mod lapses;
+mod locked;
 mod mapped_files;
 mod moved_directories;
 mod omissions;
@@ -28,6 +33,7 @@ mod read_file;
 mod skeletons;
 mod sqlite;
 mod unchanged_files;
+mod unreadable;
 mod volumes;
 mod walk;
 
@@ -35,18 +41,19 @@ use std::{collections::BTreeSet, io, sync::Arc};
 
 use env::{
     Blocking, Clock, Files,
-    files::{Metadata, SourceFile, Xattr},
+    files::{SourceFile, Xattr},
 };
 use probe::Limit;
 use protocol::{
     codec::blob::Blob,
     format::{
         content::{Piece, PieceList},
-        tree::{Attributes, Branch, Directory, Names},
+        tree::{Branch, Directory, Entry, Names},
     },
     limits,
     path::{Path, PathBuf},
     system::System,
+    time::UnixMillis,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -61,6 +68,7 @@ use self::{
     frame::{Frame, Within},
     hard_links::Links,
     imported::Importing,
+    lapses::Lapses,
     mapped_files::Settling,
     moved_directories::Moves,
     prefetch::{Latency, Prefetcher},
@@ -83,6 +91,7 @@ use crate::{
     error::RepoError,
     index::Suspects,
     keys::Keys,
+    patterns::DeeperMatches,
     problems::Problems,
     progress::Progress,
 };
@@ -132,6 +141,8 @@ pub struct ScannerArguments {
     pub protected: Identities,
     /// The root directories of the parent snapshots, the newest first.
     pub parents: Vec<Directory>,
+    /// The time of the files in the oldest.
+    pub previous_at: Option<UnixMillis>,
     /// The file systems of the newest.
     pub volumes: Volumes,
     /// The disks that the walk expects.
@@ -171,6 +182,12 @@ pub struct Scanner {
     /// The ignore files of the open directories, deepest last, each with the number of frames at its directory.
     ignore_files: Vec<(usize, Arc<IgnoreFile>)>,
     excluded_sources: ExcludedSources,
+    deeper_matches: DeeperMatches,
+    lapses: Lapses,
+    /// The time of the entries that stand in for unreadable ones.
+    previous_at: Option<UnixMillis>,
+    /// The entry that stands in for the file being read, if the reading fails.
+    previous: Option<Entry>,
     skeleton: Option<skeletons::OpenSkeleton>,
     open: Option<Open>,
     importing: Option<Importing>,
@@ -211,6 +228,10 @@ impl Scanner {
             cutter,
             buffers,
             progress,
+            deeper_matches: DeeperMatches::new(arguments.matcher.command_line()),
+            lapses: Lapses::new(&plan),
+            previous_at: arguments.previous_at,
+            previous: None,
             matcher: Arc::new(arguments.matcher),
             protected: Arc::new(arguments.protected),
             path: PathBuf::from("/"),
@@ -321,6 +342,7 @@ impl Scanner {
         if let Some(open) = &mut self.open {
             // The suspects refer to the new lease's parents, so look the file up again in those.
             open.former = None;
+            self.previous = None;
         }
         self.ahead = Window::default();
         self.suspects = suspects;
@@ -395,31 +417,6 @@ impl Scanner {
         batch
     }
 
-    /// The attributes to store for the current directory or one of its entries.
-    fn attributes(&mut self, metadata: &Metadata) -> Attributes {
-        let path = std::mem::take(&mut self.path);
-        let attributes = self.attributes_at(&path, metadata);
-        self.path = path;
-        attributes
-    }
-
-    /// The attributes to store for `directory` or one of its entries.
-    fn attributes_at(&mut self, directory: &Path, metadata: &Metadata) -> Attributes {
-        let volume = self.volumes.number(metadata.device, directory);
-        Attributes {
-            mode: if self.system == System::Windows { metadata.kind.private_mode() } else { metadata.mode },
-            uid: metadata.uid,
-            gid: metadata.gid,
-            mtime: metadata.mtime,
-            ctime: metadata.ctime,
-            birth: metadata.birth,
-            inode: metadata.inode,
-            volume: volume.unwrap_or_default(),
-            // Without a volume number the inode is ambiguous, so hard links are not recorded.
-            links: if volume.is_some() { metadata.links } else { 1 },
-        }
-    }
-
     fn item(&mut self, item: Item, more_len: usize) {
         if let Item::Enter(entry) | Item::Read { entry, .. } | Item::Whole { entry, .. } | Item::Link(entry) = &item {
             self.report_stored(entry, matches!(item, Item::Link(_)));
@@ -434,18 +431,6 @@ impl Scanner {
     fn problem(&mut self, path: &Path, reason: impl Into<String>) {
         self.filling.problems.add(path, reason);
         self.progress.problems.add(1);
-    }
-
-    fn problem_of_xattrs(&mut self, path: &Path, error: &io::Error) {
-        self.problem(path, format!("its extended attributes were not backed up: {}", describe(error)));
-    }
-
-    /// Returns the extended attributes. A read error is reported, but the entry is still backed up.
-    fn xattrs(&mut self, path: &Path, read: io::Result<Vec<Xattr>>) -> Vec<Xattr> {
-        read.unwrap_or_else(|error| {
-            self.problem_of_xattrs(path, &error);
-            Vec::new()
-        })
     }
 }
 

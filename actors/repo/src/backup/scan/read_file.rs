@@ -18,6 +18,7 @@ use super::{
     Batch, Item, Need, Scanner, Step,
     appended::{Digest, Verification},
     broken_stream, describe,
+    kept::is_file,
     previous_chunks::PreviousChunks,
     sqlite::{Role, usn_differs},
     xattrs_len,
@@ -41,8 +42,8 @@ pub(super) struct Open {
     pub(super) name: Blob,
     pub(super) file: Box<dyn SourceFile>,
     pub(super) role: Role,
-    /// Whether it is a database with a journal that has content and that the backup leaves out.
-    pub(super) lacks_journal: bool,
+    /// The reason to report if it is a torn database, unless that is the usual one.
+    pub(super) torn_reason: Option<&'static str>,
     /// Whether the input can be read only once, as a stream or an import.
     is_stream: bool,
     /// Whether the input is a reflink copy of the file.
@@ -94,7 +95,7 @@ impl Open {
             name,
             file,
             role: Role::Ordinary,
-            lacks_journal: false,
+            torn_reason: None,
             is_stream: false,
             is_clone: false,
             data_end: if has_holes { 0 } else { u64::MAX },
@@ -147,6 +148,10 @@ impl Open {
 impl Scanner {
     /// Opens a file; the next steps read it.
     pub(super) fn start_reading(&mut self, path: PathBuf, name: Blob, before: Vec<Entry>) {
+        if let Some(frame) = self.stack.last_mut().filter(|_| !before.is_empty()) {
+            frame.retained = frame.retained.saturating_sub(1);
+        }
+        self.previous = self.previous(&before).filter(is_file);
         self.try_reading(path, name, PreviousChunks::new(before), RETRIES);
     }
 
@@ -328,8 +333,9 @@ impl Scanner {
         if open.is_stream {
             return Some(Step::Failed(broken_stream(error)));
         }
-        self.problem(&open.path, describe(error));
         self.forget(&open);
+        let previous = self.previous.take();
+        self.keep_or_report(&open.path, previous, &describe(error));
         None
     }
 
@@ -357,6 +363,7 @@ impl Scanner {
                 Some(Before::Found(before)) => before,
                 None => Vec::new(),
             };
+            self.previous = self.previous(&before).filter(is_file);
             open.former = Some(PreviousChunks::new(before));
         }
         open.former.as_mut()?.learn(open.read, self.cutter.average(), &self.known).map(Need::Pieces)

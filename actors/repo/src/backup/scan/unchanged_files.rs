@@ -22,8 +22,17 @@ use crate::paths;
 pub(super) struct Taking {
     pub(super) entry: Entry,
     pub(super) cursor: Cursor<Piece>,
-    /// Whether the file cannot be read instead, because its content is only in the cloud.
-    is_cloud_only: bool,
+    reuse: Reuse,
+}
+
+/// The reason why a file's entry is reused.
+pub(super) enum Reuse {
+    /// The file has not changed, and can be read if the entry is unusable.
+    Unchanged,
+    /// Its content is only in the cloud.
+    CloudOnly,
+    /// It cannot be read. The error is absent if the problem of its directory or database covers the file.
+    Unreadable(Option<String>),
 }
 
 impl Scanner {
@@ -49,20 +58,20 @@ impl Scanner {
     }
 
     /// Starts to reuse a file's entry; the next steps check its pieces.
-    pub(super) fn start_taking(&mut self, entry: Entry, is_cloud_only: bool) {
+    pub(super) fn start_taking(&mut self, entry: Entry, reuse: Reuse) {
         if let What::File { content, .. } = &entry.what {
             let cursor = Cursor::new(content.clone());
-            self.taking = Some(Taking { entry, cursor, is_cloud_only });
+            self.taking = Some(Taking { entry, cursor, reuse });
         }
     }
 
     /// Reads a file whose entry turns out to be unusable.
     pub(super) fn read_instead(&mut self, taking: Taking, before: Vec<Entry>) {
         let path = paths::join(&self.path, &taking.entry.name);
-        if taking.is_cloud_only {
-            self.leave_out_cloud_only(&path);
-        } else {
-            self.start_reading(path, taking.entry.name, before);
+        match taking.reuse {
+            Reuse::Unchanged => self.start_reading(path, taking.entry.name, before),
+            Reuse::CloudOnly => self.leave_out_cloud_only(&path),
+            Reuse::Unreadable(reason) => self.report_lost_file(&path, reason.as_deref()),
         }
     }
 
@@ -100,16 +109,19 @@ impl Scanner {
             }
         }
 
-        if taking.is_cloud_only {
-            self.count_kept_file(&taking.entry);
-        }
         let entry = taking.entry;
+        match &taking.reuse {
+            Reuse::Unchanged => {}
+            Reuse::CloudOnly => self.count_kept_file(&entry),
+            Reuse::Unreadable(reason) => self.count_unreadable_file(&entry, reason.as_deref()),
+        }
         let mut linked = false;
         let mut more_len = xattrs_len(&entry.xattrs);
         if let What::File { len, content } = &entry.what {
             self.progress.bytes.add(*len);
             more_len += content.len() * size_of::<Piece>();
-            linked = self.links.remember(&entry, content.len() as u64);
+            // Another name of a kept file may be readable, and must not inherit its date.
+            linked = !matches!(taking.reuse, Reuse::Unreadable(_)) && self.links.remember(&entry, content.len() as u64);
         }
 
         self.item(Item::Whole { entry, linked }, more_len);

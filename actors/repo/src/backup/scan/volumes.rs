@@ -18,6 +18,8 @@ pub struct Volumes {
     paths: Vec<Blob>,
     /// The volumes seen in this backup.
     met: BTreeSet<u32>,
+    /// The volumes of entries that were taken over because they cannot be read.
+    kept: BTreeSet<u32>,
 }
 
 impl Volumes {
@@ -50,6 +52,11 @@ impl Volumes {
         Some(number)
     }
 
+    /// Keeps the path of a volume of the previous snapshot, even if this backup does not see it.
+    pub fn keep(&mut self, number: u32) {
+        self.kept.insert(number);
+    }
+
     /// Whether this backup has not met the device yet.
     pub fn is_new(&self, device: u64) -> bool {
         !self.numbers.contains_key(&device)
@@ -63,7 +70,7 @@ impl Volumes {
 
     /// The volume paths for the manifest. A complete backup frees the numbers of volumes that it has not seen.
     pub fn paths(&self, is_whole: bool) -> Vec<Blob> {
-        let is_there = |number: &u32| !is_whole || self.met.contains(number);
+        let is_there = |number: &u32| !is_whole || self.met.contains(number) || self.kept.contains(number);
         let mount_points = (0..).zip(&self.paths);
         mount_points
             .map(|(number, mount_point)| if is_there(&number) { mount_point.clone() } else { Blob::default() })

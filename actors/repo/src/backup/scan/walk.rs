@@ -1,8 +1,8 @@
 //! Directory traversal: visits each entry, and leaves each directory after its last one.
 
-use std::{io, sync::Arc};
+use std::{io, ops::ControlFlow, sync::Arc};
 
-use env::files::{Directory, Kind, Metadata, Name, Xattr, is_cloud_only};
+use env::files::{Directory, Kind, Metadata, Name, Xattr};
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -17,6 +17,7 @@ use super::{
     Need, Scanner, Step, describe,
     frame::{NamedSource, Waiting},
     prefetch::{Detail, Prefetched},
+    unchanged_files::Reuse,
     xattrs_len,
 };
 use crate::{
@@ -25,7 +26,10 @@ use crate::{
 };
 
 /// The limit, for each directory, on names that are rechecked because they were listed but not found.
-const UNFOUND_MAX: usize = 1000;
+pub(super) const UNFOUND_MAX: usize = 1000;
+/// The problem reported for such a name.
+pub(super) const UNFOUND: &str = "its directory lists it, and nothing is found by that name: is the disk damaged, or \
+    mounted with another character set than it was written with?";
 /// The problem reported for an entry that exists but is not found when opened, such as a failed automount.
 pub(super) const UNREACHABLE: &str = "it cannot be opened; check that its disk or file server is online";
 
@@ -87,8 +91,12 @@ impl Scanner {
 
     /// Visits the next name of the current directory. Returns `Some` if the step ends here.
     pub(super) fn walk(&mut self) -> Option<Step> {
-        if self.stack.last()?.is_kept {
-            return self.keep_next();
+        self.previous = None;
+        if let ControlFlow::Break(step) = self.keep_next() {
+            return step;
+        }
+        if let ControlFlow::Break(step) = self.keep_next_journal() {
+            return step;
         }
         if let Some(branch) = self.note_removed_directories() {
             return self.request_names(branch);
@@ -108,8 +116,12 @@ impl Scanner {
             Before::Found(entries) => entries,
             Before::Needs(branch) => return self.request_names(branch),
         };
+        frame.retained += u64::from(!before.is_empty());
         let named_source = frame.waiting.pass(&name);
         frame.omitted.visit(&name);
+        if frame.kept.is_some() {
+            frame.passed = name.clone();
+        }
         let path = paths::join(&self.path, &name);
         self.progress.access(Some(&path));
         let Prefetched { metadata: prefetched, detail } = self.take_prefetched(&path);
@@ -122,13 +134,14 @@ impl Scanner {
         if let (Ok(here), None) = (&here, &named_source) {
             if let Some(reason) = &exclusion {
                 self.skipped.excluded += 1;
+                self.note_excluded(&path, &before, reason);
                 self.report_excluded(&**here, &path, reason);
                 return None;
             }
             if prefetched.is_none()
                 && let Some(metadata) = self.excluded_mount(&**here, &path)
             {
-                self.mount_point(path, name, &metadata);
+                self.mount_point(path, name, &metadata, &before);
                 return None;
             }
         }
@@ -148,25 +161,15 @@ impl Scanner {
                         self.report_emptied(&path, None, &reason);
                         self.visit_named(&*here, path, name, plan, metadata, before);
                     }
-                    (None, Some(reason)) => self.report_excluded(&*here, &path, &reason),
+                    (None, Some(reason)) => {
+                        self.note_excluded(&path, &before, &reason);
+                        self.report_excluded(&*here, &path, &reason);
+                    }
                     (plan, None) => self.visit(&*here, path, name, plan.unwrap_or_default(), metadata, before, detail),
                 }
             }
-            (Err(error), Some(NamedSource { plan, .. })) => {
-                let absent = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
-                let reason = if absent { "it does not exist".into() } else { describe(&error) };
-                self.report_missing_sources(plan.sources(path), &reason);
-            }
-            (Err(error), None) if error.kind() == io::ErrorKind::NotFound => {
-                self.note_vanished(&name, &before);
-                match self.stack.last_mut() {
-                    Some(frame) if frame.unfound.len() < UNFOUND_MAX => frame.unfound.push(name),
-                    _ => self.skipped.vanished += 1,
-                }
-            }
-            // An inaccessible mount of snapshots holds nothing that needs a backup.
-            (Err(error), None) if error.kind() == io::ErrorKind::CrossesDevices => self.skipped.excluded += 1,
-            (Err(error), None) => self.problem(&path, describe(&error)),
+            (Err(error), Some(NamedSource { plan, .. })) => self.unstatted_source(path, plan, &before, &error),
+            (Err(error), None) => self.unstatted(&path, name, &before, &error),
         }
         None
     }
@@ -185,30 +188,37 @@ impl Scanner {
             return;
         }
 
-        let mut still_listed = unfound.clone();
+        let count = unfound.len();
+        let still_listed = self.still_listed(unfound);
+        self.skipped.vanished += (count - still_listed.len()) as u64;
+        for name in still_listed {
+            self.problem(&paths::join(&self.path, &name), UNFOUND);
+        }
+    }
+
+    /// Those of the names that the current directory goes on listing, although they cannot be looked up.
+    pub(super) fn still_listed(&self, mut unfound: Vec<Blob>) -> Vec<Blob> {
         // A file that is often recreated may hit this race once, but is unlikely to do so twice.
         for _ in 0..2 {
-            if still_listed.is_empty() {
+            if unfound.is_empty() {
                 break;
             }
             let listed = self.here().and_then(|here| here.names().map(|names| (here, names)));
             let Ok((here, mut names)) = listed else { break };
             names.sort();
-            still_listed
+            unfound
                 .retain(|name| paths::name(name).is_ok_and(|name| names.has(name.as_os()) && here.stat(name).is_err()));
         }
-
-        self.skipped.vanished += (unfound.len() - still_listed.len()) as u64;
-        for name in still_listed {
-            let reason = "its directory lists it, and nothing is found by that name: is the disk damaged, or mounted \
-                          with another character set than it was written with?";
-            self.problem(&paths::join(&self.path, &name), reason);
-        }
+        unfound
     }
 
     /// Closes the directory being walked.
     pub(super) fn leave(&mut self) {
         self.report_unfound();
+        let displaced = self.stack.last().map(|frame| frame.parents.entries_read().saturating_sub(frame.retained));
+        if let Some(count @ 1..) = displaced {
+            self.item(Item::Displaced(count), 0);
+        }
         if let Some(count @ 1..) = self.stack.last().map(|frame| frame.cloud_only) {
             self.item(Item::CloudOnly(count), 0);
         }
@@ -223,6 +233,7 @@ impl Scanner {
             self.report_vanished_directories();
             self.report_missing_mounts();
             self.report_excluded_sources();
+            self.report_newly_excluded();
             self.prefetcher = None;
             self.ended = true;
             return;
@@ -283,8 +294,10 @@ impl Scanner {
         }
 
         let entry = Entry { name, attributes, xattrs, ..Entry::default() };
+        let kept = self.stack.last().and_then(|parent| parent.kept);
         self.enter(path, None, entry, Waiting::named(plan.names), before);
         if let Some(frame) = self.stack.last_mut() {
+            frame.kept = kept;
             frame.is_left_out = is_left_out;
         }
         // Outside the sources nothing is expected to be complete.
@@ -311,10 +324,11 @@ impl Scanner {
             below.iter().for_each(|source| self.problem(source, &*reason));
         }
 
+        let unsettled = metadata.kind == Kind::Symlink && self.report_new_link(&path, &metadata, &before);
         if metadata.kind == Kind::Symlink
             && let Detail::Link { target, xattrs } = detail
         {
-            return self.store_special(here, name, &metadata, What::Symlink { target }, xattrs);
+            return self.store_special(here, name, &metadata, What::Symlink { target }, xattrs, unsettled);
         }
 
         let what = match metadata.kind {
@@ -325,7 +339,10 @@ impl Scanner {
                 Err(error) if self.system == System::Windows && error.kind() == io::ErrorKind::Unsupported => {
                     return self.leave_out(&path, "it is a kind of link that only its own program can create");
                 }
-                Err(error) => return self.unvisited(&path, &error),
+                Err(error) => {
+                    self.previous = self.previous(&before).filter(|was| matches!(was.what, What::Symlink { .. }));
+                    return self.unvisited(&path, &error);
+                }
             },
             Kind::Fifo => What::Fifo,
             Kind::Socket => What::Socket,
@@ -333,14 +350,22 @@ impl Scanner {
             Kind::BlockDevice => What::BlockDevice { rdev: metadata.rdev },
         };
         let xattrs = self.xattrs_of(here, &name, &path);
-        self.store_special(here, name, &metadata, what, xattrs);
+        self.store_special(here, name, &metadata, what, xattrs, unsettled);
     }
 
     /// Stores an entry that is neither a regular file nor a directory.
-    fn store_special(&mut self, here: &dyn Directory, name: Blob, metadata: &Metadata, what: What, xattrs: Vec<Xattr>) {
+    fn store_special(
+        &mut self,
+        here: &dyn Directory,
+        name: Blob,
+        metadata: &Metadata,
+        what: What,
+        xattrs: Vec<Xattr>,
+        unsettled: bool,
+    ) {
         let len = xattrs_len(&xattrs);
         let link = paths::name(&name).ok().and_then(|name| here.link_kind(name));
-        let entry = Entry { xattrs, ..Entry::new(name, self.attributes(metadata), what) }
+        let entry = Entry { unsettled, xattrs, ..Entry::new(name, self.attributes(metadata), what) }
             .with_windows(|metadata| metadata.link = link);
         self.item(Item::Whole { entry, linked: false }, len);
     }
@@ -348,17 +373,6 @@ impl Scanner {
     fn xattrs_of(&mut self, here: &dyn Directory, name: &Blob, path: &Path) -> Vec<Xattr> {
         let read = paths::name(name).and_then(|name| here.open_handle(name)).and_then(|held| held.xattrs());
         self.xattrs(path, read)
-    }
-
-    /// Handles a read error for an entry that existed a moment ago.
-    pub(super) fn unvisited(&mut self, path: &Path, error: &io::Error) {
-        self.record_if_source(path);
-        match error.kind() {
-            io::ErrorKind::NotFound if self.is_there(path) => self.problem(path, UNREACHABLE),
-            io::ErrorKind::NotFound => self.skipped.vanished += 1,
-            _ if is_cloud_only(error) => self.leave_out_cloud_only(path),
-            _ => self.problem(path, describe(error)),
-        }
     }
 
     /// Whether an entry of the current directory still exists.
@@ -392,11 +406,13 @@ impl Scanner {
             && !self.matcher.is_always_read(&path)
             && self.pin_if_database(&path, &name, &metadata)
         {
+            self.note_unchanged_database(&name, &metadata, &before);
             let mut entry = before.swap_remove(at);
+            entry.set_kept_from(None);
             // Only hard links need the current number. With the previous one, the directory need not be stored again.
             let inode = if attributes.links > 1 { attributes.inode } else { entry.attributes.inode };
             entry.attributes = tree::Attributes { inode, ..attributes };
-            return self.start_taking(entry, false);
+            return self.start_taking(entry, Reuse::Unchanged);
         }
 
         match detail {

@@ -1,0 +1,36 @@
+//! The account of the data that a backup's sources have and that it has not read. Backups by policy and of named paths
+//! report the same account.
+
+use protocol::replicated::Run;
+
+use super::Outcome;
+
+/// The counts that the problems of a backup do not give.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Shortfall {
+    /// The problems about a path that an earlier backup has read, and that was not deleted.
+    pub lapsed: u64,
+    /// The files that could not be read, and that the snapshot has in their previous version.
+    pub kept_files: u64,
+    /// The unread files that are no problem of their own, because that of their directory or database covers them.
+    pub unnamed_files: u64,
+}
+
+impl Shortfall {
+    pub(super) fn add(&mut self, more: Self) {
+        self.lapsed += more.lapsed;
+        self.kept_files += more.kept_files;
+        self.unnamed_files += more.unnamed_files;
+    }
+}
+
+impl Outcome {
+    /// The counts by which the backup is judged. A kept file counts as a problem, and not as a file.
+    pub fn run(&self) -> Run {
+        Run {
+            files: self.stats.files.saturating_sub(self.shortfall.kept_files),
+            problems: self.problems.count + self.shortfall.unnamed_files,
+            ..Run::default()
+        }
+    }
+}

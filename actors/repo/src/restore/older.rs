@@ -1,0 +1,43 @@
+//! Collects the restored entries that are older than their snapshot, because its backup could not read them.
+
+use protocol::{
+    format::tree::{Entry, What},
+    limits,
+    path::{Path, PathBuf},
+    time::UnixMillis,
+};
+
+/// The restored entries that the snapshot has taken over from an earlier one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OlderEntries {
+    /// The number of regular files among them.
+    pub files: u64,
+    /// Their paths in the target, each with the start of the last backup that read it. A directory stands for its
+    /// contents of the same age. The list is limited to `limits::PROBLEMS_NAMED_MAX`.
+    pub named: Vec<(PathBuf, UnixMillis)>,
+}
+
+impl OlderEntries {
+    /// Adds an entry that is restored to `path`, if it is older. The limit applies when a wave's entries are merged.
+    pub(super) fn add(&mut self, entry: &Entry, path: &Path) {
+        let Some(time) = entry.kept_from() else { return };
+        self.files += u64::from(matches!(entry.what, What::File { .. }));
+        if !self.named.last().is_some_and(|last| stands_for(last, path, time)) {
+            self.named.push((path.into(), time));
+        }
+    }
+
+    pub(super) fn merge(&mut self, more: Self) {
+        self.files += more.files;
+        for (path, time) in more.named {
+            let has_space = self.named.len() < limits::PROBLEMS_NAMED_MAX;
+            if has_space && !self.named.iter().rev().any(|named| stands_for(named, &path, time)) {
+                self.named.push((path, time));
+            }
+        }
+    }
+}
+
+fn stands_for((named, named_time): &(PathBuf, UnixMillis), path: &Path, time: UnixMillis) -> bool {
+    *named_time == time && path.starts_with(named)
+}

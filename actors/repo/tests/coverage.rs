@@ -1,0 +1,100 @@
+//! Data that leaves the backups without having been deleted.
+
+use std::sync::Arc;
+
+use repo::{BackupJob, Outcome, Progress, Rules};
+
+use crate::support::World;
+
+async fn back_up(world: &mut World, sources: &[&str], rules: &Rules) -> (Outcome, String) {
+    let progress = Arc::new(Progress::default());
+    let job = BackupJob { rules: rules.clone(), ..world.job(sources) };
+    let outcome = repo::backup(world.context.clone(), job, &mut None, progress.clone()).await.unwrap();
+    world.history.push(outcome.clone());
+    (outcome, progress.warnings().join("\n"))
+}
+
+async fn lapsed(world: &mut World, sources: &[&str], rules: &Rules) -> Vec<String> {
+    let (outcome, _) = back_up(world, sources, rules).await;
+    assert_eq!(outcome.shortfall.lapsed, outcome.problems.count);
+    outcome.problems.named.into_iter().map(|problem| problem.path).collect()
+}
+
+fn patterns(patterns: &[&str]) -> Rules {
+    Rules { patterns: patterns.iter().map(ToString::to_string).collect(), ..Rules::default() }
+}
+
+fn world_with(paths: &[&str]) -> World {
+    let world = World::new();
+    paths.iter().for_each(|path| world.files.write(path, "content"));
+    world
+}
+
+#[tokio::test]
+async fn link_in_place_of_stored_data_is_reported_until_somebody_decides() {
+    let mut world = world_with(&["/src/config", "/src/inside/f", "/src/mail", "/src/music/f", "/src/photos/f"]);
+    let rules = Rules::default();
+    back_up(&mut world, &["/src"], &rules).await;
+    ["/disk/mail", "/disk/music/f", "/disk/photos/f", "/src/new/f"]
+        .iter()
+        .for_each(|it| world.files.write(it, "content"));
+    world.files.write("/usr/share/config", "content");
+    for (name, target) in [
+        ("config", "/usr/share/config"),
+        ("inside", "new"),
+        ("mail", "/disk/mail"),
+        ("music", "/disk/music"),
+        ("photos", "../disk/photos"),
+    ] {
+        let _ = world.files.remove(format!("/src/{name}/f").as_ref());
+        world.files.link(target, format!("/src/{name}"));
+    }
+    for _ in 0..2 {
+        assert_eq!(lapsed(&mut world, &["/src"], &rules).await, ["/src/mail", "/src/music", "/src/photos"]);
+    }
+
+    // Each piece of advice ends the report.
+    world.files.link("/disk/mail", "/src/mail");
+    assert_eq!(lapsed(&mut world, &["/src", "/disk/photos"], &patterns(&["/music"])).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn directory_that_becomes_an_excluded_mount_is_reported() {
+    let mut world = world_with(&["/src/mounted/f", "/src/photos/f"]);
+    world.files.change("/src/mounted", |found| found.device = 8);
+    back_up(&mut world, &["/src"], &Rules::default()).await;
+    world.files.change("/src/photos", |found| found.device = 9);
+    let rules = Rules { one_file_system: true, ..Rules::default() };
+    for is_first in [true, false] {
+        let (outcome, warnings) = back_up(&mut world, &["/src"], &rules).await;
+        assert_eq!((outcome.problems.count, &*outcome.problems.named[0].path), (1, "/src/photos"));
+        assert_eq!(warnings.contains("now excluded: /src/mounted."), is_first, "{warnings}");
+    }
+    assert_eq!(lapsed(&mut world, &["/src", "/src/photos"], &rules).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn file_that_outgrows_the_limit_and_new_exclusions_are_reported_once() {
+    let mut world = world_with(&["/src/a.iso", "/src/mailbox", "/src/marked/f"]);
+    let limit = Rules { largest_file: Some(10), if_present: vec![".nobackup".into()], ..Rules::default() };
+    back_up(&mut world, &["/src"], &limit).await;
+    world.files.write("/src/mailbox", "more than ten bytes");
+    ["/src/marked/.nobackup", "/src/never.iso"].iter().for_each(|path| world.files.write(path, ""));
+
+    let rules = Rules { patterns: vec!["*.iso".into()], ..limit };
+    let (outcome, warnings) = back_up(&mut world, &["/src"], &rules).await;
+    assert_eq!((outcome.shortfall.lapsed, &*outcome.problems.named[0].path), (1, "/src/mailbox"));
+    assert!(warnings.contains("now excluded: /src/a.iso, /src/marked."), "{warnings}");
+    let (outcome, warnings) = back_up(&mut world, &["/src"], &rules).await;
+    assert_eq!((outcome.problems.count, &*warnings), (0, ""));
+}
+
+#[tokio::test]
+async fn anchored_pattern_that_would_match_deeper_gets_a_warning_and_excludes_nothing() {
+    let mut world = world_with(&["/src/ada/.cache/pip/f", "/src/top/level", "/src/sub/top/level"]);
+    let (outcome, warnings) = back_up(&mut world, &["/src"], &patterns(&[".cache/pip", "top/level", "/pip"])).await;
+    assert_eq!(outcome.stats.files, 2);
+    assert!(warnings.contains("To exclude /src/ada/.cache/pip, write '**/.cache/pip'."), "{warnings}");
+    assert_eq!(warnings.matches("To exclude").count(), 1, "{warnings}");
+    assert_eq!(back_up(&mut world, &["/src"], &patterns(&["**/.cache/pip"])).await.0.stats.files, 2);
+}
