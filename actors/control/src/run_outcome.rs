@@ -14,7 +14,7 @@ pub enum RunOutcome {
     Complete,
     /// The snapshot lacks files that could not be read, or has some that changed while they were read.
     Incomplete,
-    /// The snapshot has no files, as when the disk with its sources is not mounted.
+    /// The backup has read no file, as when the disk with its sources is not mounted.
     Empty,
     /// The backup was stopped, and is still due.
     Interrupted,
@@ -49,6 +49,12 @@ impl RunOutcome {
             Self::Failed(_) => "failed",
         }
     }
+}
+
+/// Whether a backup has missed more files than it has stored, so that it does not protect the machine. `torn` of its
+/// problems are files that it did store.
+pub fn is_mostly_unread(run: &Run, torn: u64) -> bool {
+    run.files > 0 && run.problems.saturating_sub(torn) > run.files
 }
 
 impl FileErrors {

@@ -1,22 +1,43 @@
-//! The part of a client's report that counts the cloud-only files and directories which its backups lack.
+//! The parts of a client's report that count the files and directories which its backups lack.
 
 use super::ClientReport;
 
-/// The extension of a report that has the count.
-const TAG: u32 = 30;
+/// The extension of a report that counts cloud-only items.
+const CLOUD_ONLY_TAG: u32 = 30;
+/// The extension of a report that counts lapsed paths.
+const LAPSED_TAG: u32 = 44;
 
 impl ClientReport {
     /// The number of cloud-only items that recent backups have left out. Clients before 0.4.0 report none.
     pub fn cloud_only(&self) -> u64 {
-        self.more.read("report", TAG).ok().flatten().unwrap_or(0)
+        self.count(CLOUD_ONLY_TAG)
     }
 
     /// The same report, with this number of cloud-only items.
-    pub fn with_cloud_only(mut self, count: u64) -> Self {
+    pub fn with_cloud_only(self, count: u64) -> Self {
+        self.with_count(CLOUD_ONLY_TAG, count)
+    }
+
+    /// The number of paths that still exist and that a recent backup of named paths no longer reads. A backup by policy
+    /// counts such paths among the problems of its run. Clients up to 0.4.0 report none.
+    pub fn lapsed(&self) -> u64 {
+        self.count(LAPSED_TAG)
+    }
+
+    /// The same report, with this number of lapsed paths.
+    pub fn with_lapsed(self, count: u64) -> Self {
+        self.with_count(LAPSED_TAG, count)
+    }
+
+    fn count(&self, tag: u32) -> u64 {
+        self.more.read("report", tag).ok().flatten().unwrap_or(0)
+    }
+
+    fn with_count(mut self, tag: u32, count: u64) -> Self {
         if count == 0 {
-            self.more.remove(TAG);
+            self.more.remove(tag);
         } else {
-            self.more.set(TAG, &count);
+            self.more.set(tag, &count);
         }
         self
     }
@@ -31,5 +52,7 @@ mod tests {
         let report = ClientReport::default().with_cloud_only(300);
         assert_eq!((report.more.get(30), report.cloud_only()), (Some(&[0xac, 2][..]), 300));
         assert_eq!(report.with_cloud_only(0), ClientReport::default());
+        let report = ClientReport::default().with_lapsed(3);
+        assert_eq!((report.more.get(44), report.lapsed(), report.cloud_only()), (Some(&[3][..]), 3, 0));
     }
 }

@@ -21,6 +21,7 @@ mod index;
 mod issue_kind;
 mod lease;
 mod prune;
+mod recovery;
 mod report;
 mod retention;
 mod share;
@@ -49,8 +50,8 @@ pub use self::{
     },
     report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
     retention::{
-        Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Expiry, Extent, Forgotten,
-        ForgottenBy, Loss, TreeSize,
+        Amount, Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Expiry, Extent, FileCounts,
+        Forgotten, ForgottenBy, Loss, Measure, TreeSize,
     },
     share::{Offer, Share},
     snapshot::SnapshotRecord,

@@ -207,12 +207,14 @@ impl RunLog {
         let checks = super::check_log::load(env);
         report
             .with_restore_orders()
+            .with_unfinished_recovery(crate::RecoveryJob::load(env).map(|job| job.used))
             .with_passed_checks(&checks.passed())
             .with_damaged_copy(checks.damaged_copy())
             .with_system(env.files.system())
             .with_route(actors_net::link::LastRoute::load(env).route())
             .with_torn_files(crate::backup::torn_files::totals(env))
             .with_cloud_only(crate::backup::cloud_only::count(env))
+            .with_lapsed(crate::backup::cloud_only::lapsed(env))
             .with_failed_upgrade(upgrade::remembered(&*env.disk).failure().map(|(failed, _)| failed))
     }
 }

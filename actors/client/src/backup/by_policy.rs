@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use control::{
     policy::{Layers, Values},
-    run_outcome::RunOutcome,
+    run_outcome::{RunOutcome, is_mostly_unread},
 };
 use env::{Env, run_blocking};
 use protocol::{
@@ -12,7 +12,9 @@ use protocol::{
     replicated::{Cause, Run},
     wire,
 };
-use repo::{CancellationToken, DryRunListener, DryRunOutcome, Kind, Outcome, Progress, ProtectedDirs, RepoError};
+use repo::{
+    CancellationToken, DryRunListener, DryRunOutcome, Kind, Outcome, Problems, Progress, ProtectedDirs, RepoError,
+};
 
 use super::{fs_snapshot::FsSnapshots, hooks, stall, torn_files};
 use crate::{
@@ -69,7 +71,14 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<PolicyRun, RepoError> {
         let _lock = self.take_backup_lock(&request, &progress, &cancel).await?;
-        let mut configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
+        let mut configuration = match self.configure_with_retries(&request.retry_policy, &progress, &cancel).await {
+            Ok(configuration) => configuration,
+            Err(error) => {
+                let policy = self.followed().map(|followed| followed.with(&request.overrides));
+                Box::pin(hooks::report_failed_start(&self.env, policy, cause(&error))).await;
+                return Err(error);
+            }
+        };
         let env = self.env.clone();
         let mut values = configuration.followed.with(&request.overrides).resolve().values();
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
@@ -80,6 +89,8 @@ impl Client {
         let mut snapshots = FsSnapshots::default();
         let made = loop {
             if let Err(refusal) = self.check_preconditions(&configuration, &values, &cancel).await {
+                let policy = configuration.followed.with(&request.overrides);
+                Box::pin(hooks::report_failed_start(&env, Some(policy), refusal.0)).await;
                 break Err(refusal);
             }
             let before_attempt = finished.clone();
@@ -124,7 +135,7 @@ impl Client {
         if let Ok(stored) = &made {
             let series = (!is_plain).then(|| torn_files::series(&[]));
             Box::pin(self.record_torn_files(series, stored)).await;
-            Box::pin(self.record_cloud_only(series, stored)).await;
+            Box::pin(self.record_unread(series, stored)).await;
         }
         let mut finished = with_result(finished, &made, &values);
         progress.warnings().iter().for_each(|warning| finished.say(warning));
@@ -165,9 +176,11 @@ impl Client {
         let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
         let mut failures = Vec::new();
         let mut file_errors = None;
+        let mut outside = None;
         if request.sources.is_empty() {
             let layers = configuration.followed.with(&request.overrides);
             let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
+            outside.clone_from(&sources.outside);
             failures.extend(sources.missing.iter().map(|reason| (Cause::SOURCE_MISSING, reason.clone())));
             sources.apply(&mut request)?;
             file_errors = Some(layers.resolve().values().file_errors);
@@ -175,7 +188,8 @@ impl Client {
 
         let (request, _) = self.apply_policy(&configuration, request).await?;
         let owner = (&self.enrollment.client, &configuration.storage.repository);
-        let context = self.context(&configuration, owner, None)?;
+        let mut context = self.context(&configuration, owner, None)?;
+        context.files = outside.unwrap_or(context.files);
         let predicted = cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request))).await;
         let parents = predicted.ok_or_else(RepoError::cancelled)??;
         let outcome =
@@ -190,20 +204,30 @@ impl Client {
         Ok((outcome, run, reasons))
     }
 
-    /// Reports that a backup of named paths has just stored no content. The orchestrators cannot see into a snapshot,
-    /// and would otherwise count the client as protected by it. Nothing is reported while a backup by policy does
-    /// protect the client. The next snapshot ends the health issue.
-    pub async fn report_empty_snapshot(&self) -> Result<(), Failure> {
+    /// Reports a backup of named paths that has just stored no content, or has missed most of its files. The
+    /// orchestrators cannot see into a snapshot, and would otherwise count the client as protected by it. Nothing is
+    /// reported while a backup by policy does protect the client. The next snapshot ends the health issue.
+    pub async fn report_if_unprotected(&self, named: &Run, problems: &Problems) -> Result<(), Failure> {
+        let torn = problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
+        if named.files > 0 && !is_mostly_unread(named, torn) {
+            return Ok(());
+        }
         let now = self.env.clock.now();
         let overdue = self.followed.as_ref().and_then(|followed| followed.layers.resolve().values().overdue_after());
+        let mut explanation = Finished::at(now);
+        explanation.add_problems(problems);
         let record = |log: &mut RunLog| {
-            let Finished { run, .. } = log.backup.get_or_insert_default();
+            let Finished { run, details } = log.backup.get_or_insert_default();
             let is_recent = overdue.is_none_or(|limit| now <= run.at.plus_secs(limit.as_secs()));
-            let is_protected = is_recent && RunOutcome::of(run).protects();
+            let is_protected = is_recent && RunOutcome::of(run).protects() && !is_mostly_unread(run, 0);
             if !is_protected {
                 // A failure of the last backup by policy stays in the report.
                 run.at = now;
-                run.files = 0;
+                run.files = named.files;
+                run.problems = named.problems.saturating_sub(torn);
+                if run.failed.is_none() {
+                    *details = explanation.details;
+                }
             }
             is_protected
         };
@@ -277,6 +301,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
         let sources = find_sources(&self.env, configuration, layers, &progress, &cancel).await.map_err(failed)?;
+        snapshots.outside.clone_from(&sources.outside);
         let missing = sources.missing.clone();
         sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
         missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
@@ -292,8 +317,9 @@ fn with_result(mut finished: Finished, made: &Result<Outcome, Failed>, values: &
             if let count @ 1.. = stored.not_stored.cloud_only {
                 finished.say(&format!("Cloud-only items that were not backed up: {count}."));
             }
-            finished.run.files = stored.stats.files;
             finished.add_problems(&stored.problems);
+            let Run { files, problems, .. } = stored.run();
+            finished.run = Run { files, problems, ..finished.run };
             if values.file_errors.fails_run(stored.problems.count) {
                 finished.fail(Cause::FILE_ERRORS, FILE_ERRORS);
             }
@@ -314,11 +340,11 @@ async fn find_sources(
     progress: &Arc<Progress>,
     cancel: &CancellationToken,
 ) -> Result<Sources, RepoError> {
-    let files = env.files.clone();
+    let machine = env.clone();
     let layers = layers.clone();
     let watched = progress.clone();
     let protected = ProtectedDirs::new(env.disk.path(), &configuration.storage);
-    let check = run_blocking(&*env.blocking, move || Sources::find(&*files, &layers, &protected, &watched));
+    let check = run_blocking(&*env.blocking, move || Sources::find_on_host(&machine, &layers, &protected, &watched));
     tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),

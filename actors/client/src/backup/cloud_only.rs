@@ -1,4 +1,4 @@
-//! The `cloud-only` file, which counts for the status report the cloud-only items that recent backups have left out.
+//! The `cloud-only` and `lapsed` files, which count for the status report the items that recent backups have not read.
 
 use env::Env;
 use repo::Outcome;
@@ -6,14 +6,22 @@ use repo::Outcome;
 use super::torn_files::{Counts, Series};
 use crate::{Client, state};
 
-/// The count for the status report. Backups of different paths may overlap, so their counts are not added.
+/// The cloud-only items for the status report. Backups of different paths may overlap, so their counts are not added.
 pub(crate) fn count(env: &Env) -> u64 {
     Counts::load(env, &state::CLOUD_ONLY).largest()
 }
 
+/// The same for the paths that backups of named paths no longer read.
+pub(crate) fn lapsed(env: &Env) -> u64 {
+    Counts::load(env, &state::LAPSED).largest()
+}
+
 impl Client {
-    /// Records the cloud-only items of a backup, as [`Self::record_torn_files`] does its torn files.
-    pub(super) async fn record_cloud_only(&self, series: Option<Series>, outcome: &Outcome) {
+    /// Records the unread items of a backup, as [`Self::record_torn_files`] does its torn files.
+    pub(super) async fn record_unread(&self, series: Option<Series>, outcome: &Outcome) {
         self.record_count(&state::CLOUD_ONLY, series, outcome.not_stored.cloud_only).await;
+        // The run of a plain backup by policy has its lapsed paths among its problems.
+        let lapsed = if series.is_some() { outcome.shortfall.lapsed } else { 0 };
+        self.record_count(&state::LAPSED, series, lapsed).await;
     }
 }

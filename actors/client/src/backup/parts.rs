@@ -159,7 +159,15 @@ mod tests {
         };
         let snapshot = SnapshotId([0; 32]);
         let not_stored = Default::default();
-        Outcome { facts, snapshot, stats, not_stored, problems: Problems::default(), readings: Vec::new() }
+        Outcome {
+            facts,
+            snapshot,
+            stats,
+            not_stored,
+            problems: Problems::default(),
+            shortfall: repo::Shortfall::default(),
+            readings: Vec::new(),
+        }
     }
 
     fn stats(files: u64, files_unchanged: u64, bytes_source: u64, bytes_read: u64) -> Stats {

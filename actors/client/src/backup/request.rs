@@ -122,7 +122,7 @@ impl Client {
 
         if let (Ok(outcome), Some(_)) = (&result, series) {
             Box::pin(self.record_torn_files(series, outcome)).await;
-            Box::pin(self.record_cloud_only(series, outcome)).await;
+            Box::pin(self.record_unread(series, outcome)).await;
         }
         result
     }

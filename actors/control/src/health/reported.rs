@@ -9,7 +9,7 @@ use super::{Case, table::new_issue};
 use crate::{
     advice::Cure,
     policy::{self, FileErrors, FsSnapshot},
-    run_outcome::RunOutcome,
+    run_outcome::{RunOutcome, is_mostly_unread},
 };
 
 const MOVE_OR_DUMP: &str = "Otherwise move the files to Btrfs, LVM or ZFS, or dump them with a hook and exclude them. The \
@@ -19,6 +19,17 @@ const CHECK_SHADOW_COPIES: &str = "Otherwise check with `nuthatch self-test` tha
 const DUMP: &str = "Otherwise dump databases with a hook and exclude their files.";
 const TORN_IN_NAMED: &str = " A backup of named paths has such files. If it is not the latest, give its id instead. This \
     issue ends when the same paths or the policy's sources are backed up without such files.";
+
+const LAPSED_IN_NAMED: &str = " If that backup is not the latest, give its id instead. This issue ends when the same paths \
+    or the policy's sources are backed up without such paths.";
+
+fn lapsed_text(paths: u64) -> Option<String> {
+    match paths {
+        0 => None,
+        1 => Some("A backup of named paths no longer reads a file or directory that still exists.".into()),
+        _ => Some(format!("A backup of named paths no longer reads {paths} files or directories that still exist.")),
+    }
+}
 
 fn cloud_only_text(items: u64) -> Option<String> {
     match items {
@@ -79,21 +90,24 @@ impl Case<'_> {
                         "Check that the disk is mounted. {} shows why a file is excluded.",
                         Cure::TestPolicy(&self.word())
                     );
-                    issues.push(new_issue(IssueKind::Empty, "The last backup contains no files.", advice));
-                }
-                None if unread > 0 && !ignores_errors => {
                     let text = match unread {
-                        1 => "The last backup lacks a file, a directory or a disk that it could not read.".to_owned(),
-                        _ => format!(
-                            "The last backup lacks {unread} files, directories or disks that it could not read."
-                        ),
+                        0 => "The last backup contains no files.",
+                        _ => "The last backup contains no current files, because it could not read any.",
                     };
-                    let advice = format!(
-                        "Check that all disks are mounted. For the paths, run {}.",
-                        Cure::Diagnose(&self.word())
-                    );
-                    issues.push(new_issue(IssueKind::FileErrors, text, advice));
+                    issues.push(new_issue(IssueKind::Empty, text, advice));
                 }
+                // A policy that tolerates some unreadable files does not accept a backup of next to nothing.
+                None if is_mostly_unread(&run, torn.by_policy) => {
+                    let text = format!(
+                        "The last backup could not read {unread} files or directories, and read only {}.",
+                        run.files
+                    );
+                    issues.push(HealthIssue { severity: Severity::Critical, ..self.file_errors(text) });
+                }
+                None if unread > 0 && !ignores_errors => issues.push(self.file_errors(match unread {
+                    1 => "The last backup could not read a file, a directory or a disk.".to_owned(),
+                    _ => format!("The last backup could not read {unread} files, directories or disks."),
+                })),
                 None => {}
             }
             if run.missed > 0 {
@@ -103,6 +117,12 @@ impl Case<'_> {
                     "",
                 ));
             }
+        }
+        let has_file_errors = issues.iter().any(|issue| issue.kind == IssueKind::FileErrors);
+        if let Some(text) = lapsed_text(report.lapsed()).filter(|_| !has_file_errors && !ignores_errors) {
+            let advice =
+                format!("{} on the machine lists them, each with the reason.{LAPSED_IN_NAMED}", Cure::ShowLatest);
+            issues.push(new_issue(IssueKind::FileErrors, text, advice));
         }
         // The version is the policy's, not what a client has made up.
         let wanted = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
@@ -125,6 +145,14 @@ impl Case<'_> {
             ));
         }
         issues
+    }
+
+    fn file_errors(&self, text: String) -> HealthIssue {
+        let advice = format!(
+            "Check that all disks are mounted and unlocked. For the paths, run {}.",
+            Cure::Diagnose(&self.word())
+        );
+        new_issue(IssueKind::FileErrors, text, advice)
     }
 
     /// A report has only the number of torn files, so the advice must fit every reason.

@@ -258,6 +258,34 @@ fn files_that_changed_are_not_counted_as_unreadable() {
 }
 
 #[test]
+fn backup_that_misses_most_files_does_not_protect_the_machine() {
+    for (settings, problems, is_protected) in
+        [(&[][..], 20, true), (&[], 140, false), (&["file_errors=ignore"], 140, false)]
+    {
+        let mut world = World::new(settings);
+        world.back_up(1, true);
+        let backup = Some(Run { at: UnixMillis(HOUR), files: 20, problems, ..Run::default() });
+        world.record_runs(1, ClientReport { backup, next_run: Some(UnixMillis(9 * HOUR)), ..ClientReport::default() });
+        assert_eq!(world.kinds(1), "file_errors");
+        // A backup of some other path does not end a critical issue.
+        world.back_up(2, true);
+        let issues = world.health(2).unwrap().issues;
+        let is_critical =
+            |issue: &HealthIssue| issue.kind == IssueKind::FileErrors && issue.severity == Severity::Critical;
+        assert_eq!(!issues.iter().any(is_critical), is_protected, "{issues:?}");
+    }
+}
+
+#[test]
+fn lapsed_paths_of_a_named_backup_are_file_errors() {
+    for (settings, expected) in [(&[][..], "file_errors"), (&["file_errors=ignore"], "")] {
+        let mut world = World::new(settings);
+        world.record_runs(1, ClientReport::default().with_lapsed(2));
+        assert_eq!(world.kinds(1), expected);
+    }
+}
+
+#[test]
 fn advice_for_torn_files_covers_an_omitted_journal_and_a_backup_of_named_paths() {
     let mut world = World::new(&[]);
     for named in [0, 1] {

@@ -64,6 +64,10 @@ pub fn note(outcome: &Outcome, output: Output) {
         let files = human::counted(outcome.not_stored.cloud_kept, "cloud-only file");
         output.note(&format!("Kept the previous version of {files}."));
     }
+    if outcome.shortfall.kept_files > 0 {
+        let files = human::counted(outcome.shortfall.kept_files, "unreadable file");
+        output.note(&format!("Kept the previous version of {files}."));
+    }
     for reading in outcome.readings.iter().take(PRINTED_MAX) {
         output.note(&safe(&format!("Read {}.", text(reading))));
     }
@@ -82,8 +86,9 @@ pub fn not_stored(NotStored { cloud_only, with_streams, .. }: NotStored) -> impl
 
 /// Prints the remedy if a backup has stored files while they changed.
 pub fn note_torn_files(outcome: &Outcome, output: Output) {
-    // A file system snapshot does not help a database whose journal is left out. Its reason has the remedy.
-    if outcome.problems.named.iter().any(|problem| problem.is_torn() && problem.reason != Problems::MISSING_JOURNAL) {
+    // A file system snapshot does not help a database without its journal. Its reason has the remedy.
+    let lacks_journal = |reason: &str| [Problems::MISSING_JOURNAL, Problems::OPEN_TRANSACTION].contains(&reason);
+    if outcome.problems.named.iter().any(|problem| problem.is_torn() && !lacks_journal(&problem.reason)) {
         let remedy = match outcome.readings.is_empty() {
             _ if cfg!(target_os = "macos") => "Close the program that writes it",
             false if cfg!(windows) => "Back it up from a shadow copy, as an administrator",

@@ -51,7 +51,7 @@ use super::{
 /// Back up files and directories.
 ///
 /// Files that have not changed since the last snapshot are not read. A file that cannot be read is reported and does
-/// not stop the backup; the exit code is then 3.
+/// not stop the backup; the snapshot keeps its previous version, and the exit code is 3.
 ///
 /// Interrupting a backup does not harm existing snapshots. Run it again, and it resumes from the data that it has
 /// stored. A long backup commits checkpoints, which are listed as partial snapshots.
@@ -104,7 +104,7 @@ Examples:
   nuthatch snapshot create /var/lib/postgresql --fs-snapshot required
   nuthatch snapshot create /home --iexclude '*.iso' --dry-run
   nuthatch snapshot create --files-from paths.txt --quiet
-  nuthatch snapshot create --read-special /dev/vg0/vm-snapshot
+  nuthatch snapshot create /dev/vg0/vm-snapshot
   nuthatch snapshot create /srv --description 'before the upgrade' --tag keep
   nuthatch snapshot create / --one-file-system --exclude-caches \\
     --exclude '*.tmp' --exclude /var/cache --exclude '!important.tmp'
@@ -114,6 +114,7 @@ Examples:
 Patterns use gitignore syntax, relative to each PATH:
   name       matches at any depth
   /name      matches directly in PATH, and also as an absolute path
+  a/b        matches directly in PATH; **/a/b matches at any depth
   name/      matches directories only
   **         matches any number of directories
   !pattern   includes again what an earlier pattern excluded
@@ -121,8 +122,8 @@ Patterns use gitignore syntax, relative to each PATH:
 A leading ~/, $HOME/ or ./ is expanded. A PATH itself is never excluded; a
 warning names it if an exclusion matches. In a PATH inside another PATH,
 patterns are relative to the outer one. A .nuthatchignore file holds patterns
-for its directory; --exclude takes precedence over it. The client's data
-directory is never backed up.",
+for its directory; --exclude takes precedence over it. The data
+directories of clients and orchestrators are never backed up.",
     );
     let help = json_help::with_keys::<dry_run::PlannedPath>(&format!(
         "{help}
@@ -170,6 +171,8 @@ struct Report {
     problem_list: Vec<FileError>,
     read: Vec<ReadingInfo>,
     cloud_only: u64,
+    /// The unreadable files that the snapshot has in their previous version.
+    files_kept: u64,
     files_with_streams: u64,
     has_kit: bool,
     in_escrow: bool,
@@ -246,10 +249,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let run = finished.as_ref().map_or_else(|| run_of_named_sources(&stored, is_stream), |finished| finished.run);
         (stored, run)
     });
-    if done.as_ref().is_ok_and(|(_, run)| run.files == 0) {
-        output.note("Warning: The snapshot has no file content. Check that the sources are mounted and not excluded.");
-        if !is_by_policy && let Err(failure) = session.client.report_empty_snapshot().await {
-            tracing::warn!(%failure, "the empty snapshot could not be reported to the orchestrators");
+    if let Ok((stored, run)) = &done {
+        if run.files == 0 && stored.shortfall.kept_files == 0 {
+            output.note(
+                "Warning: The snapshot has no file content. Check that the sources are mounted and not excluded.",
+            );
+        }
+        if !is_by_policy && let Err(failure) = session.client.report_if_unprotected(run, &stored.problems).await {
+            tracing::warn!(%failure, "the missing files could not be reported to the orchestrators");
         }
     }
     let has_kit = session.client.profile().present().is_kit_kept();
@@ -273,6 +280,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         problem_list: FileError::list(&outcome.problems.named),
         read: readings::json(&outcome.readings),
         cloud_only: outcome.not_stored.cloud_only,
+        files_kept: outcome.shortfall.kept_files,
         files_with_streams: outcome.not_stored.with_streams,
         has_kit,
         in_escrow: is_in_escrow,
@@ -303,8 +311,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 
 /// The run that a backup of named paths or of a stream amounts to. An empty stream counts as no file.
 fn run_of_named_sources(stored: &Outcome, is_stream: bool) -> Run {
-    let files = if is_stream && stored.stats.bytes_source == 0 { 0 } else { stored.stats.files };
-    Run { files, problems: stored.problems.count, ..Run::default() }
+    let run = stored.run();
+    if is_stream && stored.stats.bytes_source == 0 { Run { files: 0, ..run } } else { run }
 }
 
 /// The exit code of a backup or a dry run.
