@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use comfy_table::{CellAlignment, Row, Table, presets};
-pub use control::text::{count, counted};
+pub use control::text::{count, counted, percent, roughly, share};
 use control::units::{Rounding, rounded_size};
 use jiff::{Timestamp, tz::TimeZone};
 use protocol::time::{FileTime, UnixMillis};
@@ -46,32 +46,7 @@ pub fn seconds(seconds: f64) -> String {
 
 /// `4.2 s`, `2 h 07 min`, `3 days`, `10 years`, of milliseconds.
 pub fn span(ms: u64) -> String {
-    let days = ms / 86_400_000;
-    match days {
-        0..2 => seconds(ms as f64 / 1000.0),
-        2..730 => counted(days, "day"),
-        _ => counted((days as f64 / 365.25).round() as u64, "year"),
-    }
-}
-
-/// `40 s`, `12 min`, `30 h`, `3 days`, of milliseconds.
-pub fn roughly(ms: u64) -> String {
-    match ms / 1000 {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
-        _ => span(ms),
-    }
-}
-
-/// `12.3%`, `<0.1%`.
-pub fn percent(part: u64, whole: u64) -> String {
-    let share = part as f64 * 100.0 / whole as f64;
-    match (part, whole) {
-        (_, 0) => "-".into(),
-        (1.., _) if share < 0.05 => "<0.1%".into(),
-        _ => format!("{share:.1}%"),
-    }
+    if ms < 2 * 86_400_000 { seconds(ms as f64 / 1000.0) } else { roughly(ms) }
 }
 
 /// `2026-01-31 13:00:00 CET`: see [`use_local_time`].
@@ -170,7 +145,6 @@ mod tests {
             ["0", "999", "1,000", "1,234,567"],
             [0, 999, 1000, 1_234_567].map(count).each_ref().map(String::as_str)
         );
-        assert_eq!([percent(1, 0), percent(0, 9), percent(1, 10_000), percent(1, 3)], ["-", "0.0%", "<0.1%", "33.3%"]);
         assert_eq!(seconds(59.4), "59.4 s");
         assert_eq!(seconds(61.0), "1 min 01 s");
         assert_eq!(seconds(7500.0), "2 h 05 min");

@@ -17,7 +17,7 @@ use crate::{
     cluster_health::space::forecast,
     health::verdict::{MachineVerdict, Tone},
     schedule::civil,
-    text::{count, counted, safe},
+    text::{count, counted, safe, share},
     units::{Rounding, rounded_size},
 };
 
@@ -197,7 +197,7 @@ impl Tables<'_> {
     fn check(&self, check: &PassedCheck) -> String {
         let time = self.time(check.at);
         let Some(scope) = &check.scope else { return time };
-        let read = format!("read {}", scope.share());
+        let read = format!("read {}", share(scope.share()));
         let restored = format!("restored {}", counted(scope.files_restored, "file"));
         let done = match (scope.bytes_read, scope.files_restored) {
             (_, 0) => read,

@@ -64,12 +64,7 @@ pub fn knowledge(verdict: &LocalVerdict, now: UnixMillis) -> Option<String> {
 
 /// A length of time in its largest unit, such as `3 hours`.
 fn length(ms: u64) -> String {
-    match ms / 60_000 {
-        0 => "less than a minute".into(),
-        minutes @ 1..120 => human::counted(minutes, "minute"),
-        minutes @ 120..2880 => human::counted(minutes / 60, "hour"),
-        minutes => human::counted(minutes / 1440, "day"),
-    }
+    if ms < 60_000 { "less than a minute".into() } else { human::roughly(ms) }
 }
 
 /// A cause, without the terms that only an admin knows.

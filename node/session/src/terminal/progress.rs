@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn remaining_time_is_shown_once_the_estimate_is_reliable() {
         let last_shown = |done, total, secs| left(done, total, Duration::from_secs(secs));
-        assert!(last_shown(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 min"));
+        assert!(last_shown(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 minutes"));
         let not_shown = [
             last_shown(100, Some(400), 1),
             last_shown(0, Some(400), 600),

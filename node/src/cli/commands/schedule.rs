@@ -247,7 +247,7 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
         (Some(at), _) if at <= now && running.is_some() => "scheduled when this one has ended".into(),
         (Some(at), Some(cause)) => activity::waiting(cause, Some(at), now),
         (Some(at), None) if at <= now => "due now".into(),
-        (Some(at), None) => format!("{}, in {}", human::time(at), human::span(at.since(now))),
+        (Some(at), None) => format!("{}, in {}", human::time(at), human::roughly(at.since(now))),
         (None, _) => "none: the policy has no schedule, or has not been received yet".into(),
     };
     let mut rows: Vec<Vec<String>> = Vec::new();

@@ -78,7 +78,7 @@ fn next_backup_is_never_in_the_past() {
         let report = Some((NOW, ClientReport { next_run, waits, ..ClientReport::default() }));
         activity::next_backup(&client(Health { report, ..Health::default() }), NOW)
     };
-    assert_eq!(next(Some(NOW.plus_secs(600)), None), "in 10 min");
+    assert_eq!(next(Some(NOW.plus_secs(600)), None), "in 10 minutes");
     assert_eq!(next(Some(UnixMillis(1)), None), "due");
     assert_eq!(next(Some(UnixMillis(1)), Some(Cause::BATTERY)), "waiting");
     assert_eq!(next(None, None), "not scheduled");
@@ -88,5 +88,5 @@ fn next_backup_is_never_in_the_past() {
 fn client_list_shows_the_age_of_the_copy_if_there_is_one() {
     let list = |copied| list_text(&[client(Health::default().with_newest_copied(copied))], NOW);
     assert!(!list(None).contains("COPIED"));
-    assert!(list(Some(Some(UnixMillis(NOW.0 - 600_000)))).contains("10 min ago"));
+    assert!(list(Some(Some(UnixMillis(NOW.0 - 600_000)))).contains("10 minutes ago"));
 }
