@@ -90,6 +90,13 @@ impl Log {
         Ok(Self { cluster, names, labels: labels(session).await?, entries })
     }
 
+    /// The log as people read it, with one entry for each upgrade of the cluster version.
+    pub fn without_intermediate_steps(mut self) -> Self {
+        let omitted = Change::intermediate_steps(self.entries.iter());
+        self.entries.retain(|entry| !omitted.contains(&entry.number));
+        self
+    }
+
     /// The number of entries.
     pub fn count(&self) -> usize {
         self.entries.len()
@@ -118,7 +125,9 @@ impl Log {
             Some(Change { at: entry.entry.at, who, action, details })
         };
         let entries = self.describe(start..self.count());
-        let kept = entries.iter().filter(|entry| period.contains(entry.entry.at)).filter_map(change);
+        let omitted = Change::intermediate_steps(self.entries.iter());
+        let is_listed = |entry: &AuditEntry| period.contains(entry.at) && !omitted.contains(&entry.number);
+        let kept = entries.iter().filter(|entry| is_listed(entry.entry)).filter_map(change);
         Change::of_lost_entries(self.entries.iter(), period).into_iter().chain(kept).collect()
     }
 
@@ -155,6 +164,7 @@ fn with_name(about: &str, labels: &BTreeMap<String, String>) -> String {
 /// Runs `audit`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let log = OperatorSession::with(&args.home, Log::fetch).await?;
+    let log = if output.is_json() { log } else { log.without_intermediate_steps() };
     let entries = log.describe(0..log.count());
     output.result(Report { entries: entries.iter().map(|entry| entry.json(&log.labels)).collect() }, || {
         if entries.is_empty() {

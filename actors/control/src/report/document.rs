@@ -1,5 +1,7 @@
 //! A report in words and tables, from which the text, the HTML and the page are rendered.
 
+use std::collections::BTreeSet;
+
 use jiff::tz::TimeZone;
 use protocol::{
     replicated::{
@@ -47,6 +49,17 @@ impl Change {
             action: "changes may be missing".into(),
             details: format!("the audit log is complete only from {complete_from}"),
         })
+    }
+
+    /// The numbers of the entries that a report leaves out. An upgrade raises the cluster version one step at a time,
+    /// and only its last step is news. `entries` is the whole log, oldest first.
+    pub fn intermediate_steps<'a>(entries: impl Iterator<Item = &'a AuditEntry>) -> BTreeSet<u64> {
+        /// Steps that are further apart belong to different upgrades.
+        const STEP_MS_MAX: u64 = 10 * 60_000;
+
+        let steps: Vec<&AuditEntry> = entries.filter(|entry| matches!(entry.act, Act::ClusterVersion(_))).collect();
+        let followed = steps.windows(2).filter(|pair| pair[1].at.since(pair[0].at) <= STEP_MS_MAX);
+        followed.map(|pair| pair[0].number).collect()
     }
 }
 

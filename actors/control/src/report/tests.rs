@@ -229,6 +229,21 @@ fn weekly_changes_are_grouped_by_author_and_kind() {
 }
 
 #[test]
+fn only_the_last_step_of_each_upgrade_is_reported() {
+    use protocol::replicated::audit::{Act, AuditEntry};
+
+    let entry = |number, secs, act| AuditEntry { number, at: WEEK.from.plus_secs(secs), act };
+    let log = [
+        entry(1, 0, Act::ClusterVersion(2)),
+        entry(2, 1, Act::Rebuilt(2)),
+        entry(3, 1, Act::ClusterVersion(3)),
+        entry(4, 2, Act::ClusterVersion(4)),
+        entry(5, 86_400, Act::ClusterVersion(5)),
+    ];
+    assert_eq!(Vec::from_iter(Change::intermediate_steps(log.iter())), [1, 3]);
+}
+
+#[test]
 fn a_period_that_the_audit_log_does_not_cover_is_not_called_unchanged() {
     use protocol::replicated::audit::{Act, AuditEntry};
 

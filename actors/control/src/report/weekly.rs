@@ -61,7 +61,8 @@ pub fn message_id(cluster: &ClusterId, week: ReportPeriod) -> String {
 /// The details stay in the audit log: only admins may read it, whereas a target may be a chat room.
 pub fn changes(ledger: &Ledger, period: ReportPeriod) -> Vec<Change> {
     let mut times: BTreeMap<(&str, &str), Vec<UnixMillis>> = BTreeMap::new();
-    for entry in ledger.audit(0).filter(|entry| period.contains(entry.at)) {
+    let omitted = Change::intermediate_steps(ledger.audit(0));
+    for entry in ledger.audit(0).filter(|entry| period.contains(entry.at) && !omitted.contains(&entry.number)) {
         times.entry(author_and_action(&entry.act)).or_default().push(entry.at);
     }
     let change = |((who, action), times): ((&str, &str), Vec<UnixMillis>)| Change {

@@ -36,7 +36,7 @@ pub async fn run(context: Context) {
         let applied = {
             let records = context.records.set().read();
             let ledger = log.ledger().read();
-            logged.log_acts(&records, &ledger);
+            logged.log_acts(&records, &ledger, context.cluster_versions.last);
             ledger.enrollments().for_each(|enrollment| logged.log_client(&records, &ledger, enrollment));
             ledger.applied()
         };
@@ -70,11 +70,15 @@ impl Logged {
         }
     }
 
-    fn log_acts(&mut self, records: &RecordSet, ledger: &Ledger) {
+    fn log_acts(&mut self, records: &RecordSet, ledger: &Ledger, highest_version: u8) {
         for entry in ledger.audit(self.audit) {
             self.audit = entry.number;
             // The consensus module logs the changes of membership.
             if matches!(entry.act, Act::Voters(_)) {
+                continue;
+            }
+            // The cluster version rises one step at a time. If it stops below the highest, the leader logs that.
+            if matches!(entry.act, Act::ClusterVersion(version) if version < highest_version) {
                 continue;
             }
             let (by, action) = author_and_action(&entry.act);

@@ -61,10 +61,23 @@ async fn peer_versions(context: &Context) -> Vec<(NodeId, wire::SupportedVersion
 
 /// Raises the cluster version to the highest that the whole roster supports. For the leader.
 pub async fn raise_cluster_version(context: &Context) -> Result<(), Failure> {
-    for _ in context.cluster_versions.first..context.cluster_versions.last {
-        raise_once(context).await?;
+    let version = || context.log.ledger().read().cluster_version();
+    let before = version();
+    let versions = context.cluster_versions;
+    let mut outcome = Ok(());
+    for _ in versions.first..versions.last {
+        outcome = raise_once(context).await;
+        if outcome.is_err() {
+            break;
+        }
     }
-    Ok(())
+
+    // Every orchestrator logs the highest version as an event of its own.
+    let level = version();
+    if level > before && level < versions.last {
+        tracing::info!(target: "events", level, "raised the cluster version, because all orchestrators support it");
+    }
+    outcome
 }
 
 async fn raise_once(context: &Context) -> Result<(), Failure> {
@@ -88,7 +101,6 @@ async fn raise_once(context: &Context) -> Result<(), Failure> {
     }
     let statements = roster.values().filter_map(|node| statements.remove(node)).collect();
     context.log.propose(Command::RaiseVersion { level, statements }).await?;
-    tracing::info!(level, "raised the cluster version, because all orchestrators support it");
     Ok(())
 }
 
