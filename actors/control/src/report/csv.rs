@@ -7,7 +7,7 @@ use protocol::{
     wire::{FleetReport, Health, MachineReport},
 };
 
-use super::recovery;
+use super::recovery_for_scripts;
 use crate::{health::verdict::MachineVerdict, text::safe};
 
 const HEADER: &str = "name,client,tags,health,backups,missed,newest_utc,newest_copied_utc,check_utc,check_location,\
@@ -39,7 +39,7 @@ fn row(machine: &MachineReport) -> [String; 17] {
         text(scope.map_or("", |scope| &scope.location)),
         number(scope.map(|scope| scope.bytes_read)),
         number(scope.map(|scope| scope.bytes_total)),
-        text(recovery(machine.custody, health)),
+        text(recovery_for_scripts(machine.custody, health)),
         machine.bytes.to_string(),
         machine.bytes_added.to_string(),
         text(&kinds.join(" ")),

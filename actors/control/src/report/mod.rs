@@ -133,12 +133,24 @@ pub fn growth(ledger: &Ledger, repository: &RepositoryId, period: ReportPeriod, 
 
 /// Names the means by which a client's backups can be decrypted without the machine.
 pub fn recovery(custody: Option<Custody>, health: Option<&Health>) -> &'static str {
+    recovery_words(custody, health, health.is_some_and(crate::escrow::has_recovery_key))
+}
+
+/// The same in the released words that scripts match, in which a recovery key counts as escrow.
+fn recovery_for_scripts(custody: Option<Custody>, health: Option<&Health>) -> &'static str {
+    recovery_words(custody, health, false)
+}
+
+fn recovery_words(custody: Option<Custody>, health: Option<&Health>, is_recovery_key: bool) -> &'static str {
     let lacks_kit = health.is_some_and(|health| health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit));
     match custody.map(|custody| (custody.kit_kept, custody.escrow.is_some())) {
+        Some((true, true)) if is_recovery_key => "kit, recovery key",
         Some((true, true)) => "kit, escrow",
         Some((true, false)) => "kit",
-        // A client in escrow has that issue only if the domain has changed to another key.
+        // A client that uses a key has that issue only if the domain has changed to another one.
+        Some((false, true)) if lacks_kit && is_recovery_key => "old recovery key",
         Some((false, true)) if lacks_kit => "old escrow key",
+        Some((false, true)) if is_recovery_key => "recovery key",
         Some((false, true)) => "escrow",
         Some((false, false)) | None => "no kit",
     }
