@@ -123,21 +123,27 @@ pub struct Args {
     home: HomeArgs,
 }
 
-impl Args {
-    /// An option that orchestrators before 0.4.0 would ignore, or that would keep them from sending alerts.
-    fn newer_option(&self) -> Option<&'static str> {
-        if self.smtp.as_ref().is_some_and(|url| url.to_ascii_lowercase().starts_with("smtp+plain:")) {
-            Some("smtp+plain://")
-        } else if self.ca_file.is_some() {
-            Some("--ca-file")
-        } else {
-            self.weekly_report.then_some("--weekly-report")
-        }
+/// An option that orchestrators before 0.4.0 would ignore, or that would keep them from sending alerts.
+fn newer_option(target: &Target) -> Option<&'static str> {
+    let is_plain = |server: &str| server.to_ascii_lowercase().starts_with("smtp+plain:");
+    if matches!(&target.channel, Some(Channel::Mail { server, .. }) if is_plain(server)) {
+        Some("smtp+plain://")
+    } else if !target.certificates().is_empty() {
+        Some("--ca-file")
+    } else {
+        target.wants_weekly_report().then_some("--weekly-report")
     }
 }
 
+/// Stores a target, or replaces the one with its name.
+pub async fn save(session: &OperatorSession, target: &Target) -> Result<(), CliError> {
+    if let Some(option) = newer_option(target) {
+        session.operator.require_target_option(option).await?;
+    }
+    Ok(session.operator.submit(vec![Payload::Target(target.clone())]).await?)
+}
+
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let newer_option = args.newer_option();
     let channel = channel(&args)?;
     let to = notify::describe(&channel).map_err(CliError::usage)?;
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
@@ -150,13 +156,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if args.weekly_report {
         target.set_weekly_report();
     }
-    OperatorSession::with(&args.home, async |session| {
-        if let Some(option) = newer_option {
-            session.operator.require_target_option(option).await?;
-        }
-        Ok(session.operator.submit(vec![Payload::Target(target.clone())]).await?)
-    })
-    .await?;
+    OperatorSession::with(&args.home, async |session| save(session, &target).await).await?;
     output.result_with_advice(TargetReport::new(&target), || {
         let name = text::safe(&target.name);
         let argument = text::word(&target.name);
@@ -211,21 +211,20 @@ fn channel(args: &Args) -> Result<Channel, CliError> {
 
 #[cfg(test)]
 mod tests {
-    use clap::{Args as _, FromArgMatches as _};
-
     use super::*;
 
     #[test]
     fn options_of_version_9_are_recognized() {
-        for (line, expected) in [
-            ("--mail a@b --from a@b --smtp smtp://relay", None),
-            ("--mail a@b --from a@b --smtp smtp+plain://relay", Some("smtp+plain://")),
-            ("--webhook https://chat --ca-file ca.pem", Some("--ca-file")),
-            ("--command page --weekly-report", Some("--weekly-report")),
-        ] {
-            let command = Args::augment_args(clap::Command::new("add"));
-            let matches = command.try_get_matches_from(["add", "ops"].into_iter().chain(line.split(' '))).unwrap();
-            assert_eq!(Args::from_arg_matches(&matches).unwrap().newer_option(), expected, "{line}");
-        }
+        let mail = |server: &str| {
+            let channel = Channel::Mail { server: server.into(), login: None, from: "a@b".into(), to: Vec::new() };
+            Target { name: "ops".into(), channel: Some(channel), matcher: Matcher::default(), more: Default::default() }
+        };
+        let mut target = mail("smtp://relay");
+        assert_eq!(newer_option(&target), None);
+        assert_eq!(newer_option(&mail("SMTP+plain://relay")), Some("smtp+plain://"));
+        target.set_weekly_report();
+        assert_eq!(newer_option(&target), Some("--weekly-report"));
+        target.set_certificates(&[vec![1]]);
+        assert_eq!(newer_option(&target), Some("--ca-file"));
     }
 }

@@ -11,6 +11,11 @@ use node_session::{
     terminal::output::Output,
 };
 
+pub use self::{
+    add::save as save_target,
+    targets::{Tested, remove_named as remove_target},
+};
+
 /// Send alerts when backups fail or are late.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]

@@ -10,7 +10,10 @@ use node_session::{
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
-use protocol::record::{Channel, Matcher, Payload, Target};
+use protocol::{
+    failure::Failure,
+    record::{Channel, Matcher, Orchestrator, Payload, Target},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -109,14 +112,15 @@ struct RemoveReport {
     name: String,
 }
 
+/// Removes the target with this name.
+pub async fn remove_named(session: &OperatorSession, name: &str) -> Result<(), CliError> {
+    let all = fetch(session).await?;
+    let target = choose::choose(&all, name, "target", "nuthatch alert targets", |it| &it.name, |_| String::new())?;
+    Ok(session.operator.submit(vec![Payload::Target(Target { channel: None, ..target.clone() })]).await?)
+}
+
 pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| {
-        let all = fetch(session).await?;
-        let target =
-            choose::choose(&all, &args.name, "target", "nuthatch alert targets", |it| &it.name, |_| String::new())?;
-        Ok(session.operator.submit(vec![Payload::Target(Target { channel: None, ..target.clone() })]).await?)
-    })
-    .await?;
+    OperatorSession::with(&args.home, async |session| remove_named(session, &args.name).await).await?;
     let report = RemoveReport { name: args.name };
     output.result(&report, || format!("Removed the alert target {}.", text::safe(&report.name)));
     Ok(())
@@ -155,13 +159,33 @@ struct Delivery {
     error: Option<String>,
 }
 
+/// The outcome of a test message.
+pub struct Tested {
+    /// Each orchestrator, with the result of its delivery.
+    pub results: Vec<(Orchestrator, Result<(), Failure>)>,
+    /// The real alerts that have not reached the target yet, if the cluster can say.
+    pub waiting: Option<u64>,
+}
+
+impl Tested {
+    /// Has every orchestrator send a test message to the target with this name.
+    pub async fn send(session: &OperatorSession, name: &str) -> Result<Self, CliError> {
+        let results = session.operator.test_alert(name).await?;
+        let waiting = tokio::time::timeout(WAITING_TIMEOUT, waiting(session, name)).await;
+        Ok(Self { results, waiting: waiting.ok().flatten() })
+    }
+
+    /// A warning about the real alerts that are waiting, if there are any.
+    pub fn warning(&self) -> Option<String> {
+        let waiting = human::counted(self.waiting.filter(|waiting| *waiting > 0)?, "real alert");
+        Some(format!("Warning: this target has not received {waiting} yet. If that lasts, the leader's log says why."))
+    }
+}
+
 pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
-    let (results, waiting) = OperatorSession::with(&args.home, async |session| {
-        let results = session.operator.test_alert(&args.name).await?;
-        let waiting = tokio::time::timeout(WAITING_TIMEOUT, waiting(session, &args.name)).await;
-        Ok((results, waiting.ok().flatten()))
-    })
-    .await?;
+    let tested = OperatorSession::with(&args.home, async |session| Tested::send(session, &args.name).await).await?;
+    let warning = tested.warning();
+    let Tested { results, waiting } = tested;
     let failure = results.iter().find_map(|(_, sent)| sent.clone().err());
     let deliveries = results.into_iter().map(|(node, sent)| Delivery {
         name: node.name,
@@ -176,11 +200,8 @@ pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
         };
         human::columns(&report.orchestrators.iter().map(row).collect::<Vec<_>>(), &[])
     });
-    if let Some(waiting) = waiting.filter(|waiting| *waiting > 0) {
-        output.note(&format!(
-            "Warning: this target has not received {} yet. If that lasts, the leader's log says why.",
-            human::counted(waiting, "real alert")
-        ));
+    if let Some(warning) = warning {
+        output.note(&warning);
     }
     Ok(if report.failure.is_none() { Exit::Success } else { Exit::Failed })
 }

@@ -1,5 +1,7 @@
 //! The `client` command: listing, renaming and revoking enrolled machines.
 
+pub mod comparisons;
+pub mod holds;
 mod list;
 mod rename;
 mod revoke;

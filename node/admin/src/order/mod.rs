@@ -25,6 +25,8 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+pub use self::restore::{describe as describe_restore, parse as parse_restore_source};
+
 /// The first and the longest interval between two polls for the clients' results.
 const POLL_FIRST: Duration = Duration::from_millis(250);
 const POLL_MAX: Duration = Duration::from_secs(3);
@@ -53,9 +55,9 @@ Example:
 Example:
   nuthatch order resume cluster"))]
     Resume(OrderArgs),
-    /// Check the latest snapshot of each client now.
+    /// Check the snapshots of each client now.
     ///
-    /// Each client verifies the snapshot's structure, reads a share of its data, and restores a sample of its files.
+    /// Each client verifies the structure of its snapshots, reads a share of their data, and restores a sample of files.
     /// Reading continues where the last check ended. The result states the share that was read.
     #[command(alias = "check", after_long_help = json_help::with_keys::<ResultReport>("\
 Example:
@@ -63,7 +65,7 @@ Example:
     Verify(VerifyArgs),
     /// Run a test restore on clients.
     ///
-    /// Each client verifies the structure of its latest snapshot, restores up to 16 files of up to 64 MiB to a
+    /// Each client verifies the structure of its snapshots, restores up to 16 files of up to 64 MiB to a
     /// temporary directory, and compares them. It reads no other data.
     #[command(after_long_help = json_help::with_keys::<ResultReport>("\
 Example:
@@ -393,7 +395,7 @@ pub fn answer_text(task: Task, answer: &OrderAnswer) -> String {
     match (task, share_read(task, answer)) {
         _ if answer.run.failed.is_some() => outcome(answer.run),
         (Task::BackUp, _) if RunOutcome::of(&answer.run) == RunOutcome::Empty => "the snapshot has no files".into(),
-        (_, Some(share)) => format!("verified the structure, and read {share} of the data"),
+        (_, Some(share)) => format!("verified the structure, and read {} of the data", human::share(share)),
         (Task::Verify(percent), None) => {
             format!("verified the structure; was asked to read {percent}% of the data, and does not report the amount")
         }

@@ -81,6 +81,12 @@ pub(super) fn advice(status: &OrderStatus) -> Option<String> {
     Some(advise(&client.short()))
 }
 
+/// The source, the destination and the next step of an order to restore, one on each line. Empty for other orders.
+pub fn describe(order: &Order, status: &OrderStatus) -> Vec<String> {
+    let Some(report) = Report::of(order) else { return Vec::new() };
+    report.text(status).trim().lines().map(str::to_owned).chain(advice(status)).collect()
+}
+
 pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
     let source = parse(&args.source)?;
     // The other orders take `client:NAME`.
@@ -109,7 +115,7 @@ fn warn_of_holds(client: &ClientStatus, output: Output) {
 }
 
 /// Parses `[SNAPSHOT:]PATH`. A colon after a leading slash or a drive letter belongs to the path.
-fn parse(text: &std::ffi::OsStr) -> Result<RestoreSource, CliError> {
+pub fn parse(text: &std::ffi::OsStr) -> Result<RestoreSource, CliError> {
     let whole = from_typed(text);
     let address = if whole.is_absolute() {
         SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(whole) }

@@ -87,11 +87,16 @@ struct Report<'a> {
 }
 
 /// A new token of either kind.
-pub(super) struct Created {
+pub struct Created {
+    /// Its id.
     pub id: TokenId,
+    /// The token itself, which is a secret.
     pub text: String,
+    /// Its name in lists.
     pub name: String,
+    /// The name of its domain.
     pub domain: String,
+    /// The end of its validity.
     pub expires_ms: u64,
     /// The client of a recovery token.
     pub client: Option<ClientId>,

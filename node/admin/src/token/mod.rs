@@ -1,7 +1,7 @@
 //! The `token` command: listing and revoking enrollment and recovery tokens.
 
 mod create;
-mod recovery;
+pub mod recovery;
 
 use node_host::human;
 use node_session::{

@@ -18,11 +18,15 @@ use super::create::Created;
 pub struct Request<'a> {
     /// The client's name or id prefix.
     pub client: &'a str,
+    /// Whether the token only reads, and cannot replace the client's keys.
     pub is_read_only: bool,
+    /// The time after which it expires.
     pub lasts: Duration,
+    /// Its name in lists, unless that is the default.
     pub name: Option<&'a str>,
 }
 
+/// Creates a recovery token.
 pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<Created, CliError> {
     let all = session.operator.clients_anywhere().await?;
     let client = if request.is_read_only {
@@ -44,8 +48,7 @@ pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<C
     let new = NewRecoveryToken { name: &name, client, may_replace: !request.is_read_only, expires };
     let token = session.operator.add_recovery_token(new, &secrets).await?;
 
-    let mut notes = vec![last_contact(client)];
-    notes.extend(warnings(client, &all));
+    let mut notes = facts_to_check(client, &all);
     notes.push("The machine that uses the token needs Nuthatch 0.4.0 or later.".to_owned());
     notes.push(instructions(client, request.is_read_only, &human::time(expires)));
     Ok(Created {
@@ -57,6 +60,13 @@ pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<C
         client: Some(enrollment.client),
         notes,
     })
+}
+
+/// The sentences that an admin should read before handing over a token: the last contact, and any warnings.
+pub fn facts_to_check(client: &ClientStatus, all: &[ClientStatus]) -> Vec<String> {
+    let mut facts = vec![last_contact(client)];
+    facts.extend(warnings(client, all));
+    facts
 }
 
 fn last_contact(client: &ClientStatus) -> String {
@@ -113,7 +123,7 @@ fn instructions(client: &ClientStatus, is_read_only: bool, expires: &str) -> Str
     let replacement = if client.custody().is_some_and(|custody| custody.escrow.is_some()) {
         "If the machine is lost, on its replacement: nuthatch recover --token-file FILE --to DIRECTORY"
     } else {
-        "It does not use escrow, so the token cannot replace the machine itself."
+        "It uses no recovery key or escrow, so the token cannot replace the machine itself."
     };
     format!(
         "Until {expires}, the token can give {name} new keys once. Hand it only to the machine's owner.\n\

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::ArgGroup;
 use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
+use node_admin::client::{comparisons, holds::is_held};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -20,9 +21,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    comparisons,
     describe::RecordInfo,
-    release_holds::is_held,
     review::{ClientArgs, client, find},
 };
 

@@ -2,7 +2,6 @@
 
 mod accept_imports;
 mod additions;
-mod comparisons;
 pub mod create;
 pub(crate) mod describe;
 mod diff;

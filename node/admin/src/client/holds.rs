@@ -1,0 +1,69 @@
+//! The release of a client's holds, with its preview.
+
+use control::retention::{HOLDS_FIELD, Reason};
+use node_host::human;
+use node_session::{error::CliError, session::OperatorSession};
+use protocol::{
+    ids::{ClientId, LeaseId},
+    wire::{ReviewedSnapshot, SnapshotReview},
+};
+
+use super::comparisons;
+
+/// The consequence of a release, which every preview states.
+pub const CONSEQUENCE: &str =
+    "A released snapshot expires as soon as no rule keeps it, with the files that only it has.";
+
+/// Whether a review gives a hold as a reason for keeping this snapshot.
+pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
+    [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange].iter().any(|it| it.keeps(snapshot))
+}
+
+/// The held snapshots of a review in words, if there are any. Those at risk count too, because a release ends their
+/// watch. Otherwise only a later backup would, which a full disk may never take.
+pub fn counted(review: &SnapshotReview) -> Option<String> {
+    let count = review.snapshots.items.iter().filter(|it| is_held(it) || Reason::AtRisk.keeps(it)).count();
+    (count > 0).then(|| human::counted(count as u64, "hold"))
+}
+
+/// A client's snapshots, and what a release of its holds would do to them.
+pub struct Preview {
+    /// The review as it is without holds.
+    pub review: SnapshotReview,
+    /// The reason why the review may be incomplete.
+    pub warning: Option<String>,
+    /// `None` if no snapshot is held.
+    pub release: Option<Release>,
+}
+
+/// A release that has been previewed.
+pub struct Release {
+    client: ClientId,
+    /// The number of holds, in words.
+    pub holds: String,
+    /// The lease of the newest snapshot. A loss in a later one begins a new hold.
+    pub through: LeaseId,
+}
+
+impl Preview {
+    /// Reviews the client's snapshots. Nothing is changed.
+    pub async fn fetch(session: &OperatorSession, client: ClientId) -> Result<Self, CliError> {
+        let current = comparisons::await_review(session, client).await?;
+        let warning = comparisons::warning(&current);
+        let newest = current.snapshots.items.iter().map(|it| it.record.commit.lease).max();
+        let Some((holds, through)) = counted(&current).zip(newest) else {
+            return Ok(Self { review: current, warning, release: None });
+        };
+        let without_holds = vec![(HOLDS_FIELD.into(), "false".into())];
+        let review = session.operator.review_snapshots(client, Some(without_holds)).await?;
+        Ok(Self { review, warning, release: Some(Release { client, holds, through }) })
+    }
+}
+
+impl Release {
+    /// Releases the holds, and returns the sentences that say so.
+    pub async fn apply(&self, session: &OperatorSession) -> Result<String, CliError> {
+        session.operator.release_holds(self.client, self.through).await?;
+        Ok(format!("Released {}. An expired snapshot can be undeleted for seven days.", self.holds))
+    }
+}
