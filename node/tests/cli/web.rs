@@ -277,6 +277,9 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
     edit("2", "save").is(409, &["keep_last=1", "name=\"set.keep_last\" value=\"2\""]);
     web.get("/policies/history").is(200, &["+ keep_last=1"]);
 
+    for path in ["/report", "/audit"] {
+        assert_eq!(web.get(path).body.matches("cluster version raised").count(), 1, "{path}");
+    }
     for path in [
         "/fleet",
         "/fleet/a",
@@ -309,9 +312,9 @@ fn an_admin_diagnoses_tags_and_revokes_a_failing_machine() {
     fleet.enroll("a", &fleet.token(&[])).well();
     let web = Web::start(&fleet, "home");
     web.get("/storage").is(200, &["no second copy"]);
-    web.get("/alerts").is(200, &["nuthatch alert add"]);
+    web.get("/alerts").is(200, &["Nobody is notified"]);
     fleet.operator(&["alert", "add", "ops", "--command", "page"]).well();
-    assert!(!web.get("/alerts").is(200, &["Alerts are sent to ops."]).body.contains("alert add"));
+    assert!(!web.get("/alerts").is(200, &["<strong>ops</strong>"]).body.contains("Nobody is notified"));
 
     let _agent = fleet.start_agent("a");
     for (action, shown) in [("backup", "Last failure"), ("diagnose", "unplugged")] {

@@ -224,6 +224,10 @@ fn the_service_never_has_the_rights_of_an_admin() {
     service.send("GET /restore", &cookie, "").is(404, &[]);
     service.send("POST /policies/edit", &cookie, "set.nice=1").is(200, &["nuthatch policy set cluster nice=1<"]);
     service.send("POST /policies/edit", &cookie, "set.nice=1&action=save").is(403, &[]);
+    for path in ["/fleet/a/restore", "/fleet/a/holds", "/fleet/a/recovery", "/fleet/a/kit", "/storage/sheet"] {
+        service.send(&format!("POST {path}"), &cookie, "path=/a").is(403, &[]);
+    }
+    service.send("GET /storage/sheet", &cookie, "").is(403, &["nuthatch storage copy list --page sheet.html<"]);
     // The orchestrators refuse the key itself, whatever the page does.
     fleet.admin("web", &["policy", "set", "cluster", "nice=1"]).fails(1, "denied", &[]);
 

@@ -22,7 +22,6 @@ document.addEventListener("click", (event) => {
   if (target.matches("[data-back]")) history.back();
   if (target.matches("[data-print]")) print();
   if (target.matches("[data-reload]")) location.reload();
-  if (target.matches("[data-print]")) print();
   const opensElsewhere = event.ctrlKey || event.metaKey || event.shiftKey;
   if (target.matches("a[href]:not([download], [target], [href^='#'])") && !opensElsewhere) setLoading(true);
 });

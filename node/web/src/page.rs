@@ -19,6 +19,7 @@ use axum::{
     response::{Html, IntoResponse as _, Redirect, Response},
 };
 use node_session::error::CliError;
+use protocol::ids::ClientId;
 
 use super::{command::CommandLine, error::PageError, fleet::policy_preview::Effects};
 
@@ -40,6 +41,8 @@ pub(super) struct Site {
     /// The cluster's name, if the fleet pages are served.
     pub(super) cluster: Option<String>,
     pub(super) has_restore: bool,
+    /// The client whose own keys the Restore pages use.
+    pub(super) own_client: Option<ClientId>,
     pub(super) has_my_backups: bool,
     pub(super) is_service: bool,
     /// Whether the server has only the enrollment pages.
@@ -66,10 +69,24 @@ pub(super) struct Session {
 pub(super) struct Notice {
     pub(super) text: String,
     pub(super) command: CommandLine,
-    /// A new enrollment token, which is kept only until it has been shown.
-    pub(super) token: Option<String>,
+    /// A new token, which is kept only until it has been shown.
+    pub(super) token: Option<NewToken>,
+    /// Warnings and next steps.
+    pub(super) notes: Vec<Prose>,
     /// The effects of a policy change.
     pub(super) effects: Option<Effects>,
+}
+
+/// The text of a token that was just created.
+pub(super) enum NewToken {
+    Enrollment(String),
+    Recovery(String),
+}
+
+impl Notice {
+    pub(super) fn new(text: impl Into<String>, command: CommandLine) -> Self {
+        Self { text: text.into(), command, token: None, notes: Vec::new(), effects: None }
+    }
 }
 
 /// An entry of the navigation bar.
@@ -117,6 +134,11 @@ impl Page {
 
     pub(super) fn has_restore(&self) -> bool {
         self.site.has_restore
+    }
+
+    /// Whether the server has this machine's keys, and so shows its files.
+    pub(super) fn is_own_machine(&self, client: ClientId) -> bool {
+        self.site.own_client == Some(client)
     }
 
     /// Whether an ordinary user is served, who came from the menu and may never have seen a terminal.
@@ -197,7 +219,7 @@ impl Page {
 
     /// Ends an action: redirects to `path`, which follows the prefix, and shows there what was done.
     pub(super) fn done(&self, path: &str, text: impl Into<String>, command: CommandLine) -> Response {
-        self.redirect(path, Notice { text: text.into(), command, token: None, effects: None })
+        self.redirect(path, Notice::new(text, command))
     }
 
     pub(super) fn redirect(&self, path: &str, notice: Notice) -> Response {
@@ -236,6 +258,14 @@ pub(super) struct Prose {
 }
 
 impl Prose {
+    /// A line for a terminal, which may end with a colon and a command.
+    pub(super) fn of_line(line: &str) -> Self {
+        match line.split_once(": nuthatch ") {
+            Some((text, arguments)) => Self::new(&format!("{text}: `nuthatch {arguments}`")),
+            None => Self::new(line),
+        }
+    }
+
     pub(super) fn new(text: &str) -> Self {
         let text = node_session::advice::render_for_fleet(text.trim());
         let text = node_host::text::printable(&text);

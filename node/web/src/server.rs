@@ -67,6 +67,7 @@ impl Server {
         if let Some(home) = &options.home {
             let mut state = Fleet::open(home, false).await?;
             state.sample.clone_from(&options.sample);
+            state.data_dir.clone_from(&options.data_dir);
             fleet = Some(Arc::new(state));
         }
         if let Some(data_dir) = &options.data_dir {
@@ -76,6 +77,7 @@ impl Server {
             base: format!("/{}", security::secret()),
             cluster: fleet.as_ref().map(|fleet| fleet.cluster_name.clone()),
             has_restore: restore.is_some(),
+            own_client: restore.as_ref().and_then(|restore| restore.client),
             home: unless_default(options.home.as_deref(), "NUTHATCH_HOME", home::default_path()),
             data_dir: unless_default(
                 options.data_dir.as_deref(),

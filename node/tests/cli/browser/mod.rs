@@ -1,6 +1,7 @@
 //! A tour of the web page in headless Chromium, on the fleet of `nuthatch demo --web`.
 
 mod chromium;
+mod jobs;
 mod own_files;
 mod service;
 

@@ -16,6 +16,7 @@ use protocol::{
 
 use super::{Fleet, Shared, read, read_within};
 use crate::{
+    command::CommandLine,
     error::PageError,
     page::{Access, Page},
 };
@@ -55,10 +56,15 @@ impl Fleet {
 
     /// Refuses early and plainly. The orchestrators would refuse too, but only some step of the action.
     pub(super) async fn require_admin(&self, action: &str, command: &str) -> Result<(), PageError> {
+        self.require_admin_for(action, &CommandLine::new(command)).await
+    }
+
+    /// The same with the complete command.
+    pub(super) async fn require_admin_for(&self, action: &str, command: &CommandLine) -> Result<(), PageError> {
         if self.is_admin().await? {
             return Ok(());
         }
-        let hint = format!("An admin can do it with `nuthatch {command}`.");
+        let hint = format!("An admin can do it with `{}`.", command.text());
         Err(CliError::new("denied", format!("only admins can {action}")).hint(hint).into())
     }
 }

@@ -11,9 +11,13 @@ use axum::{
 };
 use control::cluster_health::quorum;
 use node_admin::{audit, cluster::status, orchestrator};
-use node_host::{human, notify::message};
+use node_host::{human, notify, notify::message};
 use node_session::error::CliError;
-use protocol::{failure::Code, record::Storage, replicated::Severity};
+use protocol::{
+    failure::Code,
+    record::{Storage, Target},
+    replicated::Severity,
+};
 
 use super::{
     Fleet, Shared,
@@ -133,12 +137,30 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
 struct AlertsPage {
     page: Page,
     alerts: Vec<AlertRow>,
-    /// The names of the targets. Only admins can see them.
-    targets: Option<String>,
+    /// Only admins can see the targets.
+    targets: Option<Vec<TargetRow>>,
     /// The health issues for which no alert was raised, if there are no alerts at all.
     issues: Vec<Issue>,
     pager: Pager,
     command: CommandLine,
+}
+
+struct TargetRow {
+    name: String,
+    shown_name: String,
+    /// The recipients or the server, without any secret.
+    destination: String,
+}
+
+impl TargetRow {
+    fn new(target: &Target) -> Self {
+        let destination = target.channel.as_ref().and_then(|channel| notify::describe(channel).ok());
+        Self {
+            name: target.name.clone(),
+            shown_name: shown(&target.name),
+            destination: shown(&destination.unwrap_or_default()),
+        }
+    }
 }
 
 struct AlertRow {
@@ -187,7 +209,7 @@ pub(super) async fn alerts(
     let mut targets = None;
     if page.is_admin() {
         let all = read(fleet.session.operator.targets()).await?;
-        targets = Some(all.iter().map(|target| shown(&target.name)).collect::<Vec<_>>().join(", "));
+        targets = Some(all.iter().map(TargetRow::new).collect());
     }
     let issues = if all.is_empty() { current_issues(&fleet).await? } else { Vec::new() };
     render(&AlertsPage { alerts, targets, issues, pager, command: page.operator_command("alert list"), page })
@@ -209,7 +231,7 @@ pub(super) async fn audit_log(
     Query(paged): Query<Paged>,
 ) -> Result<Response, PageError> {
     fleet.require_admin("read the audit log", "audit").await?;
-    let log = read(audit::Log::fetch(&fleet.session)).await?;
+    let log = read(audit::Log::fetch(&fleet.session)).await?.without_intermediate_steps();
     let pager = Pager::new(log.count(), &paged.page, &format!("{}/audit", page.base));
     let rows = log.newest_rows(pager.range.clone());
     let rows = rows.into_iter().map(|row| row.iter().map(|cell| shown(cell)).collect()).collect();

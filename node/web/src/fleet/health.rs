@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use actors_net::tasks::Tasks;
 use actors_operator::Survey;
 use axum::http::StatusCode;
 use control::cluster_health::{ClusterIssue, ClusterIssues};
@@ -32,13 +31,14 @@ pub(super) struct ClusterHealth {
     pub(super) storages: Vec<StorageHealth>,
     /// `None` if no orchestrator has said.
     pub(super) has_alert_target: Option<bool>,
+    /// Whether this directory has the root key, and no printed copy of it is confirmed.
+    pub(super) lacks_sheet: bool,
 }
 
 #[derive(Default)]
 pub(super) struct HealthCache {
     latest: watch::Sender<Option<(Instant, Arc<ClusterHealth>)>>,
     checking: Arc<Mutex<()>>,
-    tasks: Tasks,
 }
 
 /// The problems and warnings, the most severe first.
@@ -52,7 +52,8 @@ impl ClusterHealth {
             Ok((Survey { roster, issues: cluster_issues, .. }, _)) => {
                 let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
                 let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
-                Self { cluster_issues, storages: status::storages(&roster), has_alert_target }
+                let lacks_sheet = fleet.session.home.lacks_sheet();
+                Self { cluster_issues, storages: status::storages(&roster), has_alert_target, lacks_sheet }
             }
             // An owner sees only one machine, whose own issues include those of its storage.
             Err(error) if error.status == StatusCode::FORBIDDEN => Self::default(),
@@ -73,6 +74,11 @@ impl HealthCache {
 }
 
 impl Fleet {
+    /// Makes the next page check again, after a change that the last result does not show.
+    pub(super) fn forget_health(&self) {
+        self.health.latest.send_replace(None);
+    }
+
     /// Returns `None` while there is no recent result.
     pub(super) async fn health(self: &Arc<Self>) -> Option<Arc<ClusterHealth>> {
         let mut results = self.health.latest.subscribe();
@@ -81,7 +87,7 @@ impl Fleet {
         }
         if let Ok(turn) = self.health.checking.clone().try_lock_owned() {
             let fleet = self.clone();
-            self.health.tasks.spawn(async move {
+            self.tasks.spawn(async move {
                 let health = ClusterHealth::check(&fleet).await;
                 fleet.health.latest.send_replace(Some((Instant::now(), Arc::new(health))));
                 drop(turn);

@@ -7,39 +7,40 @@ use axum::{
     extract::{Path, Query, State},
     response::Response,
 };
-use control::policy::{Layers, Policies, shown_value};
+use control::{health::verdict::Grade, policy::Layers};
 use node_admin::{
     client::summary,
-    order::{answer_text, outcome, task_name},
+    order::{answer_text, describe_restore, outcome, task_name},
 };
 use node_host::{human, text};
-use node_session::{
-    keys::custody,
-    lookup::{clients, domain::domains},
-    render::check,
-};
+use node_session::{keys::custody, lookup::domain::domains, render::check};
 use protocol::{
     record::{Order, Selector},
     replicated::{PassedCheck, SnapshotRecord},
     time::UnixMillis,
-    wire::{ClientStatus, OrderStatus},
+    wire::OrderStatus,
 };
 
 use super::{
     Fleet, Shared,
-    machine_actions::{Action, command_name},
+    chosen::Chosen,
+    holds::release_command,
+    machine_actions::Action,
     read, read_within,
+    simple_settings::Settings,
     standing::{Facts, Machine},
-    widgets::{Badge, Issue, Moment, Paged, Pager, label, shown, with_query},
+    widgets::{Badge, Issue, Moment, Paged, Pager, label, shown},
 };
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Page, render},
+    page::{Page, Prose, render},
 };
 
 /// The most recent orders that the page lists.
 const ORDERS_MAX: usize = 5;
+/// The most held snapshots that are offered above the table, which marks all of them.
+const HELD_MAX: usize = 10;
 /// Only all orchestrators together know whether a client is connected. The page does not wait for one that is down.
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -58,18 +59,22 @@ pub(super) fn refresh_secs(is_busy: bool, clients: usize) -> usize {
 #[template(path = "fleet/machine.html")]
 struct MachinePage {
     page: Page,
+    machine: Chosen,
     facts: Facts,
+    /// Whether the machine is late, or waits for a replacement.
+    may_be_lost: bool,
     is_revoked: bool,
     is_paused: bool,
     /// The seconds between two updates of the page.
     refresh_secs: usize,
-    policy_href: String,
     issues: Vec<Issue>,
     details: Vec<(&'static str, String)>,
     /// The last passed check of each location, and what it read.
     checks: Vec<(Moment, String)>,
-    /// The sources in the machine's policy, if they are known.
-    folders: Option<Vec<String>>,
+    /// The folders, the schedule and the retention, if the policies can be read.
+    settings: Option<Settings>,
+    held: Vec<SnapshotRow>,
+    release_command: CommandLine,
     snapshot_count: String,
     snapshots: Vec<SnapshotRow>,
     pager: Pager,
@@ -79,6 +84,7 @@ struct MachinePage {
 
 struct SnapshotRow {
     id: String,
+    full_id: String,
     time: String,
     age: Moment,
     added: String,
@@ -93,14 +99,26 @@ struct OrderRow {
     outcome: String,
     /// The machine's own error messages, which only the key that gave the order can decrypt.
     details: Option<String>,
+    /// The source, the destination and the next step of a restore.
+    notes: Vec<Prose>,
     /// Whether the result may arrive at any moment.
     is_awaited: bool,
+}
+
+impl MachinePage {
+    /// The Restore pages if they show this machine, and otherwise the page that has the machine restore.
+    fn restore_href(&self, snapshot: &SnapshotRow) -> String {
+        let is_own = self.page.is_own_machine(self.machine.id);
+        let path = if is_own { "/restore".into() } else { self.machine.path("/restore") };
+        format!("{}{path}?snapshot={}", self.page.base, snapshot.full_id)
+    }
 }
 
 impl SnapshotRow {
     fn new(snapshot: &SnapshotRecord, now: UnixMillis) -> Self {
         Self {
             id: snapshot.id.short(),
+            full_id: snapshot.id.to_string(),
             time: human::time(snapshot.taken_at()),
             age: Moment::new(snapshot.taken_at(), now),
             added: human::bytes(snapshot.commit.bytes_stored),
@@ -129,7 +147,8 @@ impl OrderRow {
         let task = label(&task_name(order.task).replace('-', " "));
         let given = Moment::new(order.given, now);
         let outcome = answer.map(|answer| answer_text(order.task, answer)).unwrap_or_default();
-        Self { task, given, badge, outcome, details, is_awaited }
+        let notes = describe_restore(order, status).iter().map(|note| Prose::new(note)).collect();
+        Self { task, given, badge, outcome, details, notes, is_awaited }
     }
 }
 
@@ -158,11 +177,6 @@ fn details(machine: &Machine<'_>, domain: Option<String>, knows_connection: bool
     rows.into_iter().filter_map(|(name, value)| Some((name, shown(&value?)))).collect()
 }
 
-fn folders(policies: &Policies, client: &ClientStatus) -> Vec<String> {
-    let sources = Layers::as_read_by(policies, client).resolve().texts("sources");
-    sources.iter().map(|source| shown(&shown_value(source))).collect()
-}
-
 pub(super) async fn show(
     State(fleet): Shared,
     page: Page,
@@ -175,8 +189,9 @@ pub(super) async fn show(
         Err(_) => (read(operator.clients()).await?, false),
     };
     let all = fleet.sample.with_days(all);
-    let client = clients::among(&all, &wanted)?;
-    let id = client.enrollment.client;
+    let chosen = Chosen::among(&all, &wanted)?;
+    let client = &chosen.client;
+    let id = chosen.id;
     let mut snapshots = read(operator.snapshots(id)).await?;
     let orders = read(operator.orders(None)).await?;
     let domains = read(domains(&fleet.session)).await?;
@@ -185,7 +200,6 @@ pub(super) async fn show(
 
     let now = fleet.now();
     let machine = Machine::new(client);
-    let name = command_name(&all, client);
     let domain = domains.iter().find(|domain| domain.id == client.enrollment.domain).filter(|_| domains.len() > 1);
     let domain = domain.map(|domain| domain.name.clone());
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
@@ -195,6 +209,8 @@ pub(super) async fn show(
     let is_busy =
         client.lease.is_some() || machine.health.running().is_some() || orders.iter().any(|order| order.is_awaited);
     let check_row = |it: &PassedCheck| (Moment::new(it.at, now), check::scope_text(it));
+    let held = snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX);
+    let policies = policies.filter(|_| !client.is_ended());
     let buttons = [
         ("Back up now", Action::Backup),
         ("Verify", Action::Verify),
@@ -207,19 +223,22 @@ pub(super) async fn show(
     ];
     render(&MachinePage {
         facts: machine.facts(now),
+        may_be_lost: machine.verdict.grade == Grade::Late || (client.revoked && !client.is_ended()),
         is_revoked: client.revoked,
         is_paused: machine.is_paused(now),
         refresh_secs: refresh_secs(is_busy, all.len()),
-        policy_href: with_query(&format!("{}/policies/edit", page.base), &[("who", &format!("client:{name}"))]),
         issues: machine.health.issues.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
         details: details(&machine, domain, knows_connection),
         checks: client.passed_checks().iter().map(check_row).collect(),
-        folders: policies.filter(|_| !client.is_ended()).map(|(_, policies)| folders(&policies, client)),
+        settings: policies.map(|(_, policies)| Settings::of(&Layers::as_read_by(&policies, client).resolve())),
+        held: held.map(|snapshot| SnapshotRow::new(snapshot, now)).collect(),
+        release_command: release_command(&page, &chosen),
         snapshot_count: human::count(snapshots.len() as u64),
         snapshots: snapshots[pager.range.clone()].iter().map(|snapshot| SnapshotRow::new(snapshot, now)).collect(),
         pager,
         orders,
-        commands: buttons.map(|(label, action)| (label, action.command(&page, &name, "TAG"))).to_vec(),
+        commands: buttons.map(|(label, action)| (label, action.command(&page, &chosen.word, "TAG"))).to_vec(),
+        machine: chosen,
         page,
     })
 }

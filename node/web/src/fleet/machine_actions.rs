@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The defaults of `nuthatch order`: the lifetime of an order and of a pause, and the percentage that `verify` reads.
-const ONE_DAY: Duration = Duration::from_secs(86_400);
+pub(super) const ONE_DAY: Duration = Duration::from_secs(86_400);
 const VERIFY_PERCENT: u8 = 1;
 
 /// A button on the page.
@@ -108,7 +108,7 @@ pub(super) async fn act(
         Action::Pause => order(&fleet, client, Task::Pause(tomorrow), "to pause for one day").await,
         Action::Resume => order(&fleet, client, Task::Resume, "to resume its schedule").await,
         Action::Verify => {
-            let ordered = format!("to verify its latest snapshot, and to read about {VERIFY_PERCENT}% of the data");
+            let ordered = format!("to verify its snapshots, and to read about {VERIFY_PERCENT}% of the data");
             order(&fleet, client, Task::Verify(VERIFY_PERCENT), &ordered).await
         }
         Action::Diagnose => order(&fleet, client, Task::Diagnose, "to report its recent errors").await,

@@ -1,63 +1,93 @@
-//! The safeguards that a cluster still lacks. Backups work without them, so nothing else would point them out.
+//! The safeguards that a cluster still lacks, each with the buttons or the command that add it.
 
 use control::health::verdict::Grade;
-use node_host::{human, text};
-use protocol::replicated::IssueKind;
+use node_admin::missing::{self, Facts, Safeguard};
+use protocol::{replicated::IssueKind, wire::ClientStatus};
 
-use super::{health::ClusterHealth, standing::Machine};
-use crate::page::Prose;
+use super::{
+    health::ClusterHealth,
+    machine_actions::{Action, command_name},
+    sheet,
+    standing::Machine,
+    widgets::{shown, with_query},
+};
+use crate::{
+    command::CommandLine,
+    page::{Page, Prose},
+};
 
-/// The most machines that a step names. It counts the others.
-const NAMED_MAX: usize = 3;
+/// The most machines that get a button of their own. The next ones follow as these are done.
+const BUTTONS_MAX: usize = 3;
 
 /// One missing safeguard, and how to add it.
 pub(super) struct Missing {
     pub(super) name: &'static str,
     pub(super) step: Prose,
-}
-
-impl Missing {
-    fn new(name: &'static str, step: &str) -> Self {
-        Self { name, step: Prose::new(step) }
-    }
+    /// The address and the label of each page that adds it.
+    pub(super) links: Vec<(String, String)>,
+    /// The id and the name of each machine that a button orders to check its backup.
+    pub(super) checks: Vec<(String, String)>,
+    /// The commands, if the role of this page cannot act.
+    pub(super) commands: Vec<CommandLine>,
 }
 
 /// Lists what is missing. `cluster` is `None` while it is being checked.
-pub(super) fn find(machines: &[Machine<'_>], cluster: Option<&ClusterHealth>) -> Vec<Missing> {
-    let those = |lacks: fn(&Machine<'_>) -> bool| {
-        let judged = machines.iter().filter(|it| !matches!(it.verdict.grade, Grade::Revoked | Grade::Unknown));
-        names(&Vec::from_iter(judged.filter(|it| lacks(it)).map(|it| it.client.enrollment.name.as_str())))
-    };
-    let mut missing = Vec::new();
+pub(super) fn find(
+    page: &Page,
+    clients: &[ClientStatus],
+    machines: &[Machine<'_>],
+    cluster: Option<&ClusterHealth>,
+) -> Vec<Missing> {
+    let storages = cluster.map_or(&[][..], |cluster| &cluster.storages[..]);
+    let has_alert_target = cluster.and_then(|cluster| cluster.has_alert_target);
+    let lacks_sheet = cluster.is_some_and(|cluster| cluster.lacks_sheet);
+    let link = |path: &str, label: &str| (format!("{}{path}", page.base), label.to_owned());
 
-    if let Some(names) = those(|it| it.health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit)) {
-        let step = format!("On {names}, run `nuthatch key export`, then `nuthatch key check`.");
-        missing.push(Missing::new("a saved recovery kit", &step));
-    }
-    let storages = cluster.iter().flat_map(|cluster| &cluster.storages);
-    if let Some(names) = names(&Vec::from_iter(storages.filter(|it| it.copies.is_empty()).map(|it| it.name.as_str()))) {
-        let step =
-            format!("To copy the storage {names} to a disk or a bucket, see `nuthatch storage copy add --help`.");
-        missing.push(Missing::new("a second copy", &step));
-    }
-    if cluster.is_some_and(|cluster| cluster.has_alert_target == Some(false)) {
-        let step = "To hear of failed backups by email or chat, see `nuthatch alert add --help`.";
-        missing.push(Missing::new("an alert target", step));
-    }
-    if let Some(names) = those(|it| it.client.last_passed_check().is_none()) {
-        let step = format!("No check has proved yet that {names} can be restored. One follows the first backup.");
-        missing.push(Missing::new("a passed check", &step));
-    }
-    missing
+    let present = |found: missing::Missing| {
+        let step = match found.safeguard {
+            Safeguard::Kit | Safeguard::Check => found.step.as_str(),
+            Safeguard::Sheet => "If this computer is lost, the cluster can be rebuilt only with the sheet.",
+            Safeguard::Copy => "If the storage is lost, so are its backups.",
+            Safeguard::AlertTarget => "Nobody hears of a backup that fails or is late.",
+        };
+        let (links, checks, commands) = Default::default();
+        let mut line = Missing { name: found.safeguard.name(), step: Prose::new(step), links, checks, commands };
+        match found.safeguard {
+            Safeguard::Kit => {
+                let lacks_kit = |it: &&Machine<'_>| it.health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit);
+                let mut lacking = machines.iter().filter(lacks_kit).map(|it| &it.client.enrollment);
+                if let Some(own) = lacking.find(|enrollment| page.is_own_machine(enrollment.client)) {
+                    let label = format!("Print the kit of {}", shown(&own.name));
+                    line.links.push(link(&format!("/fleet/{}/kit", own.client), &label));
+                }
+            }
+            Safeguard::Sheet if page.is_admin() => line.links.push(link("/storage/sheet", "Print the sheet")),
+            Safeguard::Sheet => line.commands.push(sheet::print_command(page)),
+            Safeguard::Copy => {
+                for storage in storages.iter().filter(|storage| storage.copies.is_empty()) {
+                    let path = with_query("/storage/copy", &[("storage", &storage.repository.to_string())]);
+                    let of = if storages.len() > 1 { format!(" of {}", shown(&storage.name)) } else { String::new() };
+                    line.links.push(link(&path, &format!("Add a copy{of}")));
+                }
+            }
+            Safeguard::AlertTarget => line.links.push(link("/alerts/targets", "Add an alert target")),
+            Safeguard::Check => {
+                for client in unchecked(machines).take(BUTTONS_MAX) {
+                    if page.may_order() {
+                        line.checks.push((client.enrollment.client.to_string(), shown(&client.enrollment.name)));
+                    } else {
+                        line.commands.push(Action::Verify.command(page, &command_name(clients, client), ""));
+                    }
+                }
+            }
+        }
+        line
+    };
+    missing::find(&Facts { clients, storages, has_alert_target, lacks_sheet }).into_iter().map(present).collect()
 }
 
-/// Returns "a, b and 3 others", or `None` if there are no names.
-fn names(all: &[&str]) -> Option<String> {
-    // A backtick in a name would mark it as a command.
-    let mut parts: Vec<String> = all.iter().take(NAMED_MAX).map(|name| text::safe(name).replace('`', "'")).collect();
-    if all.len() > NAMED_MAX {
-        parts.push(human::counted((all.len() - NAMED_MAX) as u64, "other"));
-    }
-    let last = parts.pop()?;
-    Some(if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) })
+/// The machines that have a snapshot to check, and have never passed a check.
+fn unchecked<'a>(machines: &'a [Machine<'a>]) -> impl Iterator<Item = &'a ClientStatus> {
+    let judged = machines.iter().filter(|it| !matches!(it.verdict.grade, Grade::Revoked | Grade::Unknown));
+    judged.map(|it| it.client).filter(|client| client.newest.is_some() && client.last_passed_check().is_none())
 }

@@ -5,19 +5,27 @@
 
 mod access;
 mod activity;
+mod alert_targets;
+mod chosen;
 mod cluster;
 mod health;
+mod holds;
 mod machine;
 mod machine_actions;
+mod machine_settings;
 mod missing;
+mod new_copy;
 mod overview;
 mod policies;
 mod policy_controls;
 mod policy_editor;
 mod policy_form;
 pub(super) mod policy_preview;
+mod recovery;
 mod report;
 mod sample;
+mod sheet;
+mod simple_settings;
 mod space;
 mod standing;
 mod storage;
@@ -25,11 +33,12 @@ mod tokens;
 pub(super) mod widgets;
 
 use std::{
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
+use actors_net::tasks::Tasks;
 use axum::{
     Router, middleware,
     routing::{get, post},
@@ -48,6 +57,13 @@ pub(super) struct Fleet {
     pub(super) session: OperatorSession,
     pub(super) cluster_name: String,
     pub(super) sample: SampleHistory,
+    /// The operator's directory.
+    home: PathBuf,
+    /// The data directory of the client on this machine, if the server shows one.
+    pub(super) data_dir: Option<PathBuf>,
+    /// The work that must go on if the browser leaves, which drops the future of its request.
+    tasks: Tasks,
+    copy_jobs: new_copy::CopyJobs,
     is_service: bool,
     health: health::HealthCache,
     /// Whether the last known keyset has a single orchestrator.
@@ -64,6 +80,10 @@ impl Fleet {
             session,
             cluster_name,
             sample: Default::default(),
+            home: home.into(),
+            data_dir: None,
+            tasks: Tasks::new(),
+            copy_jobs: Default::default(),
             is_service,
             health: Default::default(),
             has_one_orchestrator: AtomicBool::new(false),
@@ -107,10 +127,20 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/fleet", get(overview::show))
         .route("/fleet/health", get(cluster::health))
         .route("/fleet/{client}", get(machine::show).post(machine_actions::act))
+        .route("/fleet/{client}/settings", get(machine_settings::show).post(machine_settings::submit))
+        .route("/fleet/{client}/holds", get(holds::preview_release).post(holds::release))
+        .route("/fleet/{client}/restore", get(holds::offer_restore).post(holds::order_restore))
+        .route("/fleet/{client}/recovery", get(recovery::show).post(recovery::create))
+        .route("/fleet/{client}/kit", get(sheet::show_kit).post(sheet::check_kit))
         .route("/storage", get(storage::show))
+        .route("/storage/copy", get(new_copy::show).post(new_copy::submit))
+        .route("/storage/sheet", get(sheet::show).post(sheet::confirm))
         .route("/storage/measure", post(storage::measure))
         .route("/orchestrators", get(cluster::orchestrators))
         .route("/alerts", get(cluster::alerts))
+        .route("/alerts/targets", get(alert_targets::show).post(alert_targets::submit))
+        .route("/alerts/test", post(alert_targets::test))
+        .route("/alerts/remove", post(alert_targets::remove))
         .route("/report", get(report::show))
         .route("/report.html", get(report::download_html))
         .route("/report.csv", get(report::download_csv))

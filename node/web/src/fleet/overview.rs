@@ -138,7 +138,7 @@ impl Overview {
         let cluster_issues = cluster.map(|cluster| &cluster.cluster_issues);
         let coverage = Coverage::count(machines.iter().map(|machine| machine.verdict.clone()));
         let (headline, tone) = headline(coverage, cluster_issues);
-        let missing = missing::find(&machines, cluster);
+        let missing = missing::find(&page, clients, &machines, cluster);
         let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
         let mut totals = human::counted(snapshots, "snapshot");
         if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
@@ -244,7 +244,7 @@ mod tests {
         let key = PublicKey([1; 32]);
         let sealing = EncryptionKey([2; 32]);
         let enrollment = Enrollment {
-            client: ClientId([5; ClientId::LEN]),
+            client: ClientId([name.as_bytes()[0]; ClientId::LEN]),
             keys: ClientKeys { tls: key, commit: key, sealing },
             kit: KitKeys { opening: sealing, signing: key },
             certificate_number: 1,
@@ -333,6 +333,8 @@ mod tests {
         let fresh = ["<b>", "b", "c", "d", "e"].map(|name| client(name, Some(NOW), Some(("no_kit", Severity::Info))));
         let html = overview(&fresh, Some(&cluster)).render().unwrap();
         assert!(html.contains("a saved recovery kit, a second copy, an alert target, a passed check"), "{html}");
+        assert!(html.contains("href=\"/alerts/targets\"") && html.contains("href=\"/storage/copy?storage="), "{html}");
+        assert!(html.contains("nuthatch order verify client:b") && !html.contains("value=\"verify\""), "{html}");
         assert!(html.contains("b, c and 2 others") && !html.contains("<b>"), "{html}");
 
         cluster.storages[0].copies.push(("usb".into(), Some(NOW)));

@@ -16,7 +16,6 @@ use node_host::human;
 use node_session::{
     error::CliError,
     lookup::{domain::domains, selectors::Names},
-    options::value_parsers,
 };
 use protocol::{
     failure::{Code, Failure},
@@ -26,7 +25,7 @@ use protocol::{
 use super::{
     Fleet, Shared,
     policy_controls::{Choice, choices, suggestions},
-    policy_form::{Edit, Inputs, Submitted, merge, setting},
+    policy_form::{Edit, Inputs, Submitted, merge, message, setting},
     policy_preview::{Preview, saved},
     read,
     widgets::{label, shown, with_query},
@@ -287,8 +286,7 @@ async fn change(
             "the form has the same settings as the stored policy, so there is nothing to save",
         ));
     }
-    let message = value_parsers::reason(form.get("message").map_or("", String::as_str));
-    let message = message.map_err(|why| PageError::invalid(format!("The description is not valid: {why}")))?;
+    let message = message(form)?;
     let mut start = page.operator_command("policy set").arg(&subject.who);
     if let Some(path) = &subject.path {
         start = start.option("--path", path);

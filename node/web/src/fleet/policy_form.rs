@@ -5,13 +5,20 @@
 use std::collections::BTreeMap;
 
 use control::policy::{Change, Field, shown_value};
+use node_session::options::value_parsers;
 use protocol::record::{Layer, Setting, Value};
 
-use crate::command::CommandLine;
+use crate::{command::CommandLine, error::PageError};
 
 /// The submitted form. A field `f` has the inputs `set.f`, `remove.f`, `replace.f` and `fixed.f`. Its hidden input
 /// `was.f` has the digest of the setting from which the edit started.
 pub(super) type Submitted = BTreeMap<String, String>;
+
+/// The description of a change, which the preview asks for.
+pub(super) fn message(form: &Submitted) -> Result<String, PageError> {
+    let message = value_parsers::reason(form.get("message").map_or("", String::as_str));
+    message.map_err(|why| PageError::invalid(format!("The description is not valid: {why}")))
+}
 
 /// The inputs for one field. A list has one item on each line.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -37,6 +37,8 @@ pub(super) struct Preview {
     title: String,
     /// The machine whose tags change, unless the change comes from the editor.
     tagged: Option<ClientId>,
+    /// The path of the form that is previewed, after the prefix.
+    form_path: String,
     /// The form's inputs, which the buttons submit again.
     inputs: Vec<(String, String)>,
     diff: Diff,
@@ -76,7 +78,7 @@ pub(super) fn saved(page: &Page, path: &str, text: String, outcome: &Outcome, co
     {
         effects.warnings.push(Issue::new(Severity::Warning, &expiring.text(false), ""));
     }
-    page.redirect(path, Notice { text, command, token: None, effects: Some(effects) })
+    page.redirect(path, Notice { effects: Some(effects), ..Notice::new(text, command) })
 }
 
 #[derive(Default)]
@@ -89,11 +91,11 @@ struct Retention {
 }
 
 /// The snapshots that one machine would lose.
-struct Expiring {
+pub(super) struct Expiring {
     name: String,
-    summary: String,
+    pub(super) summary: String,
     /// The id and the time of each.
-    snapshots: Vec<(String, String)>,
+    pub(super) snapshots: Vec<(String, String)>,
 }
 
 impl Retention {
@@ -114,7 +116,7 @@ impl Retention {
 }
 
 impl Expiring {
-    fn new(name: &str, review: &SnapshotReview) -> Self {
+    pub(super) fn new(name: &str, review: &SnapshotReview) -> Self {
         let all = || review.snapshots.items.iter();
         let expiring: Vec<_> = all().filter(|it| RetentionState::of(it) == RetentionState::Expire).collect();
         let kept = all().filter(|it| RetentionState::of(it) == RetentionState::Keep).count() as u64;
@@ -156,7 +158,26 @@ impl Preview {
         let effects = Effects::new(&outcome.consequences);
         let title = shown(who);
         let diff = Diff::new(outcome.changes);
-        Self { page, title, tagged: None, inputs, diff, effects, reach, machines, retention, command, is_admin }
+        let form_path = "/policies/edit".into();
+        Self {
+            page,
+            title,
+            tagged: None,
+            form_path,
+            inputs,
+            diff,
+            effects,
+            reach,
+            machines,
+            retention,
+            command,
+            is_admin,
+        }
+    }
+
+    /// The same for a form other than the editor. `form_path` follows the prefix.
+    pub(super) fn submitting_to(self, form_path: String) -> Self {
+        Self { form_path, ..self }
     }
 
     /// The preview of a change to a machine's tags. Its button submits `inputs` to the machine's page.

@@ -132,13 +132,25 @@ impl DomainRow {
     }
 }
 
+/// Whether the measurements found no snapshot, and data has been stored since. Their zeros would then mislead.
+fn is_before_first_backup(measured: &[&Usage], current: Option<u64>) -> bool {
+    let has_snapshots =
+        |usage: &&Usage| usage.snapshots > 0 || usage.snapshots_forgotten > 0 || usage.snapshots_due > 0;
+    let stored = measured.iter().map(|usage| usage.stored).fold(0, u64::saturating_add);
+    !measured.iter().any(has_snapshots) && current > Some(stored)
+}
+
 /// Sums the last measurements of all domains. `current` is today's estimate of the stored bytes.
-fn figures(storage: &StoragePruning, current: Option<u64>) -> Vec<(&'static str, String, String)> {
-    let measured = || storage.domains.iter().filter_map(|domain| domain.usage.as_ref());
-    let sum = |figure: fn(&Usage) -> u64| measured().map(figure).reduce(u64::saturating_add);
+fn figures(mut measured: Vec<&Usage>, current: Option<u64>) -> Vec<(&'static str, String, String)> {
+    let mut absent = "Not measured yet";
+    if is_before_first_backup(&measured, current) {
+        measured.clear();
+        absent = "Not measured since the first backup";
+    }
+    let sum = |figure: fn(&Usage) -> u64| measured.iter().copied().map(figure).reduce(u64::saturating_add);
     let figure = |label, bytes: Option<u64>, caption: String| match bytes {
         Some(bytes) => (label, human::bytes(bytes), caption),
-        None => (label, "–".to_owned(), "Not measured yet".to_owned()),
+        None => (label, "–".to_owned(), absent.to_owned()),
     };
     let live = sum(|it| it.live);
     let referenced = sum(|it| it.referenced).unwrap_or(0);
@@ -194,13 +206,14 @@ pub(super) async fn show(
     let href = with_query(&format!("{}/storage", page.base), &[("storage", &repository)]);
     let pager = Pager::new(clients.len(), &selection.page, &href);
     let others = status.storages.iter().filter(|other| other.repository != storage.repository);
-    let measured: Option<UnixMillis> = storage.domains.iter().filter_map(|it| Some(it.usage.as_ref()?.at)).min();
+    let usages: Vec<&Usage> = storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).collect();
+    let measured: Option<UnixMillis> = usages.iter().map(|usage| usage.at).min();
     render(&StoragePage {
         name: shown(&storage.name),
         repository,
         others: others.map(|other| (other.repository.to_string(), shown(&other.name))).collect(),
         refresh_secs: if is_busy { 2 } else { 15 },
-        issues: issues.map(Issue::of).collect(),
+        issues: issues.map(Issue::of).chain(fleet.copy_jobs.late_outcome(fleet.now())).collect(),
         gauge: health.map(Gauge::new),
         commands: vec![
             ("Measure", measure_command(&page, storage)),
@@ -208,7 +221,7 @@ pub(super) async fn show(
             ("State the capacity of a bucket", measure_command(&page, storage).option("--capacity", "2TB")),
         ],
         copies: copies.map(|copies| CopyRow::all(copies, fleet.now())),
-        figures: figures(storage, history.last().map(|sample| sample.stored)),
+        figures: figures(usages, history.last().map(|sample| sample.stored)),
         measured: Moment::or(measured, fleet.now(), "never"),
         chart: SpaceChart::new(&history),
         clients: clients[pager.range.clone()].iter().map(|client| ClientRow::new(client, largest)).collect(),
@@ -232,4 +245,18 @@ pub(super) async fn measure(
     let path = with_query("/storage", &[("storage", &storage.repository.to_string())]);
     let text = "Started a measurement. The figures below update when it ends.";
     Ok(page.done(&path, text, measure_command(&page, &storage)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_measurement_from_before_the_first_backup_is_not_shown_after_it() {
+        let needed = |usage: &Usage, current| figures(vec![usage], Some(current)).swap_remove(1);
+        let empty = Usage::default();
+        assert_eq!(needed(&empty, 0).1, "0 B");
+        assert_eq!(needed(&empty, 500), ("Needed", "–".into(), "Not measured since the first backup".into()));
+        assert_eq!(needed(&Usage { snapshots: 1, stored: 300, live: 200, ..empty }, 500).1, "200 B");
+    }
 }

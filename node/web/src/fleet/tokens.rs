@@ -26,7 +26,7 @@ use super::{
 use crate::{
     command::CommandLine,
     error::PageError,
-    page::{Notice, Page, render},
+    page::{self, Notice, Page, render},
 };
 
 /// The fields of the form, as they were typed.
@@ -147,12 +147,9 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let command = command.option("--uses", uses.to_string()).option("--expires", form.expires.trim());
     let machines = human::counted(uses.into(), "machine");
     let until = human::time(UnixMillis(expires_ms));
-    Ok(Notice {
-        effects: None,
-        token: Some(token.to_text()),
-        text: format!("The token can enroll {machines} until {until}. It is shown only once."),
-        command: tags.iter().fold(command, |command, tag| command.option("--tag", tag)),
-    })
+    let text = format!("The token can enroll {machines} until {until}. It is shown only once.");
+    let command = tags.iter().fold(command, |command, tag| command.option("--tag", tag));
+    Ok(Notice { token: Some(page::NewToken::Enrollment(token.to_text())), ..Notice::new(text, command) })
 }
 
 pub(super) async fn create(

@@ -1,0 +1,251 @@
+//! Adding a copy of a storage, on a disk or in a bucket.
+//!
+//! The work runs in a task of its own: a disk's first round can take hours, and a browser that leaves must not cut it
+//! short. Invariant: no response has the bucket's keys. The command names a file instead.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use askama::Template;
+use axum::{
+    Form,
+    extract::{Query, State},
+    response::{IntoResponse as _, Response},
+};
+#[cfg(target_os = "linux")]
+use node_admin::storage::copy::{Disk, DiskArgs};
+use node_admin::storage::copy::{NewCopy, Target};
+use node_host::human;
+use node_session::{
+    error::CliError,
+    options::value_parsers,
+    storage::{
+        args::BucketArgs,
+        location::{self, Keys},
+    },
+    terminal::output::Output,
+};
+use protocol::{record::StorageCredential, replicated::Severity, time::UnixMillis};
+use serde::Deserialize;
+use tokio::sync::oneshot;
+
+use super::{
+    Fleet, Shared, read,
+    widgets::{Issue, shown, with_query},
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Notice, Page, Prose, render},
+};
+
+/// The time that the browser waits for the result. The storage page shows a later one.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// The time for which it shows a success. A failure stays until the next attempt.
+const RESULT_SECS: u64 = 3600;
+const SHEETS_OUTDATED: &str = "Printed recovery sheets and kits do not show this copy, so print them again.";
+
+/// The sentences about a copy that was added, or the reason why it was not.
+type Outcome = Result<Vec<String>, PageError>;
+
+/// The copies that are being added.
+#[derive(Default)]
+pub(super) struct CopyJobs {
+    /// The last outcome for which no browser was waiting any more, with its time.
+    late: Mutex<Option<(UnixMillis, Outcome)>>,
+}
+
+impl CopyJobs {
+    pub(super) fn late_outcome(&self, now: UnixMillis) -> Option<Issue> {
+        let late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
+        let (at, outcome) =
+            late.as_ref().filter(|(at, outcome)| outcome.is_err() || now < at.plus_secs(RESULT_SECS))?;
+        Some(match outcome {
+            Ok(sentences) => Issue::new(Severity::Info, &sentences.join(" "), ""),
+            Err(error) => {
+                let text = format!("Adding a copy failed at {}. {}", human::time(*at), error.message);
+                Issue::new(Severity::Warning, &text, &error.hint)
+            }
+        })
+    }
+}
+
+/// The fields of the form, as they were typed.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct CopyForm {
+    /// `command` shows the command instead of adding the copy.
+    action: String,
+    /// The repository id. Default: the first storage.
+    storage: String,
+    name: String,
+    /// `bucket`, or else a disk.
+    kind: String,
+    dir: String,
+    any_dir: Option<String>,
+    endpoint: String,
+    access_key: String,
+    secret_key: String,
+    ca: String,
+    allow_http: Option<String>,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/new_copy.html")]
+struct CopyPage {
+    page: Page,
+    form: CopyForm,
+    storage_name: String,
+    /// The value of `--storage`, if there are several.
+    storage_option: Option<String>,
+    /// The command for an admin, once the form has been filled in by somebody else.
+    command: Option<CommandLine>,
+    error: Option<PageError>,
+}
+
+impl CopyForm {
+    fn is_bucket(&self) -> bool {
+        self.kind == "bucket"
+    }
+
+    fn name(&self) -> Result<String, PageError> {
+        value_parsers::label(self.name.trim()).map_err(|why| PageError::invalid(format!("Name: {why}")))
+    }
+
+    fn bucket(&self, name: &str) -> Result<Target, CliError> {
+        let options = BucketArgs { allow_http: self.allow_http.is_some(), ..BucketArgs::default() };
+        let mut copy = location::read_storage(self.endpoint.trim(), &options, name)?;
+        if !self.ca.trim().is_empty() {
+            copy.ca_certificates = node_s3::client::certificates(self.ca.trim().as_bytes())
+                .map_err(|why| CliError::invalid(format!("the CA certificate cannot be used: {why}")))?;
+        }
+        let credential = StorageCredential::new(self.access_key.trim(), self.secret_key.trim());
+        if credential.access_key.is_empty() || credential.secret_key.is_empty() {
+            return Err(CliError::invalid("give the bucket's access key id and its secret key"));
+        }
+        Ok(Target::Bucket(Box::new((copy, options, Keys::Cluster(credential)))))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn disk(&self, home: &std::path::Path) -> Result<Target, CliError> {
+        let options = DiskArgs { any_dir: self.any_dir.is_some(), ..DiskArgs::default() };
+        Disk::check(self.dir.trim().as_ref(), options, home).map(Target::Disk)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn disk(&self, _: &std::path::Path) -> Result<Target, CliError> {
+        Err(CliError::linux_only("a copy on a disk"))
+    }
+}
+
+impl CopyPage {
+    async fn load(fleet: &Fleet, page: Page, mut form: CopyForm) -> Result<Self, PageError> {
+        let storages = read(fleet.session.operator.pruning()).await?.storages;
+        let storage = storages.iter().find(|it| form.storage.is_empty() || it.repository.to_string() == form.storage);
+        let storage = storage.ok_or_else(|| PageError::not_found("there is no such storage"))?;
+        form.storage = storage.repository.to_string();
+        let storage_option = (storages.len() > 1).then(|| storage.name.clone());
+        Ok(Self { page, form, storage_name: shown(&storage.name), storage_option, command: None, error: None })
+    }
+
+    fn command_line(&self) -> Result<CommandLine, PageError> {
+        let form = &self.form;
+        let mut command = self.page.operator_command("storage copy add").arg(form.name()?);
+        if let Some(storage) = &self.storage_option {
+            command = command.option("--storage", storage);
+        }
+        if !form.is_bucket() {
+            // The server's working directory means nothing to the user of the page.
+            if !form.dir.trim().starts_with('/') {
+                return Err(PageError::invalid("give the disk's mount point as an absolute path, such as /mnt/usb"));
+            }
+            command = command.option("--dir", form.dir.trim());
+            return Ok(if form.any_dir.is_some() { command.flag("--any-dir") } else { command });
+        }
+        if !form.endpoint.contains("://") {
+            return Err(PageError::invalid("give the bucket's address as https://HOST/BUCKET, or as s3://BUCKET"));
+        }
+        command = command.option("--endpoint", form.endpoint.trim()).option("--credentials-file", "key");
+        if !form.ca.trim().is_empty() {
+            command = command.option("--ca-file", "ca.pem");
+        }
+        Ok(if form.allow_http.is_some() { command.flag("--allow-http") } else { command })
+    }
+
+    async fn add(&self, fleet: &Arc<Fleet>) -> Result<Response, PageError> {
+        let command = self.command_line()?;
+        let name = self.form.name()?;
+        let target = if self.form.is_bucket() { self.form.bucket(&name)? } else { self.form.disk(&fleet.home)? };
+        let mut receiver = start(fleet.clone(), NewCopy::of_storage(&name, &self.form.storage), target);
+        let sentences = match tokio::time::timeout(WAIT_MAX, &mut receiver).await {
+            Ok(Ok(outcome)) => outcome?,
+            Ok(Err(_)) => return Err(CliError::new("internal", "the task that adds the copy has ended").into()),
+            Err(_) => vec![
+                format!("The copy {name} is still being tested and filled. This page will show the result."),
+                "Keep this page's server running until then.".into(),
+            ],
+        };
+        let (first, others) = sentences.split_first().map_or(("", &[][..]), |(first, others)| (first, others));
+        let notes = others.iter().map(|note| Prose::of_line(note)).collect();
+        let path = with_query("/storage", &[("storage", &self.form.storage)]);
+        Ok(self.page.redirect(&path, Notice { notes, ..Notice::new(shown(first), command) }))
+    }
+}
+
+/// Adds the copy in the background. If the receiver is gone by the end, the storage page gets the outcome.
+fn start(fleet: Arc<Fleet>, copy: NewCopy, target: Target) -> oneshot::Receiver<Outcome> {
+    let (sender, receiver) = oneshot::channel();
+    *fleet.copy_jobs.late.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    fleet.tasks.clone().spawn(async move {
+        let added = Box::pin(copy.add(&fleet.session, &fleet.home, target, Output::new(false))).await;
+        fleet.forget_health();
+        let outcome = added.map_err(PageError::from).map(|added| {
+            let risks = added.risks.iter().map(|risk| format!("Note: {risk}"));
+            added.summary.lines().map(str::to_owned).chain(risks).chain([SHEETS_OUTDATED.to_owned()]).collect()
+        });
+        if let Err(outcome) = sender.send(outcome) {
+            if let Err(error) = &outcome {
+                tracing::warn!("adding a copy has failed: {} {}", error.message, error.hint);
+            }
+            *fleet.copy_jobs.late.lock().unwrap_or_else(PoisonError::into_inner) = Some((fleet.now(), outcome));
+        }
+    });
+    receiver
+}
+
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Query(query): Query<CopyForm>,
+) -> Result<Response, PageError> {
+    let kind = if cfg!(target_os = "linux") { "disk" } else { "bucket" };
+    // A link must not fill in values that the user did not type.
+    let form = CopyForm { storage: query.storage, kind: kind.into(), ..CopyForm::default() };
+    render(&CopyPage::load(&fleet, page, form).await?)
+}
+
+pub(super) async fn submit(
+    State(fleet): Shared,
+    page: Page,
+    Form(form): Form<CopyForm>,
+) -> Result<Response, PageError> {
+    let only_shows = form.action == "command";
+    if !only_shows {
+        fleet.require_admin("add copies", "storage copy add").await?;
+    }
+    let filled = CopyPage::load(&fleet, page, form).await?;
+    let error = if only_shows {
+        match filled.command_line() {
+            Ok(command) => return render(&CopyPage { command: Some(command), ..filled }),
+            Err(error) => error,
+        }
+    } else {
+        match filled.add(&fleet).await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        }
+    };
+    Ok((error.status, render(&CopyPage { error: Some(error), ..filled })?).into_response())
+}

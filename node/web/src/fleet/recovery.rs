@@ -1,0 +1,76 @@
+//! The page for a machine that is lost, or whose recovery kit is. It creates the recovery token.
+
+use askama::Template;
+use axum::{
+    Form,
+    extract::{Path, State},
+    response::Response,
+};
+use node_admin::token::recovery::{self, Request};
+use serde::Deserialize;
+
+use super::{Shared, chosen::Chosen, machine_actions::ONE_DAY, read};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{NewToken, Notice, Page, Prose, render},
+};
+
+#[derive(Template)]
+#[template(path = "fleet/recovery.html")]
+struct RecoveryPage {
+    page: Page,
+    machine: Chosen,
+    /// The last contact, and the signs that the person who asks may be a thief.
+    facts: Vec<String>,
+    /// Whether a key other than the machine's own kit can decrypt its backups.
+    has_other_key: bool,
+    command: CommandLine,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct TokenForm {
+    read_only: Option<String>,
+}
+
+fn command(page: &Page, machine: &Chosen, is_read_only: bool) -> CommandLine {
+    // A read-only token refuses a name that a revoked machine had too.
+    let client = if is_read_only { machine.id.short() } else { machine.word.clone() };
+    let command = page.operator_command("token create").option("--recover", client);
+    if is_read_only { command.flag("--read-only") } else { command }
+}
+
+pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
+    let all = read(fleet.session.operator.clients_anywhere()).await?;
+    let machine = Chosen::among(&all, &wanted)?;
+    render(&RecoveryPage {
+        facts: recovery::facts_to_check(&machine.client, &all),
+        has_other_key: machine.client.custody().is_some_and(|custody| custody.escrow.is_some()),
+        command: command(&page, &machine, machine.client.is_ended()),
+        page,
+        machine,
+    })
+}
+
+pub(super) async fn create(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Form(form): Form<TokenForm>,
+) -> Result<Response, PageError> {
+    let machine = Chosen::find(&fleet, &wanted).await?;
+    let is_read_only = form.read_only.is_some();
+    let command = command(&page, &machine, is_read_only);
+    fleet.require_admin_for("create recovery tokens", &command).await?;
+
+    let id = machine.id.to_string();
+    let request = Request { client: &id, is_read_only, lasts: ONE_DAY, name: None };
+    let created = Box::pin(recovery::create(&fleet.session, request)).await?;
+    let notice = Notice {
+        token: Some(NewToken::Recovery(created.text)),
+        notes: created.notes.iter().flat_map(|note| note.lines()).map(Prose::of_line).collect(),
+        ..Notice::new(format!("Created a recovery token for {}. It is shown only once.", machine.name), command)
+    };
+    Ok(page.redirect(&machine.path(""), notice))
+}

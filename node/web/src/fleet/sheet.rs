@@ -1,0 +1,126 @@
+//! The two papers that a recovery needs: the administrator's sheet, and the kit of the machine that serves the page.
+//!
+//! Each is shown for printing, and counts as saved once something from the paper has been typed back.
+
+use std::path::PathBuf;
+
+use askama::Template;
+use axum::{
+    Form,
+    extract::{Path, State},
+    response::{IntoResponse as _, Response},
+};
+use node_session::{error::CliError, home::sheet::Sheet};
+use serde::Deserialize;
+
+use super::{Fleet, Shared, chosen::Chosen, read};
+use crate::{
+    command::CommandLine,
+    enroll::steps,
+    error::PageError,
+    page::{Page, render},
+};
+
+#[derive(Template)]
+#[template(path = "fleet/sheet.html")]
+struct SheetPage {
+    page: Page,
+    title: &'static str,
+    /// The question whose answer is on the paper, unless the paper has been confirmed.
+    question: Option<&'static str>,
+    /// The reason why this paper is not enough.
+    warning: Option<&'static str>,
+    /// The paper as escaped HTML.
+    paper: String,
+    command: CommandLine,
+    error: Option<PageError>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Confirmation {
+    answer: String,
+}
+
+impl SheetPage {
+    async fn of_cluster(fleet: &Fleet, page: Page) -> Result<Self, PageError> {
+        let command = print_command(&page);
+        fleet.require_admin_for("print the recovery sheet", &command).await?;
+        let paper = read(Sheet::of(&fleet.session)).await?.page_body()?;
+        let question = fleet.session.home.lacks_sheet().then_some("Type the confirmation code from the paper");
+        let lacks_key =
+            "This computer does not have the root key, so the sheet lacks it. Print the sheet where the key is.";
+        let warning = (!fleet.session.home.has_root_key()).then_some(lacks_key);
+        Ok(Self { page, title: "Recovery sheet", question, warning, paper, command, error: None })
+    }
+
+    async fn of_machine(page: Page, data_dir: &std::path::Path) -> Result<Self, PageError> {
+        let paper = Box::pin(steps::enrolled(data_dir)).await?.and_then(|machine| machine.kit).ok_or_else(|| {
+            PageError::not_found("the recovery kit has been checked, and is no longer on this machine")
+                .hint("To print it again from your copy, run `nuthatch key export --page kit.html`.")
+        })?;
+        let command = page.client_command("key export").option("--page", "kit.html");
+        let question = Some("Type the fifteen words from the paper. The kit is then removed from this machine.");
+        Ok(Self { page, title: "Recovery kit", question, warning: None, paper, command, error: None })
+    }
+
+    fn refusing(self, error: impl Into<PageError>) -> Result<Response, PageError> {
+        let error = error.into();
+        Ok((error.status, render(&Self { error: Some(error), ..self })?).into_response())
+    }
+}
+
+/// The command that writes the sheet as a page to print.
+pub(super) fn print_command(page: &Page) -> CommandLine {
+    page.operator_command("storage copy list").option("--page", "sheet.html")
+}
+
+pub(super) async fn show(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
+    render(&SheetPage::of_cluster(&fleet, page).await?)
+}
+
+pub(super) async fn confirm(
+    State(fleet): Shared,
+    page: Page,
+    Form(form): Form<Confirmation>,
+) -> Result<Response, PageError> {
+    let command = page.operator_command("storage copy list").option("--confirm", "CODE");
+    fleet.require_admin_for("confirm the recovery sheet", &command).await?;
+    if let Err(failure) = fleet.session.home.confirm_sheet(&form.answer) {
+        return SheetPage::of_cluster(&fleet, page).await?.refusing(failure);
+    }
+    fleet.forget_health();
+    Ok(page.done("/fleet", "The recovery sheet is confirmed. Keep it away from the server.", command))
+}
+
+/// The data directory of the machine, if it is the one that serves the page.
+async fn own_data_dir(fleet: &Fleet, page: &Page, wanted: &str) -> Result<PathBuf, PageError> {
+    let machine = Chosen::find(fleet, wanted).await?;
+    fleet.data_dir.clone().filter(|_| page.is_own_machine(machine.id)).ok_or_else(|| {
+        let refusal = CliError::new("denied", "only the machine itself has its recovery kit");
+        refusal.hint("Print it there with the command `key export`.").into()
+    })
+}
+
+pub(super) async fn show_kit(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+) -> Result<Response, PageError> {
+    let data_dir = own_data_dir(&fleet, &page, &wanted).await?;
+    render(&SheetPage::of_machine(page, &data_dir).await?)
+}
+
+pub(super) async fn check_kit(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Form(form): Form<Confirmation>,
+) -> Result<Response, PageError> {
+    let data_dir = own_data_dir(&fleet, &page, &wanted).await?;
+    if let Err(error) = steps::check_kit(&data_dir, &form.answer).await {
+        return SheetPage::of_machine(page, &data_dir).await?.refusing(error);
+    }
+    let text = "The recovery kit is correct. It has been removed from this machine, so keep your copy safe.";
+    Ok(page.done("/fleet", text, page.client_command("key check")))
+}
