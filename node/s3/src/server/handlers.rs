@@ -173,7 +173,7 @@ impl S3 for Handlers {
             content_range,
             e_tag: Some(ETag::Strong(facts.tag())),
             last_modified: Some(facts.written.into()),
-            body: Some(send(self.reading.clone(), read, file, range)),
+            body: Some(send(self.reading.clone(), read, file, range).await?),
             ..Default::default()
         }))
     }

@@ -1,9 +1,13 @@
 //! Object downloads, with a limit on the threads that one hanging object can occupy.
+//!
+//! Once an answer has begun, a read error can only close the connection. The first piece is therefore read before the
+//! answer, and so is a later piece that has failed before. The client's next attempt then learns the cause.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     fs::File,
     io,
+    ops::Range,
     os::unix::fs::FileExt as _,
     sync::{
         Arc, Mutex, PoisonError,
@@ -13,11 +17,11 @@ use std::{
 
 use ::env::{Blocking, run_blocking};
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, future::ready, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use protocol::limits::STORAGE_CONNECTIONS_MAX;
-use s3s::{Body, S3Result, dto::StreamingBlob, s3_error};
+use s3s::{Body, S3Error, S3ErrorCode, S3Result, dto::StreamingBlob, s3_error};
 
 use super::handlers::BUFFER_BYTES;
 
@@ -25,26 +29,39 @@ use super::handlers::BUFFER_BYTES;
 pub const READING_THREADS: usize = 4 * STORAGE_CONNECTIONS_MAX;
 /// The most threads that one object may occupy.
 const READS_MAX: usize = STORAGE_CONNECTIONS_MAX / 2;
+const READ_FAILED: &str = "read error on the storage's disk";
+/// The failed pieces that are remembered. A client repeats its request within seconds.
+const FAILED_PIECES_MAX: usize = 256;
+
+/// The pieces that the disk could not read, each with its object, oldest first.
+type FailedPieces = Arc<Mutex<VecDeque<(String, Range<u64>)>>>;
 
 /// Counts the threads that read each object. A read can hang for a minute on a bad sector, or forever on a network file
 /// system, and each retry by the client would occupy another thread.
 #[derive(Default)]
-pub struct Reads(Mutex<HashMap<String, Read>>);
+pub struct Reads {
+    threads: Mutex<HashMap<String, Arc<AtomicUsize>>>,
+    failed: FailedPieces,
+}
 
 /// One object, and how many threads read it.
-#[derive(Clone, Default)]
-pub struct Read(Arc<AtomicUsize>);
+#[derive(Clone)]
+pub struct Read {
+    object: String,
+    threads: Arc<AtomicUsize>,
+    failed: FailedPieces,
+}
 
 impl Reads {
     /// Refused if too many hang with that object: there would be no threads for the others.
     pub fn begin(&self, object: String) -> S3Result<Read> {
-        let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         if reads.len() >= 2 * STORAGE_CONNECTIONS_MAX {
-            reads.retain(|_, read| Arc::strong_count(&read.0) > 1);
+            reads.retain(|_, threads| Arc::strong_count(threads) > 1);
         }
-        let read = reads.entry(object).or_default().clone();
-        if read.0.load(Relaxed) < READS_MAX {
-            Ok(read)
+        let threads = reads.entry(object.clone()).or_default().clone();
+        if threads.load(Relaxed) < READS_MAX {
+            Ok(Read { object, threads, failed: self.failed.clone() })
         } else {
             Err(s3_error!(SlowDown, "too many concurrent reads of this object"))
         }
@@ -54,30 +71,81 @@ impl Reads {
 impl Read {
     /// Counts the thread that does this.
     pub fn during<T>(self, work: impl FnOnce() -> T) -> T {
-        self.0.fetch_add(1, Relaxed);
+        self.threads.fetch_add(1, Relaxed);
         let done = work();
-        self.0.fetch_sub(1, Relaxed);
+        self.threads.fetch_sub(1, Relaxed);
         done
+    }
+
+    /// The part of `range` in which this object has failed last.
+    fn failed_piece(&self, range: &Range<u64>) -> Option<Range<u64>> {
+        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let pieces = failed.iter().rev().filter(|(object, _)| *object == self.object);
+        let mut overlaps = pieces.map(|(_, piece)| piece.start.max(range.start)..piece.end.min(range.end));
+        overlaps.find(|overlap| !overlap.is_empty())
+    }
+
+    fn record_failure(&self, piece: Range<u64>, error: &io::Error) {
+        let failure = (self.object.clone(), piece);
+        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = failed.iter().position(|known| *known == failure) {
+            failed.remove(known);
+        } else {
+            let (object, piece) = &failure;
+            tracing::error!(target: "node::s3_server::handlers", object, ?piece, %error, "{READ_FAILED}");
+        }
+        if failed.len() >= FAILED_PIECES_MAX {
+            failed.pop_front();
+        }
+        failed.push_back(failure);
+    }
+}
+
+/// An open object.
+#[derive(Clone)]
+struct Source {
+    blocking: Arc<dyn Blocking>,
+    read: Read,
+    file: Arc<File>,
+}
+
+impl Source {
+    /// Reads the start of a range, up to `BUFFER_BYTES`.
+    async fn piece(&self, range: Range<u64>) -> io::Result<Bytes> {
+        let piece = range.start..range.end.min(range.start + BUFFER_BYTES as u64);
+        let Range { start, end } = piece;
+        let read = self.read.clone();
+        let file = self.file.clone();
+        let bytes = run_blocking(&*self.blocking, move || read.during(|| read_at(&file, start, end - start))).await;
+        bytes.inspect_err(|error| self.read.record_failure(piece, error))
     }
 }
 
 /// The bytes `range` of a file, read as they are taken.
-pub fn send(blocking: Arc<dyn Blocking>, read: Read, file: File, range: std::ops::Range<u64>) -> StreamingBlob {
-    let frames = stream::try_unfold((Arc::new(file), range), move |(file, range)| {
-        let blocking = blocking.clone();
-        let read = read.clone();
+pub async fn send(blocking: Arc<dyn Blocking>, read: Read, file: File, range: Range<u64>) -> S3Result<StreamingBlob> {
+    let source = Source { blocking, read, file: Arc::new(file) };
+    if let Some(piece) = source.read.failed_piece(&range) {
+        source.piece(piece).await.map_err(|error| read_failure(&error))?;
+    }
+    let first = source.piece(range.clone()).await.map_err(|error| read_failure(&error))?;
+
+    let rest = stream::try_unfold(range.start + first.len() as u64..range.end, move |rest| {
+        let source = source.clone();
         async move {
-            if range.is_empty() {
+            if rest.is_empty() {
                 return Ok::<_, io::Error>(None);
             }
-            let len = (range.end - range.start).min(BUFFER_BYTES as u64);
-            let source = file.clone();
-            let piece = move || read.during(|| read_at(&source, range.start, len));
-            let bytes = run_blocking(&*blocking, piece).await?;
-            Ok(Some((Frame::data(bytes), (file, range.start + len..range.end))))
+            let bytes = source.piece(rest.clone()).await?;
+            let start = rest.start + bytes.len() as u64;
+            Ok(Some((Frame::data(bytes), start..rest.end)))
         }
     });
-    Body::http_body_unsync(StreamBody::new(frames)).into()
+    let frames = stream::once(ready(Ok(Frame::data(first)))).chain(rest);
+    Ok(Body::http_body_unsync(StreamBody::new(frames)).into())
+}
+
+fn read_failure(error: &io::Error) -> S3Error {
+    S3Error::with_message(S3ErrorCode::InternalError, format!("{READ_FAILED}: {error}"))
 }
 
 fn read_at(file: &File, offset: u64, len: u64) -> io::Result<Bytes> {
@@ -90,9 +158,36 @@ fn read_at(file: &File, offset: u64, len: u64) -> io::Result<Bytes> {
 mod tests {
     use std::sync::Barrier;
 
+    use futures_util::TryStreamExt as _;
     use node_host::ThreadPool;
 
     use super::*;
+
+    #[tokio::test]
+    async fn read_error_is_named_at_once_or_in_the_next_answer() {
+        const PIECE: u64 = BUFFER_BYTES as u64;
+        // Reads beyond the end of this file fail, as those of a bad sector do.
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(PIECE + 10).unwrap();
+        let reads = Reads::default();
+        let pool: Arc<dyn Blocking> = Arc::new(ThreadPool::of(1).unwrap());
+        // The inner error is a closed connection.
+        let get = async |range| {
+            let read = reads.begin("object".into()).unwrap();
+            let body = send(pool.clone(), read, file.try_clone().unwrap(), range).await?;
+            let len = body.try_fold(0, |len, bytes| ready(Ok(len + bytes.len() as u64))).await;
+            Ok::<_, S3Error>(len.map_err(drop))
+        };
+
+        assert_eq!(get(0..2 * PIECE).await.unwrap(), Err(()));
+        for range in [0..2 * PIECE, 3 * PIECE..4 * PIECE] {
+            let error = get(range).await.unwrap_err();
+            assert!(error.message().unwrap().starts_with(READ_FAILED), "{error}");
+        }
+        assert_eq!(get(5..PIECE + 10).await.unwrap(), Ok(PIECE + 5), "the bytes beside it are readable");
+        file.set_len(2 * PIECE).unwrap();
+        assert_eq!(get(0..2 * PIECE).await.unwrap(), Ok(2 * PIECE), "the error was temporary");
+    }
 
     #[test]
     fn no_object_takes_all_threads() {
