@@ -24,7 +24,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse};
 use crate::{
-    LocalBackup,
+    LocalBackup, RecoveryJob,
     agent::{local::BackupPolicy, run_log::RunLog},
     backup::torn_files::Counts,
     damage::Unconfirmed,
@@ -55,6 +55,14 @@ declare! {
         HeldByWriter(SCHEDULER_LOCK),
         Discard,
         "the results of earlier checks are lost, and checks start from the beginning",
+    );
+
+    /// The files that the last check found to differ from their backups.
+    pub(crate) static DIFFERING: StateFile<Vec<String>> = StateFile::new(
+        "differing",
+        HeldByWriter(SCHEDULER_LOCK),
+        Discard,
+        "files that differed from their backups are no longer reported",
     );
 
     /// The last upgrade and the pending one.
@@ -103,6 +111,14 @@ declare! {
         HeldByWriter(BACKUP_LOCK),
         Discard,
         "cloud-only files that earlier backups left out are no longer reported",
+    );
+
+    /// The numbers of existing paths that recent backups of named paths no longer read.
+    pub(crate) static LAPSED: StateFile<Counts> = StateFile::new(
+        "lapsed",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "paths that earlier backups no longer read are not reported until the next",
     );
 
     /// The holder of the backup lock, for messages.
@@ -185,6 +201,14 @@ declare! {
         "the self-test counts as not passed",
     );
 
+    /// The unfinished `recover --to`, if there is one.
+    pub(crate) static RECOVERY_JOB: StateFile<Option<RecoveryJob>> = StateFile::new(
+        RECOVERY_JOB_NAME,
+        Unlocked,
+        Discard,
+        "an unfinished recovery is no longer reported, and chooses its snapshots anew",
+    );
+
     // These have formats of their own, so the modules that read them carry out the response.
 
     /// The `Profile`, under `PROFILE_LOCK`.
@@ -241,7 +265,10 @@ declare! {
 pub static KEY_LOCKS: [Lock; 4] = [NODE_LOCK, BACKUP_LOCK, PROFILE_LOCK, ENROLL_LOCK];
 
 /// The files that move a client to a new system. Without the state of clone detection, it would seem to be a copy.
-pub const IDENTITY_FILES: [&str; 2] = [client_files::PRESENCE, client_files::KEYS];
+/// Without the job, its first report would end an unfinished recovery.
+pub const IDENTITY_FILES: [&str; 3] = [client_files::PRESENCE, RECOVERY_JOB_NAME, client_files::KEYS];
+
+const RECOVERY_JOB_NAME: &str = "recovery-job";
 
 /// A name in the data directory.
 #[derive(Debug, Clone, Copy)]

@@ -150,7 +150,10 @@ fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files() {
     let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
     assert!(!desk.recovered().contains_key(Path::new("home/videos")));
     let mut notes = done["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
-    let advice = notes.find_map(|note| note.split_once("To get them: nuthatch ")).unwrap().1;
+    let advice = notes.find_map(|note| note.split_once("excludes less. To get its files, run `nuthatch ")).unwrap().1;
+    let advice = advice.split('`').next().unwrap();
+    let cautions = done["cautions"].as_array().unwrap();
+    assert_eq!(cautions.iter().filter(|caution| caution["kind"] == "excluded").count(), 1, "{done}");
     let command = advice.replace('\'', "").replace("DIRECTORY", &desk.fleet.file("older"));
     crate::fleet::run(crate::fleet::nuthatch().args(split_line(&command)).arg("--json")).well();
     desk.fleet.assert_restored("source", "older");
@@ -231,7 +234,11 @@ fn lost_newest_snapshot_is_named_and_its_predecessor_restored() {
     let objects = files_below(&desk.fleet.path("storage")).into_iter();
     objects.filter(|path| path.to_str().unwrap().contains(newest)).for_each(|path| fs::remove_file(path).unwrap());
     let done = recover(&desk.fleet, "new", &words(&desk.fleet, "a"), &["--to", &desk.fleet.file("back"), "--yes"]);
-    assert!(done.code == 3 && done.stdout.contains(&format!("Warning: snapshot {}", &newest[..8])), "{done:?}");
+    let caution = &done.json()["cautions"][0];
+    assert!(
+        done.code == 3 && caution["kind"] == "unreadable" && caution.to_string().contains(&newest[..8]),
+        "{done:?}"
+    );
     assert_eq!(desk.recovered()[Path::new("home/letter")].as_deref(), Some("old"));
 }
 

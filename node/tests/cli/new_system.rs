@@ -15,6 +15,7 @@ fn new_system_gets_the_keys_and_continues_as_the_old_client() {
         || recover(&fleet, "rescue", &kit, &["--to", &root, "--new-system", "--overwrite=if-changed", "--yes"]);
     restore().fails(1, "invalid", &["needs Linux and a backup of /"]);
     assert!(!fleet.path("root").exists());
+    fleet.client("rescue", &["recover", "--abandon"]).well();
 
     // A backup of this machine's root directory would record its disks.
     let mut archive = tar::Builder::new(fs::File::create(fleet.path("system.tar")).unwrap());

@@ -5,6 +5,7 @@
 //! Invariant: each path has its state from the newest snapshot that covers it. Older snapshots add nothing there, so
 //! neither a deleted file nor an old journal of a database comes back.
 
+mod damage;
 mod gaps;
 mod lookup;
 
@@ -50,7 +51,9 @@ pub struct LastState<'a> {
     covered: Region,
     /// The gaps that are stored as directories without their files. They stay in their layer unless an older snapshot
     /// fills them.
-    hollow: Region,
+    hollow: BTreeSet<PathBuf>,
+    /// Whether damaged directories are gaps too. To find them, all directories of a snapshot's part are read.
+    avoids_damage: bool,
     layers: Vec<Layer>,
 }
 
@@ -64,9 +67,16 @@ impl<'a> LastState<'a> {
             successors: BTreeMap::new(),
             scopes: BTreeMap::new(),
             covered: Region::default(),
-            hollow: Region::default(),
+            hollow: BTreeSet::new(),
+            avoids_damage: false,
             layers: Vec::new(),
         }
+    }
+
+    /// Starts a search for only the paths that a damaged snapshot has `lost`, in the snapshots before it.
+    pub fn filling(snapshots: &'a [Snapshot], lost: &Region) -> Self {
+        let covered = Region::of([PathBuf::from("/")]).minus(lost);
+        Self { covered, avoids_damage: true, ..Self::new(snapshots) }
     }
 
     /// The position of the next snapshot that may supply something.
@@ -80,7 +90,9 @@ impl<'a> LastState<'a> {
             if let Some(successor) = successor {
                 scope.add_missing_sources(snapshot, successor);
             }
-            let adds_nothing = successor.is_some_and(|successor| has_same_gaps(snapshot, successor));
+            // Manifests do not show damage.
+            let adds_nothing =
+                !self.avoids_damage && successor.is_some_and(|successor| has_same_gaps(snapshot, successor));
             if !adds_nothing && !self.uncovered_in(snapshot).is_empty() {
                 return Some(index);
             }
@@ -93,7 +105,10 @@ impl<'a> LastState<'a> {
         let mut lookup = Lookup::new(view, snapshot);
         let uncovered = self.uncovered_in(snapshot);
         let gaps = Gaps::find(&mut lookup, &uncovered, &self.named).await?;
-        let covered = gaps.subtract_from(sources(snapshot)).intersection(&uncovered);
+        let mut covered = gaps.subtract_from(sources(snapshot)).intersection(&uncovered);
+        if self.avoids_damage {
+            covered = covered.minus(&view.unreadable_paths(snapshot, &covered).await?);
+        }
         let supplied = self.without_absent(&mut lookup, covered.clone()).await?;
         // A file that is restored by itself may be a database, which no older journal must join.
         let mut journal_paths = Vec::new();
@@ -103,14 +118,21 @@ impl<'a> LastState<'a> {
             }
         }
 
-        // Newer layers hand over the hollow directories that this snapshot fills.
+        // A hollow directory belongs to the newest snapshot that has it, even if it lies inside another one.
+        let mut new_hollow = gaps.hollow;
+        new_hollow.retain(|path| uncovered.contains(path) && !self.hollow.contains(path));
+        let known_borders = self.hollow.iter().map(|path| (path.clone(), false));
+        let borders = new_hollow.iter().map(|path| (path.clone(), true)).chain(known_borders).collect();
+        let region = Region::of_borders(borders).intersection(&uncovered).minus(&covered).union(&supplied);
+
+        // Newer layers hand over the parts of their hollow directories that this snapshot fills.
         if !self.hollow.is_empty() {
-            self.layers.iter_mut().for_each(|layer| layer.region = layer.region.minus(&supplied));
+            self.layers.iter_mut().for_each(|layer| layer.region = layer.region.minus(&region));
         }
         self.covered = self.covered.union(&covered).union(&Region::of(journal_paths));
-        let hollow = Region::of(gaps.hollow).intersection(&uncovered).minus(&covered).minus(&self.hollow);
-        self.hollow = self.hollow.minus(&supplied).union(&hollow);
-        self.layers.push(Layer { index, region: supplied.union(&hollow) });
+        self.hollow.retain(|path| !supplied.contains(path));
+        self.hollow.extend(new_hollow);
+        self.layers.push(Layer { index, region });
         Ok(())
     }
 
@@ -127,7 +149,7 @@ impl<'a> LastState<'a> {
 
     /// Removes the roots that the snapshot lacks, and the hollow directories that it does not have as directories.
     async fn without_absent(&self, lookup: &mut Lookup<'_>, region: Region) -> Result<Region, RepoError> {
-        let hollow = self.hollow.roots().filter(|path| region.contains(path));
+        let hollow = self.hollow.iter().map(PathBuf::as_path).filter(|path| region.contains(path));
         let mut absent = Vec::new();
         for path in region.roots().chain(hollow) {
             let is_there = match lookup.find(path).await? {

@@ -1,5 +1,6 @@
 //! Tests of the last state of a machine, which `recover --to` restores from several snapshots.
 
+mod continuation;
 mod model;
 
 use std::{
@@ -13,7 +14,7 @@ use proptest::prelude::*;
 use protocol::{ids::SeriesId, replicated::ParentSnapshot, time::UnixMillis};
 use repo::{
     BackupJob, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin, LastState, Outcome, Overwrite,
-    RestoreOutcome, Stream, View,
+    Region, RestoreOutcome, Stream, View,
 };
 
 use self::model::{Machine, Model, Tree, histories};
@@ -55,12 +56,18 @@ impl Desk {
         self.store(&sources.join(" "), sources, |_| {});
     }
 
-    /// Restores the last state to `/out`. Returns the number of snapshots whose trees the search has read.
-    async fn restore_last_state(&self, overwrite: Overwrite) -> usize {
+    /// The snapshots, the newest first.
+    async fn snapshots(&self) -> Vec<repo::Snapshot> {
         let mut snapshots = Vec::new();
         for outcome in self.taken.iter().rev() {
             snapshots.push(repo::show(&self.world.context, outcome.facts.object).await.unwrap());
         }
+        snapshots
+    }
+
+    /// Restores the last state to `/out`. Returns the number of snapshots whose trees the search has read.
+    async fn restore_last_state(&self, overwrite: Overwrite) -> usize {
+        let snapshots = self.snapshots().await;
         let view = View::new(self.world.context.clone(), self.world.segments());
         let mut state = LastState::new(&snapshots);
         let mut examined = 0;
@@ -238,6 +245,54 @@ fn newer_directory_replaces_an_older_file() {
     desk.world.files.write("/a/b/c/f", "new");
     desk.backup(&["/a/b/c"]);
     assert_eq!(desk.recovered_files(), ["/a/b/c/f=new", "/a/other=old"]);
+}
+
+#[test]
+fn empty_source_inside_a_blank_one_returns() {
+    let mut desk = Desk::with(&["/b/f"]);
+    desk.world.files.dir("/a/x");
+    desk.backup(&["/a/x", "/b"]);
+    desk.world.files.unlink("/a/x");
+    desk.backup(&["/a", "/b"]);
+    assert_eq!(desk.recovered(Overwrite::Never).get(Path::new("a/x")), Some(&None));
+}
+
+#[test]
+fn damaged_directory_is_filled_from_the_newest_snapshot_that_can_read_it() {
+    let mut desk = Desk::with(&["/home/photos/one"]);
+    // Enough names give the directory nodes of its own.
+    let mut edit_papers = |content: &str| {
+        (0..300).for_each(|number| desk.world.files.write(format!("/home/papers/{number}"), content));
+        let earlier = desk.world.objects.paths("/pack/");
+        desk.backup(&["/home"]);
+        let mut packs = desk.world.objects.paths("/pack/");
+        packs.retain(|pack| !earlier.contains(pack));
+        packs
+    };
+    edit_papers("first");
+    edit_papers("second");
+    let lost_packs = edit_papers("third");
+    for content in ["fourth", "fifth"] {
+        desk.world.files.write("/home/photos/one", content);
+        desk.backup(&["/home"]);
+    }
+    for pack in &lost_packs {
+        desk.world.objects.remove(pack);
+    }
+    desk.world.cache.pages.lock().unwrap().clear();
+
+    let (lost, layers) = block_on(async {
+        let snapshots = desk.snapshots().await;
+        let view = View::new(desk.world.context.clone(), desk.world.segments());
+        let lost = view.unreadable_paths(&snapshots[0], &Region::of(["/home".into()])).await.unwrap();
+        let mut state = LastState::filling(&snapshots[1..], &lost);
+        while let Some(index) = state.next_needed() {
+            state.add(index, &view).await.unwrap();
+        }
+        (lost, state.layers())
+    });
+    assert!(lost.contains("/home/papers/7".as_ref()) && !lost.overlaps("/home/photos".as_ref()), "{lost:?}");
+    assert_eq!(layers, [repo::Layer { index: 2, region: lost }]);
 }
 
 #[test]

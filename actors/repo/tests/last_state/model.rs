@@ -149,19 +149,9 @@ impl Model {
             && !(backup.is_imported && inner.any(|source| path.starts_with(source) && !has_content(source)))
     }
 
-    /// A blank directory exists, although its backup says nothing about the files in it. Inside a directory that a newer
-    /// backup found blank, only a backup that covers the path counts.
+    /// A blank directory exists, although its backup says nothing about the files in it.
     fn deciding(&self, path: &Path) -> Option<&Backup> {
-        let mut is_inside_blank = false;
-        for backup in self.backups.iter().rev() {
-            if self.covers(backup, path) || !is_inside_blank && backup.tree.contains_key(path) {
-                return Some(backup);
-            }
-            let is_blank =
-                |directory: &Path| backup.tree.get(directory) == Some(&None) && !self.covers(backup, directory);
-            is_inside_blank |= path.ancestors().any(is_blank);
-        }
-        None
+        self.backups.iter().rev().find(|backup| self.covers(backup, path) || backup.tree.contains_key(path))
     }
 
     /// Each path with its state from the newest backup that covered it.

@@ -5,6 +5,7 @@ use std::fs;
 use super::{advice::Issue, cluster, enroll};
 use crate::{
     fleet::{Fleet, put},
+    recovery::{at_work, recover},
     shared::{objects, plant},
     trees::restored_path,
 };
@@ -185,4 +186,24 @@ pub fn damaged_snapshot_is_repaired_by_the_advised_backup() {
     damaged.assert_clears();
     fleet.client("laptop", &["restore", "latest~1", &fleet.file("target")]).well();
     fleet.assert_restored("laptop-files", "target");
+}
+
+#[test]
+pub fn unfinished_recovery_ends_when_it_is_repeated_or_abandoned() {
+    let (fleet, kit) = at_work();
+    let recovering = Issue::of_machine(&fleet, "a", "recovering");
+    let recover_to = |target: &str| recover(&fleet, "new", &kit, &["--to", &fleet.file(target), "--yes"]);
+    let films = objects(&fleet, "/pack/").into_iter().max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap();
+
+    fs::rename(&films, fleet.path("aside")).unwrap();
+    assert_eq!(recover_to("first").code, 3);
+    recovering.advice("has not finished").command("recover --abandon").on("new").run().says("Abandoned");
+    recovering.assert_clears();
+
+    assert_eq!(recover_to("second").code, 3);
+    recovering.advice("has not finished").says("repeat its command");
+    fs::rename(fleet.path("aside"), &films).unwrap();
+    recover_to("second").well();
+    recovering.assert_clears();
+    fleet.assert_restored("source", "second");
 }

@@ -9,6 +9,7 @@ use super::{DirectoryFrame, DirectoryState, Inspection, Survey};
 use crate::restore::{
     Overwrite, RestoreAction,
     destination::{self, Destination},
+    is_begun,
     partial::PartialFile,
     steps::{Part, PlannedPart, TargetState},
 };
@@ -73,7 +74,9 @@ impl Survey {
         };
         match inspection {
             Inspection::Taken(file, found) => {
-                let kept = keeps_file(self.overwrite, found, part).then_some(found);
+                // A database that an earlier run has restored may be in use, so the journal beside it is its own.
+                let is_restored = self.overwrite.keeps_all() && found.len == part.len && !is_begun(found);
+                let kept = (is_restored || keeps_file(self.overwrite, found, part)).then_some(found);
                 journals.admit(file, kept, part)
             }
             Inspection::Free(Some(file)) => journals.admit(file, None, part),
@@ -93,6 +96,7 @@ impl Survey {
             return Ok(None);
         }
         if found.kind != Kind::File {
+            destination::check_not_device(&found, part.is_image)?;
             if found.kind == Kind::Directory && !destination.is_empty_directory()? {
                 return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }

@@ -5,6 +5,7 @@
 //! Invariant: no symbolic link is followed. A directory is opened before its entries are inspected or created; if that
 //! fails, its subtree is skipped.
 
+mod continuation;
 mod directories;
 mod files;
 
@@ -13,9 +14,11 @@ use std::{io, sync::Arc};
 use env::files::{Attributes, Directory, Kind, LinkKind, Metadata};
 use protocol::{
     format::tree::What,
+    limits,
     path::{Path, PathBuf},
 };
 
+pub use self::continuation::Continuation;
 use super::{
     Listing, Overwrite, RestoreAction, RestoreOutcome,
     case_sensitivity::CaseSensitivity,
@@ -186,7 +189,7 @@ impl Survey {
         };
 
         let Some(found) = destination.stat()? else { return Ok(Inspection::Free(Some(destination))) };
-        if self.protected.find(&found).is_some() {
+        if self.protected.protects(&destination, &found) {
             self.outcome.skipped_data_dirs.push(path.into());
             return Ok(Inspection::Blocked);
         }
@@ -233,6 +236,9 @@ impl Survey {
 
     fn keep(&mut self, path: &Path, len: u64) {
         self.outcome.kept += 1;
+        if self.outcome.kept_paths.len() < limits::PROBLEMS_NAMED_MAX {
+            self.outcome.kept_paths.push(path.into());
+        }
         self.report_if_dry_run(RestoreAction::Kept, path);
         self.progress.bytes.add(len);
     }
@@ -250,7 +256,9 @@ impl Survey {
             Inspection::Blocked => return Ok(()),
             Inspection::Free(destination) => (destination, None),
             Inspection::Taken(destination, found) => {
-                if self.overwrite.keeps(&found, wanted) {
+                // An earlier run may have created it, and stopped before it set the attributes.
+                let is_restored = self.overwrite.may_have_made(&found) && is_same(&destination, &found, what, wanted)?;
+                if !is_restored && self.overwrite.keeps(&found, wanted) {
                     self.keep(path, 0);
                     return Ok(());
                 }
@@ -262,7 +270,7 @@ impl Survey {
             }
         };
 
-        self.outcome.others += 1;
+        self.outcome.others += u64::from(self.dry_run.is_some());
         let action = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
         let Some(destination) = destination.filter(|_| !self.report_if_dry_run(action, path)) else { return Ok(()) };
 
@@ -287,6 +295,7 @@ impl Survey {
             self.outcome.attributes_set(path, made.set_attributes(wanted));
             Ok(made)
         })?;
+        self.outcome.others += 1;
 
         if let Some(first) = first {
             first.is(&destination, Identity::of(&made.metadata()?));

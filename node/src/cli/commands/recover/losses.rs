@@ -8,7 +8,7 @@ use control::{
     retention::thresholds::is_back,
     snapshots::{Loss, SnapshotRef},
 };
-use node_session::{error::CliError, selection::Reporter, terminal::output::Output};
+use node_session::{error::CliError, selection::Reporter};
 use protocol::{
     format::tree::{Entry, What},
     ids::SnapshotId,
@@ -18,10 +18,9 @@ use protocol::{
 use super::plan::Layer;
 
 /// Shows the cautions, and returns the earlier snapshots that they name for having more data.
-pub async fn warn(client: &mut Client, layers: &[Layer], output: Output) -> Result<Vec<SnapshotId>, CliError> {
+pub async fn warn(client: &mut Client, layers: &[Layer], reporter: &Reporter) -> Result<Vec<SnapshotId>, CliError> {
     let all = client.snapshots().await?;
     let scope = Scope::of(&all);
-    let reporter = Reporter::new(output, String::new());
     for layer in layers {
         let address = SnapshotRef::IdPrefix(layer.record.id.to_string()).into();
         for caution in Box::pin(select(client, &scope, &address, None)).await?.cautions {

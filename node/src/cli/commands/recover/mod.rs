@@ -1,39 +1,33 @@
 //! `nuthatch recover`: takes over the client of a lost machine with its kit or a token, and restores its files.
 
 mod agent;
+mod cautions;
 mod destination;
 mod files;
+mod job;
 mod listing;
 mod losses;
 mod new_system;
 mod plan;
 mod resume;
 mod secret;
+mod takeover;
 
-use actors_client::{Client, Recovery};
+use actors_client::{Client, RecoveryJob};
 use control::escrow::Consent;
 use env::Env;
-use node_host::{
-    human,
-    text::{safe, safe_path},
-};
+use node_host::text::safe_path;
 use node_session::{
     error::{CliError, Exit},
-    keys::{
-        custody::Owner,
-        new_keys,
-        new_keys::{NewKeysReport, lock_holder},
-    },
+    keys::{custody::Owner, new_keys, new_keys::NewKeysReport},
     lookup::choose,
     options::{args::DataArgs, paths, patterns, value_parsers::address_or_url},
     restore::{target, target::OverwriteMode},
-    session::{ClientSession, again, client_env},
+    selection::Reporter,
+    session::{ClientSession, client_env},
     terminal::{json_help, output::Output},
 };
-use protocol::{
-    path::{Path, PathBuf},
-    replicated::Ownership,
-};
+use protocol::path::{Path, PathBuf};
 use repo::{RestoreOptions, Selection};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -41,11 +35,13 @@ use serde::Serialize;
 use self::{
     destination::Destination,
     files::{Files, RestoredSnapshot},
+    job::StoredJob,
     plan::{Layer, Plan, PlannedSnapshot},
     secret::Secret,
+    takeover::{Takeover, take_over},
 };
 
-/// Replace a lost machine, using its recovery kit or escrow.
+/// Replace a lost machine, using its recovery kit, a recovery key or escrow.
 ///
 /// This machine takes over the lost machine's client, with its name, tags and snapshots, and the old keys stop working.
 /// You need no token and no admin, only the kit and the address of an orchestrator, which is printed on the kit's page.
@@ -57,7 +53,11 @@ use self::{
 /// Files keep their absolute paths below that directory, and the paths given with --first are restored before the rest.
 ///
 /// Unless you give --yes, the command asks before it takes over the client, and again after it has listed the snapshots
-/// that it will restore. If it is interrupted, run it again to continue.
+/// that it will restore.
+///
+/// If it is interrupted or cannot restore everything, run it again. It continues with the same snapshots, compares the
+/// files that it has written, and keeps those that were edited since. Until it has finished or you give --abandon, the
+/// machine has a health issue and those snapshots do not expire.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
 Examples:
@@ -109,6 +109,10 @@ pub struct Args {
     /// The owner of this machine. Default: personal, which uses no escrow key until you consent here.
     #[arg(long, value_enum, ignore_case = true)]
     owner: Option<Owner>,
+    /// End an unfinished recovery without restoring the remaining files. This needs no kit, and changes no restored
+    /// file.
+    #[arg(long, conflicts_with_all = ["to", "token_file", "new_kit", "owner"])]
+    abandon: bool,
     /// Recover without asking.
     #[arg(long)]
     yes: bool,
@@ -123,6 +127,8 @@ enum Report {
     Preview { name: String, client: String, snapshots: u64 },
     /// The preview of a repeated run, in which only the restore remains.
     RestorePreview { planned: Vec<PlannedSnapshot> },
+    /// The result of `--abandon`, which says whether a recovery was unfinished.
+    Abandoned { abandoned: bool },
     /// A recovery without `--to`.
     Recovered(NewKeysReport),
     /// A recovery with `--to`.
@@ -136,19 +142,11 @@ enum Report {
     },
 }
 
-/// The state of the client's keys after the first step.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Takeover {
-    /// The user has only seen the preview.
-    Declined,
-    /// This run has replaced the keys.
-    Done,
-    /// An earlier run has replaced them.
-    DoneBefore,
-}
-
 /// Runs `recover`.
 pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
+    if args.abandon {
+        return Box::pin(job::abandon(&args.data, output)).await;
+    }
     let target = args.to.as_deref().map(paths::local).transpose()?;
     if let Some(path) = args.first.iter().find(|path| !path.is_absolute()) {
         return Err(CliError::usage(format!(
@@ -213,9 +211,15 @@ async fn restore(
         keys = Some(finish_takeover(client, args, output).await?);
         output.note(&taken_over(client));
     }
-    let plan = Plan::of(client).await?;
+    let reporter = Reporter::new(output, String::new());
+    let mut unfinished = RecoveryJob::load(env);
+    if unfinished.is_none() && takeover == Takeover::Done {
+        unfinished = Some(job::begin(client, env.clock.now()).await?);
+    }
+    let plan = Box::pin(Plan::of(client, unfinished.as_ref())).await?;
     new_system::check(args, &plan.layers)?;
-    let shrunk = losses::warn(client, &plan.layers, output).await?;
+    let shrunk = losses::warn(client, &plan.layers, &reporter).await?;
+    plan.notes.iter().chain(&plan.unreadable).for_each(|caution| reporter.show_worded(caution.clone()));
     let is_all_drives = args.to.as_deref().is_some_and(target::is_all_drives);
     let destination = Destination::new(target, is_all_drives, &plan.layers);
     if super::running_system::is_at_risk(target, args.overwrite, &args.exclude) {
@@ -241,12 +245,17 @@ async fn restore(
         open_target: true,
         dry_run: None,
     };
-    let mut files = Files::prepare(env, client, &plan.layers, &destination, options, output).await?;
-    let back = files.first(&args.first).await?;
+    let mut job = StoredJob::new(unfinished, &plan, env.clock.now());
+    let mut files = Box::pin(Files::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
+    job.save(files.client(), &plan.layers).await;
+    let mut back = files.first(&args.first).await?;
+    let images = leave_out_images(&plan, args, target, &reporter);
+    back.extend_from_slice(&images);
     let first_seconds = (!args.first.is_empty()).then(&seconds);
-    let (restored, exit) = files.all(&back).await?;
+    let (restored, exit) = Box::pin(files.all(&back, &mut job)).await?;
+    let exit = if images.is_empty() { exit } else { Exit::FileErrors };
+    job::conclude(client, exit, output).await;
     new_system::install_keys(args, client, output)?;
-    let exit = if plan.unreadable.is_empty() { exit } else { Exit::FileErrors };
 
     // The warning above may have scrolled away during the restore.
     let larger: Vec<String> = shrunk.iter().map(|id| id.short().to_string()).collect();
@@ -263,12 +272,24 @@ async fn restore(
     Ok(Some(exit))
 }
 
+/// Names the images of block devices if the destination is a system, whose `/dev` is no place for them.
+fn leave_out_images(plan: &Plan, args: &Args, target: &Path, reporter: &Reporter) -> Vec<PathBuf> {
+    let is_system = args.new_system || target.parent().is_none();
+    let mut images = Vec::new();
+    for (record, path) in plan.device_images().filter(|_| is_system) {
+        if !args.exclude.iter().any(|pattern| path.starts_with(pattern.as_str())) {
+            reporter.show_worded(cautions::device_image(record, &path));
+            images.push(path);
+        }
+    }
+    images
+}
+
 /// Lists the snapshots that will be restored, and returns whether to go on.
 fn confirm_restore(plan: &Plan, destination: &Destination, args: &Args, output: Output) -> bool {
     if args.yes {
         plan.layers.iter().for_each(|layer| output.note(&format!("Restoring {}.", layer.text())));
     }
-    plan.notes.iter().chain(&plan.unreadable).for_each(|note| output.note(note));
     let mut would: Vec<String> = plan.layers.iter().map(|layer| format!("restore {}", layer.text())).collect();
     would.push(format!("write those files to {}{}", destination.text(), overwriting(args)));
     let preview = Report::RestorePreview { planned: plan.layers.iter().map(Layer::json).collect() };
@@ -292,105 +313,4 @@ async fn finish_takeover(client: &mut Client, args: &Args, output: Output) -> Re
 
 fn taken_over(client: &Client) -> String {
     format!("This machine is now {:?}. The old machine's keys no longer work.", client.enrollment().name)
-}
-
-/// Previews the recovery and, if confirmed, takes over the client.
-async fn take_over(
-    env: &Env,
-    args: &Args,
-    secret: &Secret,
-    target: Option<&Path>,
-    output: Output,
-) -> Result<Takeover, CliError> {
-    if let Some(target) = target {
-        target::refuse_data_dir(env, &args.data, target).await?;
-    }
-    Recovery::resume(env, &lock_holder()).await.map_err(again)?;
-    let Some(recovery) = secret.find(env, args).await? else {
-        Recovery::confirm_keys(env).await.map_err(again)?;
-        return Ok(Takeover::DoneBefore);
-    };
-
-    let mut would = would(&recovery, args);
-    if !args.yes && !output.is_json() {
-        Box::pin(listing::show(env, &recovery, output)).await;
-    }
-    if let Some(typed) = args.to.as_deref() {
-        would.push(format!(
-            "list the snapshots that make up its last state, and restore them to {}{}",
-            safe_path(typed),
-            overwriting(args)
-        ));
-    }
-    let status = &recovery.found.status;
-    let preview = Report::Preview {
-        name: status.enrollment.name.clone(),
-        client: status.enrollment.client.to_string(),
-        snapshots: status.snapshots,
-    };
-    if !choose::confirmed(output, args.yes, &would, preview) {
-        return Ok(Takeover::Declined);
-    }
-    recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again)?;
-    advise(&recovery, args, output);
-    Ok(Takeover::Done)
-}
-
-fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
-    let status = &recovery.found.status;
-    let newest = status.newest.map(|at| format!(", the newest from {}", human::time(at))).unwrap_or_default();
-    let heard = recovery.found.machine.as_ref();
-    let heard = heard.map(|machine| format!(" ({}, last seen {})", safe(&machine.host), human::time(machine.seen)));
-    let mut would = vec![
-        format!(
-            "make this machine the client {} ({}), with its {}{newest}",
-            safe(&status.enrollment.name),
-            status.enrollment.client.short(),
-            human::counted(status.snapshots, "snapshot")
-        ),
-        format!("revoke the keys of the old machine{}, and end its shares", heard.unwrap_or_default()),
-    ];
-    would.extend(
-        args.new_kit.then(|| "create a new recovery kit, so that the old kit cannot decrypt later backups".into()),
-    );
-    would.extend(recovery.keeps_escrow().then(|| "let this recovery key decrypt its later backups too".into()));
-    if args.owner.map(Ownership::from) == Some(Ownership::Company) {
-        would.push(
-            "mark this machine as the company's, which can then decrypt its backups by escrow and upgrade its program"
-                .into(),
-        );
-    }
-    would
-}
-
-/// Points out what a thief of the old machine can still do.
-fn advise(recovery: &Recovery, args: &Args, output: Output) {
-    // The old machine reported its own custody, so a thief may have forged it.
-    let custody = recovery.found.status.custody().unwrap_or_default();
-    if !args.new_kit {
-        let when = if custody.kit_kept {
-            "until `key check` was run there"
-        } else {
-            "because `key check` was never run there"
-        };
-        output.note(&format!(
-            "Note: this kit was on the old machine's disk {when}. Anyone who copied it from there can also take over \
-             this client. If that is possible, replace the kit: nuthatch key rotate --new-kit"
-        ));
-    }
-    let loses_escrow = custody.escrow.is_some() && !recovery.keeps_escrow();
-    if args.owner.is_none() && (loses_escrow || custody.ownership == Ownership::Company) {
-        output.note(
-            "Note: the old machine belonged to the company or used escrow. This machine does not inherit that. To \
-             enable it, run `nuthatch escrow consent`, or repeat this command with --owner company.",
-        );
-    }
-    for (client, name) in &recovery.found.copies {
-        output.note(&format!(
-            "Note: {} ({}) was cloned from the old machine and remains a client. If it is not yours, ask an admin to \
-             revoke it.",
-            safe(name),
-            client.short()
-        ));
-    }
 }

@@ -2,17 +2,20 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::{Client, Reader as _};
-use control::snapshots::latest_candidates;
-use node_host::{
-    human,
-    text::{safe, safe_path},
+use actors_client::{Client, Reader as _, RecoveryJob, policy::is_device_name};
+use control::{advice::Cure, snapshots::latest_candidates};
+use node_host::{human, text::safe_path};
+use node_session::{error::CliError, selection::Wording};
+use protocol::{
+    ids::SnapshotId,
+    path::{Path, PathBuf},
+    replicated::SnapshotRecord,
 };
-use node_session::error::CliError;
-use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::{Kind, LastState, Region, RepoError, Snapshot, View};
 use schemars::JsonSchema;
 use serde::Serialize;
+
+use super::cautions::{self, named};
 
 /// The most paths of one snapshot, and the most unused snapshots, that a message lists.
 const LISTED_MAX: usize = 8;
@@ -52,47 +55,89 @@ impl Layer {
 pub struct Plan {
     /// The newest first.
     pub layers: Vec<Layer>,
-    /// Notes on older snapshots that have files which are not restored.
-    pub notes: Vec<String>,
+    /// The complete snapshots that the choice was made from.
+    pub candidates: Vec<SnapshotId>,
+    /// Notes on snapshots that have files which are not restored.
+    pub notes: Vec<Wording>,
     /// Warnings about snapshots that may belong to the last state and cannot be read.
-    pub unreadable: Vec<String>,
+    pub unreadable: Vec<Wording>,
+    /// The candidates whose manifests can be read, the newest first.
+    records: Vec<SnapshotRecord>,
+    /// Their contents.
+    snapshots: Vec<Snapshot>,
 }
 
 impl Plan {
-    /// Reads as much of the client's snapshots as it takes to assign each path to one.
-    pub async fn of(client: &mut Client) -> Result<Self, CliError> {
+    /// Reads as much of the client's snapshots as it takes to assign each path to one. An unfinished `job` limits them
+    /// to those with which it began.
+    pub async fn of(client: &mut Client, job: Option<&RecoveryJob>) -> Result<Self, CliError> {
         let mut plan = Self::default();
-        let all = complete_snapshots(client).await?;
+        let mut all = complete_snapshots(client).await?;
+        if let Some(job) = job {
+            plan.limit_to(job, &mut all)?;
+        }
+        plan.candidates = all.iter().map(|record| record.id).collect();
         let (records, snapshots) = plan.read_manifests(client, &all).await?;
 
-        let mut state = LastState::new(&snapshots);
-        let mut open: Option<(&SnapshotRecord, View)> = None;
-        while let Some(index) = state.next_needed() {
-            let record = &records[index];
-            let added = async {
-                let (opened_for, view) = match open.take() {
-                    Some((newer, view)) if client.reads_alike(newer, record) => (newer, view),
-                    _ => (record, View::new(client.reading(record).await?, client.segments(record).await?)),
-                };
-                let added = state.add(index, &view).await;
-                open = Some((opened_for, view));
-                added
-            };
-            if let Err(error) = Box::pin(added).await {
-                plan.skip(record, &all[0], error)?;
-            }
+        let (layers, failures) = Box::pin(search(client, LastState::new(&snapshots), &records)).await;
+        for (index, error) in failures {
+            plan.skip(&records[index], &all[0], error)?;
         }
-
-        let layers = state.layers();
         if layers.is_empty() {
-            let reason = plan.unreadable.first().map_or("", String::as_str);
+            let reason = plan.unreadable.first().map_or("", |warning| warning.text.as_str());
             return Err(CliError::not_found(format!("no snapshot can be read, so nothing was restored. {reason}")));
         }
         plan.note_unused(&records, &snapshots, &layers);
         plan.note_new_exclusions(&records, &snapshots, &layers);
-        let layer = |it: repo::Layer| Layer { record: records[it.index].clone(), region: Arc::new(it.region) };
-        plan.layers = layers.into_iter().map(layer).collect();
-        Ok(plan)
+        Ok(Self { layers: with_records(layers, &records), records, snapshots, ..plan })
+    }
+
+    /// The older snapshots that have what a layer has lost to damaged directories.
+    pub async fn fillers(&self, client: &mut Client, damaged: &Layer) -> Result<Vec<Layer>, RepoError> {
+        let Some(index) = self.records.iter().position(|record| record.id == damaged.record.id) else {
+            return Ok(Vec::new());
+        };
+        let view = view_of(client, &damaged.record).await?;
+        let lost = view.unreadable_paths(&self.snapshots[index], &damaged.region).await?;
+
+        let older = &self.records[index + 1..];
+        let state = LastState::filling(&self.snapshots[index + 1..], &lost);
+        let (layers, mut failures) = Box::pin(search(client, state, older)).await;
+        // After an outage, a still older version would take the place of the right one.
+        match failures.pop().filter(|(index, error)| is_outage(&older[*index], &self.records[0], error)) {
+            Some((_, error)) => Err(error),
+            None => Ok(with_records(layers, older)),
+        }
+    }
+
+    /// The sources of the last state that were read from block devices, each with its snapshot.
+    pub fn device_images(&self) -> impl Iterator<Item = (&SnapshotRecord, PathBuf)> {
+        self.records.iter().zip(&self.snapshots).flat_map(move |(record, snapshot)| {
+            let layer = self.layers.iter().find(|layer| layer.record.id == record.id);
+            let is_image = move |source: &PathBuf| {
+                is_device_name(source) && layer.is_some_and(|layer| layer.region.contains(source))
+            };
+            repo::sources(snapshot).filter(is_image).map(move |source| (record, source))
+        })
+    }
+
+    /// Drops the snapshots that were made after a job began.
+    fn limit_to(&mut self, job: &RecoveryJob, all: &mut Vec<SnapshotRecord>) -> Result<(), CliError> {
+        let candidates: BTreeSet<&SnapshotId> = job.candidates.iter().collect();
+        let count = all.len();
+        all.retain(|record| candidates.contains(&record.id));
+        if all.is_empty() {
+            return Err(CliError::not_found(
+                "the snapshots of the unfinished recovery are gone, so nothing was restored",
+            )
+            .hint(format!("To restore from later snapshots, run {} and repeat this.", Cure::AbandonRecovery)));
+        }
+        if all.len() < count {
+            self.notes.push(cautions::later_unused(job, count - all.len()));
+        }
+        let gone = job.used.iter().filter(|id| all.iter().all(|record| record.id != **id));
+        self.unreadable.extend(gone.map(|id| cautions::forgotten(*id)));
+        Ok(())
     }
 
     /// Returns the snapshots whose manifests can be read, as records and as contents.
@@ -128,11 +173,7 @@ impl Plan {
             let hint = "This machine has taken over the client, but no file was restored. Run this again to continue.";
             return Err(CliError::from(error).hint(hint));
         }
-        self.unreadable.push(format!(
-            "Warning: {} cannot be read, so its files are missing or older: {}",
-            named(record),
-            safe(&error.full_message())
-        ));
+        self.unreadable.push(cautions::unreadable(record, &error));
         Ok(())
     }
 
@@ -141,45 +182,91 @@ impl Plan {
         let mut series: BTreeSet<_> = layers.iter().map(|layer| records[layer.index].commit.series).collect();
         let unused = records.iter().zip(snapshots).filter(|(record, _)| series.insert(record.commit.series));
         for (record, snapshot) in unused.take(LISTED_MAX) {
-            self.notes.push(format!(
-                "Note: {} is not used, because newer snapshots cover {}. To get its files anyway: nuthatch restore {} \
-                 DIRECTORY",
-                named(record),
-                listed(Region::of(repo::sources(snapshot)).roots()),
-                record.id.short()
-            ));
+            self.notes.push(cautions::unused(record, &listed(Region::of(repo::sources(snapshot)).roots())));
         }
     }
 
-    /// Names the layers that exclude more than the previous snapshot of the same paths in some series.
+    /// Names the previous snapshots of each series that exclude less than a layer with the same paths, each only once.
     fn note_new_exclusions(&mut self, records: &[SnapshotRecord], snapshots: &[Snapshot], layers: &[repo::Layer]) {
-        let mut notes = Vec::new();
+        let mut noted = BTreeSet::new();
         for layer in layers.iter().filter(|layer| snapshots[layer.index].manifest.stats.excluded > 0) {
             let rules = &snapshots[layer.index].manifest.excludes;
             let mut series = BTreeSet::new();
             for (record, older) in records.iter().zip(snapshots).skip(layer.index + 1) {
                 let is_previous = series.insert(record.commit.series);
                 if is_previous
+                    && noted.len() < LISTED_MAX
                     && repo::sources(older).any(|source| layer.region.overlaps(&source))
-                    && let Some(rule) = rules.iter().find(|rule| !older.manifest.excludes.contains(rule))
+                    && let Some(rule) = new_exclusion(rules, &older.manifest.excludes)
+                    && noted.insert(record.id)
                 {
-                    notes.push(format!(
-                        "Note: snapshot {} has exclusions that {} lacks, such as '{}'. The files that they exclude are \
-                         not restored. To get them: nuthatch restore {} DIRECTORY",
-                        records[layer.index].id.short(),
-                        named(record),
-                        safe(rule),
-                        record.id.short()
-                    ));
+                    self.notes.push(cautions::excluded(&records[layer.index], record, rule));
                 }
             }
         }
-        self.notes.extend(notes.into_iter().take(LISTED_MAX));
     }
 }
 
+/// Runs a search. Returns its layers, and the snapshots that it could not read. It stops at an outage.
+async fn search(
+    client: &mut Client,
+    mut state: LastState<'_>,
+    records: &[SnapshotRecord],
+) -> (Vec<repo::Layer>, Vec<(usize, RepoError)>) {
+    let mut failures = Vec::new();
+    let mut open: Option<(&SnapshotRecord, View)> = None;
+    while let Some(index) = state.next_needed() {
+        let record = &records[index];
+        let added = async {
+            let (opened_for, view) = match open.take() {
+                Some((newer, view)) if client.reads_alike(newer, record) => (newer, view),
+                _ => (record, view_of(client, record).await?),
+            };
+            let added = state.add(index, &view).await;
+            open = Some((opened_for, view));
+            added
+        };
+        if let Err(error) = Box::pin(added).await {
+            let is_final = is_outage(record, &records[0], &error);
+            failures.push((index, error));
+            if is_final {
+                break;
+            }
+        }
+    }
+    (state.layers(), failures)
+}
+
+async fn view_of(client: &mut Client, record: &SnapshotRecord) -> Result<View, RepoError> {
+    Ok(View::new(client.reading(record).await?, client.segments(record).await?))
+}
+
+fn with_records(layers: Vec<repo::Layer>, records: &[SnapshotRecord]) -> Vec<Layer> {
+    let with_record = |it: repo::Layer| Layer { record: records[it.index].clone(), region: Arc::new(it.region) };
+    layers.into_iter().map(with_record).collect()
+}
+
+/// The first exclusion of a manifest that an older manifest lacks.
+fn new_exclusion<'a>(rules: &'a [String], older: &[String]) -> Option<&'a str> {
+    let known: Vec<_> = exclusions(older).collect();
+    let is_new = |exclusion: &(&str, &str)| !exclusion.1.starts_with('!') && !known.contains(exclusion);
+    exclusions(rules).find(is_new).map(|(_, rule)| rule)
+}
+
+/// Each rule of a manifest, after the directory to which it applies. A manifest lists a policy's rules for one
+/// directory as a single `[DIRECTORY: RULE RULE]`, which includes all the defaults.
+fn exclusions(rules: &[String]) -> impl Iterator<Item = (&str, &str)> {
+    rules.iter().flat_map(|rule| {
+        let group = rule.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')?.split_once(": "));
+        match group {
+            Some((directory, rules)) => rules.split(' ').map(|rule| (directory, rule)).collect(),
+            None => vec![("/", rule.as_str())],
+        }
+    })
+}
+
 /// The client's complete snapshots, the newest first. The list is never empty.
-async fn complete_snapshots(client: &Client) -> Result<Vec<SnapshotRecord>, CliError> {
+pub async fn complete_snapshots(client: &Client) -> Result<Vec<SnapshotRecord>, CliError> {
     let all = client.snapshots().await?;
     // Those of a client that it was a clone of are under other keys.
     let Ok(newest_first) = latest_candidates(&all, |snapshot| snapshot.client == client.enrollment().client) else {
@@ -196,14 +283,24 @@ fn is_outage(record: &SnapshotRecord, newest: &SnapshotRecord, error: &RepoError
     error.kind == Kind::Retry && record.repository == newest.repository
 }
 
-fn named(record: &SnapshotRecord) -> String {
-    format!("snapshot {} of {}", record.id.short(), human::time(record.taken_at()))
-}
-
-fn listed<'a>(mut paths: impl Iterator<Item = &'a Path>) -> String {
+pub fn listed<'a>(mut paths: impl Iterator<Item = &'a Path>) -> String {
     let first: Vec<String> = paths.by_ref().take(LISTED_MAX).map(safe_path).collect();
     match paths.count() {
         0 => first.join(", "),
         more => format!("{} and {}", first.join(", "), human::counted(more as u64, "more path")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_one_new_rule_of_a_policy_is_named() {
+        let policy = |rules: &str| [format!("[/: /var/cache /var/tmp {rules}]")];
+        assert_eq!(new_exclusion(&policy("*.iso *.o"), &policy("*.o")), Some("*.iso"));
+        assert_eq!(new_exclusion(&policy("!keep.o"), &policy("*.o")), None);
+        assert_eq!(new_exclusion(&policy("*.o"), &["/var/cache".into()]), Some("/var/tmp"));
+        assert_eq!(new_exclusion(&["My Films".into()], &policy("*.o")), Some("My Films"));
     }
 }

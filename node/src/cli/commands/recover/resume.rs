@@ -6,7 +6,7 @@
 use actors_client::state::RECOVERY;
 use env::{Env, run_blocking};
 use node_host::{read_json_or_warn, text::safe_path};
-use protocol::path::Path;
+use protocol::{path::Path, time::UnixMillis};
 use serde::{Deserialize, Serialize};
 
 /// The progress of a restore. Paths are stored as they are shown.
@@ -17,6 +17,12 @@ pub struct Resume {
     pub was_free: bool,
     /// The urgent paths that are restored.
     ready: Vec<String>,
+    /// The start of the first run that wrote to the destination.
+    #[serde(default)]
+    pub began: Option<UnixMillis>,
+    /// Whether a run has taken files from older snapshots because of damage.
+    #[serde(default)]
+    pub has_older_files: bool,
 }
 
 impl Resume {
@@ -43,12 +49,5 @@ impl Resume {
         if let Err(error) = run_blocking(&*env.blocking, move || disk.replace(RECOVERY.name, &bytes)).await {
             tracing::warn!("cannot save the progress; after an interruption, continue with --overwrite never: {error}");
         }
-    }
-
-    /// Forgets the progress of a restore that has ended well.
-    pub async fn finish(env: &Env) {
-        let disk = env.disk.clone();
-        // A leftover only makes the next run keep existing files.
-        let _ = run_blocking(&*env.blocking, move || disk.remove(RECOVERY.name)).await;
     }
 }

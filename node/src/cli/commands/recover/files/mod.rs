@@ -1,5 +1,7 @@
 //! The restore of a recovered client's files from the layers of its last state, with urgent paths first.
 
+mod fill;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use actors_client::{Client, JobLimits, Reader as _, RestoreRequest};
@@ -10,8 +12,9 @@ use node_host::{
 };
 use node_session::{
     error::{CliError, Exit},
-    render::job_result::{finish, note_never_saved, stopped},
+    render::job_result::{note_never_saved, stopped},
     restore::{summary, summary::RestoreStats, target},
+    selection::Reporter,
     terminal::{
         output::Output,
         progress::{Shown, follow},
@@ -23,8 +26,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    cautions,
     destination::{Destination, Route},
-    plan::Layer,
+    job::StoredJob,
+    plan::{Layer, Plan},
     resume::Resume,
 };
 
@@ -53,14 +58,20 @@ struct Done {
 pub struct Files<'a> {
     env: &'a Env,
     client: &'a mut Client,
+    plan: &'a Plan,
     destination: &'a Destination,
     options: RestoreOptions,
     output: Output,
+    reporter: &'a Reporter,
     /// Ordered so that a directory that several snapshots have ends with the attributes from the newest.
     jobs: Vec<Arc<Job>>,
     /// Whether something was left out because its drive does not exist.
     lacks_drive: bool,
     resume: Resume,
+    /// The policy for the files of older snapshots, which never replace an existing file.
+    filling: Overwrite,
+    /// Whether each file that the policy keeps has changed since an earlier run.
+    keeps_only_edits: bool,
 }
 
 impl<'a> Files<'a> {
@@ -69,45 +80,74 @@ impl<'a> Files<'a> {
     pub async fn prepare(
         env: &'a Env,
         client: &'a mut Client,
-        layers: &[Layer],
+        plan: &'a Plan,
         destination: &'a Destination,
         options: RestoreOptions,
-        output: Output,
+        (output, reporter): (Output, &'a Reporter),
     ) -> Result<Self, CliError> {
-        let resume = Resume::load(env, destination.text()).await;
-        let mut files =
-            Self { env, client, destination, options, output, jobs: Vec::new(), lacks_drive: false, resume };
-        for layer in layers {
+        let mut files = Self {
+            env,
+            client,
+            plan,
+            destination,
+            options,
+            output,
+            reporter,
+            jobs: Vec::new(),
+            lacks_drive: false,
+            resume: Resume::load(env, destination.text()).await,
+            filling: Overwrite::Never,
+            keeps_only_edits: false,
+        };
+        for layer in &plan.layers {
             for route in destination.routes(&layer.region) {
                 files.add_job(Job { layer: layer.clone(), route }).await;
             }
         }
-        if files.options.overwrite == Overwrite::Refuse {
-            files.options.overwrite = Overwrite::Never;
-            if !files.resume.was_free {
-                files.refuse_collisions().await?;
-                files.resume.was_free = true;
-                files.resume.save(env).await;
-            }
-        }
-        if files.options.overwrite != Overwrite::Never {
+        if !matches!(files.options.overwrite, Overwrite::Refuse | Overwrite::Never) {
             files.jobs.reverse();
         }
+        files.begin_or_continue().await?;
         files.agree_on_owners().await?;
         Ok(files)
     }
 
+    /// Chooses the overwrite policies of this run, and records that it may write to the destination.
+    async fn begin_or_continue(&mut self) -> Result<(), CliError> {
+        let asked = self.options.overwrite;
+        let now = self.env.clock.now();
+        // The clock of a rescue system may go back with a reboot. Release 0.4.0 recorded no time.
+        let began = self.resume.began.map(|began| began.min(now)).or(self.resume.was_free.then_some(now));
+        if asked == Overwrite::Refuse && !self.resume.was_free {
+            self.refuse_collisions().await?;
+            self.resume.was_free = true;
+        }
+
+        if let Some(began) = began {
+            let keeping = if self.resume.was_free { Overwrite::Refuse } else { Overwrite::Never };
+            self.filling = keeping.continued(began);
+            self.options.overwrite = if asked == Overwrite::Never { self.filling } else { asked.continued(began) };
+            self.keeps_only_edits = matches!(asked, Overwrite::Refuse | Overwrite::IfChanged);
+        } else if asked == Overwrite::Refuse {
+            self.options.overwrite = Overwrite::Never;
+        }
+        self.resume.began.get_or_insert(now);
+        self.resume.has_older_files |= !self.plan.unreadable.is_empty();
+        self.resume.save(self.env).await;
+        Ok(())
+    }
+
+    pub fn client(&self) -> &Client {
+        self.client
+    }
+
     async fn add_job(&mut self, job: Job) {
         if let Some(drive) = job.route.start.clone() {
-            let shown = safe_path(&drive);
+            let warning = cautions::missing_drive(&job.layer.record, &drive);
             let files = self.env.files.clone();
             if run_blocking(&*self.env.blocking, move || files.directory(&drive).is_err()).await {
                 self.lacks_drive = true;
-                return self.output.note(&format!(
-                    "Warning: {shown} cannot be opened on this machine, so its files are not restored. To restore \
-                     them elsewhere: nuthatch restore {}:{shown} DIRECTORY",
-                    job.layer.record.id.short()
-                ));
+                return self.reporter.show_worded(warning);
             }
         }
         self.jobs.push(Arc::new(job));
@@ -219,6 +259,8 @@ impl<'a> Files<'a> {
         match self.client.ls(&job.layer.record, path.into(), false, &mut |_, _| false).await {
             Ok(()) => Ok(true),
             Err(error) if error.kind == Kind::NotFound => Ok(false),
+            // The restore reports the damage.
+            Err(error) if error.kind == Kind::Corrupt => Ok(job.layer.region.overlaps(path)),
             Err(error) => Err(error.into()),
         }
     }
@@ -251,41 +293,63 @@ impl<'a> Files<'a> {
         let done = self.restore(self.request(job, selected, back)).await?;
         // The remaining restore skips this path, so only this one can warn of its files.
         let torn_files = done.outcome.torn_files.clone();
-        summary::left(&RestoreOutcome { torn_files, ..Default::default() }, self.output);
+        let older = done.outcome.older.clone();
+        summary::left(&RestoreOutcome { torn_files, older, ..Default::default() }, self.output);
         Ok(Some(done.outcome))
     }
 
     /// Restores everything except the paths in `back`, which someone may be editing already.
-    pub async fn all(&mut self, back: &[PathBuf]) -> Result<(Vec<RestoredSnapshot>, Exit), CliError> {
+    pub async fn all(
+        &mut self,
+        back: &[PathBuf],
+        stored_job: &mut StoredJob,
+    ) -> Result<(Vec<RestoredSnapshot>, Exit), CliError> {
         let mut restored = Vec::new();
-        let mut exit = if self.lacks_drive { Exit::FileErrors } else { Exit::Success };
+        let mut is_complete = !self.lacks_drive && self.plan.unreadable.is_empty();
+        let mut kept = 0;
+        let mut kept_paths = Vec::new();
+        let mut damaged = Vec::new();
         // A pattern needs to match in one snapshot only.
         let mut common_warnings: Option<BTreeSet<String>> = None;
         for job in self.jobs.clone() {
             let Done { outcome, seconds, warnings } = self.restore(self.request(&job, Vec::new(), back)).await?;
-            let record = &job.layer.record;
-            self.output.note(&format!(
-                "Snapshot {} from {}: {}",
-                record.id.short(),
-                human::time(record.taken_at()),
-                summary::text(&outcome, seconds)
-            ));
-            summary::left(&outcome, self.output);
-            note_never_saved(outcome.never_saved, self.output);
-            if finish(&outcome.problems, "could not be restored completely", self.output) != Exit::Success {
-                exit = Exit::FileErrors;
-            }
+            restored.push(self.summarize(&job, &outcome, seconds));
+            is_complete &= outcome.problems.count == 0;
+            kept += outcome.kept;
+            kept_paths.extend_from_slice(&outcome.kept_paths);
             common_warnings.get_or_insert_with(|| warnings.clone()).retain(|warning| warnings.contains(warning));
-            let outcome = summary::json(&outcome, seconds);
-            restored.push(RestoredSnapshot { snapshot: record.id.to_string(), outcome });
+            damaged.extend(outcome.has_damage.then_some(job));
         }
+        for job in damaged {
+            restored.extend(Box::pin(self.fill(&job, back, stored_job)).await?);
+        }
+
         for warning in common_warnings.unwrap_or_default() {
             self.output.note(&format!("Warning: {}", safe(&warning)));
         }
-        if exit == Exit::Success {
-            Resume::finish(self.env).await;
+        if kept > 0 && self.keeps_only_edits {
+            self.reporter.show_worded(cautions::edits_kept(kept, &kept_paths));
         }
-        Ok((restored, exit))
+        if is_complete && self.resume.has_older_files {
+            self.reporter.show_worded(cautions::older_files());
+            is_complete = false;
+        }
+        Ok((restored, if is_complete { Exit::Success } else { Exit::FileErrors }))
+    }
+
+    /// Prints the result of a job, and returns it for scripts.
+    fn summarize(&self, job: &Job, outcome: &RestoreOutcome, seconds: f64) -> RestoredSnapshot {
+        let record = &job.layer.record;
+        self.output.note(&format!(
+            "Snapshot {} from {}: {}",
+            record.id.short(),
+            human::time(record.taken_at()),
+            summary::text(outcome)
+        ));
+        summary::left(outcome, self.output);
+        note_never_saved(outcome.never_saved, self.output);
+        summary::finish(outcome, self.output);
+        RestoredSnapshot { snapshot: record.id.to_string(), outcome: summary::json(outcome, seconds) }
     }
 
     async fn restore(&mut self, request: RestoreRequest) -> Result<Done, CliError> {
@@ -295,6 +359,7 @@ impl<'a> Files<'a> {
         let started = clock.monotonic();
         let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
         let drive = request.path.clone();
+        let target = request.target.clone();
         let job = Box::pin(self.client.restore(request, progress.clone(), cancel.clone()));
         let done = follow(self.output, clock.clone(), shown, &progress, &cancel, job).await?;
         let outcome = match (done, drive) {
@@ -302,6 +367,12 @@ impl<'a> Files<'a> {
             (Err(error), Some(drive)) if error.kind == Kind::Invalid => {
                 let mut outcome = RestoreOutcome::default();
                 outcome.problems.add(&drive, error.full_message());
+                outcome
+            }
+            // Nor must a snapshot whose first directories are damaged.
+            (Err(error), _) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
+                let mut outcome = RestoreOutcome { has_damage: true, ..RestoreOutcome::default() };
+                outcome.problems.add(&target, error.full_message());
                 outcome
             }
             (done, _) => done.map_err(stopped("restore", "Run the same command again to continue."))?,

@@ -1,0 +1,45 @@
+//! The stored job of a `recover --to`, which fixes the snapshots that every run of it reads.
+//!
+//! Invariant: the client's report names the job for as long as it is stored. That raises a health issue, and keeps the
+//! snapshots from expiring.
+
+use env::{Env, run_blocking};
+use protocol::{failure::Failure, ids::SnapshotId, time::UnixMillis};
+use serde::{Deserialize, Serialize};
+
+use crate::{Client, state::RECOVERY_JOB};
+
+/// An unfinished recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryJob {
+    /// The start of its first run.
+    pub started: UnixMillis,
+    /// The complete snapshots that existed then. A later one may hold the half-restored machine.
+    pub candidates: Vec<SnapshotId>,
+    /// Those of them that files are restored from.
+    pub used: Vec<SnapshotId>,
+}
+
+impl RecoveryJob {
+    /// The stored job, if there is one.
+    pub fn load(env: &Env) -> Option<Self> {
+        RECOVERY_JOB.load(&*env.disk).flatten()
+    }
+}
+
+impl Client {
+    /// Stores the job, and reports it to the orchestrators.
+    pub async fn save_recovery_job(&self, job: RecoveryJob) -> Result<(), Failure> {
+        RECOVERY_JOB.save(&self.env, Some(job)).await?;
+        self.record_runs().await
+    }
+
+    /// Ends the job, and reports that. It also forgets the progress in the job's destination.
+    pub async fn end_recovery_job(&self) -> Result<(), Failure> {
+        RECOVERY_JOB.save(&self.env, None).await?;
+        let disk = self.env.disk.clone();
+        // A leftover only makes the next recovery keep existing files.
+        let _ = run_blocking(&*self.env.blocking, move || disk.remove(crate::state::RECOVERY.name)).await;
+        self.record_runs().await
+    }
+}

@@ -1,0 +1,106 @@
+//! The overwrite policy of a restore that continues an unfinished one, possibly after a power failure.
+//!
+//! A restored file may then have its final name and attributes, but only a part of its content. A restore gives a file
+//! the snapshot's mtime before it removes the mark of an unfinished file, whereas an edit sets the current time.
+//!
+//! Invariant: a file that an earlier run may have written is compared byte by byte, and one that was edited since the
+//! first run began is kept.
+
+use env::files::{Attributes, FileTime, Kind, Metadata};
+use protocol::time::UnixMillis;
+
+use crate::restore::{Overwrite, is_begun};
+
+/// FAT rounds times to two seconds, and no file system is coarser.
+const ROUNDING_SECS: u64 = 2;
+/// A file system that rounds times keeps multiples of this at best.
+const ROUNDING_NANOS: u32 = 100;
+
+/// The facts by which a repeated run judges existing entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Continuation {
+    /// The start of the first run.
+    since: FileTime,
+    earlier: Earlier,
+}
+
+/// The treatment of entries that were there before the first run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Earlier {
+    /// There were none.
+    Absent,
+    Kept,
+    KeptIfNewer,
+    Replaced,
+}
+
+impl Overwrite {
+    /// The policy that continues a restore which began with this one at `since`. [`Self::Refuse`] means that it found
+    /// none of its files in the target. [`Self::Always`] already compares everything, and spares no edit.
+    pub fn continued(self, since: UnixMillis) -> Self {
+        let earlier = match self {
+            Self::Refuse => Earlier::Absent,
+            Self::Never => Earlier::Kept,
+            Self::IfNewer => Earlier::KeptIfNewer,
+            Self::IfChanged => Earlier::Replaced,
+            Self::Always | Self::Continue(_) => return self,
+        };
+        let secs = i64::try_from(since.0 / 1000).unwrap_or(i64::MAX);
+        let nanos = u32::try_from(since.0 % 1000 * 1_000_000).unwrap_or(0);
+        Self::Continue(Continuation { since: FileTime { secs, nanos }, earlier })
+    }
+
+    /// Whether it keeps every entry that no restore has written, with its attributes.
+    pub(in crate::restore) fn keeps_all(self) -> bool {
+        matches!(self, Self::Never | Self::Continue(Continuation { earlier: Earlier::Absent | Earlier::Kept, .. }))
+    }
+
+    /// Whether an earlier run may have created this entry.
+    pub(super) fn may_have_made(self, found: &Metadata) -> bool {
+        matches!(self, Self::Continue(continuation) if continuation.may_have_made(found))
+    }
+}
+
+impl Continuation {
+    /// Whether an existing entry is kept.
+    pub(in crate::restore) fn keeps(self, found: &Metadata, wanted: &Attributes) -> bool {
+        if is_begun(found) {
+            return false;
+        }
+        if found.kind != Kind::Directory {
+            if found.kind == wanted.kind && is_same_time(found.mtime, wanted.mtime) && self.may_have_made(found) {
+                return false;
+            }
+            if found.mtime >= self.since && self.has_changed(found) {
+                return true;
+            }
+        }
+        match self.earlier {
+            Earlier::Absent | Earlier::Kept => true,
+            Earlier::KeptIfNewer => found.mtime >= wanted.mtime,
+            Earlier::Replaced => false,
+        }
+    }
+
+    /// It relies on the clock only where an earlier file must stay.
+    fn may_have_made(self, found: &Metadata) -> bool {
+        matches!(self.earlier, Earlier::Absent | Earlier::Replaced) || self.has_changed(found)
+    }
+
+    fn has_changed(self, found: &Metadata) -> bool {
+        found.ctime.secs.saturating_add_unsigned(ROUNDING_SECS) >= self.since.secs
+    }
+}
+
+/// Whether a stored time is the wanted one, as far as the file system can represent it.
+fn is_same_time(stored: FileTime, wanted: FileTime) -> bool {
+    let is_rounded = match stored.nanos {
+        0 => stored.secs.abs_diff(wanted.secs) <= ROUNDING_SECS,
+        nanos if nanos.is_multiple_of(ROUNDING_NANOS) => {
+            // exFAT keeps hundredths of a second.
+            stored.secs == wanted.secs && nanos.abs_diff(wanted.nanos) < 10_000_000
+        }
+        _ => false,
+    };
+    stored == wanted || is_rounded
+}

@@ -1,0 +1,63 @@
+//! Tests of a restore that continues an unfinished one.
+
+use env::files::FileTime;
+use protocol::time::UnixMillis;
+use repo::Overwrite;
+
+use crate::support::World;
+
+/// The start of the first run, which is later than every time that the file system gives out by itself.
+const BEGAN_SECS: u32 = 2_000_000;
+
+fn continued(overwrite: Overwrite) -> Overwrite {
+    overwrite.continued(UnixMillis(u64::from(BEGAN_SECS) * 1000))
+}
+
+/// Writes a file after the first run began. It keeps its mtime if a power failure does that, and not a user.
+fn write_later(world: &World, path: &str, content: &str, keeps_mtime: bool) {
+    let mtime = world.files.metadata(path.as_ref()).unwrap().mtime;
+    let now = FileTime { secs: i64::from(BEGAN_SECS) + 60, nanos: 1 };
+    world.files.write(path, content);
+    world.files.change(path, |found| {
+        found.ctime = now;
+        found.mtime = if keeps_mtime { mtime } else { now };
+    });
+}
+
+#[tokio::test]
+async fn continued_restore_repairs_its_own_files_and_keeps_edits() {
+    for overwrite in [Overwrite::Refuse, Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged] {
+        let mut world = World::new();
+        for name in ["cut", "edited", "missing", "zeroed"] {
+            world.files.write(format!("/home/{name}"), "stored");
+        }
+        world.files.hard_link("/home/cut".as_ref(), "/home/link".as_ref()).unwrap();
+        world.backup(&["/home"]).await;
+        world.restore(None, "/out").await.unwrap();
+        write_later(&world, "/out/home/cut", "sto", true);
+        write_later(&world, "/out/home/zeroed", "\0\0\0\0\0\0", true);
+        write_later(&world, "/out/home/edited", "edited", false);
+        world.files.unlink("/out/home/missing");
+
+        let outcome = world.restore_over(None, "/out", continued(overwrite)).await;
+        let content = |name| String::from_utf8(world.files.read(format!("/out/home/{name}"))).unwrap();
+        assert_eq!(["cut", "link", "missing", "zeroed"].map(content), ["stored"; 4], "{overwrite:?}");
+        assert_eq!((content("edited").as_str(), outcome.kept, outcome.problems.count), ("edited", 1, 0));
+        assert_eq!(world.files.metadata("/out/home/link".as_ref()).unwrap().links, 2);
+    }
+}
+
+#[tokio::test]
+async fn file_from_before_the_first_run_follows_the_policy() {
+    for (overwrite, expected) in [(Overwrite::Never, "before"), (Overwrite::IfChanged, "stored")] {
+        let mut world = World::new();
+        world.files.write("/home/file", "stored");
+        world.backup(&["/home"]).await;
+        let mtime = world.files.metadata("/home/file".as_ref()).unwrap().mtime;
+        world.files.write("/out/home/file", "before");
+        world.files.change("/out/home/file", |found| found.mtime = mtime);
+
+        world.restore_over(None, "/out", continued(overwrite)).await;
+        assert_eq!(world.files.read("/out/home/file"), expected.as_bytes());
+    }
+}

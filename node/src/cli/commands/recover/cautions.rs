@@ -1,0 +1,121 @@
+//! The wording of the cautions that only `recover` has. The kinds are stable names in its JSON output.
+
+use actors_client::RecoveryJob;
+use control::advice::Cure;
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use node_session::selection::{Level, Wording};
+use protocol::{
+    ids::SnapshotId,
+    path::{Path, PathBuf},
+    replicated::SnapshotRecord,
+};
+use repo::RepoError;
+
+use super::plan::{Layer, listed};
+
+/// A snapshot's id and date.
+pub fn named(record: &SnapshotRecord) -> String {
+    format!("snapshot {} of {}", record.id.short(), human::time(record.taken_at()))
+}
+
+fn note(kind: &'static str, text: String, alternative: Option<SnapshotId>) -> Wording {
+    Wording { kind, level: Level::Note, text, alternative }
+}
+
+fn warning(kind: &'static str, text: String) -> Wording {
+    Wording { kind, level: Level::Warning, text, alternative: None }
+}
+
+pub fn unreadable(record: &SnapshotRecord, error: &RepoError) -> Wording {
+    let reason = error.full_message();
+    let text =
+        format!("The files of {} are missing or older, because it cannot be read: {}", named(record), safe(&reason));
+    warning("unreadable", text)
+}
+
+pub fn forgotten(id: SnapshotId) -> Wording {
+    let text = format!(
+        "The files of snapshot {} are missing or older, because it was forgotten after this recovery began. An admin \
+         can undelete it for seven days.",
+        id.short()
+    );
+    warning("forgotten", text)
+}
+
+/// `paths` are the snapshot's sources.
+pub fn unused(record: &SnapshotRecord, paths: &str) -> Wording {
+    let text = format!("Newer snapshots cover {paths}, so {} is not used.", named(record));
+    note("unused", text, Some(record.id))
+}
+
+pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rule: &str) -> Wording {
+    let text = format!(
+        "The files that snapshot {} excludes, such as '{}', are not restored. They may be in {}, which excludes less.",
+        newer.id.short(),
+        safe(rule),
+        named(older)
+    );
+    note("excluded", text, Some(older.id))
+}
+
+pub fn later_unused(job: &RecoveryJob, count: usize) -> Wording {
+    let text = format!(
+        "This continues the recovery that began at {}, and leaves out {} made since. To start anew from the newest \
+         snapshots, first run {}.",
+        human::time(job.started),
+        human::counted(count as u64, "snapshot"),
+        Cure::AbandonRecovery
+    );
+    note("later_unused", text, None)
+}
+
+pub fn missing_drive(record: &SnapshotRecord, drive: &Path) -> Wording {
+    let drive = safe_path(drive);
+    let text = format!(
+        "{drive} cannot be opened on this machine, so its files are not restored. To restore them elsewhere: nuthatch \
+         restore {}:{drive} DIRECTORY",
+        record.id.short()
+    );
+    warning("missing_drive", text)
+}
+
+pub fn filled(damaged: &SnapshotRecord, filler: &Layer) -> Wording {
+    let text = format!(
+        "Snapshot {} has damaged directories, so this recovery took {}. Later changes are missing there, and deleted \
+         files may be back.",
+        damaged.id.short(),
+        filler.text()
+    );
+    warning("filled_from_older", text)
+}
+
+pub fn older_files() -> Wording {
+    let text = "An earlier run took files from older snapshots, and the newer ones can be read now. The destination may \
+                still hold older files. To get the last state, repeat this command with an empty directory after --to.";
+    warning("older_files", text.into())
+}
+
+/// `examples` are the first of the kept files.
+pub fn edits_kept(count: u64, examples: &[PathBuf]) -> Wording {
+    let text = format!(
+        "This run kept {} that changed after the recovery began, and did not restore the backed-up version: {}. If a \
+         program has created a file anew, get the old one with `nuthatch restore ID:PATH DIRECTORY` from a \
+         snapshot above. --overwrite always replaces all such files, and also undoes your own edits.",
+        human::counted(count, "file"),
+        listed(examples.iter().map(PathBuf::as_path))
+    );
+    warning("edits_kept", text)
+}
+
+pub fn device_image(record: &SnapshotRecord, path: &Path) -> Wording {
+    let path = safe_path(path);
+    let text = format!(
+        "{path} is the image of a block device, and is not restored. To write it to a device: nuthatch restore \
+         {}:{path} DEVICE",
+        record.id.short()
+    );
+    warning("device_image", text)
+}

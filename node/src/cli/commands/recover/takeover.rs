@@ -1,0 +1,127 @@
+//! The first step of `recover`: previews the takeover of a client, and replaces its keys.
+
+use actors_client::Recovery;
+use env::Env;
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
+use node_session::{
+    error::CliError, keys::new_keys::lock_holder, lookup::choose, restore::target, session::again,
+    terminal::output::Output,
+};
+use protocol::{path::Path, replicated::Ownership};
+
+use super::{Args, Report, listing, overwriting, secret::Secret};
+
+/// The state of the client's keys after the first step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Takeover {
+    /// The user has only seen the preview.
+    Declined,
+    /// This run has replaced the keys.
+    Done,
+    /// An earlier run has replaced them.
+    DoneBefore,
+}
+
+/// Previews the recovery and, if confirmed, takes over the client.
+pub async fn take_over(
+    env: &Env,
+    args: &Args,
+    secret: &Secret,
+    target: Option<&Path>,
+    output: Output,
+) -> Result<Takeover, CliError> {
+    if let Some(target) = target {
+        target::refuse_data_dir(env, &args.data, target).await?;
+    }
+    Recovery::resume(env, &lock_holder()).await.map_err(again)?;
+    let Some(recovery) = secret.find(env, args).await? else {
+        Recovery::confirm_keys(env).await.map_err(again)?;
+        return Ok(Takeover::DoneBefore);
+    };
+
+    let mut would = would(&recovery, args);
+    if !args.yes && !output.is_json() {
+        Box::pin(listing::show(env, &recovery, output)).await;
+    }
+    if let Some(typed) = args.to.as_deref() {
+        would.push(format!(
+            "list the snapshots that make up its last state, and restore them to {}{}",
+            safe_path(typed),
+            overwriting(args)
+        ));
+    }
+    let status = &recovery.found.status;
+    let preview = Report::Preview {
+        name: status.enrollment.name.clone(),
+        client: status.enrollment.client.to_string(),
+        snapshots: status.snapshots,
+    };
+    if !choose::confirmed(output, args.yes, &would, preview) {
+        return Ok(Takeover::Declined);
+    }
+    recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again)?;
+    advise(&recovery, args, output);
+    Ok(Takeover::Done)
+}
+
+fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
+    let status = &recovery.found.status;
+    let newest = status.newest.map(|at| format!(", the newest from {}", human::time(at))).unwrap_or_default();
+    let heard = recovery.found.machine.as_ref();
+    let heard = heard.map(|machine| format!(" ({}, last seen {})", safe(&machine.host), human::time(machine.seen)));
+    let mut would = vec![
+        format!(
+            "make this machine the client {} ({}), with its {}{newest}",
+            safe(&status.enrollment.name),
+            status.enrollment.client.short(),
+            human::counted(status.snapshots, "snapshot")
+        ),
+        format!("revoke the keys of the old machine{}, and end its shares", heard.unwrap_or_default()),
+    ];
+    would.extend(
+        args.new_kit.then(|| "create a new recovery kit, so that the old kit cannot decrypt later backups".into()),
+    );
+    would.extend(recovery.keeps_escrow().then(|| "let this recovery key decrypt its later backups too".into()));
+    if args.owner.map(Ownership::from) == Some(Ownership::Company) {
+        would.push(
+            "mark this machine as the company's, which can then decrypt its backups by escrow and upgrade its program"
+                .into(),
+        );
+    }
+    would
+}
+
+/// Points out what a thief of the old machine can still do.
+fn advise(recovery: &Recovery, args: &Args, output: Output) {
+    // The old machine reported its own custody, so a thief may have forged it.
+    let custody = recovery.found.status.custody().unwrap_or_default();
+    if !args.new_kit {
+        let when = if custody.kit_kept {
+            "until `key check` was run there"
+        } else {
+            "because `key check` was never run there"
+        };
+        output.note(&format!(
+            "Note: this kit was on the old machine's disk {when}. Anyone who copied it from there can also take over \
+             this client. If that is possible, replace the kit: nuthatch key rotate --new-kit"
+        ));
+    }
+    let loses_escrow = custody.escrow.is_some() && !recovery.keeps_escrow();
+    if args.owner.is_none() && (loses_escrow || custody.ownership == Ownership::Company) {
+        output.note(
+            "Note: the old machine belonged to the company or used a recovery key or escrow. This machine does not \
+             inherit that. To enable it, run `nuthatch escrow consent`, or repeat this command with --owner company.",
+        );
+    }
+    for (client, name) in &recovery.found.copies {
+        output.note(&format!(
+            "Note: {} ({}) was cloned from the old machine and remains a client. If it is not yours, ask an admin to \
+             revoke it.",
+            safe(name),
+            client.short()
+        ));
+    }
+}
