@@ -6,6 +6,8 @@ use super::{Machine, inventory::Inventory, script::quote};
 
 /// The usual mount points of the EFI system partition.
 const EFI_PARTITIONS: [&str; 3] = ["/boot/efi", "/efi", "/boot"];
+/// The mount points of a Raspberry Pi's boot partition, since Debian 12 and before it.
+const PI_PARTITIONS: [&str; 2] = ["/boot/firmware", "/boot"];
 
 /// Mounts the boot partitions that systemd has unmounted for idleness, so that they appear in the mount table.
 pub fn trigger_automounts(machine: &dyn Machine) {
@@ -51,6 +53,10 @@ impl Boot {
             ),
             None if is_bios && exists("/boot/grub/grub.cfg") => ("GRUB", on_disks("grub-install")),
             None if is_bios && exists("/boot/grub2/grub.cfg") => ("GRUB", on_disks("grub2-install")),
+            // The firmware reads this file and the kernel from the FAT partition, and needs no boot code.
+            None if PI_PARTITIONS.iter().any(|point| is_fat(point) && exists(&format!("{point}/config.txt"))) => {
+                ("the firmware of a Raspberry Pi", Vec::new())
+            }
             _ => ("unknown", vec!["incomplete 'The boot loader is unknown. Install it yourself.'".into()]),
         };
         Self { is_uefi, loader, commands }

@@ -1,4 +1,4 @@
-# The rest of this file is the same for every machine.
+# These functions create the layout, and the commands after them run the restore.
 # shellcheck shell=sh disable=SC2154,SC2317 # the first part sets variables and calls functions
 set -eu
 umask 022
@@ -9,13 +9,8 @@ unfinished=$root/.nuthatch-unfinished
 status=0
 
 fail() {
-    printf 'restore-system: %s\n' "$*" >&2
+    note "$@"
     exit 1
-}
-
-incomplete() {
-    printf 'restore-system: %s\n' "$*" >&2
-    status=3
 }
 
 unsupported() { # MOUNT_POINT
@@ -119,7 +114,7 @@ for number in $(seq "$disks"); do
     shift
 done
 [ ! -b "${1:-}" ] || fail "The system had only $disks disk(s), so leave out $1."
-check_programs nuthatch chroot mountpoint unshare
+check_programs nuthatch awk blkid chroot findmnt mountpoint unshare xargs
 [ "$firmware" != UEFI ] || [ -d /sys/firmware/efi ] || fail "The system booted with UEFI. Boot the rescue system with UEFI too."
 
 if ! mountpoint -q "$root"; then
@@ -134,8 +129,18 @@ elif [ -e "$root/etc/passwd" ] && [ ! -e "$unfinished" ]; then
     fail "$root already holds a system, and nothing was changed."
 fi
 
+# After a power failure, a file may have its length and time without its content, and this rescue system may be a new one.
+overwrite=if-changed
+[ ! -e "$unfinished" ] || overwrite=always
 : >"$unfinished"
-nuthatch recover --to "$root" --new-system --overwrite if-changed --trust-directories --yes "$@" || status=$?
+prepare_other_mounts
+set -f
+IFS=$newline
+# shellcheck disable=SC2086 # each line is one option
+set -- $exclusions "$@"
+unset IFS
+set +f
+nuthatch recover --to "$root" --new-system --overwrite "$overwrite" --trust-directories --yes "$@" || status=$?
 case $status in
 0) ;;
 3) incomplete "Some files were not restored. To try them again before you reboot, run \`touch $unfinished\` and repeat this command." ;;
@@ -147,9 +152,13 @@ esac
 [ ! -f "$root/etc/selinux/config" ] || : >"$root/.autorelabel"
 make_bootable
 check_subvolume_ids
-in_new_system findmnt --verify >/dev/null 2>&1 ||
-    echo "Warning: /etc/fstab may name a disk that this machine lacks. Add the option nofail to its line in $root/etc/fstab." >&2
+explain_other_mounts
+check_tables
 rm "$unfinished"
 sync
-[ "$status" != 0 ] || echo "The system is restored. Remove the rescue medium, and reboot."
+if [ "$status" = 0 ]; then
+    echo "The system is restored. Remove the rescue medium, and reboot."
+else
+    note "The system is not ready. Follow the messages above before you reboot."
+fi
 exit "$status"

@@ -53,6 +53,11 @@ impl Inventory {
         mounts
     }
 
+    /// Every mount, parents first.
+    pub fn all_mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts.values()
+    }
+
     fn device_of(&self, mount: &Mount) -> Option<&Device> {
         // Any user can choose the source of a FUSE mount. Btrfs shows a number that no device has.
         let is_source = |device: &Device| [&device.path, &device.kernel_path].contains(&&mount.source);
@@ -63,12 +68,10 @@ impl Inventory {
 
     /// The mounts without which a restore of the system would be incomplete.
     pub fn system_mounts(&self, sources: &[PathBuf]) -> Vec<(&Mount, &Device)> {
-        let is_removable = |path: &Path| REMOVABLE.iter().any(|directory| path.starts_with(directory));
-        let is_named = |point: &Path| sources.iter().any(|source| source.starts_with(point));
         // An image file is backed up as a file, and a RAM disk is made anew at each boot.
         let is_real = |disk: &&Device| disk.kind == "disk" && !disk.path.starts_with("/dev/zram");
         let belongs = |(mount, device): &(&Mount, &Device)| {
-            let is_wanted = !is_removable(&mount.point) || is_named(&mount.point);
+            let is_wanted = is_backed_up(&mount.point, sources);
             mount.point == Path::new("/") || is_wanted && self.disks_below(device).iter().all(is_real)
         };
         self.mounts().into_iter().filter(belongs).collect()
@@ -107,6 +110,12 @@ impl Inventory {
         let holding = self.mounts().into_iter().rfind(|(mount, _)| Path::new("/boot").starts_with(&mount.point));
         holding.map(|(_, device)| device)
     }
+}
+
+/// Whether a backup of the system enters the mount at this point.
+pub fn is_backed_up(point: &Path, sources: &[PathBuf]) -> bool {
+    let is_removable = REMOVABLE.iter().any(|directory| point.starts_with(directory));
+    !is_removable || sources.iter().any(|source| source.starts_with(point))
 }
 
 /// The id of the Btrfs subvolume that a mount lies in.

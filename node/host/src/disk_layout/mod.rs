@@ -8,8 +8,12 @@
 mod boot;
 mod devices;
 mod inventory;
+mod lasting_names;
+mod other_mounts;
 mod script;
 mod steps;
+#[cfg(test)]
+mod tables_tests;
 #[cfg(test)]
 mod tests;
 

@@ -1,4 +1,5 @@
-//! Writes the script: a description of the layout, the functions that are specific to it, and then `common.sh`.
+//! Writes the script: a description of the layout, the functions that are specific to it, and then the parts that
+//! all machines share.
 //!
 //! Invariant: labels and other names appear only quoted or in comments, and without control characters.
 
@@ -7,14 +8,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Machine, boot::Boot, devices::Device, inventory::Inventory, mount_table::Mount, steps::Steps};
+use super::{
+    Machine, boot::Boot, devices::Device, inventory::Inventory, lasting_names, mount_table::Mount,
+    other_mounts::OtherMounts, steps::Steps,
+};
 use crate::{
     human,
     text::{safe, safe_path, word},
 };
 
-/// The part that is the same for every machine.
-const COMMON: &str = include_str!("common.sh");
+/// The parts that are the same for every machine.
+const COMMON: [&str; 2] = [include_str!("tables.sh"), include_str!("common.sh")];
 /// The mount options that decide where files are stored, how much space they take, or which owner and mode they get.
 const KEPT_OPTIONS: [&str; 7] = ["compress", "compress-force", "dmask", "fmask", "gid", "subvol", "uid"];
 
@@ -51,11 +55,15 @@ pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) 
     checks.extend(steps.checks.iter().cloned());
 
     let mounts = inventory.mounts();
-    let mount_commands: Vec<String> = mounts
+    let created: Vec<(&Mount, &String)> = mounts
         .iter()
         .filter(|(mount, _)| !mount.point.starts_with("/run"))
-        .filter_map(|(mount, device)| Some(mount_command(mount, steps.file_systems.get(device.path.as_str())?)))
+        .filter_map(|(mount, device)| Some((*mount, steps.file_systems.get(device.path.as_str())?)))
         .collect();
+    let mount_commands: Vec<String> = created.iter().map(|(mount, device)| mount_command(mount, device)).collect();
+    let own: Vec<&Mount> =
+        created.iter().map(|(mount, _)| *mount).chain(needed.iter().map(|(mount, _)| *mount)).collect();
+    let other_mounts = OtherMounts::find(machine, inventory, &own, sources);
 
     let below_boot = inventory.boot_device().map(|device| inventory.disks_below(device)).unwrap_or_default();
     let holds_boot =
@@ -80,7 +88,11 @@ pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) 
         function("create_layout", &steps.commands),
         function("mount_layout", &mount_commands),
         function("make_bootable", &last_commands),
-        COMMON.into(),
+        function("prepare_other_mounts", &other_mounts.before),
+        function("explain_other_mounts", &other_mounts.after),
+        function("lasting_name", &lasting_names::commands(machine, inventory)),
+        function("check_boot_devices", &boot_device_checks(&needed)),
+        COMMON.join("\n"),
     ]
     .join("\n"))
 }
@@ -117,6 +129,16 @@ fn head(inventory: &Inventory, disks: &[&Device], count: usize) -> String {
 
     let comments: Vec<String> = lines.iter().map(|line| format!("# {line}").trim_end().into()).collect();
     format!("#!/bin/sh\n{}\n", comments.join("\n"))
+}
+
+/// The commands that notice if a layout of the user's own gives `/` or `/boot` another UUID.
+fn boot_device_checks(mounts: &[(&Mount, &Device)]) -> Vec<String> {
+    let is_needed_early = |point: &Path| ["/", "/boot"].map(Path::new).contains(&point);
+    let early = mounts.iter().filter(|(mount, device)| is_needed_early(&mount.point) && !device.uuid.is_empty());
+    let check = |(mount, device): &(&Mount, &Device)| {
+        format!("check_boot_device {} {}", safe_path(&mount.point), quote(&device.uuid))
+    };
+    early.map(check).collect()
 }
 
 fn mount_command(mount: &Mount, device: &str) -> String {

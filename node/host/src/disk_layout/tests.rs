@@ -17,6 +17,9 @@ struct Described {
     default_subvolume: &'static str,
     files: &'static [&'static str],
     lacks_sfdisk: bool,
+    fstab: &'static str,
+    /// The links to devices, each with the `MAJ:MIN` and `PARTUUID` of its device.
+    links: &'static [(&'static str, &'static str)],
 }
 
 impl Machine for Described {
@@ -28,6 +31,10 @@ impl Machine for Described {
         };
         let row = |line: &str| line.split_whitespace().enumerate().map(cell).collect::<Vec<_>>().join(" ") + "\n";
         match program {
+            "lsblk" if args[0] == "--nodeps" => {
+                let link = self.links.iter().find(|(link, _)| args.last() == Some(link));
+                link.map(|(_, answer)| (*answer).into()).ok_or_else(|| io::Error::other("not a block device"))
+            }
             "lsblk" => Ok(self.devices.lines().map(row).collect()),
             "pvs" => Ok(self.pvs.into()),
             "lvs" => Ok(self.lvs.into()),
@@ -43,6 +50,9 @@ impl Machine for Described {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         if path.ends_with("dm/uuid") {
             return Ok(b"CRYPT-LUKS2-1f-crypt".into());
+        }
+        if path.starts_with("/etc") {
+            return if path.ends_with("fstab") { Ok(self.fstab.into()) } else { Err(io::ErrorKind::NotFound.into()) };
         }
         let line = |(index, line): (usize, &str)| {
             let fields: Vec<&str> = line.split_whitespace().collect();
@@ -238,7 +248,8 @@ fn mount_by_an_old_subvolume_id_makes_the_restore_incomplete() {
         let lines = body(&script, name).join("\n");
         format!("{name}() {{\n{lines}\n}}\n")
     });
-    let check = format!("set -eu; root=$0; status=0\n{}check_subvolume_ids; exit $status", functions.concat());
+    let check =
+        format!("set -eu; root=$0; status=0; note() {{ :; }}\n{}check_subvolume_ids; exit $status", functions.concat());
     let root = tempfile::tempdir().unwrap();
     fs::create_dir(root.path().join("etc")).unwrap();
     for (fstab, status) in [
@@ -249,6 +260,90 @@ fn mount_by_an_old_subvolume_id_makes_the_restore_incomplete() {
         let output = Command::new("sh").args(["-c", &check]).arg(root.path()).output().unwrap();
         assert_eq!(output.status.code(), Some(status), "{fstab}");
     }
+}
+
+#[test]
+fn shares_and_bind_mounts_stay_out_of_the_file_system_below_them() {
+    let machine = Described {
+        devices: "sda  sda  -   8:0 disk 9000000 512 -    -    -
+                  sda1 sda1 sda 8:1 part 2097152 512 ext4 root -
+                  sda2 sda2 sda 8:2 part 2097152 512 ext4 data -",
+        mounts: r"8:1  /         /               ext4    /dev/sda1 rw
+                  8:2  /         /mnt/data       ext4    /dev/sda2 rw
+                  8:1  /usr      /usr            ext4    /dev/sda1 rw
+                  8:1  /srv/site /var/www        ext4    /dev/sda1 rw
+                  8:1  /srv/conf /etc/bound.conf ext4    /dev/sda1 rw
+                  8:2  /mail     /var/mail       ext4    /dev/sda2 rw
+                  0:40 /         /srv/my\040[nas] nfs4   nas:/     rw
+                  0:41 /         /mnt/nas        nfs4    nas:/     rw
+                  0:42 /         /tank           zfs     tank      rw
+                  0:43 /         /run            tmpfs   tmpfs     rw
+                  0:44 /         /var/lib/box    overlay overlay   rw",
+        files: &["/usr", "/var/www", "/var/mail"],
+        ..Described::default()
+    };
+    let script = machine.script(&["/"]);
+    let before = [
+        r"leave_out '/srv/my [nas]' '/srv/my\ \[nas\]/*'",
+        "leave_out /tank '/tank/*'",
+        "bind_at /var/mail /mnt/data/mail",
+        "leave_out /var/www '/var/www/*'",
+    ];
+    assert_eq!(body(&script, "prepare_other_mounts"), before);
+    let after = [
+        "explain_share '/srv/my [nas]' 'nas:/ (nfs4)'",
+        "explain_local /tank 'tank (zfs)'",
+        "check_bind /var/www /srv/site",
+    ];
+    assert_eq!(body(&script, "explain_other_mounts"), after);
+
+    let script = machine.script(&["/", "/mnt/data", "/mnt/nas/films"]);
+    let before = body(&script, "prepare_other_mounts");
+    assert!(
+        before.contains(&"leave_out /mnt/nas '/mnt/nas/*'") && before.contains(&"leave_out /var/mail '/var/mail/*'")
+    );
+}
+
+#[test]
+fn devices_of_fstab_get_names_that_survive_the_restore() {
+    let machine = Described {
+        devices: "sda            sda  -    8:0   disk 9000000 512 -           -    -
+                  sda1           sda1 sda  8:1   part 2097152 512 ext4        root -
+                  sda2           sda2 sda  8:2   part 2097152 512 -           -    -
+                  sda3           sda3 sda  8:3   part 2097152 512 LVM2_member pv   -
+                  mapper/vg-swap dm-0 sda3 253:0 lvm  1048576 512 swap        swap -",
+        mounts: "8:1 / / ext4 /dev/sda1 rw",
+        fstab: "# /dev/sda3\n/dev/sda1 / ext4\n/dev/sda2 none swap\n/dev/disk/by-id/dm-1 none swap\n/dev/gone /a xfs\n",
+        links: &[
+            ("/dev/sda1", "8:1 a"),
+            ("/dev/sda2", "8:2 b"),
+            ("/dev/sda3", "8:3 c"),
+            ("/dev/disk/by-id/dm-1", "253:0"),
+        ],
+        ..Described::default()
+    };
+    let script = machine.script(&["/"]);
+    let expected = [
+        r#"[ "$1" != /dev/disk/by-id/dm-1 ] || echo /dev/mapper/vg-swap"#,
+        r#"[ "$1" != /dev/sda1 ] || echo UUID=root"#,
+        r#"[ "$1" != /dev/sda2 ] || echo PARTUUID=b"#,
+    ];
+    assert_eq!(body(&script, "lasting_name"), expected);
+    assert_eq!(body(&script, "check_boot_devices"), ["check_boot_device / root"]);
+}
+
+#[test]
+fn raspberry_pi_needs_no_boot_loader() {
+    let machine = Described {
+        devices: "mmcblk0   mmcblk0   -       179:0 disk 9000000 512 -    -         -
+                  mmcblk0p1 mmcblk0p1 mmcblk0 179:1 part 2097152 512 vfat 12AB-34CD -
+                  mmcblk0p2 mmcblk0p2 mmcblk0 179:2 part 2097152 512 ext4 root      -",
+        mounts: "179:2 / /              ext4 /dev/mmcblk0p2 rw
+                 179:1 / /boot/firmware vfat /dev/mmcblk0p1 rw",
+        files: &["/boot/firmware/config.txt"],
+        ..Described::default()
+    };
+    assert_eq!(body(&machine.script(&["/"]), "make_bootable"), [":"]);
 }
 
 #[test]
