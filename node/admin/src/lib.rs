@@ -8,6 +8,7 @@ pub mod client;
 pub mod cluster;
 pub mod domain;
 pub mod escrow;
+pub mod missing;
 pub mod orchestrator;
 pub mod order;
 pub mod person;

@@ -99,6 +99,27 @@ impl Kdf {
         }
     }
 
+    /// The parameters in binary: the memory in KiB (big-endian), the passes, the lanes and the salt.
+    pub fn to_bytes(&self) -> Result<[u8; 22], Failure> {
+        let mut bytes = self.memory_kib.to_be_bytes().to_vec();
+        for number in [self.passes, self.lanes] {
+            bytes.push(number.try_into().map_err(|_| damaged())?);
+        }
+        bytes.extend(HEXLOWER.decode(self.salt.as_bytes()).map_err(|_| damaged())?);
+        bytes.try_into().ok().filter(|_| self.name == "argon2id").ok_or_else(damaged)
+    }
+
+    /// The reverse.
+    pub fn from_bytes(bytes: &[u8; 22]) -> Self {
+        Self {
+            name: "argon2id".into(),
+            memory_kib: u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]),
+            passes: bytes[4].into(),
+            lanes: bytes[5].into(),
+            salt: HEXLOWER.encode(&bytes[6..]),
+        }
+    }
+
     /// The key. Takes a tenth of a second.
     pub fn derive(&self, passphrase: &str) -> Result<Zeroizing<[u8; 32]>, Failure> {
         let known = self.name == "argon2id"

@@ -33,7 +33,7 @@ pub struct Args {
     /// The new admin's name, which must differ from the old one's.
     #[arg(value_parser = value_parsers::label)]
     name: String,
-    /// A copy of the file root.json from the operator's directory.
+    /// The recovery sheet, a copy of root.json, or - to type the key from the sheet.
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     /// The address of an orchestrator. Can be repeated. If they have moved, name a majority of them.

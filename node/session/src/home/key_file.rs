@@ -17,6 +17,12 @@ use zeroize::Zeroizing;
 
 use super::VERSION;
 
+/// The first byte of a root key in binary, without and with the cluster's first root key. Printed sheets have it.
+const FIRST_ROOT: u8 = 1;
+const LATER_ROOT: u8 = 2;
+/// The length of the encrypted seed with its tag.
+const SEALED_BYTES: usize = 48;
+
 /// The purpose of a key. The kinds are not interchangeable.
 #[derive(Debug, Clone, Copy)]
 pub enum KeyKind {
@@ -36,7 +42,7 @@ impl KeyKind {
 }
 
 /// The JSON content of a key file.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EncryptedKeyFile {
     kind: String,
@@ -72,6 +78,40 @@ impl EncryptedKeyFile {
             kdf,
             sealed: HEXLOWER.encode(&buffer),
         })
+    }
+
+    /// A root key in binary: its form, the key derivation, the encrypted seed, and the public keys.
+    pub(super) fn to_bytes(&self) -> Result<Vec<u8>, Failure> {
+        let sealed = HEXLOWER.decode(self.sealed.as_bytes()).ok().filter(|sealed| sealed.len() == SEALED_BYTES);
+        let first: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
+        let mut bytes = vec![if first.is_some() { LATER_ROOT } else { FIRST_ROOT }];
+        bytes.extend(self.kdf.to_bytes()?);
+        bytes.extend(sealed.ok_or_else(damaged)?);
+        bytes.extend([self.public()?].into_iter().chain(first).flat_map(|key| key.0));
+        Ok(bytes)
+    }
+
+    /// The reverse. It returns `None` until the bytes are complete, and ignores any that follow.
+    pub(super) fn from_bytes(bytes: &[u8]) -> Result<Option<Self>, Failure> {
+        let Some((form, rest)) = bytes.split_first() else { return Ok(None) };
+        if ![FIRST_ROOT, LATER_ROOT].contains(form) {
+            return Err(Failure::invalid("this root key was printed by a newer program: update nuthatch"));
+        }
+        let read = || {
+            let (kdf, rest) = rest.split_first_chunk()?;
+            let (sealed, rest) = rest.split_first_chunk::<SEALED_BYTES>()?;
+            let (public, rest) = rest.split_first_chunk()?;
+            let first = if *form == LATER_ROOT { Some(PublicKey(*rest.first_chunk()?)) } else { None };
+            Some(Self {
+                kind: format!("nuthatch {}", KeyKind::Root.name()),
+                version: VERSION,
+                public: PublicKey(*public).to_string(),
+                first: first.map(|first| first.to_string()),
+                kdf: Kdf::from_bytes(kdf),
+                sealed: HEXLOWER.encode(sealed),
+            })
+        };
+        Ok(read())
     }
 
     /// The public half.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `root.json` | the root key, encrypted with a passphrase |
 //! | `root-next.json`, `root-<key>.json` | the next root key during a rotation, and the previous ones |
+//! | `sheet-confirmed` | the code of the recovery sheet that somebody has confirmed |
 //! | `admin.json` | the admin key |
 //! | `cluster.json` | the cluster's name, its root's public key, its orchestrators' addresses |
 //! | `domain-<hash of the name>.json` | a domain's secrets, from earlier versions; now encrypted in the cluster |
@@ -11,7 +12,9 @@
 //! Invariant: a key is saved before it is shown to anyone, and is never lost by being overwritten with another.
 
 mod key_file;
+pub mod key_text;
 mod root;
+pub mod sheet;
 
 use std::{
     io,

@@ -34,6 +34,11 @@ impl Home {
         self.disk.exists(ROOT).unwrap_or(true)
     }
 
+    /// The root key as it is stored, if the directory has it.
+    pub fn encrypted_root_key(&self) -> Result<Option<EncryptedKeyFile>, Failure> {
+        self.read(ROOT)
+    }
+
     /// Whether an interrupted rotation has left a next root key.
     pub fn has_next_root_key(&self) -> bool {
         self.disk.exists(NEXT).unwrap_or(false)

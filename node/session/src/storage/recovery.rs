@@ -3,6 +3,16 @@
 use node_host::text::{OPTION_BREAK, safe, word};
 use protocol::record::{Location, Storage, StorageFlag};
 
+/// The bucket and the prefix in a directory that `setup` or `storage copy add` serves.
+pub const BUILT_IN_BUCKET: &str = "nuthatch";
+/// See [`BUILT_IN_BUCKET`].
+pub const BUILT_IN_PREFIX: &str = "repository";
+
+/// Whether a location is such a directory.
+pub fn is_built_in(storage: &Storage) -> bool {
+    storage.bucket == BUILT_IN_BUCKET && storage.prefix == BUILT_IN_PREFIX && !storage.ca_certificates.is_empty()
+}
+
 /// The options that locate a storage, one for each line. `flag` is the option that takes the endpoint.
 pub fn options(flag: &str, storage: &Storage) -> Vec<String> {
     let mut lines = vec![format!("{flag} {}", word(&storage.endpoint)), format!("--bucket {}", word(&storage.bucket))];

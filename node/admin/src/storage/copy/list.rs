@@ -1,12 +1,21 @@
 //! `storage copy list`, which shows the state of each storage's locations.
 
+use std::path::PathBuf;
+
 use control::copies::{age_secs, is_late};
-use node_host::{human, text::safe};
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
 use node_session::{
     error::CliError,
+    home::sheet::Sheet,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{json_help, output::Output},
+    terminal::{
+        json_help,
+        output::{Output, write_new},
+    },
 };
 use protocol::{
     replicated::{CopyProgress, DeleteProtection, LocationState},
@@ -16,21 +25,27 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{
-    set::{self, SettingsJson},
-    sheet,
-};
+use super::set::{self, SettingsJson};
 
 /// Show the copies with their age, progress, last check and protection against deletion.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch storage copy list
-  nuthatch storage copy list --sheet | lpr"))]
+  nuthatch storage copy list --sheet | lpr
+  nuthatch storage copy list --page sheet.html
+  nuthatch storage copy list --confirm k7qm-2xpa"))]
 pub struct Args {
-    /// Print the administrator's recovery sheet instead: the command that rebuilds the cluster from each location.
+    /// Print the recovery sheet instead: the root key, encrypted with its passphrase, and the command that rebuilds the
+    /// server from each location.
     #[arg(long)]
     sheet: bool,
+    /// Write the recovery sheet to this new file, as a web page with a QR code.
+    #[arg(long, value_name = "FILE", conflicts_with = "sheet")]
+    page: Option<PathBuf>,
+    /// Record that the recovery sheet is printed. CODE is on its last line.
+    #[arg(long, value_name = "CODE", conflicts_with_all = ["sheet", "page"])]
+    confirm: Option<String>,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -40,6 +55,8 @@ struct Report {
     primaries: Vec<LocationJson>,
     copies: Vec<LocationJson>,
     sheet: Option<String>,
+    /// Whether this machine has the root key, and nobody has confirmed a sheet with it.
+    sheet_missing: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -136,8 +153,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
         let storages = session.operator.copies().await?;
         let now = session.env().clock.now();
-        let sheet = if args.sheet { Some(sheet::text(session).await?) } else { None };
-        let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet: sheet.clone() };
+        let sheet = if args.sheet { Some(Sheet::of(session).await?.text()) } else { None };
+        let instead = sheet.clone().or(save_or_confirm_sheet(session, &args).await?);
+        let sheet_missing = session.home.lacks_sheet();
+        let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet, sheet_missing };
         let mut sections = Vec::new();
         for storage in &storages {
             report.primaries.push(object(storage, &storage.primary, now));
@@ -147,10 +166,21 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         if report.copies.is_empty() {
             sections.push("There is no copy yet. To add one, see `nuthatch storage copy add --help`.".into());
         }
-        output.result(report, || sheet.unwrap_or_else(|| sections.join("\n\n")));
+        output.result(report, || instead.unwrap_or_else(|| sections.join("\n\n")));
         Ok(())
     })
     .await
+}
+
+/// Carries out --page or --confirm, and returns the text of its result.
+async fn save_or_confirm_sheet(session: &OperatorSession, args: &Args) -> Result<Option<String>, CliError> {
+    if let Some(code) = &args.confirm {
+        session.home.confirm_sheet(code)?;
+        return Ok(Some("The recovery sheet is confirmed. Keep it away from this machine.".into()));
+    }
+    let Some(file) = &args.page else { return Ok(None) };
+    write_new(file, &Sheet::of(session).await?.page()?)?;
+    Ok(Some(format!("Wrote the recovery sheet to {}. Print it, and follow its last paragraph.", safe_path(file))))
 }
 
 fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> LocationJson {
@@ -205,7 +235,7 @@ fn protection_text(protection: &DeleteProtection) -> String {
     }
 }
 
-/// `copying 1.20 GB of 4.80 GB, about 12 min left`.
+/// `copying 1.20 GB of 4.80 GB, about 12 minutes left`.
 pub fn progress_text(progress: &CopyProgress) -> String {
     let mut text = progress.phase.name().to_owned();
     if progress.bytes_total > 0 {

@@ -19,7 +19,7 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{local_disk::LocalDisk, run::follow, sheet};
+use super::{local_disk::LocalDisk, run::follow};
 
 /// The most snapshots that the text names. JSON has all of them.
 const NAMED_MAX: usize = 10;
@@ -131,7 +131,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
             )
         ));
     }
-    output.note(sheet::OUTDATED);
+    output.note(super::SHEETS_OUTDATED);
     Ok(())
 }
 

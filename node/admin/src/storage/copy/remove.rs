@@ -13,7 +13,6 @@ use serde::Serialize;
 
 #[cfg(target_os = "linux")]
 use super::disk_service::DiskService;
-use super::sheet;
 
 /// Remove a copy from the cluster.
 ///
@@ -80,7 +79,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                     format!("Removed the copy {name:?}. Its objects stay at {url}. Disable its credential.")
                 }
             });
-            output.note(sheet::OUTDATED);
+            output.note(super::SHEETS_OUTDATED);
         }
         Ok(())
     })

@@ -1,0 +1,136 @@
+//! The safeguards that a cluster still lacks. Backups work without them, so nothing else would point them out.
+//!
+//! `setup` and the fleet page both show this list.
+
+use control::health::verdict::{Grade, MachineVerdict};
+use node_host::{human, text};
+use node_session::{error::CliError, session::OperatorSession};
+use protocol::{
+    replicated::IssueKind,
+    wire::{ClientStatus, NodeStatus, StorageHealth},
+};
+
+/// The most machines that a step names. It counts the others.
+const NAMED_MAX: usize = 3;
+
+/// Something that a cluster should have besides its backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Safeguard {
+    /// A saved recovery kit for each machine.
+    Kit,
+    /// A confirmed copy of the root key.
+    Sheet,
+    /// A second location for each storage.
+    Copy,
+    /// Somebody who hears of failures.
+    AlertTarget,
+    /// A passed check of each machine.
+    Check,
+}
+
+impl Safeguard {
+    /// Its name in the list.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Kit => "a saved recovery kit",
+            Self::Sheet => "a printed recovery sheet",
+            Self::Copy => "a second copy",
+            Self::AlertTarget => "an alert target",
+            Self::Check => "a passed check",
+        }
+    }
+
+    /// The arguments of the command that begins to add it. A check follows by itself.
+    pub fn command(self) -> Option<&'static str> {
+        match self {
+            Self::Kit => Some("key export"),
+            Self::Sheet => Some("storage copy list --page sheet.html"),
+            Self::Copy => Some("storage copy add usb --dir MOUNT_POINT"),
+            Self::AlertTarget => Some("alert add --help"),
+            Self::Check => None,
+        }
+    }
+}
+
+/// One missing safeguard.
+pub struct Missing {
+    /// Its kind.
+    pub safeguard: Safeguard,
+    /// The sentences that say how to add it, with commands in backticks.
+    pub step: String,
+}
+
+/// The state from which the list follows.
+pub struct Facts<'a> {
+    /// All machines.
+    pub clients: &'a [ClientStatus],
+    /// The storages, or none while they are being checked.
+    pub storages: &'a [StorageHealth],
+    /// `None` if no orchestrator has said.
+    pub has_alert_target: Option<bool>,
+    /// Whether the operator's directory has a root key without a confirmed copy.
+    pub lacks_sheet: bool,
+}
+
+/// Asks the cluster, and lists what is missing.
+pub async fn gather(session: &OperatorSession) -> Result<Vec<Missing>, CliError> {
+    let roster = session.operator.roster().await?;
+    let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+    Ok(find(&Facts {
+        has_alert_target: statuses.filter_map(NodeStatus::has_alert_target).max(),
+        clients: &session.operator.clients().await?,
+        storages: &crate::cluster::status::storages(&roster),
+        lacks_sheet: session.home.lacks_sheet(),
+    }))
+}
+
+/// Lists what is missing.
+pub fn find(facts: &Facts<'_>) -> Vec<Missing> {
+    let is_judged =
+        |client: &&ClientStatus| !matches!(MachineVerdict::of_client(client).grade, Grade::Revoked | Grade::Unknown);
+    let machines = |lacks: fn(&ClientStatus) -> bool| {
+        let lacking = facts.clients.iter().filter(is_judged).filter(|client| lacks(client));
+        names(lacking.map(|client| client.enrollment.name.as_str()).collect())
+    };
+    let mut missing = Vec::new();
+    let mut add = |safeguard, step: String| missing.push(Missing { safeguard, step });
+
+    if let Some(names) = machines(lacks_kit) {
+        add(Safeguard::Kit, format!("On {names}, run `nuthatch key export`, then `nuthatch key check`."));
+    }
+    if facts.lacks_sheet {
+        let step = "Without the root key, a lost server cannot be rebuilt. Run `nuthatch storage copy list --page \
+            sheet.html`, print that page, and confirm it as it says.";
+        add(Safeguard::Sheet, step.into());
+    }
+    let uncopied = facts.storages.iter().filter(|storage| storage.copies.is_empty());
+    if let Some(names) = names(uncopied.map(|storage| storage.name.as_str()).collect()) {
+        let step =
+            format!("To copy the storage {names} to a disk or a bucket, see `nuthatch storage copy add --help`.");
+        add(Safeguard::Copy, step);
+    }
+    if facts.has_alert_target == Some(false) {
+        let step = "To hear of failed backups by email or chat, see `nuthatch alert add --help`.";
+        add(Safeguard::AlertTarget, step.into());
+    }
+    if let Some(names) = machines(|client| client.last_passed_check().is_none()) {
+        let step = format!("No check has proved yet that {names} can be restored. One follows the first backup.");
+        add(Safeguard::Check, step);
+    }
+    missing
+}
+
+fn lacks_kit(client: &ClientStatus) -> bool {
+    client.health().is_some_and(|health| health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit))
+}
+
+/// Returns "a, b and 3 others", or `None` if there are no names.
+fn names(all: Vec<&str>) -> Option<String> {
+    // A backtick in a name would mark it as a command.
+    let mut parts: Vec<String> = all.iter().take(NAMED_MAX).map(|name| text::safe(name).replace('`', "'")).collect();
+    if all.len() > NAMED_MAX {
+        parts.push(human::counted((all.len() - NAMED_MAX) as u64, "other"));
+    }
+    let last = parts.pop()?;
+    Some(if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) })
+}

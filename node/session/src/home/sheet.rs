@@ -1,0 +1,243 @@
+//! The administrator's recovery sheet: the encrypted root key, and the command that rebuilds the server from each
+//! location. It holds no passphrase and no credential.
+//!
+//! Invariant: the text and the page can both be given to `--root-key`, so nothing before the key looks like its lines.
+
+use node_host::{
+    human,
+    text::{OPTION_BREAK, safe},
+};
+use protocol::{
+    failure::Failure,
+    record::{Location, Storage},
+};
+use qrcode::{EcLevel, QrCode, render::svg};
+use quick_xml::escape::escape;
+
+use super::{Home, key_text};
+use crate::{
+    error::CliError,
+    session::OperatorSession,
+    storage::{recovery, storages},
+};
+
+/// The file in the operator's directory that holds the code of the last confirmed sheet.
+const CONFIRMED: &str = "sheet-confirmed";
+const REBUILD: &str = "nuthatch setup --root-key -";
+
+const KEEP: &str = "Keep this sheet away from the server. With its passphrase and one of the\n\
+    locations below, it rebuilds a lost server. Print it again when the root key\n\
+    or a location changes.";
+const ABOUT_KEY: &str = "The key is encrypted with its passphrase. Type these lines when asked, or give\n\
+    --root-key a file with them. The last group of each line is a checksum.";
+const NO_KEY: &str = "This machine does not have the root key. Keep a copy of root.json with this\n\
+    sheet, and give that file to --root-key.";
+const ABOUT_REBUILD: &str = "Install Nuthatch on a new server, at the old address if you can. Run the command\n\
+    of the primary if that is left, and otherwise that of the newest copy. It shows\n\
+    the date of that location, and asks before it changes anything, so you can\n\
+    compare several disks. NEW_DISK is the mount point of an empty disk.";
+const ABOUT_CONFIRM: &str = "Once this sheet is printed, confirm that on the server, with the code below:";
+const STYLE: &str = "\
+body { font: 10pt/1.35 sans-serif; max-width: 50em; margin: 1em auto; padding: 0 1em; color: #000; background: #fff }
+h1 { font-size: 15pt }
+h2 { font-size: 11pt; clear: both; border-top: 1px solid #000; padding-top: .4em }
+svg { width: 5cm; height: 5cm; float: right; margin-left: 1em }
+pre { font-size: 9.5pt; white-space: pre-wrap; overflow-wrap: anywhere }
+.blank { border-bottom: 1px solid #000; height: 1.4em }
+@page { margin: 1.5cm }";
+
+/// A part of the sheet. The text and the page are two renderings of the same parts.
+enum Part {
+    Heading(String),
+    Paragraph(String),
+    Verbatim(String),
+    /// The lines of the root key, which the page also shows as a QR code.
+    Key(String),
+    /// A label, and space for handwriting.
+    Blank(&'static str),
+}
+
+/// The recovery sheet of a cluster.
+pub struct Sheet {
+    title: String,
+    parts: Vec<Part>,
+}
+
+impl Sheet {
+    /// Collects the sheet.
+    pub async fn of(session: &OperatorSession) -> Result<Self, CliError> {
+        let (_, keyset) = session.operator.keyset().await?;
+        let now = human::time(session.env().clock.now());
+        let title = format!("Recovery sheet of the cluster {:?}, as of {now}", keyset.name);
+        Self::new(title, &session.home, &session.operator.trust().addresses, &storages(session).await?)
+    }
+
+    fn new(title: String, home: &Home, addresses: &[String], storages: &[Storage]) -> Result<Self, CliError> {
+        let key = home.encrypted_root_key()?;
+        let mut parts = vec![Part::Paragraph(KEEP.into()), Part::Heading("The root key".into())];
+        match &key {
+            Some(key) => parts.extend([Part::Key(key_text::lines(key)?), Part::Paragraph(ABOUT_KEY.into())]),
+            None => parts.push(Part::Paragraph(NO_KEY.into())),
+        }
+        parts.extend([
+            Part::Blank("The passphrase is kept at:"),
+            Part::Heading("If the server is lost".into()),
+            Part::Paragraph(ABOUT_REBUILD.into()),
+            Part::Paragraph(format!("Machines look for the server at {}.", safe(&addresses.join(", ")))),
+        ]);
+        for storage in storages {
+            parts.extend(storage.locations().iter().flat_map(|location| describe(storage, location)));
+        }
+        if let Some(key) = &key {
+            let code = key_text::confirmation_code(key)?;
+            parts.extend([
+                Part::Heading("After printing".into()),
+                Part::Paragraph(ABOUT_CONFIRM.into()),
+                Part::Verbatim("  nuthatch storage copy list --confirm CODE".into()),
+                Part::Paragraph(format!("Confirmation code: {code}")),
+            ]);
+        }
+        Ok(Self { title, parts })
+    }
+
+    /// The sheet as plain text.
+    pub fn text(&self) -> String {
+        let render = |part: &Part| match part {
+            Part::Heading(text) => format!("--- {text} ---"),
+            Part::Paragraph(text) | Part::Verbatim(text) | Part::Key(text) => text.trim_end().to_owned(),
+            Part::Blank(label) => format!("{label} ______________________________"),
+        };
+        let parts: Vec<String> = self.parts.iter().map(render).collect();
+        format!("{}\n\n{}\n", self.title, parts.join("\n\n"))
+    }
+
+    /// The sheet as a printable HTML page.
+    pub fn page(&self) -> Result<String, CliError> {
+        Ok(format!(
+            "<!DOCTYPE html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<title>Nuthatch recovery sheet</title>\n\
+             <style>\n{STYLE}\n</style>\n{}</html>\n",
+            self.page_body()?
+        ))
+    }
+
+    /// The content of [`Self::page`], without its styles.
+    pub fn page_body(&self) -> Result<String, CliError> {
+        let mut html = format!("<h1>{}</h1>\n", escape(&self.title));
+        for part in &self.parts {
+            html += &match part {
+                Part::Heading(text) => format!("<h2>{}</h2>\n", escape(text)),
+                Part::Paragraph(text) => format!("<p>{}</p>\n", escape(text)),
+                Part::Verbatim(text) => format!("<pre>{}</pre>\n", escape(text.trim_end())),
+                Part::Key(lines) => format!("{}\n<pre>\n{lines}</pre>\n", qr_code(lines)?),
+                Part::Blank(label) => format!("<div class=\"blank\">{label}</div>\n"),
+            };
+        }
+        Ok(html)
+    }
+}
+
+/// The command that rebuilds the server from one location.
+fn describe(storage: &Storage, location: &Location) -> [Part; 3] {
+    let is_primary = location.slot == storage.primary().slot;
+    let role = if is_primary { "the primary" } else { "a copy" };
+    let about = format!("{:?} is {role} of the storage {:?}", location.storage.name, storage.name);
+    if location.settings.is_removable || is_primary && recovery::is_built_in(&location.storage) {
+        let options = if is_primary { "--dir MOUNT_POINT" } else { "--from MOUNT_POINT --dir NEW_DISK" };
+        return [
+            Part::Paragraph(format!("{about}.\nIt is a disk, and was served at {}.", safe(&location.storage.endpoint))),
+            Part::Verbatim(format!("  {REBUILD} {options}")),
+            Part::Blank("The disk is kept at:"),
+        ];
+    }
+    let start = if is_primary { REBUILD.to_owned() } else { format!("{REBUILD}{OPTION_BREAK}--dir NEW_DISK") };
+    [
+        Part::Paragraph(format!("{about}.")),
+        Part::Verbatim(recovery::command(&start, "--from", &location.storage)),
+        Part::Blank("The credential is kept at:"),
+    ]
+}
+
+/// A QR code as an SVG element.
+fn qr_code(text: &str) -> Result<String, CliError> {
+    let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::M);
+    let code = code.map_err(|error| CliError::new("internal", format!("cannot create the QR code: {error}")))?;
+    let drawn = code.render::<svg::Color<'_>>().build();
+    Ok(drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image).to_owned())
+}
+
+impl Home {
+    /// Whether this directory has a root key of which nobody has confirmed a copy.
+    pub fn lacks_sheet(&self) -> bool {
+        let Ok(Some(code)) = self.confirmation_code() else { return false };
+        !self.disk.read(CONFIRMED).is_ok_and(|confirmed| confirmed == code.as_bytes())
+    }
+
+    /// Records that somebody has read this code from a printed sheet.
+    pub fn confirm_sheet(&self, code: &str) -> Result<(), Failure> {
+        let expected = self.confirmation_code()?.ok_or_else(|| {
+            Failure::not_found(format!("the root key is not in {}, so there is no sheet to confirm", self.location()))
+        })?;
+        if key_text::normalize(code) != key_text::normalize(&expected) {
+            return Err(Failure::invalid(
+                "that is not the confirmation code of the current root key: check it, or print the sheet again",
+            ));
+        }
+        self.record_copy_of_root_key()
+    }
+
+    /// Records that a copy of the current root key exists elsewhere.
+    pub fn record_copy_of_root_key(&self) -> Result<(), Failure> {
+        let Some(code) = self.confirmation_code()? else { return Ok(()) };
+        self.disk.replace(CONFIRMED, code.as_bytes()).map_err(|error| self.failure("write", &error))
+    }
+
+    fn confirmation_code(&self) -> Result<Option<String>, Failure> {
+        self.encrypted_root_key()?.as_ref().map(key_text::confirmation_code).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use node_host::{DataDir, OsRandom, passphrase::Passphrase};
+    use node_s3::client::Bucket;
+
+    use super::*;
+    use crate::{
+        home::{EncryptedKeyFile, KeyKind},
+        terminal::output::write_new,
+    };
+
+    #[test]
+    fn a_sheet_holds_the_key_and_is_missing_until_its_code_is_typed() {
+        let directory = tempfile::tempdir().unwrap();
+        let home = Home::on(Arc::new(DataDir::open(directory.path()).unwrap()));
+        let bucket = Bucket { endpoint: "https://s3.example.org".into(), name: "b".into(), ..Bucket::default() };
+        let sheet = || Sheet::new("<b>".into(), &home, &[], &[bucket.clone().storage("<i>")]).unwrap();
+        assert!(!home.lacks_sheet() && sheet().text().contains("does not have the root key"));
+
+        let passphrase = Passphrase::new("horse");
+        let root = home.root_key(&passphrase, &OsRandom).unwrap();
+        let page = sheet().page().unwrap();
+        assert!(page.contains("<svg") && page.contains("--from https://s3.example.org"), "{page}");
+        assert!(!page.contains("<b>") && !page.contains("<i>"), "{page}");
+        for (name, content) in [("page", page), ("text", sheet().text())] {
+            write_new(&directory.path().join(name), &content).unwrap();
+            let key = key_text::read(&directory.path().join(name)).unwrap();
+            assert_eq!(key.open(KeyKind::Root, &passphrase).unwrap().public(), root.public());
+        }
+
+        let text = sheet().text();
+        let code = text.split_whitespace().last().unwrap();
+        home.confirm_sheet("aaaa-aaaa").unwrap_err();
+        assert!(home.lacks_sheet());
+        home.confirm_sheet(&code.to_uppercase()).unwrap();
+        assert!(!home.lacks_sheet());
+
+        let rotated = EncryptedKeyFile::seal(KeyKind::Root, &[8; 32], Some(root.public()), &passphrase, &OsRandom);
+        home.put_root_key(&rotated.unwrap()).unwrap();
+        assert!(home.lacks_sheet());
+        home.confirm_sheet(code).unwrap_err();
+    }
+}
