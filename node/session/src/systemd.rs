@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     process::Stdio,
 };
@@ -54,8 +54,13 @@ pub async fn storage_user(directory: &Path) -> (u32, u32) {
         .await;
         user = User::from_name(STORAGE_UNIT).ok().flatten().map(|user| (user.uid.as_raw(), user.gid.as_raw()));
     }
-    user.into_iter().for_each(|(uid, gid)| _ = chown(directory, Some(uid), Some(gid)));
-    directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid()))
+    let owner = || directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid()));
+    if let Some((uid, gid)) = user.filter(|user| *user != owner()) {
+        // The files on a disk from a lost server belong to that server's user. `chown` changes the top directory last,
+        // so an interrupted run is repeated. It fails where the file system has fixed owners.
+        let _ = run("chown", &["-R", "-P", &format!("+{uid}:+{gid}"), &directory.to_string_lossy()]).await;
+    }
+    owner()
 }
 
 /// The name of the unit that would mount a directory below the root, as `systemd-escape --path` writes it.

@@ -80,7 +80,7 @@ pub fn cluster_is_rebuilt_after_losing_all_orchestrators() {
     let shown = rebuild(&cluster, &named, &[]).well();
     assert_eq!((&shown["acted"], &shown["clients"], &shown["incarnation"]), (&json!(false), &json!(1), &json!(2)));
     let rebuilt = rebuild(&cluster, &named, &["--yes"]).well();
-    assert_eq!((&rebuilt["acted"], &rebuilt["voters"], &rebuilt["keyset"]), (&json!(true), &json!(3), &json!(2)));
+    assert_eq!((&rebuilt["acted"], &rebuilt["voters"], &rebuilt["keyset"]), (&json!(true), &json!(3), &json!(102)));
     assert_eq!((&rebuilt["clients"], &rebuilt["snapshots"]), (&json!(1), &json!(2)));
     cluster.wait_well();
 

@@ -11,7 +11,7 @@ use protocol::{
     crypto::sign::Signer,
     failure::{Code, Failure},
     format::ledger::{Head, Kept, VOLUMES, name, open_volume},
-    ids::{ClusterId, PublicKey},
+    ids::{ClusterId, PublicKey, RepositoryId},
     names::ObjectName,
     record::{Committed, Record, SecretId},
     replicated::cluster_version::ClusterVersions,
@@ -60,7 +60,11 @@ pub async fn read(
                  from the person who rotated the key. If an attacker rotated it, skip {backup} with --skip-backup",
                 named.author().short()
             )),
-            None => Failure::invalid(format!("it is encrypted for a different root key, {}", named.author().short())),
+            None => Failure::invalid(format!(
+                "it is encrypted for a different root key, {}. If the root key was rotated after this location was \
+                 last written to, use the previous one",
+                named.author().short()
+            )),
         });
     }
     let sealing = root.sealing();
@@ -130,6 +134,9 @@ pub async fn read(
         was_rolled_back: false,
         others: Vec::new(),
         left_out: Vec::new(),
+        public_address: None,
+        repository: RepositoryId([0; RepositoryId::LEN]),
+        relocated: None,
         location_states,
         level: head.level,
         records,

@@ -34,6 +34,10 @@ pub async fn probe(
     credentials: &[&StorageCredential],
     is_marked: bool,
 ) -> Found {
+    // The cluster will use this directory's objects, whatever answers at the recorded address.
+    if is_directory(named) {
+        return Found::Moved;
+    }
     let mut answered = false;
     for _ in 0..ATTEMPTS {
         for credential in credentials {
@@ -81,6 +85,11 @@ async fn answers(env: &Env, storage: &Storage, credential: &StorageCredential) -
         }
     }
     false
+}
+
+/// Whether a storage is a directory that the operator's machine reads without a server.
+pub fn is_directory(storage: &Storage) -> bool {
+    storage.endpoint.starts_with("file://")
 }
 
 /// Whether two storages are at the same place.

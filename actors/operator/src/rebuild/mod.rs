@@ -12,6 +12,7 @@ mod objects;
 mod other_locations;
 mod promotion;
 mod pruned;
+mod relocation;
 mod rollback;
 mod roots;
 mod search;
@@ -27,7 +28,7 @@ use protocol::{
     failure::{Code, Failure},
     ids::RepositoryId,
     names::ObjectName,
-    record::{Committed, Keyset, Location, SecretId, Slot, Storage, StorageCredential, StorageFlag},
+    record::{Committed, Keyset, Location, SecretId, Slot, Storage, StorageCredential, StorageFlag, TunnelUrl},
     replicated::{LocationState, SnapshotRecord, cluster_version, ledger::Item},
     time::UnixMillis,
 };
@@ -93,6 +94,12 @@ pub struct Remains {
     pub others: Vec<OtherLocation>,
     /// The locations of that storage that are left out. They leave the cluster.
     pub left_out: Vec<Location>,
+    /// The public address that the first new orchestrator gets.
+    pub public_address: Option<TunnelUrl>,
+    /// The repository of the storage that was read.
+    repository: RepositoryId,
+    /// That storage's new record, if `relocate` has given it another primary.
+    relocated: Option<Storage>,
     /// The state of each location in the backup.
     location_states: BTreeMap<(RepositoryId, Slot), LocationState>,
     /// The lost log's cluster version.
@@ -204,6 +211,7 @@ impl Remains {
             return Err(lost_too(&access.0, failure));
         }
         remains.skipped = skipped;
+        remains.repository = repository;
         let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         for other in remains.storages().into_iter().filter(|other| !is_left_out(other)) {
             let store = if other.repository == repository {
@@ -287,7 +295,9 @@ impl Remains {
         self.same_credential = lost.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
         let lost = lost.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
         let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
-        self.new_ca = location::with_new_ca(env, known, named, credential).await;
+        if !location::is_directory(named) {
+            self.new_ca = location::with_new_ca(env, known, named, credential).await;
+        }
         let known = &self.new_ca.clone().unwrap_or_else(|| known.clone());
         if !location::is_same(known, named) {
             let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost).collect();

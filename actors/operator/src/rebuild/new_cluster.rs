@@ -31,6 +31,9 @@ use crate::{
 
 /// Bytes of pieces in one command: far enough below `limits::ENTRY_BYTES_MAX`.
 const IMPORT_BYTES: usize = 128 << 10;
+/// The keyset numbers that the lost cluster may have used after its backup. Machines refuse a lower number than they
+/// have seen, and a number that is used twice would give two domain secrets the same generation.
+const KEYSETS_SKIPPED: u64 = 100;
 /// The most incarnations that one rebuild starts.
 const BEGINNINGS_MAX: usize = 3;
 /// The time that the new log may take to reach the lost one's cluster version.
@@ -96,6 +99,9 @@ impl Remains {
             orchestrators.push(met.0);
             adopted = adopted.or(met.1);
         }
+        if let Some((node, address)) = orchestrators.first_mut().zip(self.public_address.as_ref()) {
+            node.set_public_address(Some(address));
+        }
         let (number, last) = &self.keyset;
         let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..last.clone() };
         if keyset.admins.iter().all(|other| other.key != admin) {
@@ -114,7 +120,7 @@ impl Remains {
                 ));
             }
             None => {
-                let version = Version::first(known.keyset_floor.max(*number) + 1);
+                let version = Version::first(known.keyset_floor.max(*number) + KEYSETS_SKIPPED + 1);
                 Record::sign(root, known.cluster(), version, Payload::Keyset(keyset))
             }
         };

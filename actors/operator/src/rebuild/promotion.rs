@@ -38,6 +38,6 @@ impl Remains {
 
     /// The new record of the storage that was read, if it differs from the one in the ledger backup.
     pub(super) fn changed_storage(&self) -> Option<&Storage> {
-        self.moved.as_ref().or(self.new_ca.as_ref()).or(self.promoted.as_ref())
+        self.relocated.as_ref().or(self.moved.as_ref()).or(self.new_ca.as_ref()).or(self.promoted.as_ref())
     }
 }

@@ -1,7 +1,7 @@
 //! The `cluster` command: creating, checking and repairing a cluster.
 
 mod init;
-mod rebuild;
+pub mod rebuild;
 mod reconnect;
 mod rotate_root;
 mod set_public;

@@ -8,7 +8,7 @@ use node_session::terminal::output::Output;
 use super::{location, other_locations};
 
 /// Prints what the location lacks or has damaged, and which other locations may have more.
-pub(super) fn findings(remains: &Remains, output: Output) {
+pub fn findings(remains: &Remains, output: Output) {
     let note = |note: &str| output.note(&format!("Note: {}", text::safe(note)));
     for warning in other_locations::warnings(remains) {
         output.note(&format!("Warning: {}", text::safe(&warning)));
@@ -41,9 +41,8 @@ pub(super) fn findings(remains: &Remains, output: Output) {
 }
 
 /// Prints what the operator must check or do after a rebuild.
-pub(super) fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
+pub fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
     let note = |note: &str| output.note(&format!("Note: {}", text::safe(note)));
-    findings(remains, output);
     let number = remains.keyset.0;
     if number < known_keyset {
         note(&format!(
@@ -52,7 +51,8 @@ pub(super) fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
         ));
     }
     note(&format!(
-        "Clients that were revoked after {} are valid again, so revoke them again. Never restart the lost \
+        "Clients that were revoked after {} are valid again, so revoke them again, and repeat later changes of \
+         admins, the root key, domain secrets and the recovery key. Never restart the lost \
          orchestrators, because they would form a second cluster. Disable the storage credential that they had.",
         human::time(remains.at)
     ));
@@ -87,8 +87,9 @@ pub(super) fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
     }
     if !remains.succeeded.is_empty() {
         note(&format!(
-            "These clients got new keys after the ledger backup and now have their old keys again: {}. Run `nuthatch \
-             recover` on each machine that had the new keys, then back it up. Snapshots made with the new keys can \
+            "These clients got new keys after the ledger backup and now have their old keys again: {}. For each, run \
+             `nuthatch token create --recover NAME --output token` here, and `nuthatch key rotate --new-kit \
+             --token-file token` on the machine that had the new keys. Then back it up. Snapshots made with the new keys can \
              only be read by id, with `nuthatch restore --from-storage`.",
             remains.succeeded.join(", ")
         ));
@@ -98,5 +99,13 @@ pub(super) fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
             "The lost orchestrators had this credential too. Create a new one at the storage, set it with `nuthatch \
              storage add --adopt`, and disable the old one.",
         );
+    }
+}
+
+/// Names the command that each disk needs before it is updated again.
+pub(super) fn disks(remains: &Remains, output: Output) {
+    let copies = remains.others.iter().filter(|other| !other.was_primary).map(|other| &other.location);
+    for disk in copies.filter(|copy| copy.settings.is_removable) {
+        output.note(&format!("Note: {}", crate::storage::copy::adoption_note(&disk.storage.name)));
     }
 }

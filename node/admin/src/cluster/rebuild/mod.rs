@@ -1,12 +1,12 @@
-//! The `cluster rebuild` command.
+//! The `cluster rebuild` command, and the steps that `setup` shares with it.
 
 mod advice;
 mod other_locations;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use actors_net::Trust;
-use actors_operator::{Candidate, Remains, Without};
+use actors_operator::{Candidate, Rebuilt, Remains, Without};
 use env::Env;
 use node_host::{human, text};
 use node_session::{
@@ -20,9 +20,14 @@ use node_session::{
     storage::{args::StorageLocationArgs, read_location},
     terminal::{json_help, output::Output},
 };
-use protocol::{names::ObjectName, record::Storage};
+use protocol::{crypto::sign::Signer, names::ObjectName, record::Storage};
 use schemars::JsonSchema;
 use serde::Serialize;
+
+pub use self::{
+    advice::{findings, next_steps},
+    other_locations::refuse_stale,
+};
 
 /// Rebuild a cluster from its storage after all orchestrators are lost.
 ///
@@ -34,6 +39,8 @@ use serde::Serialize;
 /// been copied are forgotten. The command compares the storage's other locations, and stops if one has newer snapshots.
 ///
 /// Give a new credential for the storage and disable the old one, because it is on the disks of the lost orchestrators.
+///
+/// For a cluster with one server, `nuthatch setup --root-key` does this and also sets the server up.
 ///
 /// Without --yes this only shows a preview. If it is interrupted, run it again to resume. Exit code 3 if some
 /// snapshots cannot be read.
@@ -52,7 +59,8 @@ pub struct Args {
     orchestrators: Vec<Candidate>,
     #[command(flatten)]
     location: StorageLocationArgs,
-    /// A copy of root.json. Use this to recreate the operator's directory if that is lost too.
+    /// The recovery sheet, a copy of root.json, or - to type the key from the sheet. Use this to recreate the operator's
+    /// directory if that is lost too.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     /// Leave out another storage that is also lost, or another location of this storage, which then leaves the cluster
@@ -76,8 +84,9 @@ fn ledger_backup(text: &str) -> Result<ObjectName, String> {
     name.parse().map_err(|_| format!("{text:?} is not a backup's name: `nuthatch cluster rebuild` shows the names"))
 }
 
+/// A rebuild in JSON output.
 #[derive(Serialize, JsonSchema)]
-struct Plan<'a> {
+pub struct Plan<'a> {
     backup_ms: u64,
     backup: String,
     backup_author: &'a str,
@@ -98,7 +107,8 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn of(remains: &'a Remains, known_keyset: u64) -> Self {
+    /// Describes the rebuild from these remains.
+    pub fn of(remains: &'a Remains, known_keyset: u64) -> Self {
         Self {
             backup_ms: remains.at.0,
             backup: remains.backup.to_string(),
@@ -169,23 +179,25 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
     let mut unchecked = remains.addresses();
     unchecked.retain(|entry| !trust.addresses.contains(entry));
     check_lost(env, probe_seed, &Trust { addresses: unchecked, ..trust.clone() }).await?;
-    other_locations::refuse_stale(&remains)?;
+    refuse_stale(&remains, "--endpoint")?;
     let plan = Plan::of(&remains, trust.keyset_floor);
-    if !choose::decided(output, args.change.yes, &would(&remains, args), &plan) {
-        advice::next_steps(&remains, trust.keyset_floor, output);
+    let would = [
+        would(&remains, &args.orchestrators.iter().map(|it| it.name.as_str()).collect::<Vec<_>>()),
+        would_move(&remains),
+    ]
+    .concat();
+    let explain = || {
+        findings(&remains, output);
+        next_steps(&remains, trust.keyset_floor, output);
+        advice::disks(&remains, output);
+    };
+    if !choose::decided(output, args.change.yes, &would, &plan) {
+        explain();
         return Ok(exit);
     }
 
-    if let Some(copy) = &copy {
-        copy.create_home(env, &args.change.home.path()?, &root::user())?;
-    }
-    let (admin_seed, _) = home.admin()?;
-    let rebuilt = remains
-        .rebuild(env, &args.orchestrators, root, (*admin_seed, &home.admin_name()?), &trust)
-        .await
-        .map_err(|failure| CliError::from(failure).hint("Run the same command again to resume."))?;
-    copy.iter().try_for_each(|copy| home.put_root_key(&copy.encrypted))?;
-    home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
+    let home_path = args.change.home.path()?;
+    let rebuilt = carry_out(env, &home_path, &remains, &args.orchestrators, (root, copy.as_ref()), &trust).await?;
     let keyset = rebuilt.roster.record.version().keyset;
     let voters = rebuilt.roster.voters().len();
     output.result(Report { acted: true, plan, keyset, voters }, || {
@@ -198,8 +210,32 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
             human::counted(remains.snapshots() as u64, "snapshot"),
         )
     });
-    advice::next_steps(&remains, trust.keyset_floor, output);
+    explain();
     Ok(exit)
+}
+
+/// Adopts the candidates, and imports the remains. With a `copy` of the root key, it also creates the operator's
+/// directory at `path`, whose disk `env` has.
+pub async fn carry_out(
+    env: &Env,
+    path: &Path,
+    remains: &Remains,
+    candidates: &[Candidate],
+    (root, copy): (&Signer, Option<&RootCopy>),
+    trust: &Trust,
+) -> Result<Rebuilt, CliError> {
+    let home = Home::of(env);
+    if let Some(copy) = copy {
+        copy.create_home(env, path, &root::user())?;
+    }
+    let (admin_seed, _) = home.admin()?;
+    let rebuilt = remains
+        .rebuild(env, candidates, root, (*admin_seed, &home.admin_name()?), trust)
+        .await
+        .map_err(|failure| CliError::from(failure).hint("Run the same command again to resume."))?;
+    copy.iter().try_for_each(|copy| home.put_root_key(&copy.encrypted))?;
+    home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
+    Ok(rebuilt)
 }
 
 /// Imports the recovered state into a ledger in memory, and says what a rebuild would have.
@@ -216,11 +252,12 @@ fn rehearse(remains: &Remains, trust: &Trust, output: Output) -> Result<(), CliE
             human::counted(remains.snapshots() as u64, "snapshot"),
         )
     });
-    advice::findings(remains, output);
+    findings(remains, output);
     Ok(())
 }
 
-async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), CliError> {
+/// Fails if an orchestrator of the cluster still answers at one of the addresses of `trust`.
+pub async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), CliError> {
     let Some(address) = actors_operator::survivor(env, admin_seed, trust).await? else { return Ok(()) };
     Err(CliError::invalid(format!("the orchestrator at {address} is still running, so this cluster is not lost")).hint(
         "Replace lost orchestrators with `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if you are \
@@ -230,8 +267,8 @@ async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<()
     ))
 }
 
-fn would(remains: &Remains, args: &Args) -> Vec<String> {
-    let names: Vec<&str> = args.orchestrators.iter().map(|candidate| candidate.name.as_str()).collect();
+/// The preview of a rebuild on the orchestrators with these names.
+pub fn would(remains: &Remains, names: &[&str]) -> Vec<String> {
     let mut would = vec![
         format!(
             "rebuild the cluster as of {}, with {} and {}, as incarnation {}",
@@ -244,6 +281,25 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
         format!("make these its only orchestrators: {}", text::safe(&names.join(", "))),
         "invalidate all unused tokens".into(),
     ];
+    for location in &remains.left_out {
+        would.push(format!("remove {:?} from the cluster, and leave its objects as they are", location.storage.name));
+    }
+    if !remains.absent.is_empty() {
+        would.push(format!(
+            "forget {} that this location lacks",
+            human::counted(remains.absent.len() as u64, "snapshot")
+        ));
+    }
+    if remains.later > 0 {
+        let later = human::counted(remains.later as u64, "snapshot");
+        would.push(format!("import {later} made after the ledger backup, as found in the storage"));
+    }
+    would
+}
+
+/// The preview of the changes to the storage that was read.
+pub fn would_move(remains: &Remains) -> Vec<String> {
+    let mut would = Vec::new();
     if let Some(moved) = &remains.moved {
         let name = text::safe(&moved.name);
         let location = location(moved);
@@ -260,19 +316,6 @@ fn would(remains: &Remains, args: &Args) -> Vec<String> {
     }
     if remains.promoted.is_some() {
         would.push("take the copies away from the old orchestrators for good; --rehearse is for practice".into());
-    }
-    for location in &remains.left_out {
-        would.push(format!("remove {:?} from the cluster, and leave its objects as they are", location.storage.name));
-    }
-    if !remains.absent.is_empty() {
-        would.push(format!(
-            "forget {} that this location lacks",
-            human::counted(remains.absent.len() as u64, "snapshot")
-        ));
-    }
-    if remains.later > 0 {
-        let later = human::counted(remains.later as u64, "snapshot");
-        would.push(format!("import {later} made after the ledger backup, as found in the storage"));
     }
     would
 }

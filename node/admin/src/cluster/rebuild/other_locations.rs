@@ -7,13 +7,22 @@ use actors_operator::{OtherLocation, Remains};
 use node_host::{human, text::word};
 use node_session::{error::CliError, storage::recovery};
 
-/// Fails if another location has snapshots that the rebuilt cluster would lack.
-pub(super) fn refuse_stale(remains: &Remains) -> Result<(), CliError> {
+/// Fails if another location has snapshots that the rebuilt cluster would lack. `flag` is the option with which
+/// the running command takes a location. Only `--from` also takes a directory.
+pub fn refuse_stale(remains: &Remains, flag: &str) -> Result<(), CliError> {
     let newer = remains.others.iter().filter(|other| other.newer > 0);
     // A copy is preferred, because the old primary may be in an attacker's hands.
     let Some(newest) = newer.max_by_key(|other| (!other.was_primary, other.newer)) else { return Ok(()) };
     let name = &newest.location.storage.name;
-    let options = recovery::options("--endpoint", &newest.location.storage).join(" ");
+    let options = if flag == "--from" && newest.location.settings.is_removable {
+        "--from and its mount point".to_owned()
+    } else {
+        format!(
+            "{} --credentials-file CREDENTIAL. A built-in storage has the files for these options in its directory \
+             `access`",
+            recovery::options(flag, &newest.location.storage).join(" ")
+        )
+    };
 
     let (message, first_step) = match &newest.unreachable {
         Some(reason) => {
@@ -23,8 +32,7 @@ pub(super) fn refuse_stale(remains: &Remains) -> Result<(), CliError> {
         None => (describe(newest), "Rebuild"),
     };
     Err(CliError::invalid(format!("nothing was rebuilt, because {message}")).hint(format!(
-        "{first_step} from it: repeat this command with {options} --credentials-file CREDENTIAL. A built-in storage \
-         has the files for these options in its directory `access`. To go on without those snapshots, add --without \
+        "{first_step} from it: repeat this command with {options}. To go on without those snapshots, add --without \
          {}. {name:?} then leaves the cluster with all its objects, which --from-storage can read.",
         word(name)
     )))

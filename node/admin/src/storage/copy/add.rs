@@ -27,12 +27,9 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::set::{SettingsArgs, SettingsJson};
 #[cfg(target_os = "linux")]
 use super::{disk::Disk, disk_service::DiskService};
-use super::{
-    set::{SettingsArgs, SettingsJson},
-    sheet,
-};
 
 /// Add a copy of a storage: a bucket, another machine's built-in storage, or a disk.
 ///
@@ -139,6 +136,8 @@ pub struct Added {
     findings: Vec<ProbeResult>,
     /// The result and the next step, for the user.
     pub summary: String,
+    /// The risks of the location. They have been printed already, so only a page needs them.
+    pub risks: Vec<String>,
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
@@ -162,7 +161,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let new = NewCopy { name, storage, adopt, settings };
     let added =
         OperatorSession::with(&home, async |session| new.add(session, &home_path, target, output).await).await?;
-    let Added { location, findings, summary } = added;
+    let Added { location, findings, summary, .. } = added;
     let report = Report {
         name: new.name.clone(),
         repository: location.storage.repository.to_string(),
@@ -173,7 +172,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     };
     output.result_with_advice(report, || summary);
     new.settings.warn(output);
-    output.note(sheet::OUTDATED);
+    output.note(super::SHEETS_OUTDATED);
     Ok(())
 }
 
@@ -181,6 +180,17 @@ impl NewCopy {
     /// A copy of the only storage, with the default settings.
     pub fn new(name: &str) -> Self {
         Self { name: name.into(), storage: None, adopt: false, settings: SettingsArgs::default() }
+    }
+
+    /// The existing copy with this name, which is to be updated.
+    #[cfg(target_os = "linux")]
+    pub(super) fn adopting(name: &str) -> Self {
+        Self { adopt: true, ..Self::new(name) }
+    }
+
+    /// A copy of the storage with this name or repository id.
+    pub fn of_storage(name: &str, storage: &str) -> Self {
+        Self { storage: Some(storage.into()), ..Self::new(name) }
     }
 
     /// Tests the location and adds it. `home` is the operator's directory.
@@ -319,13 +329,14 @@ impl NewCopy {
             return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
         }
         let location = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await?;
-        dangers(&findings).for_each(|danger| output.note(&format!("Note: {danger}")));
+        let mut risks: Vec<String> = dangers(&findings).collect();
         if location.storage.has(StorageFlag::PlainHttp) {
-            output.note(&format!("Note: {PLAIN_HTTP_RISK}"));
+            risks.push(PLAIN_HTTP_RISK.into());
         }
         if location.storage.endpoint == storage.endpoint {
-            output.note("Note: The copy is on the same server as the primary, so one failure can take both.");
+            risks.push("The copy is on the same server as the primary, so one failure can take both.".into());
         }
+        risks.iter().for_each(|risk| output.note(&format!("Note: {risk}")));
         let summary = format!(
             "{} the copy {:?} of the storage {:?}, at {}.\nThe leader is copying now. To follow it: nuthatch storage \
              copy run {}",
@@ -335,6 +346,6 @@ impl NewCopy {
             location.storage.url(),
             word(&self.name)
         );
-        Ok(Added { location, findings, summary })
+        Ok(Added { location, findings, summary, risks })
     }
 }

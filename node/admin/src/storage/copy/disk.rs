@@ -10,7 +10,11 @@ use node_s3::server::Access;
 use node_session::{
     error::CliError,
     settings::Settings,
-    storage::{location::expand_home, read_ca_certificates},
+    storage::{
+        location::expand_home,
+        read_ca_certificates,
+        recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
+    },
     systemd::STORAGE_CONFIG,
 };
 use protocol::{format::marker, limits, names::MARKER, record::Storage};
@@ -18,10 +22,7 @@ use protocol::{format::marker, limits, names::MARKER, record::Storage};
 use super::{DiskArgs, disk_identity::adopt_command};
 
 /// The copy's directory on the disk.
-const SUBDIRECTORY: &str = "nuthatch-copy";
-/// The bucket and the prefix in it, which are those of `setup --dir`.
-pub(super) const BUCKET: &str = "nuthatch";
-pub(super) const PREFIX: &str = "repository";
+pub const SUBDIRECTORY: &str = "nuthatch-copy";
 
 /// A directory that has passed the checks.
 pub struct Disk {
@@ -65,7 +66,7 @@ impl Disk {
     /// Fails if the disk holds another repository, or is a location of this storage with another name than `name`.
     pub(super) fn check_contents(&self, storage: &Storage, name: &str) -> Result<(), CliError> {
         let shown = self.directory.display();
-        let file = self.directory.join(format!("buckets/{BUCKET}/{PREFIX}/{MARKER}="));
+        let file = self.directory.join(format!("buckets/{BUILT_IN_BUCKET}/{BUILT_IN_PREFIX}/{MARKER}="));
         let found = text_file::read_bytes(&file, limits::MARKER_BYTES_MAX as u64).ok();
         if found.is_some_and(|bytes| marker::decode(&bytes).is_ok_and(|found| found != storage.repository)) {
             return Err(CliError::invalid(format!("{shown} holds another repository"))

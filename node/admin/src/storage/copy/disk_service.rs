@@ -19,13 +19,17 @@ use node_session::{
     error::CliError,
     session::OperatorSession,
     settings::{Settings, StorageRole},
-    storage::{args::CredentialArgs, read_ca_certificates, read_credential},
+    storage::{
+        args::CredentialArgs,
+        read_ca_certificates, read_credential,
+        recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
+    },
     systemd,
     terminal::output::Output,
 };
 use protocol::record::{Location, Storage, StorageCredential};
 
-use super::disk::{BUCKET, Disk, PREFIX};
+use super::disk::Disk;
 
 const PORTS: std::ops::Range<u16> = 9301..9400;
 const SYSTEM_CONFIGS: &str = "/etc/nuthatch";
@@ -64,7 +68,7 @@ impl DiskService {
 
     /// Finds the service of a copy, if this machine has it. `home` is the operator's directory.
     pub fn find(home: &Path, copy: &Location) -> Option<Self> {
-        let port = copy.storage.endpoint.rsplit(':').next()?.parse().ok()?;
+        let port = port_of(copy)?;
         let configs = [home, Path::new(SYSTEM_CONFIGS)].map(|directory| config_path(directory, port));
         configs
             .into_iter()
@@ -237,8 +241,12 @@ impl DiskService {
     /// The location and the credential of the started storage.
     pub fn access(&self, name: &str) -> Result<(Storage, StorageCredential), CliError> {
         let access = Access::of(&self.role.dir);
-        let bucket =
-            Bucket { endpoint: self.endpoint(), name: BUCKET.into(), prefix: PREFIX.into(), virtual_host: false };
+        let bucket = Bucket {
+            endpoint: self.endpoint(),
+            name: BUILT_IN_BUCKET.into(),
+            prefix: BUILT_IN_PREFIX.into(),
+            virtual_host: false,
+        };
         let storage = Storage { ca_certificates: read_ca_certificates(&access.ca_file())?, ..bucket.storage(name) };
         let file = CredentialArgs { credentials_file: Some(access.credentials_file()), ..Default::default() };
         Ok((storage, read_credential(&file)?))
@@ -273,6 +281,11 @@ impl DiskService {
             }
         }
     }
+}
+
+/// The TCP port in a location's address.
+pub(super) fn port_of(location: &Location) -> Option<u16> {
+    location.storage.endpoint.rsplit(':').next()?.parse().ok()
 }
 
 fn create_directory(disk: &Disk) -> Result<(), CliError> {

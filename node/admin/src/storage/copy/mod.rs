@@ -11,18 +11,27 @@ mod free;
 mod list;
 mod local_disk;
 mod promote;
+#[cfg(target_os = "linux")]
+mod reattach;
 mod remove;
 mod run;
 mod set;
-mod sheet;
 
 use clap::Subcommand;
+use node_host::text::word;
 use node_session::{error::CliError, session::OperatorSession, storage::storages, terminal::output::Output};
 use protocol::record::{Location, Storage};
 
 pub use self::add::{DiskArgs, NewCopy, Target};
 #[cfg(target_os = "linux")]
-pub use self::disk::Disk;
+pub use self::{
+    disk::{Disk, SUBDIRECTORY},
+    reattach::{NewServer, reattach},
+};
+
+/// The note that follows each change of a storage's locations.
+const SHEETS_OUTDATED: &str = "Note: Printed recovery kits and sheets do not show this change; the kits' words stay \
+    valid. Print them again with `nuthatch storage copy list --sheet` here, and `nuthatch key export` on each machine.";
 
 /// Keep copies of a storage in other buckets or on disks.
 #[derive(Debug, Subcommand)]
@@ -65,6 +74,15 @@ pub(super) fn among(storages: &[Storage], name: &str) -> Option<(Storage, Locati
 /// The same among the cluster's storages.
 async fn named(session: &OperatorSession, name: &str) -> Result<(Storage, Location), CliError> {
     among(&storages(session).await?, name).ok_or_else(|| unknown(name))
+}
+
+/// The advice for a disk whose server has been replaced.
+pub(crate) fn adoption_note(name: &str) -> String {
+    format!(
+        "If the lost server had the disk of the copy {name:?}, mount it on the new one, and run `nuthatch storage copy \
+         add {} --dir DIR --adopt` there with its mount point.",
+        word(name)
+    )
 }
 
 fn unknown(name: &str) -> CliError {
