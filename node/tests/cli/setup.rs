@@ -7,6 +7,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use node_host::{OsRandom, passphrase::Passphrase};
+use node_session::home::{EncryptedKeyFile, KeyKind};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -17,6 +19,8 @@ use super::{
     shared::{number, plant},
     trees::assert_same_content,
 };
+
+const PASSPHRASE: &str = "correct horse battery staple";
 
 /// A directory that stands for a server and one client.
 struct Site {
@@ -38,7 +42,7 @@ impl Drop for Running {
 impl Site {
     fn new() -> Self {
         let site = Self { dir: tempfile::tempdir().unwrap(), ports: setup_ports() };
-        put(&site.path("passphrase"), "correct horse battery staple\n");
+        put(&site.path("passphrase"), PASSPHRASE);
         plant(&site.path("source"), 1, 1);
         site
     }
@@ -269,4 +273,134 @@ fn real_server_gets_a_bucket_and_a_restricted_key() {
     let _server = site.join(&made);
     assert_eq!(site.run("storage list").well()["storages"][0]["flags"], serde_json::json!([]), "{made}");
     site.use_storage("storage prune --now", &format!("{address}/nuthatch --credentials-file key"));
+}
+
+impl Site {
+    /// Sets up a server with a fleet page, one backup and a copy on the disk `usb`. Saves the sheet, and leaves it running.
+    fn before_the_loss(&self) -> Node {
+        put(&self.path("password"), "a long password for the page\n");
+        let web = format!("--web operator --web-password-file password --web-port {}", reserve_port());
+        let made = run(self.setup(&format!("--dir disk {web}")).arg("--json")).well();
+        assert!(made["missing"].to_string().contains("a printed recovery sheet"), "{made}");
+        let server = self.join(&made);
+        self.run("snapshot create").well();
+        std::fs::create_dir(self.path("usb")).unwrap();
+        self.run(&format!("storage copy add usb --dir usb --any-dir --no-service --port {}", reserve_port())).well();
+        self.run("storage copy list --page sheet.html").well();
+        server
+    }
+
+    fn rebuild(&self, options: &str) -> Command {
+        self.command(&format!("setup --home new --no-service --no-run --passphrase-file passphrase {options}"))
+    }
+
+    fn start_rebuilt(&self) -> Node {
+        Node::start(&self.path("new/server.toml"), &["serving "])
+    }
+}
+
+#[test]
+fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() {
+    let site = Site::new();
+    let server = site.before_the_loss();
+    // The primary learns of the copy only with its next ledger backup. Their names begin with their position in the log.
+    let newest = |directory: &str| {
+        let heads = site.path(directory).join("buckets/nuthatch/repository/cluster/ledger").read_dir().unwrap();
+        heads.map(|head| head.unwrap().file_name().to_str().unwrap()[..24].to_owned()).max()
+    };
+    assert!(polls().any(|()| newest("disk/nuthatch") >= newest("usb/nuthatch-copy")));
+    site.run("storage copy list --confirm aaaa-aaaa").fails(1, "invalid", &["confirmation code"]);
+    let sheet = site.run("storage copy list --sheet").well()["sheet"].as_str().unwrap().to_owned();
+    let code = sheet.split_whitespace().last().unwrap();
+    assert_eq!(site.run(&format!("storage copy list --confirm {code}")).well()["sheet_missing"], false);
+
+    let rebuild = |options: &str| run(site.rebuild(options).arg("--json"));
+    rebuild("--dir disk --root-key sheet.html --yes").fails(1, "invalid", &["still running"]);
+    drop(server);
+    let foreign = EncryptedKeyFile::seal(KeyKind::Root, &[7; 32], None, &Passphrase::new(PASSPHRASE), &OsRandom);
+    put(&site.path("foreign.json"), &serde_json::to_string(&foreign.unwrap()).unwrap());
+    put(&site.path("torn"), &sheet[..sheet.find("\n5: ").unwrap()]);
+    rebuild("--dir disk --address 127.0.0.1 --port 0").fails(1, "invalid", &["holds a cluster", "--root-key"]);
+    rebuild("--dir disk --root-key foreign.json --yes").fails(1, "not_found", &["another cluster"]);
+    rebuild("--dir disk --root-key torn --yes").fails(1, "invalid", &["line 5"]);
+    rebuild("--dir source --root-key sheet.html --yes").fails(1, "not_found", &["holds no repository"]);
+    rebuild("--dir usb --root-key sheet.html --yes").fails(2, "usage", &["is a copy", "--from"]);
+    rebuild("--from usb --dir disk --root-key sheet.html --yes").fails(1, "invalid", &["leave --from out"]);
+    let preview = rebuild("--dir disk --root-key sheet.html").well();
+    assert!(preview["acted"] == false && preview["snapshots"] == 1, "{preview}");
+    assert!(!site.path("new").exists(), "a refusal or a preview has left something behind");
+
+    let options =
+        format!("--dir disk --root-key sheet.html --yes --web-password-file password --web-port {}", reserve_port());
+    let rebuilt = rebuild(&options).well();
+    assert!(rebuilt["rebuilt"] == true && rebuilt["web"]["role"] == "operator", "{rebuilt}");
+    assert!(!rebuilt["missing"].to_string().contains("sheet"), "{rebuilt}");
+    assert!(std::fs::read_to_string(site.path("new/server.toml")).unwrap().contains("tcp_listen"));
+    let _server = site.start_rebuilt();
+    site.assert_restores("back", "");
+    rebuild("--dir disk --root-key foreign.json --yes").fails(1, "invalid", &["already holds the keys"]);
+    rebuild("--from usb --dir other --root-key sheet.html --yes").fails(1, "invalid", &["server of a cluster"]);
+    assert_eq!(rebuild("--dir disk --root-key sheet.html --yes").well()["rebuilt"], true);
+
+    assert!(rebuilt["notes"].to_string().contains("storage copy add usb --dir DIR --adopt"), "{rebuilt}");
+    site.run(&format!("storage copy add usb --dir usb --adopt --any-dir --home new --port {}", reserve_port())).well();
+}
+
+#[test]
+fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
+    let site = Site::new();
+    drop(site.before_the_loss());
+    ["disk", "home"].iter().for_each(|lost| std::fs::remove_dir_all(site.path(lost)).unwrap());
+
+    let port = reserve_port();
+    let options =
+        format!("--from usb --dir fresh --root-key sheet.html --yes --port {port} --storage-port {}", reserve_port());
+    let mut first = Running(site.rebuild(&options).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(first.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.starts_with("Rebuilding the cluster")));
+    rustix::process::kill_process(rustix::process::Pid::from_child(&first.0), rustix::process::Signal::TERM).unwrap();
+    first.0.wait().unwrap();
+
+    let rebuilt = run(&mut site.rebuild("--json")).well();
+    assert_eq!(rebuilt["storage"], site.path("fresh/nuthatch").to_str().unwrap());
+    let _server = site.start_rebuilt();
+    site.run(&format!("reconnect 127.0.0.1:{port}")).well();
+    site.assert_restores("back", "");
+    plant(&site.path("source"), 1, 2);
+    site.run("snapshot create").well();
+    site.run("storage copy run usb --home new").well();
+    site.assert_restores("from-usb", "--kit-file kit --from-storage usb");
+    site.assert_restores("from-primary", "--kit-file kit --from-storage fresh");
+}
+
+#[test]
+fn a_bucket_fills_the_new_primary_and_stays_a_copy_and_its_damage_is_reported() {
+    let site = Site::new();
+    let server = site.join(&run(site.setup("--dir disk").arg("--json")).well());
+    site.run("snapshot create").well();
+    let storage = "roles = [\"storage\"]\n[storage]\nlisten = \"127.0.0.1:0\"\n";
+    put(&site.path("far.toml"), &format!("data_dir = {:?}\n{storage}", site.path("far")));
+    let far = Node::start(&site.path("far.toml"), &["serving "]);
+    let bucket = format!("{}/nuthatch/copy --credentials-file far/objects/access/credentials", far.said[0]);
+    site.run(&format!("storage copy add far --endpoint {bucket}")).well();
+    site.run("storage copy run far").well();
+    drop(server);
+    std::fs::remove_dir_all(site.path("disk")).unwrap();
+
+    // No snapshot needs this object, whose content does not match its name.
+    let (domain, hash) = ("1".repeat(32), "2".repeat(64));
+    let rotten = format!("domain/{domain}/pack/22/{}1-{hash}=", "0".repeat(23));
+    put(&site.path("far/objects/buckets/nuthatch/copy").join(&rotten), "rot");
+    let rebuilt = run(&mut site.rebuild(&format!("--from {bucket} --dir fresh --root-key home/root.json --yes")));
+    assert!(rebuilt.code == 3 && rebuilt.stderr.contains("does not match its hash"), "{rebuilt:?}");
+    for location in ["far/objects/buckets/nuthatch/copy", "fresh/nuthatch/buckets/nuthatch/repository"] {
+        std::fs::remove_file(site.path(location).join(&rotten)).unwrap();
+    }
+
+    let _server = site.start_rebuilt();
+    site.assert_restores("back", "");
+    plant(&site.path("source"), 1, 2);
+    site.run("snapshot create").well();
+    site.run("storage copy run far --home new").well();
+    site.assert_restores("from-far", &format!("--kit-file kit --from-storage {bucket}"));
 }

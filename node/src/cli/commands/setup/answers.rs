@@ -8,7 +8,7 @@ use std::{
 use control::policy::{self, Change};
 use env::Rng;
 use nix::net::if_::InterfaceFlags;
-use node_host::{DataDir, OsRandom, passphrase::Passphrase};
+use node_host::{DataDir, OsRandom, os, passphrase::Passphrase};
 use node_session::{
     error::CliError,
     home::Home,
@@ -25,12 +25,18 @@ use protocol::{
 
 use super::{
     Args,
-    prompt::{Rejected, until_valid},
+    prompt::{Rejected, is_refusal, until_valid},
+    rebuild::source::Source,
     state::{Choices, SERVER_DATA, Stage, State},
-    storage, systemd,
+    storage::{self, Chosen},
+    systemd, this_machine,
 };
 
+const ADDRESS_QUESTION: &str =
+    "At which host name or IP address do the other machines reach this one? It should not change.";
 const PORT: u16 = 7300;
+/// The address of a server that no other machine uses. Unlike one on the network, it never changes.
+const LOOPBACK: &str = "127.0.0.1";
 
 /// The answers that are not kept in the state.
 pub struct Answers {
@@ -44,24 +50,65 @@ pub struct Answers {
     pub recovery_key: Option<EscrowKey>,
 }
 
-/// Returns the state to go on with. It creates only the storage's directory.
-pub async fn gather(args: &Args, home: &Path, output: Output) -> Result<(State, Answers), CliError> {
-    let earlier = State::load(home)?;
-    let has_cluster = open(home)?.is_some_and(|disk| Home::on(std::sync::Arc::new(disk)).check_vacant().is_err());
+/// The result of the questions.
+pub enum Gathered {
+    /// The state and the answers with which a new cluster goes on.
+    New(Box<(State, Answers)>),
+    /// The storage holds a cluster, which is to be rebuilt.
+    Lost(Box<Source>),
+}
+
+/// Collects the choices. It creates only the storage's directory.
+pub async fn gather(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<Gathered, CliError> {
+    let has_cluster = has_cluster(home)?;
     let choices = choices(args, earlier.as_ref(), has_cluster)?;
     // Bad sources are refused before any question is asked.
     first_policy(&choices.sources, None)?;
-    let mut state = match earlier.clone() {
+    let (mut state, is_new) = match earlier {
         // Until the orchestrator is adopted, nothing depends on its address.
-        Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => unchanged(args, earlier)?,
+        Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => (unchanged(args, earlier)?, false),
         None if has_cluster => return Err(not_ours(format!("{} holds the keys of a cluster", home.display()))),
-        earlier => begin(args, home, earlier, output).await?,
+        earlier => (begin(args, home, earlier, output).await?, true),
     };
     state.choices = choices;
-    let bucket = Box::pin(storage::choose(args, &mut state, output)).await?;
+    let bucket = match Box::pin(storage::choose(args, &mut state, is_new, output)).await? {
+        Chosen::Settled => None,
+        Chosen::Bucket(bucket) => Some(*bucket),
+        Chosen::Cluster(source) => return Ok(Gathered::Lost(source)),
+    };
+    if is_new && args.is_guided(output) {
+        state.own_sources = this_machine::ask(&state.choices.sources).await?;
+        if args.address.is_none() {
+            ask_address(args, &mut state).await?;
+        }
+    }
     let policy = first_policy(&state.choices.sources, state.directory.as_deref())?;
     let passphrase = if has_cluster { None } else { Some(root_passphrase(args, output).await?) };
-    Ok((state, Answers { bucket, passphrase, policy, recovery_key: None }))
+    Ok(Gathered::New(Box::new((state, Answers { bucket, passphrase, policy, recovery_key: None }))))
+}
+
+/// Whether the operator's directory has the keys of a cluster.
+pub fn has_cluster(home: &Path) -> Result<bool, CliError> {
+    Ok(open(home)?.is_some_and(|disk| Home::on(std::sync::Arc::new(disk)).check_vacant().is_err()))
+}
+
+/// Asks whether other machines use this server, and at which address. An ordinary user who backs up their own folders
+/// most likely has none.
+async fn ask_address(args: &Args, state: &mut State) -> Result<(), CliError> {
+    let known = state.address.clone();
+    let (question, default) = if state.own_sources.is_some() && !os::is_elevated() && args.machines.is_none() {
+        (format!("If other machines will back up here, give this one's lasting address, such as {known}."), "none")
+    } else {
+        (format!("{ADDRESS_QUESTION} Without other machines, type none."), known.as_str())
+    };
+    let answer = until_valid(true, async || {
+        let answer = input::ask(&question, Some(default)).map_err(Rejected::Fatal)?;
+        if is_refusal(&answer) { Ok(None) } else { Ok(Some(check_address(&answer)?)) }
+    });
+    let answer = answer.await?;
+    state.is_alone = answer.is_none();
+    state.address = answer.unwrap_or_else(|| LOOPBACK.into());
+    Ok(())
 }
 
 async fn root_passphrase(args: &Args, output: Output) -> Result<Passphrase, CliError> {
@@ -69,7 +116,7 @@ async fn root_passphrase(args: &Args, output: Output) -> Result<Passphrase, CliE
     if let Some(file) = &args.root.passphrase_file {
         return input::new_passphrase(Some(file), WHAT);
     }
-    output.status("The root key is needed to rebuild the cluster and to change its admins. A passphrase protects it.");
+    output.status("The root key rebuilds a lost server. A passphrase protects it.");
     until_valid(input::can_ask(output), async || {
         input::ask_new_passphrase(WHAT).map_err(Rejected::Fatal)?.map_err(Rejected::Answer)
     })
@@ -103,15 +150,26 @@ fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Ch
 /// The policy excludes the built-in storage, because the server may be a client too and would back up its own backups.
 fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, CliError> {
     let retention = policy_text::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
-    let mut layer = policy_text::read(retention).map_err(CliError::invalid)?;
-    let texts =
-        sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }));
+    let layer = policy_text::read(retention).map_err(CliError::invalid)?;
     let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();
     let own = storage.map(|path| path.to_string_lossy().chars().flat_map(escaped).collect::<String>());
-    let texts = texts
+    let texts = source_settings(sources)
         .chain(own.map(|pattern| format!("exclude+={pattern}")))
-        .chain(["fs_snapshot=auto".into(), "local_users+=restore".into()]);
-    let changes = texts.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
+        .chain(["fs_snapshot=auto".into(), "local_users+=restore,backup".into()]);
+    apply(texts, layer)
+}
+
+/// A policy that names only sources.
+pub fn sources_policy(sources: &[String]) -> Result<Layer, CliError> {
+    apply(source_settings(sources), Layer::default())
+}
+
+fn source_settings(sources: &[String]) -> impl Iterator<Item = String> {
+    sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }))
+}
+
+fn apply(settings: impl Iterator<Item = String>, mut layer: Layer) -> Result<Layer, CliError> {
+    let changes = settings.map(|text| Change::parse(&text)).collect::<Result<Vec<_>, _>>().map_err(CliError::usage)?;
     Change::apply_all(&changes, &mut layer, None, None);
     policy::check(&Selector::Cluster, &layer, None).map_err(CliError::usage)?;
     Ok(layer)
@@ -127,11 +185,11 @@ pub fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
 
 pub fn not_ours(what: String) -> CliError {
     CliError::invalid(format!("{what} that this setup did not begin. Nothing was changed"))
-        .hint("To add a machine to an existing cluster, run `nuthatch token create`. After losing a server, see docs/disaster-recovery.md.")
+        .hint("To add a machine to an existing cluster, run `nuthatch token create`. To rebuild a lost server, give its recovery sheet with --root-key.")
 }
 
 /// Refuses flags that contradict a cluster that exists.
-fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
+pub fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
     let is_other = args.address.as_ref().is_some_and(|address| *address != state.address)
         || args.port.is_some_and(|port| port != 0 && port != state.port);
     if is_other {
@@ -141,77 +199,71 @@ fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
     Ok(state)
 }
 
-/// The state of a server that belongs to no cluster yet.
+/// The state of a new cluster's server. A person is asked for the address later, after the folders.
 async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
+    let known = earlier.as_ref().filter(|it| !it.is_alone).map(|it| it.address.clone()).or_else(local_address);
+    let address = if args.is_guided(output) && args.address.is_none() {
+        known.unwrap_or_else(|| LOOPBACK.into())
+    } else {
+        address(args, known, output).await?
+    };
+    let State { recovery_key, directory, storage_port, .. } = earlier.unwrap_or_default();
+    Ok(State { recovery_key, directory, storage_port, ..new_state(args, home, address, None).await? })
+}
+
+/// The state of a server that belongs to no cluster yet. `old_port` is that of a server which it replaces.
+pub async fn new_state(args: &Args, home: &Path, address: String, old_port: Option<u16>) -> Result<State, CliError> {
     let is_service = !args.no_service && systemd::is_installed().await;
     let (data_dir, configured_port) =
         if is_service { systemd::orchestrator(args.port)? } else { (home.join(SERVER_DATA), None) };
     if is_adopted(&data_dir)? {
-        return Err(not_ours(format!("the orchestrator in {} belongs to a cluster", data_dir.display())));
+        return Err(CliError::invalid(format!(
+            "the orchestrator in {} belongs to a cluster that this setup did not begin. Nothing was changed",
+            data_dir.display()
+        ))
+        .hint("If that cluster is no longer in use, stop the orchestrator and move that directory aside."));
     }
-    let known = earlier.as_ref().map(|it| it.address.clone()).or_else(local_address);
-    let address = address(args, known, output).await?;
-    let port = port(args, configured_port)?;
+    let port = port(args, configured_port, old_port)?;
     let repository = RepositoryId((&OsRandom as &dyn Rng).array()).to_string();
-    let recovery_key = earlier.as_ref().and_then(|it| it.recovery_key.clone());
-    let (directory, storage_port) = earlier.map_or((None, 0), |it| (it.directory, it.storage_port));
-    let stage = Stage::Begun;
-    let bucket = None;
-    let choices = Choices::default();
-    Ok(State {
-        stage,
-        address,
-        port,
-        directory,
-        bucket,
-        storage_port,
-        data_dir,
-        is_service,
-        repository,
-        recovery_key,
-        choices,
-    })
+    Ok(State { address, port, data_dir, is_service, repository, ..State::default() })
 }
 
-/// The orchestrator's port: the one in its configuration, or else the wanted one if that is free.
-pub fn port(args: &Args, configured: Option<u16>) -> Result<u16, CliError> {
+/// The orchestrator's port: the one in its configuration, or else the wanted or the old one if that is free.
+pub fn port(args: &Args, configured: Option<u16>, old: Option<u16>) -> Result<u16, CliError> {
     match configured {
         Some(port) => Ok(port),
-        None => free_port(args.port.unwrap_or(PORT), "--port", super::tcp::bind_both),
+        None => free_port(args.port.or(old).unwrap_or(PORT), "--port", super::tcp::bind_both),
     }
 }
 
 /// The address from the flag, from the terminal, or else the `known` one.
 pub async fn address(args: &Args, known: Option<String>, output: Output) -> Result<String, CliError> {
-    const QUESTION: &str =
-        "At which host name or IP address do the other machines reach this one? It should not change.";
     let is_typed = args.address.is_none() && input::can_ask(output);
     until_valid(is_typed, async || {
         let address = match args.address.as_ref().or(known.as_ref()) {
-            _ if is_typed => input::ask(QUESTION, known.as_deref()).map_err(Rejected::Fatal)?,
+            _ if is_typed => input::ask(ADDRESS_QUESTION, known.as_deref()).map_err(Rejected::Fatal)?,
             Some(address) => address.clone(),
             None => {
                 return Err(CliError::usage("this machine has no network address").hint("Add --address HOST.").into());
             }
         };
-        let address = address.trim_matches(['[', ']']);
-        check_address(address)?;
-        Ok(address.to_owned())
+        Ok(check_address(&address)?)
     })
     .await
 }
 
 /// Refuses an address to which no other machine could connect. It would be written into every token.
-fn check_address(address: &str) -> Result<(), CliError> {
+fn check_address(address: &str) -> Result<String, CliError> {
+    let address = address.trim_matches(['[', ']']);
     let is_no_host = |ip: IpAddr| ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST;
     let hint = if ["y", "yes", "n", "no"].contains(&address.to_lowercase().as_str()) {
-        "Give a name such as nas.lan. To accept a suggested address, press Enter."
+        "Give a name such as nas.lan. To accept the answer in brackets, press Enter."
     } else if address.parse().is_ok_and(is_no_host) {
         "Give the address that other machines connect to, such as nas.lan. The server listens on all interfaces."
     } else if !is_host(address) {
         "Give it without a scheme or a port, such as nas.lan. The port has its own flag, --port."
     } else {
-        return Ok(());
+        return Ok(address.into());
     };
     Err(CliError::usage(format!("{address:?} is not a host name or an IP address of a machine")).hint(hint))
 }

@@ -5,7 +5,10 @@ use std::{path::Path, time::Duration};
 use actors_operator::Candidate;
 use control::policy::Policies;
 use env::Clock as _;
-use node_admin::{policy::amendment::Amendment, storage::copy::Target};
+use node_admin::{
+    missing::{self, Missing},
+    policy::amendment::{self, Amendment},
+};
 use node_host::{DataDir, SystemClock, host_name};
 use node_s3::{
     client::{Bucket, PLAIN_HTTP_RISK},
@@ -18,7 +21,12 @@ use node_session::{
     lookup::domain::domains,
     session::OperatorSession,
     storage::{
-        NewStorage, args::CredentialArgs, location::Keys, probe::dangers, read_ca_certificates, read_credential,
+        NewStorage,
+        args::CredentialArgs,
+        location::Keys,
+        probe::dangers,
+        read_ca_certificates, read_credential,
+        recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
         storages,
     },
     terminal::output::Output,
@@ -26,21 +34,20 @@ use node_session::{
 use protocol::{
     crypto::{adoption::AdoptionCode, aead::Cipher},
     failure::Code,
-    record::{Layer, Selector, Storage, StorageCredential, StorageFlag, Trust},
+    limits,
+    record::{Layer, LocationSettings, Selector, Storage, StorageCredential, StorageFlag, Trust},
     replicated::{PruneAction, PruneOptions},
 };
 
 use super::{
     Args,
     answers::Answers,
-    copy, recovery_key,
+    recovery_key,
     state::{Stage, State},
     storage::{STORAGE, location},
+    this_machine,
 };
 
-/// The bucket and prefix in the built-in storage.
-const BUCKET: &str = "nuthatch";
-const PREFIX: &str = "repository";
 const TOKEN_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The time that a service may take to start, and the pause between two checks.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,8 +59,10 @@ pub struct Outcome {
     pub name: String,
     /// The storage's directory or address.
     pub location: String,
-    /// A description of the storage's copies.
-    pub copies: String,
+    /// The names of the storage's copies.
+    pub copies: Vec<String>,
+    /// The safeguards that the cluster lacks.
+    pub missing: Vec<Missing>,
     /// Whether weekly pruning is on.
     pub is_pruned: bool,
     /// The first token, unless an earlier run has shown it.
@@ -79,11 +88,9 @@ pub async fn configure(
     home: &Path,
     state: &mut State,
     answers: Answers,
-    second: Option<Target>,
     output: Output,
 ) -> Result<Outcome, CliError> {
     if let Some(passphrase) = &answers.passphrase {
-        output.status("Creating the cluster.");
         let code = adoption_code(state).await?;
         let candidates = [Candidate { name: host_name(), address: state.socket(state.port), code }];
         NewCluster { name: &state.choices.name, candidates: &candidates, admin: &root::user(), passphrase }
@@ -99,7 +106,6 @@ pub async fn configure(
         }
         let storage = own_storage(state, storages(session).await?)?;
         let name = session.operator.keyset().await?.1.name;
-        let mut token = None;
         let is_first = state.stage < Stage::Done;
         if is_first {
             state.stage = Stage::StorageAdded;
@@ -107,7 +113,7 @@ pub async fn configure(
             if domains(session).await?.is_empty() {
                 session.create_domain(&name, &storage.name, Trust::Trusting, Cipher::Aes256Gcm).await?;
             }
-            Box::pin(set_policy(session, &answers.policy, output)).await?;
+            Box::pin(set_policy(session, Selector::Cluster, &answers.policy)).await?.consequences.note(output);
             if let Some(key) = answers.recovery_key {
                 recovery_key::set(session, args, &name, key, answers.passphrase.as_ref()).await?;
             }
@@ -115,24 +121,45 @@ pub async fn configure(
         if is_first || args.irreversible {
             enable_pruning(session, &storage, state.choices.irreversible, output).await?;
         }
-        let pruning = session.operator.pruning().await?.storages;
-        let is_pruned = pruning.iter().any(|it| it.repository == storage.repository && it.schedule.is_some());
         if is_first && state.directory.is_some() {
-            copy::read_regularly(session, &storage).await?;
+            read_regularly(session, &storage).await?;
         }
-        let copies = copy::add(session, &storage, home, second, output).await;
         if is_first {
+            Box::pin(this_machine::enroll(session, state, output)).await?;
+        }
+        let mut outcome = outcome(session, state).await?;
+        if is_first && !state.is_alone {
             let uses = state.choices.machines;
             let new = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
             let (made, expires_ms) = new.make(session).await?;
-            token = Some(FirstToken { text: made.to_text(), uses, expires_ms });
-            state.stage = Stage::Done;
-            state.save(home)?;
+            outcome.token = Some(FirstToken { text: made.to_text(), uses, expires_ms });
         }
-        let location = state.directory.as_ref().map_or_else(|| location(&storage), |path| path.display().to_string());
-        Ok(Outcome { name, location, copies, is_pruned, token })
+        state.stage = Stage::Done;
+        state.save(home)?;
+        Ok(outcome)
     })
     .await
+}
+
+/// Describes the cluster as it is, without a token.
+pub async fn outcome(session: &OperatorSession, state: &State) -> Result<Outcome, CliError> {
+    let storage = own_storage(state, storages(session).await?)?;
+    let pruning = session.operator.pruning().await?.storages;
+    Ok(Outcome {
+        name: session.operator.keyset().await?.1.name,
+        location: state.directory.as_ref().map_or_else(|| location(&storage), |path| path.display().to_string()),
+        copies: storage.copies().into_iter().map(|copy| copy.storage.name).collect(),
+        missing: Box::pin(missing::gather(session)).await?,
+        is_pruned: pruning.iter().any(|it| it.repository == storage.repository && it.schedule.is_some()),
+        token: None,
+    })
+}
+
+/// Has the leader read the built-in storage once a month, which costs nothing and finds a failing disk early.
+async fn read_regularly(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
+    let primary = storage.primary();
+    let settings = LocationSettings { read_every_secs: Some(limits::COPY_READ_EVERY_SECS), ..primary.settings };
+    Ok(session.operator.set_copy(storage.repository, primary.slot, settings).await?)
 }
 
 /// The storage that this setup has added, or the only one if someone has finished that step by hand.
@@ -187,26 +214,31 @@ async fn add_storage(
 }
 
 /// The built-in storage, with the credential and CA that it has made.
-async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCredential), CliError> {
+pub async fn built_in(state: &State, directory: &Path) -> Result<(Storage, StorageCredential), CliError> {
     let access = Access::of(directory);
-    started(state, "storage", || directory.join("buckets").join(BUCKET).is_dir().then_some(())).await?;
+    started(state, "storage", || directory.join("buckets").join(BUILT_IN_BUCKET).is_dir().then_some(())).await?;
     let endpoint = format!("https://{}", state.socket(state.storage_port));
     let mut storage =
-        Bucket { endpoint, name: BUCKET.into(), prefix: PREFIX.into(), virtual_host: false }.storage(STORAGE);
+        Bucket { endpoint, name: BUILT_IN_BUCKET.into(), prefix: BUILT_IN_PREFIX.into(), virtual_host: false }
+            .storage(STORAGE);
     storage.ca_certificates = read_ca_certificates(&access.ca_file())?;
     let file = CredentialArgs { credentials_file: Some(access.credentials_file()), ..Default::default() };
     Ok((storage, read_credential(&file)?))
 }
 
-async fn set_policy(session: &OperatorSession, policy: &Layer, output: Output) -> Result<(), CliError> {
+/// Adds settings to one policy, and returns the effect on the machines.
+pub async fn set_policy(
+    session: &OperatorSession,
+    selector: Selector,
+    policy: &Layer,
+) -> Result<amendment::Outcome, CliError> {
     let change = |before: &Policies| {
         let mut after = before.clone();
-        after.entry(Selector::Cluster).or_default().settings.extend(policy.settings.clone());
+        after.entry(selector.clone()).or_default().settings.extend(policy.settings.clone());
         Ok(after)
     };
     let amendment = Amendment::new(session, "setup", false).await?;
-    amendment.apply(&change).await?.consequences.note(output);
-    Ok(())
+    Ok(amendment.apply(&change).await?)
 }
 
 /// The orchestrator refuses pruning on a storage that does not delay deletion. Backups work all the same.

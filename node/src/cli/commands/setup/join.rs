@@ -17,8 +17,8 @@ use super::{
     answers::{self, is_adopted},
     cluster::adoption_code,
     listen_for_signals,
-    server::{Server, configured_orchestrator},
-    state::{Choices, SERVER_CONFIG, SERVER_DATA, Stage, State},
+    server::{Lifetime, Server, configured_orchestrator},
+    state::{SERVER_CONFIG, SERVER_DATA, Stage, State},
     systemd,
 };
 
@@ -43,13 +43,12 @@ pub async fn run(args: &Args, home: &Path, output: Output) -> Result<Exit, CliEr
     }
     let mut signals = listen_for_signals()?;
     output.status("Starting the orchestrator.");
-    let mut server = Server::start(&state, home).await?;
+    let mut server = Server::start(&state, home, Lifetime::attached(args, output)).await?;
     let code = if is_adopted(&state.data_dir)? { None } else { Some(adoption_code(&state).await?.to_string()) };
 
     let name = args.name.clone().unwrap_or_else(host_name);
     let address = state.socket(state.port);
     let config = state.config(home);
-    let stays = server.is_child() && !args.no_run && !output.is_json();
     let report =
         Report { name: &name, address: &address, code: code.as_deref(), service: state.is_service, config: &config };
     // The next step is for another machine, so it must not repeat the options of this command.
@@ -64,14 +63,10 @@ pub async fn run(args: &Args, home: &Path, output: Output) -> Result<Exit, CliEr
             ),
             None => "This orchestrator belongs to a cluster already.".into(),
         };
-        format!("{next_step}\n\n{}", server.describe(&state, &config, stays))
+        format!("{next_step}\n\n{}", server.describe(&state, home, None))
     });
 
-    if stays {
-        server.run_until_signal(&mut signals).await?;
-    } else {
-        server.stop().await;
-    }
+    server.finish(&mut signals).await?;
     Ok(Exit::Success)
 }
 
@@ -88,14 +83,9 @@ async fn plan(args: &Args, home: &Path, output: Output) -> Result<State, CliErro
     Ok(State {
         stage,
         address: answers::address(args, answers::local_address(), output).await?,
-        port: answers::port(args, configured_port)?,
-        directory: None,
-        bucket: None,
-        storage_port: 0,
+        port: answers::port(args, configured_port, None)?,
         data_dir,
         is_service,
-        repository: String::new(),
-        recovery_key: None,
-        choices: Choices::default(),
+        ..State::default()
     })
 }

@@ -1,54 +1,66 @@
-//! `nuthatch setup`: makes this machine the server of a new cluster.
+//! `nuthatch setup`: makes this machine the server of a new cluster, or of one whose server is lost.
 //!
 //! Invariant: every step looks at what exists and does only what is missing, so the command can be repeated after an
 //! interruption. It touches no cluster, storage directory or configuration that `setup.json` does not claim.
 
-mod alerts;
 mod answers;
 mod cluster;
-mod copy;
 mod join;
 mod prompt;
+mod rebuild;
 mod recovery_key;
+mod report;
 mod server;
 mod state;
 mod storage;
 mod systemd;
 mod tcp;
+mod this_machine;
 mod web;
 
 use std::path::{Path, PathBuf};
 
-use node_host::human;
 use node_session::{
+    advice,
     error::{CliError, Exit},
     keys::kit::RecoveryKey,
     options::{
         args::{HomeArgs, RootKeyArgs},
         value_parsers::label,
     },
-    storage::args::{BucketArgs, ProvisionArgs},
-    terminal::{json_help, output::Output, signals::StopSignals},
+    storage::{
+        args::{BucketArgs, ProvisionArgs},
+        location::expand_home,
+    },
+    terminal::{
+        input, json_help,
+        output::{Output, line},
+        signals::StopSignals,
+    },
 };
-use node_web::service::Prepared;
-use protocol::{limits::TOKEN_USES_MAX, time::UnixMillis};
-use schemars::JsonSchema;
-use serde::Serialize;
+use node_web::service::NewService;
+use protocol::limits::TOKEN_USES_MAX;
 
 use self::{
+    answers::Gathered,
     cluster::Outcome,
-    server::Server,
+    report::{Report, Summary},
+    server::{Lifetime, Server},
     state::{Stage, State},
 };
 
-/// Set up this machine as a backup server.
+/// Set up this machine as a backup server, or rebuild a lost one.
 ///
 /// Creates a cluster of one orchestrator with a storage, a domain, a retention policy and weekly pruning,
-/// and prints a token. Each machine to back up then runs `nuthatch enroll`.
+/// and prints a token. Each machine to back up then runs `nuthatch enroll`. On a terminal, and without
+/// --passphrase-file, the command also asks for this machine's folders, and backs them up at once.
 ///
 /// Where the systemd units are installed, root gets services that start at boot. Elsewhere the server runs
-/// in the foreground. On a terminal, the command asks for what is missing. It can be run again after an
+/// in the background after those questions, and in the foreground otherwise. The command can be run again after an
 /// interruption, and it refuses a cluster that it did not begin.
+///
+/// If the storage holds a cluster, a terminal offers to rebuild its server, which needs the recovery sheet and its
+/// passphrase. Scripts give --root-key. The command shows a preview, and refuses while the old server answers.
 ///
 /// To grow the cluster to three orchestrators, run it with --join on two more machines.
 #[derive(Debug, clap::Args)]
@@ -59,9 +71,12 @@ Examples:
   nuthatch setup https://s3.us-west-004.backblazeb2.com/my-backups \\
     --credentials-file credentials
   nuthatch setup --join
+  nuthatch setup --root-key sheet.html --dir /mnt/backup
+  nuthatch setup --root-key - --from /mnt/usb --dir /mnt/new
 
 With --json the server does not stay in the foreground. With --join, the keys
-are name, address, code, service and config."))]
+are name, address, code, service and config. The preview of a rebuild has the
+keys of `cluster rebuild`."))]
 pub struct Args {
     /// The S3 address to store in, written as for `storage add --endpoint`. Without a prefix, `nuthatch` is used.
     #[arg(value_name = "S3-ADDRESS", conflicts_with = "dir")]
@@ -103,13 +118,15 @@ pub struct Args {
     /// Do not use systemd, even if the units are installed.
     #[arg(long, help_heading = "Server")]
     no_service: bool,
-    /// Without systemd: print the command that runs the server, instead of staying in the foreground.
+    /// Without systemd: print the command that runs the server, instead of leaving it running.
     #[arg(long, help_heading = "Server")]
     no_run: bool,
     #[command(flatten)]
     home: HomeArgs,
     #[command(flatten)]
     web: web::WebArgs,
+    #[command(flatten)]
+    rebuild: rebuild::RebuildArgs,
     #[command(flatten, next_help_heading = "S3")]
     options: BucketArgs,
     #[command(flatten)]
@@ -117,7 +134,7 @@ pub struct Args {
 }
 
 /// The options, and groups of options, that describe a new cluster.
-const FOR_NEW_CLUSTER: [&str; 17] = [
+const FOR_NEW_CLUSTER: [&str; 18] = [
     "storage",
     "dir",
     "sources",
@@ -135,22 +152,36 @@ const FOR_NEW_CLUSTER: [&str; 17] = [
     "ProvisionArgs",
     "RootKeyArgs",
     "WebArgs",
+    "RebuildArgs",
 ];
 
-#[derive(Serialize, JsonSchema)]
-struct Report<'a> {
-    name: &'a str,
-    address: String,
-    home: &'a Path,
-    storage: &'a str,
-    pruning: bool,
-    service: bool,
-    config: &'a Path,
-    token: Option<&'a str>,
-    token_uses: Option<u32>,
-    token_expires_ms: Option<u64>,
-    web: Option<&'a Prepared>,
-    recovery_key: Option<Vec<&'static str>>,
+impl Args {
+    /// Whether a person answers the questions. With a passphrase file, it is a script that happens to have a terminal.
+    fn is_guided(&self, output: Output) -> bool {
+        input::can_ask(output) && self.root.passphrase_file.is_none()
+    }
+
+    /// The storage of the command line, whether that is a directory or a bucket.
+    fn storage_address(&self) -> Option<String> {
+        // A leading dot tells a relative directory from a host name.
+        let directory = self.dir.clone().map(|dir| Path::new(".").join(expand_home(dir)));
+        directory.map(|dir| dir.display().to_string()).or_else(|| self.storage.clone())
+    }
+}
+
+/// The server that a setup works with.
+struct Running {
+    server: Server,
+    signals: StopSignals,
+}
+
+/// A cluster that works, and the rest of what the setup must do or show.
+struct Ready {
+    outcome: Outcome,
+    page: Option<NewService>,
+    /// The recovery key, if no terminal has shown its words.
+    unshown: Option<RecoveryKey>,
+    is_rebuilt: bool,
 }
 
 /// Runs `setup`.
@@ -159,117 +190,103 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if args.join {
         return Box::pin(join::run(&args, &home, output)).await;
     }
-    let (mut state, mut answers) = answers::gather(&args, &home, output).await?;
-    let copy = copy::ask(&args, &state, &home, output).await?;
-    let target = alerts::ask(&args, &state, output).await?;
-    let page = web::ask(&args.web, &state, &home, output).await?;
-    let unshown = recovery_key::ask(&args, &mut state, output)?;
-    answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
-    let mut signals = listen_for_signals()?;
-    state.save(&home)?;
-    output.status("Starting the server.");
-    let mut server = Server::start(&state, &home).await?;
-    let configured = signals.guard(Box::pin(cluster::configure(&args, &home, &mut state, answers, copy, output))).await;
-    let outcome = match configured.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
-        Ok(outcome) => outcome,
-        Err(error) => {
-            server.stop().await;
-            if state.stage == Stage::Done {
-                return Err(error);
-            }
-            let hint = error.hint.clone().map(|hint| hint + " ").unwrap_or_default();
-            return Err(error.hint(format!("{hint}Run `nuthatch setup` again to continue.")));
-        }
-    };
-    // The token is shown only once, so a failure here must not prevent the report.
-    let alerts = Box::pin(alerts::add(target, &args.home, output)).await;
-    let page = Box::pin(web::configure(page, &home)).await;
-    let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
-    let stays = server.is_child() && !args.no_run && !output.is_json();
-    report(
-        &state,
-        &outcome,
-        &alerts,
-        unshown.as_ref(),
-        page.as_ref().ok().and_then(Option::as_ref),
-        (&home, &server, stays),
-        output,
-    );
-    if !stays {
-        server.stop().await;
-        return Ok(if page.is_ok() { Exit::Success } else { Exit::Failed });
+    let earlier = State::load(&home)?;
+    if rebuild::is_wanted(&args, earlier.as_ref()) {
+        return Box::pin(rebuild::run(&args, &home, None, output)).await;
     }
-    server.run_until_signal(&mut signals).await?;
-    Ok(Exit::Success)
+    let (mut state, mut answers) = match Box::pin(answers::gather(&args, &home, earlier, output)).await? {
+        Gathered::New(gathered) => *gathered,
+        Gathered::Lost(source) => return Box::pin(rebuild::run(&args, &home, Some(*source), output)).await,
+    };
+    let page = web::ask(&args.web, &state, &home, output).await?;
+    let unshown = recovery_key::ask(&args, &mut state, &home, output)?;
+    answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
+
+    let steps = async |state: &mut State| Box::pin(cluster::configure(&args, &home, state, answers, output)).await;
+    let (running, outcome) = Box::pin(start_and(&args, &home, &mut state, steps, output)).await?;
+    let ready = Ready { outcome, page, unshown, is_rebuilt: false };
+    Box::pin(conclude(&args, &home, &mut state, running, ready, output)).await
 }
 
 fn listen_for_signals() -> Result<StopSignals, CliError> {
     StopSignals::listen().map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))
 }
 
-fn report(
-    state: &State,
-    outcome: &Outcome,
-    alerts: &str,
-    unshown: Option<&RecoveryKey>,
-    page: Option<&Prepared>,
-    (home, server, stays): (&Path, &Server, bool),
+/// Starts the server, and takes the steps that need it. If they fail or are interrupted, it stops the server again.
+async fn start_and<T>(
+    args: &Args,
+    home: &Path,
+    state: &mut State,
+    steps: impl AsyncFnOnce(&mut State) -> Result<T, CliError>,
     output: Output,
-) {
-    let Outcome { name, location, copies, is_pruned, token } = outcome;
-    let config = state.config(home);
-    let report = Report {
-        name,
-        address: state.socket(state.port),
-        home,
-        storage: location,
-        pruning: *is_pruned,
-        service: state.is_service,
-        config: &config,
-        token: token.as_ref().map(|token| token.text.as_str()),
-        token_uses: token.as_ref().map(|token| token.uses),
-        token_expires_ms: token.as_ref().map(|token| token.expires_ms),
-        web: page,
-        recovery_key: unshown.map(|key| key.words.words()),
+) -> Result<(Running, T), CliError> {
+    let mut signals = listen_for_signals()?;
+    state.save(home)?;
+    output.status("Starting the server.");
+    let mut server = Server::start(state, home, Lifetime::of(args, output)).await?;
+    let done = signals.guard(Box::pin(steps(state))).await;
+    let error = match done.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
+        Ok(done) => return Ok((Running { server, signals }, done)),
+        Err(error) => error,
     };
-    output.result_with_advice(report, || {
-        let away = tcp::advice(&config);
-        let kinds = if away.is_some() { "UDP and TCP" } else { "UDP" };
-        let ports = match state.directory {
-            Some(_) => format!("{kinds} port {} and TCP port {}", state.port, state.storage_port),
-            None => format!("{kinds} port {}", state.port),
-        };
-        let pruning = if *is_pruned { "weekly" } else { "off" };
-        let mut parts = vec![format!(
-            "The cluster {name:?} is ready.\n\n\
-             Storage    {location}\n\
-             Copies     {copies}\n\
-             Alerts     {alerts}\n\
-             Server     {}, {ports}; open them in the firewall\n\
-             Pruning    {pruning}; `nuthatch policy get cluster` shows the retention",
-            state.address
-        )];
-        parts.extend(away);
-        parts.push(format!(
-            "Keep these safe, away from this machine:\n\
-             \x20 - {} and its passphrase, to rebuild the cluster;\n\
-             \x20 - {}",
-            home.join("root.json").display(),
-            recovery_key::to_keep(state)
-        ));
-        parts.extend(unshown.map(RecoveryKey::text));
-        parts.push(web::text(page, state));
-        parts.push(match token {
-            Some(token) => format!(
-                "On each machine to back up, run `nuthatch enroll` as root, and paste this token.\n\
-                 It admits {} until {}. Treat it like a password.\n\n{}",
-                human::counted(token.uses.into(), "machine"),
-                human::time(UnixMillis(token.expires_ms)),
-                token.text
-            ),
-            None => "To add a machine, run `nuthatch token create` here, and `nuthatch enroll` there.".into(),
-        });
-        parts.push(server.describe(state, &config, stays));
-        parts.join("\n\n")
-    });
+    server.stop().await;
+    if state.stage == Stage::Done {
+        return Err(error);
+    }
+    let hint = error.hint.clone().map(|hint| hint + " ").unwrap_or_default();
+    Err(error.hint(format!("{hint}Run `nuthatch setup` again to continue.")))
+}
+
+/// Adds the fleet page, prints the result, and backs up this machine.
+async fn conclude(
+    args: &Args,
+    home: &Path,
+    state: &mut State,
+    Running { mut server, mut signals }: Running,
+    Ready { outcome, page, unshown, is_rebuilt }: Ready,
+    output: Output,
+) -> Result<Exit, CliError> {
+    // The token is shown only once, so neither a failure here nor a long backup may come before the result.
+    let page = Box::pin(web::configure(page, home)).await;
+    let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
+    let mut exit = if page.is_ok() { Exit::Success } else { Exit::Failed };
+    let page = page.ok().flatten();
+    let summary =
+        Summary { state, home, outcome: &outcome, page: page.as_ref(), unshown: unshown.as_ref(), is_rebuilt };
+
+    if state.own_sources.is_some() && args.is_guided(output) {
+        summary.print(None, output);
+        let backup = Box::pin(protect_this_machine(home, state, &server, output)).await;
+        exit = if exit == Exit::Success { backup } else { exit };
+    } else {
+        summary.print(Some(server.describe(state, home, None)), output);
+    }
+    server.finish(&mut signals).await?;
+    Ok(exit)
+}
+
+/// Makes the first backup and starts the agent. Whatever fails, it says how to stop what is running.
+async fn protect_this_machine(home: &Path, state: &mut State, server: &Server, output: Output) -> Exit {
+    let failed = |error: CliError| {
+        output.error(&error);
+        Exit::Failed
+    };
+    let mut exit = Exit::Success;
+    if !state.is_backed_up {
+        exit = Box::pin(this_machine::back_up(output)).await.unwrap_or_else(failed);
+        state.is_backed_up = exit != Exit::Failed;
+        exit = state.save(home).map_or_else(failed, |()| exit);
+    }
+    let mut agent = None;
+    if server.lifetime == Lifetime::Background {
+        match Box::pin(this_machine::start_agent(state.is_service)).await {
+            Ok(started) => {
+                agent = started;
+                line("Later backups follow by themselves: nuthatch schedule status");
+            }
+            Err(error) => exit = failed(error),
+        }
+    }
+    line(&advice::render(&server.describe(state, home, agent.as_ref())));
+    exit
 }

@@ -16,6 +16,11 @@ impl From<CliError> for Rejected {
     }
 }
 
+/// Whether an answer declines what a question offers.
+pub fn is_refusal(answer: &str) -> bool {
+    ["none", "no", "n"].contains(&answer.to_lowercase().as_str())
+}
+
 /// Runs `attempt` until it succeeds, and prints each wrong answer's error. Without `is_typed` the answer came from
 /// a flag, so it gets only one attempt.
 pub async fn until_valid<T>(

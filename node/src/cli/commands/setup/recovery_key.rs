@@ -3,10 +3,12 @@
 //! Invariant: only the public half is saved, and only after the words were typed back. A run that resumes therefore
 //! sets the key that the user has written down, or else shows a new one.
 
+use std::path::Path;
+
 use node_host::passphrase::Passphrase;
 use node_session::{
     error::CliError,
-    keys::kit::RecoveryKey,
+    keys::kit::{self, RecoveryKey},
     session::OperatorSession,
     terminal::{input, output::Output},
 };
@@ -18,11 +20,12 @@ use super::{
 };
 
 const QUESTION: &str = "Create one recovery key of fifteen words for all machines? Otherwise you must keep a recovery \
-    kit for each. Whoever has the key can read the backups of the machines that accept it.";
+    kit for each. Whoever has the words and a backup disk can read the backups of the machines that accept the key, \
+    and no log records that.";
 const CREATE: &str = "run `nuthatch escrow create --words`, and then the command that it prints";
 
 /// Creates the key if it is wanted. Returns it if no terminal has shown its words, so that the final report must.
-pub fn ask(args: &Args, state: &mut State, output: Output) -> Result<Option<RecoveryKey>, CliError> {
+pub fn ask(args: &Args, state: &mut State, home: &Path, output: Output) -> Result<Option<RecoveryKey>, CliError> {
     if state.stage == Stage::Done {
         if args.recovery_key && !state.choices.recovery_key {
             return Err(CliError::invalid("this server was set up without --recovery-key. Nothing was changed")
@@ -38,13 +41,15 @@ pub fn ask(args: &Args, state: &mut State, output: Output) -> Result<Option<Reco
         return Ok(None);
     }
     let can_ask = input::can_ask(output);
-    let is_offered = can_ask && args.root.passphrase_file.is_none();
+    // Machines accept the key when they enroll, so this question cannot wait. One machine needs only its kit.
+    let is_offered = args.is_guided(output) && !state.is_alone;
     let is_wanted = args.recovery_key || state.choices.recovery_key;
     state.choices.recovery_key = is_wanted || is_offered && input::agrees(QUESTION);
     if !state.choices.recovery_key {
         return Ok(None);
     }
     let key = RecoveryKey::generate();
+    key.prepare(home)?;
     if !can_ask {
         return Ok(Some(key));
     }
@@ -73,16 +78,14 @@ pub async fn set(
         None => args.root.unlock(session)?,
     };
     let domain = session.domain(domain).await?;
-    Ok(session.operator.set_escrow(&domain.id, Some(key), &root).await?)
+    kit::set_escrow_key(session, &domain.id, key, &root).await
 }
 
-/// The item about machines' keys in the list of things to keep.
+/// The machines' keys, as the end of a sentence about the things to keep.
 pub fn to_keep(state: &State) -> &'static str {
     if state.choices.recovery_key {
-        "the recovery key, which recovers each machine that accepts it. A machine that\n    \
-         declines needs its own recovery kit (`nuthatch key export`)."
+        "the recovery key.\nA machine that declines that key needs its own recovery kit (`nuthatch key export`)."
     } else {
-        "each machine's recovery kit (`nuthatch key export`), without which a lost\n    \
-         machine's backups cannot be decrypted."
+        "each machine's recovery kit\n(`nuthatch key export`), without which a lost machine's backups cannot be decrypted."
     }
 }

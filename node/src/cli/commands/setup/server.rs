@@ -7,18 +7,52 @@ use std::{
 
 use env::Disk as _;
 use node_host::{DataDir, text::word};
-use node_session::{child::Process, error::CliError, settings::Settings, terminal::signals::StopSignals};
+use node_session::{
+    child::Process,
+    error::CliError,
+    settings::Settings,
+    terminal::{output::Output, signals::StopSignals},
+};
 
-use super::{state::State, systemd};
+use super::{Args, state::State, systemd};
+
+/// The time for which a server runs that is no systemd service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lifetime {
+    /// Until the setup is done.
+    Setup,
+    /// Until Ctrl-C. The command waits for that.
+    Foreground,
+    /// Beyond this command, so that a person with one terminal can go on.
+    Background,
+}
+
+impl Lifetime {
+    /// That of a server which never outlives the command.
+    pub fn attached(args: &Args, output: Output) -> Self {
+        if args.no_run || output.is_json() { Self::Setup } else { Self::Foreground }
+    }
+
+    /// That of a cluster's first server.
+    pub fn of(args: &Args, output: Output) -> Self {
+        match Self::attached(args, output) {
+            Self::Foreground if args.is_guided(output) => Self::Background,
+            other => other,
+        }
+    }
+}
 
 /// A running server. It has a child process only if this command has started one.
-pub struct Server(Option<Process>);
+pub struct Server {
+    child: Option<Process>,
+    pub lifetime: Lifetime,
+}
 
 impl Server {
     /// Starts whatever is not running yet.
-    pub async fn start(state: &State, home: &Path) -> Result<Self, CliError> {
+    pub async fn start(state: &State, home: &Path, lifetime: Lifetime) -> Result<Self, CliError> {
         if state.is_service {
-            return systemd::start(state).await.map(|()| Self(None));
+            return systemd::start(state).await.map(|()| Self { child: None, lifetime });
         }
         let config = state.config(home);
         let roles = if state.directory.is_some() { r#"["orchestrator", "storage"]"# } else { r#"["orchestrator"]"# };
@@ -32,37 +66,51 @@ impl Server {
         let disk = DataDir::open(&state.data_dir).map_err(|error| CliError::file("create", &state.data_dir, &error))?;
         if disk.lock(actors_client::state::NODE_LOCK.name).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
         {
-            return Ok(Self(None));
+            return Ok(Self { child: None, lifetime });
         }
-        Ok(Self(Some(Process::start("the server", &config, false, ["listening on "]).await?.0)))
-    }
-
-    /// Whether the server ends with this command.
-    pub fn is_child(&self) -> bool {
-        self.0.is_some()
+        let outlives = lifetime == Lifetime::Background;
+        let (child, _) = Process::start("the server", &config, outlives, ["listening on "]).await?;
+        Ok(Self { child: Some(child), lifetime })
     }
 
     /// Stops the child process, if there is one.
     pub async fn stop(&mut self) {
-        if let Some(process) = &mut self.0 {
+        if let Some(process) = &mut self.child {
             process.stop().await;
         }
     }
 
-    /// Says whether the server keeps running, and how to start it. With `stays`, this command waits for it.
-    pub fn describe(&self, state: &State, config: &Path, stays: bool) -> String {
-        let command = format!("nuthatch node run --config {}", word(&config.to_string_lossy()));
-        match (self.is_child(), stays) {
+    /// Says whether the server keeps running, and how to stop and start it. `agent` runs in the background too.
+    pub fn describe(&self, state: &State, home: &Path, agent: Option<&Process>) -> String {
+        let command = format!("nuthatch node run --config {}", word(&state.config(home).to_string_lossy()));
+        let server = self.child.as_ref().filter(|_| self.lifetime == Lifetime::Background);
+        let ids: Vec<String> =
+            server.into_iter().chain(agent).filter_map(Process::id).map(|id| id.to_string()).collect();
+        if !ids.is_empty() {
+            return format!(
+                "Nuthatch runs in the background. To stop it: kill {}\n\
+                 After that, or after a reboot, `nuthatch setup` starts it again.",
+                ids.join(" ")
+            );
+        }
+        match (&self.child, self.lifetime) {
             _ if state.is_service => "The server runs as a systemd service, and starts at boot.".into(),
-            (false, _) => "The server is running already.".into(),
-            (true, true) => format!("The server runs until you press Ctrl-C. To start it again:\n  {command}"),
-            (true, false) => format!("The server is not running. Start it with:\n  {command}"),
+            (None, _) => "The server is running already.".into(),
+            (_, Lifetime::Foreground) => {
+                format!("The server runs until you press Ctrl-C. To start it again:\n  {command}")
+            }
+            _ => format!("The server is not running. Start it with:\n  {command}"),
         }
     }
 
-    /// Stops the child process at the next signal, and fails if it ends before that.
-    pub async fn run_until_signal(&mut self, signals: &mut StopSignals) -> Result<(), CliError> {
-        if let Some(error) = signals.guard(self.failure()).await {
+    /// Ends the command's part in the server's lifetime. In the foreground, it fails if the server ends before a signal.
+    pub async fn finish(&mut self, signals: &mut StopSignals) -> Result<(), CliError> {
+        if self.child.is_none() || self.lifetime == Lifetime::Background {
+            return Ok(());
+        }
+        if self.lifetime == Lifetime::Foreground
+            && let Some(error) = signals.guard(self.failure()).await
+        {
             return Err(error);
         }
         self.stop().await;
@@ -71,7 +119,7 @@ impl Server {
 
     /// Waits until the child process ends by itself.
     async fn failure(&mut self) -> CliError {
-        let Some(process) = &mut self.0 else { return std::future::pending().await };
+        let Some(process) = &mut self.child else { return std::future::pending().await };
         process.ended().await;
         CliError::new("internal", "the server has stopped").hint(format!("{} says why.", process.log().display()))
     }

@@ -18,10 +18,11 @@ pub const SERVER_CONFIG: &str = "server.toml";
 pub const SERVER_DATA: &str = "server";
 
 /// The steps that cannot be read off the cluster itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
     /// The choices are made.
+    #[default]
     Begun,
     /// The cluster has its storage.
     StorageAdded,
@@ -51,8 +52,19 @@ impl Default for Choices {
     }
 }
 
-/// The state of a setup.
+/// The choices of a setup that rebuilds a lost cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Rebuild {
+    /// The directory or URL that it reads.
+    pub source: String,
+    /// Whether that location's objects are copied to a new primary.
+    pub has_new_primary: bool,
+    /// Whether the lost server's fleet page could order backups, if there was one.
+    pub page_may_order: Option<bool>,
+}
+
+/// The state of a setup.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct State {
     /// How far it has come.
     pub stage: Stage,
@@ -77,6 +89,18 @@ pub struct State {
     pub recovery_key: Option<String>,
     /// The remaining choices.
     pub choices: Choices,
+    /// The folders of this machine, if it is backed up too. An empty list follows the cluster's policy.
+    #[serde(default)]
+    pub own_sources: Option<Vec<String>>,
+    /// Whether this machine has its first backup.
+    #[serde(default)]
+    pub is_backed_up: bool,
+    /// Whether no other machine uses this server.
+    #[serde(default)]
+    pub is_alone: bool,
+    /// The rebuild, if this server replaces a lost one.
+    #[serde(default)]
+    pub rebuild: Option<Rebuild>,
 }
 
 impl State {

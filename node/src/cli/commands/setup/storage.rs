@@ -1,9 +1,10 @@
 //! The choice of a setup's storage, a directory or a bucket, from flags or from the terminal.
 
-use std::{os::unix::fs::MetadataExt as _, path::Path};
+use std::path::{Path, PathBuf};
 
-use env::{Storages as _, store::StoreError};
-use node_s3::client::{Address, S3Storages};
+use env::store::StoreError;
+use node_host::os;
+use node_s3::client::Address;
 use node_session::{
     error::CliError,
     session::absolute,
@@ -14,8 +15,9 @@ use protocol::record::{Storage, StorageCredential};
 
 use super::{
     Args,
-    answers::{free_port, not_ours},
+    answers::free_port,
     prompt::{Rejected, until_valid},
+    rebuild::source::{self, Source},
     state::{Stage, State},
     systemd,
 };
@@ -23,23 +25,31 @@ use super::{
 /// The name of the storage.
 pub const STORAGE: &str = "main";
 /// The directory or prefix that setup stores in.
-const SUBDIRECTORY: &str = "nuthatch";
-const STORAGE_PORT: u16 = 9300;
-/// A prefix without objects. Listing it is a cheap test of an address and a credential.
-const EMPTY_PREFIX: &str = "setup-check";
+pub const SUBDIRECTORY: &str = "nuthatch";
+pub const STORAGE_PORT: u16 = 9300;
 
-/// Records the storage in `state`. Returns the bucket to add, or none for a directory or a storage that is added.
-pub async fn choose(args: &Args, state: &mut State, output: Output) -> Result<Option<(Storage, Keys)>, CliError> {
+/// The result of the choice.
+pub enum Chosen {
+    /// A directory, which the state records, or a storage that an earlier run has added.
+    Settled,
+    /// A bucket to add.
+    Bucket(Box<(Storage, Keys)>),
+    /// A location that holds a cluster, which the person wants back.
+    Cluster(Box<Source>),
+}
+
+/// Records the storage in `state`. `is_new` says that this machine has no cluster yet, and so could rebuild one.
+pub async fn choose(args: &Args, state: &mut State, is_new: bool, output: Output) -> Result<Chosen, CliError> {
     let is_typed = args.dir.is_none() && args.storage.is_none();
     if is_typed && is_chosen(state) {
-        return Ok(None);
+        return Ok(Chosen::Settled);
     }
     if is_typed && !input::can_ask(output) {
         return Err(CliError::usage("the storage is missing").hint("Give a directory with --dir, or an S3 address."));
     }
     if let Some(path) = &args.dir {
         let path = location::expand_home(path.clone());
-        return until_valid(false, async || claim(args, state, &path, output).map(|()| None)).await;
+        return until_valid(false, async || claim(args, state, &path, is_new, output).await).await;
     }
     let mut text = args.storage.clone();
     // With the address in a flag, only the credential can be typed. `bucket` marks all other errors as fatal.
@@ -52,11 +62,11 @@ pub async fn choose(args: &Args, state: &mut State, output: Output) -> Result<Op
         let text = text.as_deref().unwrap_or_default();
         let reject = if is_typed { Rejected::Answer } else { Rejected::Fatal };
         match location::parse(text).map_err(reject)? {
-            Address::Directory(path) => match claim(args, state, &path, output) {
+            Address::Directory(path) => match claim(args, state, &path, is_new, output).await {
                 Err(Rejected::Answer(error)) => Err(reject(error)),
-                claimed => claimed.map(|()| None),
+                claimed => claimed,
             },
-            Address::Bucket(_) => bucket(args, state, text, is_typed, output).await,
+            Address::Bucket(_) => Box::pin(bucket(args, state, text, (is_typed, is_new), output)).await,
         }
     })
     .await
@@ -67,46 +77,96 @@ fn is_chosen(state: &State) -> bool {
     state.directory.is_some() || state.stage > Stage::Begun
 }
 
-fn other_storage() -> CliError {
+pub fn other_storage() -> CliError {
     CliError::invalid("this server was set up with another storage")
         .hint("Leave the storage out to continue with that one. `nuthatch storage add` adds a second one.")
 }
 
-/// Chooses the storage's own subdirectory, which must be new.
-fn claim(args: &Args, state: &mut State, path: &Path, output: Output) -> Result<(), Rejected> {
-    let path = absolute(path)?;
-    let own = path.canonicalize().unwrap_or_else(|_| path.clone()).join(SUBDIRECTORY);
+/// Offers to rebuild the cluster in a location. A script asks for that with a flag.
+fn wants_rebuild(location: &str, output: Output) -> bool {
+    input::can_ask(output)
+        && input::agrees(&format!("{location} holds the backups of a cluster. Rebuild its server here?"))
+}
+
+fn holds_cluster(location: &str) -> CliError {
+    CliError::invalid(format!("{location} holds a cluster that this setup did not begin. Nothing was changed"))
+        .hint("To rebuild its lost server, give the recovery sheet with --root-key. For a new cluster, choose another storage.")
+}
+
+/// Chooses and creates the storage's own subdirectory.
+async fn claim(args: &Args, state: &mut State, disk: &Path, is_new: bool, output: Output) -> Result<Chosen, Rejected> {
+    let own = subdirectory(disk)?;
     if is_chosen(state) {
-        return if state.directory.as_ref() == Some(&own) { Ok(()) } else { Err(Rejected::Fatal(other_storage())) };
+        let is_same = state.directory == Some(own);
+        return if is_same { Ok(Chosen::Settled) } else { Err(Rejected::Fatal(other_storage())) };
     }
+    if let Some(found) = source::recognise(&absolute(disk)?).filter(|_| is_new) {
+        let shown = found.display().to_string();
+        if wants_rebuild(&shown, output)
+            && let Some(source) = Source::in_directory(&found).await?
+        {
+            return Ok(Chosen::Cluster(Box::new(source)));
+        }
+        if found.canonicalize().is_ok_and(|found| found == own) {
+            return Err(holds_cluster(&shown).into());
+        }
+    }
+    plan_directory(args, state, &new_directory(disk)?, STORAGE_PORT)?;
+    create_directory(state, output)?;
+    Ok(Chosen::Settled)
+}
+
+/// The storage's own subdirectory on a disk, without symbolic links as far as it exists.
+pub fn subdirectory(disk: &Path) -> Result<PathBuf, CliError> {
+    let disk = absolute(disk)?;
+    Ok(disk.canonicalize().unwrap_or(disk).join(SUBDIRECTORY))
+}
+
+/// The same, which must be absent or empty.
+pub fn new_directory(disk: &Path) -> Result<PathBuf, CliError> {
+    let own = subdirectory(disk)?;
     if own.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(not_ours(format!("{} holds files", own.display())).into());
+        return Err(CliError::invalid(format!(
+            "{} holds files that this setup did not begin. Nothing was changed",
+            own.display()
+        ))
+        .hint("Choose another directory, or move that one aside."));
+    }
+    Ok(own)
+}
+
+/// Records the directory and the port of the built-in storage, if they can be used. It writes nothing.
+pub fn plan_directory(args: &Args, state: &mut State, own: &Path, default_port: u16) -> Result<(), Rejected> {
+    if own.to_str().is_none() {
+        let error = format!("the name of {} is not UTF-8: choose another directory", own.display());
+        return Err(CliError::usage(error).into());
     }
     if state.is_service {
         systemd::check_no_storage().map_err(Rejected::Fatal)?;
-        node_session::systemd::check_mountable(&own)?;
+        node_session::systemd::check_mountable(own)?;
     }
-    state.storage_port = free_port(args.storage_port.unwrap_or(STORAGE_PORT), "--storage-port", |at| {
+    state.storage_port = free_port(args.storage_port.unwrap_or(default_port), "--storage-port", |at| {
         node_host::sockets::tcp_listener(at)?.local_addr()
     })
     .map_err(Rejected::Fatal)?;
-    let made =
-        std::fs::create_dir_all(&path).and_then(|()| node_host::private_dir(&own)).and_then(|()| own.canonicalize());
-    let own = made.map_err(|error| CliError::file("create", &own, &error))?;
-    if own.to_str().is_none() {
-        return Err(
-            CliError::usage(format!("the name of {} is not UTF-8: choose another directory", own.display())).into()
-        );
-    }
-    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
-    if device(&own) == device(Path::new("/")) {
-        output.note(&format!(
-            "Note: {} is on the system disk. If you meant another disk, it is not mounted.",
-            path.display()
-        ));
-    }
-    state.directory = Some(own);
+    state.directory = Some(own.into());
     state.bucket = None;
+    Ok(())
+}
+
+/// Creates the planned directory. If that fails, `state` has none.
+pub fn create_directory(state: &mut State, output: Output) -> Result<(), CliError> {
+    let Some(own) = state.directory.take() else { return Ok(()) };
+    let disk = own.parent().unwrap_or(&own);
+    let made =
+        std::fs::create_dir_all(disk).and_then(|()| node_host::private_dir(&own)).and_then(|()| own.canonicalize());
+    let made = made.map_err(|error| CliError::file("create", &own, &error))?;
+    if os::device(&made).ok() == os::device(Path::new("/")).ok() {
+        let is_mount_point = ["/mnt", "/media", "/run/media"].iter().any(|parent| disk.starts_with(parent));
+        let hint = if is_mount_point { " If you meant another disk, it is not mounted." } else { "" };
+        output.note(&format!("Note: {} is on the system disk.{hint}", disk.display()));
+    }
+    state.directory = Some(made);
     Ok(())
 }
 
@@ -115,14 +175,14 @@ pub fn location(storage: &Storage) -> String {
     format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
 }
 
-/// The bucket to add, or none if an earlier run has added it.
+/// Chooses a bucket.
 async fn bucket(
     args: &Args,
     state: &mut State,
     address: &str,
-    is_address_typed: bool,
+    (is_address_typed, is_new): (bool, bool),
     output: Output,
-) -> Result<Option<(Storage, Keys)>, Rejected> {
+) -> Result<Chosen, Rejected> {
     let reject = if is_address_typed { Rejected::Answer } else { Rejected::Fatal };
     let mut storage = location::read_storage(address, &args.options, STORAGE).map_err(reject)?;
     if storage.prefix.is_empty() {
@@ -130,7 +190,7 @@ async fn bucket(
     }
     if is_chosen(state) {
         let is_same = state.bucket == Some(location(&storage));
-        return if is_same { Ok(None) } else { Err(Rejected::Fatal(other_storage())) };
+        return if is_same { Ok(Chosen::Settled) } else { Err(Rejected::Fatal(other_storage())) };
     }
     state.bucket = Some(location(&storage));
     let (keys, is_key_typed) = match Keys::read(&args.options, &args.provision) {
@@ -141,28 +201,26 @@ async fn bucket(
     };
     // The full test of the storage runs later, when the command no longer asks questions. With an administrator's key,
     // the bucket need not exist yet.
-    if let Keys::Cluster(credential) = &keys
-        && (is_address_typed || is_key_typed)
-    {
-        output.status("Checking access to the bucket.");
-        match Box::pin(try_listing(args, storage.clone(), credential)).await {
-            Ok(()) | Err(StoreError::NotFound { .. }) => {}
+    if let Keys::Cluster(credential) = &keys {
+        let is_typed = is_address_typed || is_key_typed;
+        if is_typed {
+            output.status("Checking access to the bucket.");
+        }
+        match Box::pin(Source::in_bucket(args, storage.clone(), credential.clone())).await {
+            Ok(Some(source)) if is_new && wants_rebuild(&source.address, output) => {
+                return Ok(Chosen::Cluster(Box::new(source)));
+            }
+            Ok(Some(source)) if is_new => return Err(reject(holds_cluster(&source.address))),
+            Ok(_) | Err(StoreError::NotFound { .. }) => {}
+            Err(_) if !is_typed => {}
             Err(error @ StoreError::Refused { .. }) => return Err(Rejected::Answer(error.into())),
             Err(error) => return Err(reject(error.into())),
         }
     }
-    Ok(Some((storage, keys)))
+    Ok(Chosen::Bucket(Box::new((storage, keys))))
 }
 
 pub fn ask_credential() -> Result<StorageCredential, CliError> {
     let access = input::ask("What is the access key id? Use a key that is limited to this bucket.", None)?;
     Ok(StorageCredential::new(access, input::read_stdin("Secret key: ")?.trim()))
-}
-
-async fn try_listing(args: &Args, mut storage: Storage, credential: &StorageCredential) -> Result<(), StoreError> {
-    let storages = S3Storages::standalone()?;
-    if args.options.region.is_none() {
-        storages.discover_region(&mut storage, credential).await;
-    }
-    storages.store(&storage, credential)?.list(EMPTY_PREFIX).await.map(drop)
 }

@@ -17,6 +17,8 @@ pub const ORCHESTRATOR_CONFIG: &str = "/etc/nuthatch/orchestrator.toml";
 const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";
 const ORCHESTRATOR_UNIT: &str = "nuthatch-orchestrator";
 const STORAGE_DATA: &str = "/var/lib/nuthatch-storage";
+/// The data directories of both units, for a message.
+pub const DATA_DIRECTORIES: &str = "/var/lib/nuthatch-orchestrator, /var/lib/nuthatch-storage";
 const STORAGE_DROP_IN: &str = "/etc/systemd/system/nuthatch-storage.service.d/setup.conf";
 
 /// Whether this is root on a machine that runs systemd and has the units.

@@ -9,6 +9,7 @@ use node_session::{
     terminal::{input, output::Output},
 };
 use node_web::service::{DEFAULT_PORT, NewService, Prepared, SYSTEM_DIRECTORY, Settings, new_password};
+use protocol::record::{Person, Role};
 
 use super::{
     prompt::{Rejected, until_valid},
@@ -24,30 +25,49 @@ pub struct WebArgs {
     #[arg(value_parser = keyword(["viewer", "operator", "none"]), ignore_case = true)]
     web: Option<String>,
     /// Read the page's password from the first line of this file, instead of asking for it.
-    #[arg(long, value_name = "FILE", requires = "web", help_heading = "Fleet page")]
+    #[arg(long, value_name = "FILE", help_heading = "Fleet page")]
     web_password_file: Option<PathBuf>,
     /// The TCP port of the page; 0 picks a free one. Default: 8600.
     #[arg(long, value_name = "PORT", help_heading = "Fleet page")]
     web_port: Option<u16>,
 }
 
-/// Returns the service to set up, from the flags or by asking. It changes nothing.
+/// Whether the fleet page among these people could order backups, if there is one.
+pub fn former_role<'a>(people: impl Iterator<Item = &'a Person>) -> Option<bool> {
+    let pages = people.filter(|person| person.name == "web" || person.name.starts_with("web-"));
+    pages.max_by_key(|page| page.expires).map(|page| page.role == Some(Role::Operator))
+}
+
+/// Returns the service to set up: that of the flags, or that which a lost server had. It changes nothing.
 pub async fn ask(args: &WebArgs, state: &State, home: &Path, output: Output) -> Result<Option<NewService>, CliError> {
     let directory = if state.is_service { SYSTEM_DIRECTORY.into() } else { home.join("web") };
     let present = Settings::load(&directory).ok();
     let can_ask = input::can_ask(output);
-    let may_order = match args.web.as_deref() {
-        Some("none") => return Ok(None),
-        Some(role) => role == "operator",
-        None if !can_ask || state.stage == Stage::Done => return Ok(None),
-        None if !input::agrees("Show the state of the backups on a web page, behind a password?") => return Ok(None),
-        None => input::agrees("May that page also start and pause backups?"),
+    let file = args.web_password_file.as_deref();
+    let former = state.rebuild.as_ref().and_then(|rebuild| rebuild.page_may_order);
+    let may_order = match (args.web.as_deref(), former) {
+        (Some("none"), _) => return Ok(None),
+        (Some(role), _) => role == "operator",
+        (None, Some(may_order)) if file.is_some() => may_order,
+        (None, Some(may_order)) if present.is_none() && can_ask && state.stage < Stage::Done => {
+            output.status("The lost server had a fleet page. Its password was lost with it.");
+            may_order
+        }
+        (None, Some(may_order)) if present.is_none() => {
+            let role = if may_order { "operator" } else { "viewer" };
+            output.note(&format!(
+                "Note: The lost server had a fleet page. To bring it back with a new password, run `nuthatch setup \
+                 --web {role}`."
+            ));
+            return Ok(None);
+        }
+        (None, None) if file.is_some() => return Err(CliError::usage("--web-password-file needs --web ROLE")),
+        (None, _) => return Ok(None),
     };
     let settings = match present {
         Some(present) if args.web_port.is_none_or(|port| port == 0 || port == present.socket().port()) => present,
         _ => new_settings(state, args.web_port.unwrap_or(DEFAULT_PORT))?,
     };
-    let file = args.web_password_file.as_deref();
     if file.is_none() && !can_ask {
         return Err(CliError::usage("the fleet page needs a password").hint("Give it with --web-password-file FILE."));
     }

@@ -1,0 +1,281 @@
+//! `setup` on a disk or bucket that holds a cluster: makes this machine that cluster's server again.
+//!
+//! Invariant: nothing is written before the preview is confirmed, and from then on `setup.json` lets any later run
+//! continue. A copy is only read until the new primary has its objects, and is never made the primary.
+
+mod fill;
+mod plan;
+pub mod source;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use actors_operator::Candidate;
+use env::Env;
+use node_admin::{
+    cluster::rebuild,
+    storage::copy::{NewServer, reattach},
+};
+use node_host::{DataDir, host_name, human, os};
+use node_s3::client::Address;
+use node_session::{
+    error::{CliError, Exit},
+    home::Home,
+    lookup::choose,
+    session::{OperatorSession, operator_env},
+    storage::{location, probe},
+    systemd::STORAGE_CONFIG,
+    terminal::output::Output,
+};
+
+use self::{fill::Fill, plan::Plan, source::Source};
+use super::{
+    Args, Ready, answers, cluster, conclude, start_and,
+    state::{Stage, State},
+    storage, web,
+};
+
+/// The options of `setup` for a lost server.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Rebuilding a lost server")]
+pub struct RebuildArgs {
+    /// Rebuild the cluster of this root key: the recovery sheet, a copy of root.json, or - to type it from the sheet.
+    #[arg(long, value_name = "FILE", conflicts_with_all = FOR_FIRST_SERVER)]
+    root_key: Option<PathBuf>,
+    /// The copy to rebuild from: a disk's mount point or an S3 address. Its objects fill the new storage, and it stays
+    /// a copy.
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = FOR_FIRST_SERVER)]
+    from: Option<String>,
+    /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
+    #[arg(long, value_name = "NAME", requires = "root_key")]
+    without: Vec<String>,
+    /// Rebuild without asking. Without it, a script gets only a preview.
+    #[arg(long, requires = "root_key")]
+    yes: bool,
+}
+
+/// The options whose values a rebuild takes from the lost cluster.
+const FOR_FIRST_SERVER: [&str; 5] = ["name", "sources", "machines", "irreversible", "recovery_key"];
+
+/// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
+pub fn is_wanted(args: &Args, earlier: Option<&State>) -> bool {
+    let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < Stage::Done);
+    is_unfinished || args.rebuild.root_key.is_some() || args.rebuild.from.is_some()
+}
+
+/// Rebuilds the cluster. `found` is the location that the questions for a new cluster have come across.
+pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output) -> Result<Exit, CliError> {
+    let (mut state, plan) = match earlier_rebuild(home)? {
+        Some(state) if state.stage > Stage::Begun => {
+            check_same_cluster(args, home, output).await?;
+            if !names_same_locations(args, &state)? {
+                return Err(already_server(home, &state));
+            }
+            (answers::unchanged(args, state)?, None)
+        }
+        earlier => {
+            let confirmed_source = earlier.as_ref().and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
+            let (plan, state) = Box::pin(make_plan(args, home, found, earlier, output)).await?;
+            let is_confirmed = args.rebuild.yes || confirmed_source.as_ref() == Some(&plan.source.address);
+            rebuild::findings(&plan.remains, output);
+            let preview = rebuild::Plan::of(&plan.remains, plan.key.trust.keyset_floor);
+            if !choose::confirmed(output, is_confirmed, &plan.would(&state), preview) {
+                return Ok(Exit::Success);
+            }
+            (state, Some(plan))
+        }
+    };
+    let page = web::ask(&args.web, &state, home, output).await?;
+    if let Some(plan) = &plan {
+        begin(home, &mut state, plan, output)?;
+    }
+
+    let steps = async |state: &mut State| {
+        let mut exit = Exit::Success;
+        if let Some(plan) = plan {
+            let real = operator_env(home).await?;
+            let done = Box::pin(carry_out(args, (real.env(), home), state, plan, output)).await;
+            real.close().await;
+            exit = done?;
+        }
+        OperatorSession::with(&args.home, async |session| {
+            if state.stage < Stage::Done && !Box::pin(serve_disks(session, home, state, output)).await? {
+                exit = Exit::Failed;
+            }
+            state.stage = Stage::Done;
+            state.save(home)?;
+            Ok((cluster::outcome(session, state).await?, exit))
+        })
+        .await
+    };
+    let (running, (outcome, exit)) = Box::pin(start_and(args, home, &mut state, steps, output)).await?;
+    let ready = Ready { outcome, page, unshown: None, is_rebuilt: true };
+    let concluded = Box::pin(conclude(args, home, &mut state, running, ready, output)).await?;
+    Ok(if concluded == Exit::Success { exit } else { concluded })
+}
+
+/// The state of an earlier rebuild. A server that `setup` has made for a new cluster is refused.
+fn earlier_rebuild(home: &Path) -> Result<Option<State>, CliError> {
+    match State::load(home)? {
+        Some(state) if state.rebuild.is_some() => Ok(Some(state)),
+        Some(state) if answers::has_cluster(home)? || answers::is_adopted(&state.data_dir)? => {
+            Err(already_server(home, &state))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn already_server(home: &Path, state: &State) -> CliError {
+    let mut files = home.display().to_string();
+    if state.is_service {
+        files += &format!(", {} and {STORAGE_CONFIG}", super::systemd::DATA_DIRECTORIES);
+    }
+    CliError::invalid("`setup` has made this machine the server of a cluster. Nothing was changed")
+        .hint(format!("To rebuild here all the same, stop that server, and move {files} aside."))
+}
+
+/// Whether the flags only repeat those of the rebuild that has made this server.
+fn names_same_locations(args: &Args, state: &State) -> Result<bool, CliError> {
+    let source = state.rebuild.as_ref().map(|rebuild| rebuild.source.clone()).unwrap_or_default();
+    let primary = state.directory.as_ref().map(|path| path.display().to_string()).or(state.bucket.clone());
+    // A flag may name a disk or a bucket, and leave out the subdirectory or the prefix.
+    let names = |given: &str, recorded: &str| -> Result<bool, CliError> {
+        let given = match location::parse(given)? {
+            Address::Directory(path) => path.canonicalize().unwrap_or(path),
+            Address::Bucket(_) => location::read_storage(given, &args.options, storage::STORAGE)?.url().into(),
+        };
+        Ok(Path::new(recorded).starts_with(given))
+    };
+    let is_primary = |given: &str| names(given, primary.as_deref().unwrap_or_default());
+    Ok(match (&args.rebuild.from, args.storage_address()) {
+        (Some(from), Some(given)) => names(from, &source)? && is_primary(&given)?,
+        (Some(from), None) => names(from, &source)?,
+        (None, Some(given)) => names(&given, &source)? || is_primary(&given)?,
+        (None, None) => true,
+    })
+}
+
+fn open_home(path: &Path) -> Result<Home, CliError> {
+    let disk = DataDir::open(path).map_err(|error| CliError::file("use the directory", path, &error))?;
+    Ok(Home::on(Arc::new(disk)))
+}
+
+/// Refuses the root key of another cluster than the one that has been rebuilt here.
+async fn check_same_cluster(args: &Args, home: &Path, output: Output) -> Result<(), CliError> {
+    let home = open_home(home)?;
+    if args.rebuild.root_key.is_none() {
+        return Ok(());
+    }
+    let given = plan::encrypted_key(args, &home, output).await?.trust(Vec::new())?;
+    if given.root == home.admin()?.1.trust()?.root { Ok(()) } else { Ok(home.check_vacant()?) }
+}
+
+/// Makes the plan without creating the operator's directory, whose mere existence changes what `status` does.
+async fn make_plan(
+    args: &Args,
+    home: &Path,
+    found: Option<Source>,
+    earlier: Option<State>,
+    output: Output,
+) -> Result<(Plan, State), CliError> {
+    let scratch = tempfile::tempdir().map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error))?;
+    let real = operator_env(if home.is_dir() { home } else { scratch.path() }).await?;
+    let planned = Box::pin(Plan::make(args, (real.env(), home), found, earlier, output)).await;
+    real.close().await;
+    planned
+}
+
+/// Saves what a later run needs to continue, so that nobody types the root key twice.
+fn begin(home: &Path, state: &mut State, plan: &Plan, output: Output) -> Result<(), CliError> {
+    if plan.objects.is_some() && state.directory.is_some() {
+        storage::create_directory(state, output)?;
+        let devices = [&state.directory, &plan.source.directory].map(|path| os::device(path.as_ref()?).ok());
+        if devices[0].is_some() && devices[0] == devices[1] {
+            output.note("Note: The new storage is on the copy's disk, so one failure can take both.");
+        }
+    }
+    let operator = open_home(home)?;
+    operator.protect(home)?;
+    let is_from_elsewhere = !operator.has_root_key();
+    state.save(home)?;
+    operator.put_root_key(&plan.key.encrypted)?;
+    if is_from_elsewhere {
+        operator.record_copy_of_root_key()?;
+    }
+    Ok(())
+}
+
+/// Fills the primary if it is new, and rebuilds the cluster on this server's orchestrator.
+async fn carry_out(
+    args: &Args,
+    (env, home): (&Env, &Path),
+    state: &mut State,
+    mut plan: Plan,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let _guard = Home::of(env).lock()?;
+    let mut exit = if plan.remains.damaged.is_empty() { Exit::Success } else { Exit::FileErrors };
+    let primary = match (plan.bucket.take(), &state.directory) {
+        (Some((mut bucket, keys)), _) => {
+            let credential = keys.prepare(&mut bucket, &args.options, output).await?;
+            Some((bucket, credential))
+        }
+        (None, Some(directory)) => Some(cluster::built_in(state, directory).await?),
+        (None, None) => None,
+    };
+    if let Some((mut primary, credential)) = primary {
+        let findings = probe::adapt(env, &mut primary, &credential).await?;
+        probe::dangers(&findings).for_each(|danger| output.note(&format!("Note: {danger}")));
+        plan.remains.relocate(env, &primary, &credential)?;
+        if let Some(objects) = &plan.objects
+            && !answers::is_adopted(&state.data_dir)?
+        {
+            output.status("Filling the new storage. If you interrupt this, `nuthatch setup` continues it.");
+            let to = env.storages.store(&primary, &credential)?;
+            let fill = Fill { from: &*plan.source.store, to: &*to, clock: &*env.clock };
+            let unreadable = fill.run(objects, output).await?;
+            if let Some(first) = unreadable.first() {
+                output.note(&format!(
+                    "Warning: {} of the copy turned out to be damaged or unreadable; for example, {first}. `nuthatch verify` on each \
+                     machine lists the affected files.",
+                    human::counted(unreadable.len() as u64, "object")
+                ));
+                exit = Exit::FileErrors;
+            }
+            // Filling may take a day.
+            plan.check_lost(env).await?;
+        }
+    }
+
+    output.status("Rebuilding the cluster.");
+    let address = state.socket(state.port);
+    let is_moved = !plan.old_addresses().contains(&address);
+    let Plan { key, mut remains, .. } = plan;
+    if let [only] = &remains.keyset.1.orchestrators[..] {
+        remains.public_address = only.public_address();
+    }
+    let candidates =
+        [Candidate { name: host_name(), address: address.clone(), code: cluster::adoption_code(state).await? }];
+    Box::pin(rebuild::carry_out(env, home, &remains, &candidates, (&key.root, Some(&key)), &key.trust)).await?;
+    state.stage = Stage::StorageAdded;
+    state.save(home)?;
+
+    rebuild::next_steps(&remains, key.trust.keyset_floor, output);
+    output.note(
+        "Note: The keys that were on the lost server are still valid. If it may be in other hands, remove them: \
+         `nuthatch admin list` and `nuthatch person list` show them.",
+    );
+    if is_moved {
+        output.note(&format!("Note: On each remaining machine, run `nuthatch reconnect {address}`."));
+    }
+    Ok(exit)
+}
+
+/// Returns whether every mounted disk works.
+async fn serve_disks(session: &OperatorSession, home: &Path, state: &State, output: Output) -> Result<bool, CliError> {
+    let server = NewServer { home, address: &state.address, is_service: state.is_service };
+    let given = state.rebuild.as_ref().and_then(|rebuild| Path::new(&rebuild.source).parent());
+    reattach(session, &server, given, output).await
+}

@@ -1,0 +1,345 @@
+//! Reads a lost cluster with its root key, and decides the address and the primary of the new server.
+//!
+//! Invariant: nothing is written, so a wrong sheet, passphrase or disk changes nothing.
+
+use std::{
+    net::{ToSocketAddrs as _, UdpSocket},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use actors_net::Trust;
+use actors_operator::{Remains, Without};
+use control::network::addresses;
+use env::Env;
+use node_admin::cluster::rebuild;
+use node_host::{host_name, human, os};
+use node_s3::client::{Address, S3Storages};
+use node_session::{
+    error::CliError,
+    home::{EncryptedKeyFile, Home, key_text},
+    keys::root::RootCopy,
+    storage::{
+        location::{self, Keys},
+        recovery::is_built_in,
+    },
+    terminal::{input, output::Output},
+};
+use protocol::{failure::Code, record::Storage};
+
+use super::source::{Source, recognise};
+use crate::cli::commands::setup::{
+    Args, answers,
+    prompt::{Rejected, until_valid},
+    state::{Rebuild, State},
+    storage::{self, STORAGE_PORT, SUBDIRECTORY},
+    web,
+};
+
+const TYPED: &str = "type it";
+
+/// A rebuild that is ready to be confirmed.
+pub struct Plan {
+    pub source: Source,
+    pub key: RootCopy,
+    pub remains: Remains,
+    /// The source's objects with their lengths, if they go to a new primary.
+    pub objects: Option<Vec<(String, u64)>>,
+    /// The new primary, if that is a bucket.
+    pub bucket: Option<(Storage, Keys)>,
+}
+
+impl Plan {
+    /// Returns the plan and the server's state. `earlier` is that of an interrupted rebuild.
+    pub async fn make(
+        args: &Args,
+        (env, home): (&Env, &Path),
+        found: Option<Source>,
+        earlier: Option<State>,
+        output: Output,
+    ) -> Result<(Self, State), CliError> {
+        let source = match found {
+            Some(source) => source,
+            None => Box::pin(Source::open(args, &source_address(args, earlier.as_ref(), output)?, output)).await?,
+        };
+        let key = unlock(args, &Home::of(env), output).await?;
+        output.status(&format!("Reading the cluster in {}.", source.address));
+        let remains = Box::pin(read(args, env, &source, &key)).await?;
+        let mut plan = Self { source, key, remains, objects: None, bucket: None };
+
+        let repository = plan.remains.lost_storage()?.repository.to_string();
+        if earlier.as_ref().is_some_and(|earlier| earlier.repository != repository) {
+            return Err(CliError::invalid(format!(
+                "{} holds another storage than the one that this machine is rebuilding",
+                plan.source.address
+            )));
+        }
+        // Once the orchestrator is adopted, the cluster that answers, and the newer primary, are the new ones.
+        if !earlier.as_ref().map_or(Ok(false), |earlier| answers::is_adopted(&earlier.data_dir))? {
+            plan.check_lost(env).await?;
+            rebuild::refuse_stale(&plan.remains, "--from")?;
+        }
+        let state = match earlier {
+            Some(earlier) => plan.resume(args, answers::unchanged(args, earlier)?)?,
+            None => Box::pin(plan.begin(args, home, repository, output)).await?,
+        };
+        if state.rebuild.as_ref().is_some_and(|rebuild| rebuild.has_new_primary) {
+            plan.objects = Some(plan.source.store.list("").await?);
+        }
+        Ok((plan, state))
+    }
+
+    /// Fails while an orchestrator of the old cluster answers.
+    pub async fn check_lost(&self, env: &Env) -> Result<(), CliError> {
+        let trust = Trust { addresses: self.remains.addresses(), ..self.key.trust.clone() };
+        rebuild::check_lost(env, env.rng.array(), &trust).await.map_err(|error| {
+            error.hint(
+                "Two servers would split the backups between them. If this one is to replace it, stop it for good, and \
+                 run this command again.",
+            )
+        })
+    }
+
+    /// The `HOST:PORT` at which machines look for the lost orchestrators.
+    pub fn old_addresses(&self) -> Vec<String> {
+        let lists = self.remains.addresses();
+        let all = lists.iter().flat_map(|list| addresses::each(list));
+        all.filter(|address| !addresses::is_public(address)).map(str::to_owned).collect()
+    }
+
+    /// The state of a server that takes the old address and ports, if it can.
+    async fn begin(&mut self, args: &Args, home: &Path, repository: String, output: Output) -> Result<State, CliError> {
+        let old = self.old_addresses();
+        let own = old.iter().find(|address| is_this_machine(address));
+        let address = match own.and_then(|address| split(address)) {
+            Some((host, _)) if args.address.is_none() => host.to_owned(),
+            _ => answers::address(args, answers::local_address(), output).await?,
+        };
+        let port = own.or(old.first()).and_then(|address| split(address)).map(|(_, port)| port);
+        let mut state = answers::new_state(args, home, address, port).await?;
+        state.repository = repository;
+        state.choices.name.clone_from(&self.remains.keyset.1.name);
+
+        let has_new_primary = Box::pin(self.choose_primary(args, &mut state, output)).await?;
+        let page_may_order = web::former_role(self.remains.people());
+        state.rebuild = Some(Rebuild { source: self.source.address.clone(), has_new_primary, page_may_order });
+        Ok(state)
+    }
+
+    /// Records the primary in `state`, and returns whether it is a new one.
+    async fn choose_primary(&mut self, args: &Args, state: &mut State, output: Output) -> Result<bool, CliError> {
+        let old = self.remains.lost_storage()?.primary();
+        let old_port = split(&old.storage.endpoint).filter(|_| is_built_in(&old.storage)).map(|(_, port)| port);
+        let port = old_port.unwrap_or(STORAGE_PORT);
+        // A disk that the cluster no longer lists is still a copy.
+        let is_former_copy = self.source.copy_mount_point().is_some() && !old.settings.is_removable;
+        let is_primary = self.remains.promoted.is_none() && !is_former_copy;
+
+        let mut given = args.rebuild.from.as_ref().and(args.storage_address());
+        if given.is_none() && is_primary && self.source.is_bucket {
+            state.bucket = Some(storage::location(&self.source.storage));
+            return Ok(false);
+        }
+        if let Some(directory) = self.source.directory.as_ref().filter(|_| given.is_none() && is_primary) {
+            until_valid(false, async || storage::plan_directory(args, state, directory, port)).await?;
+            return Ok(false);
+        }
+        if given.as_deref().is_some_and(|given| matches!(location::parse(given), Ok(Address::Bucket(_)))) {
+            Box::pin(self.plan_bucket(args, state)).await?;
+            return Ok(true);
+        }
+
+        let source = &self.source.address;
+        let is_typed = given.is_none();
+        if is_typed && !input::can_ask(output) {
+            return Err(CliError::usage(format!("{source} is a copy, so the server needs a new storage"))
+                .hint("Give the copy with --from, and the mount point of an empty disk with --dir."));
+        }
+        let bytes = self.source.store.list("").await?.iter().map(|(_, len)| len).sum();
+        until_valid(is_typed, async || {
+            if is_typed {
+                let question = "That is a copy, and stays one. In which directory should the new server store backups?";
+                given = Some(input::ask(question, None).map_err(Rejected::Fatal)?);
+            }
+            let disk = location::expand_home(given.clone().unwrap_or_default().into());
+            if let Some(found) = recognise(&disk).filter(|found| found.ends_with(SUBDIRECTORY)) {
+                let error = format!("{} holds a cluster already. Nothing was changed", found.display());
+                let hint = "If that is the old storage, it is newer than any copy: give it with --dir, and leave --from \
+                    out. Otherwise choose an empty disk.";
+                return Err(CliError::invalid(error).hint(hint).into());
+            }
+            let directory = storage::new_directory(&disk)?;
+            check_space(&directory, bytes)?;
+            storage::plan_directory(args, state, &directory, port)
+        })
+        .await?;
+        Ok(true)
+    }
+
+    async fn plan_bucket(&mut self, args: &Args, state: &mut State) -> Result<(), CliError> {
+        if self.source.is_bucket {
+            return Err(CliError::usage("the S3 options cannot describe both the copy and a new bucket")
+                .hint("Give a directory with --dir, or make the copy the primary with `nuthatch cluster rebuild`."));
+        }
+        let (bucket, keys) = new_bucket(args, args.storage.as_deref().unwrap_or_default())?;
+        if let Keys::Cluster(credential) = &keys
+            && Source::in_bucket(args, bucket.clone(), credential.clone()).await?.is_some()
+        {
+            return Err(CliError::invalid(format!("{} holds a cluster already. Nothing was changed", bucket.url()))
+                .hint("Choose an empty bucket or prefix. To rebuild from that bucket, leave --from out."));
+        }
+        state.bucket = Some(storage::location(&bucket));
+        self.bucket = Some((bucket, keys));
+        Ok(())
+    }
+
+    /// Continues with the primary of an interrupted run.
+    fn resume(&mut self, args: &Args, mut state: State) -> Result<State, CliError> {
+        if let Some(directory) = state.directory.as_ref().filter(|directory| !directory.is_dir()) {
+            return Err(CliError::not_found(format!("this rebuild stores in {}, which is gone", directory.display()))
+                .hint("Mount that disk, and run this command again."));
+        }
+        if let Some(rebuild) = state.rebuild.as_mut().filter(|rebuild| rebuild.source != self.source.address) {
+            // The primary is not filled again once the cluster has begun to use it.
+            if answers::is_adopted(&state.data_dir)? {
+                return Err(CliError::invalid(format!("this rebuild has begun from {}", rebuild.source))
+                    .hint("Connect that location, and continue with `nuthatch setup`."));
+            }
+            rebuild.source.clone_from(&self.source.address);
+        }
+        let has_new_primary = state.rebuild.as_ref().is_some_and(|rebuild| rebuild.has_new_primary);
+        let is_same = match (&state.directory, &state.bucket) {
+            (_, Some(bucket)) if has_new_primary => {
+                let (storage, keys) = new_bucket(args, args.storage.as_deref().unwrap_or(bucket))?;
+                let is_same = storage::location(&storage) == *bucket && args.dir.is_none();
+                self.bucket = Some((storage, keys));
+                is_same
+            }
+            (_, Some(bucket)) => storage::location(&self.source.storage) == *bucket,
+            (Some(directory), _) if has_new_primary => match args.rebuild.from.as_ref().and(args.storage_address()) {
+                Some(given) => storage::subdirectory(&location::expand_home(given.into()))? == *directory,
+                None => true,
+            },
+            (directory, _) => *directory == self.source.directory,
+        };
+        if is_same { Ok(state) } else { Err(storage::other_storage()) }
+    }
+
+    /// The lines of the preview.
+    pub fn would(&self, state: &State) -> Vec<String> {
+        let mut would = rebuild::would(&self.remains, &[&host_name()]);
+        let source = &self.source.address;
+        let primary = state.directory.as_ref().map(|path| path.display().to_string()).or(state.bucket.clone());
+        let primary = primary.unwrap_or_default();
+        match &self.objects {
+            Some(objects) => {
+                let bytes = human::bytes(objects.iter().map(|(_, len)| len).sum());
+                would.push(format!("copy {bytes} from {source} to {primary}, and store new backups there"));
+            }
+            None => would.push(format!("store new backups in {primary} again")),
+        }
+        if self.objects.is_none() && self.source.is_bucket {
+            would.extend(rebuild::would_move(&self.remains));
+        }
+        let address = state.socket(state.port);
+        would.push(if self.old_addresses().contains(&address) {
+            format!("serve at the old address {address}, where the remaining machines continue by themselves")
+        } else {
+            format!("serve at the new address {address}, which each remaining machine must be told")
+        });
+        would
+    }
+}
+
+/// The location to read: that of the flags, of an interrupted run, or of an answer.
+fn source_address(args: &Args, earlier: Option<&State>, output: Output) -> Result<String, CliError> {
+    let remembered = earlier.and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
+    match args.rebuild.from.clone().or(remembered).or_else(|| args.storage_address()) {
+        Some(address) => Ok(address),
+        None if input::can_ask(output) => {
+            input::ask("Where are the backups? Give the disk's mount point or an S3 address.", None)
+        }
+        None => Err(CliError::usage("the location to rebuild from is missing")
+            .hint("Give the old storage with --dir or as an S3 address, or a copy with --from.")),
+    }
+}
+
+/// The root key: that of the flag, of the operator's directory, or of an answer.
+pub async fn encrypted_key(args: &Args, home: &Home, output: Output) -> Result<EncryptedKeyFile, CliError> {
+    if let Some(file) = &args.rebuild.root_key {
+        return key_text::read(file);
+    }
+    if let Some(key) = home.encrypted_root_key()? {
+        return Ok(key);
+    }
+    if !input::can_ask(output) {
+        return Err(CliError::usage("a rebuild needs the root key")
+            .hint("Give the recovery sheet or a copy of root.json with --root-key FILE."));
+    }
+    until_valid(true, async || {
+        let question = "Which file has the recovery sheet or root.json? Press Enter to type the key from paper.";
+        let answer = input::ask(question, Some(TYPED)).map_err(Rejected::Fatal)?;
+        let file = if answer == TYPED { PathBuf::from("-") } else { location::expand_home(answer.into()) };
+        Ok(key_text::read(&file)?)
+    })
+    .await
+}
+
+/// Decrypts the root key. A mistyped passphrase is asked again, because the key may have been typed too.
+async fn unlock(args: &Args, home: &Home, output: Output) -> Result<RootCopy, CliError> {
+    let encrypted = encrypted_key(args, home, output).await?;
+    until_valid(args.is_guided(output), async || {
+        let passphrase = args.root.passphrase().map_err(Rejected::Fatal)?;
+        let opened = RootCopy::of(home, encrypted.clone(), &passphrase, &[]);
+        opened.map_err(|error| if error.code == "denied" { Rejected::Answer(error) } else { Rejected::Fatal(error) })
+    })
+    .await
+}
+
+async fn read(args: &Args, env: &Env, source: &Source, key: &RootCopy) -> Result<Remains, CliError> {
+    let storages = S3Storages::new(env.clock.clone(), env.blocking.clone()).with_directories();
+    let env = Env { storages: Arc::new(storages), ..env.clone() };
+    let without = Without { storages: args.rebuild.without.clone(), backups: Vec::new() };
+    let read = Remains::read(&env, &source.storage, &source.credential, &key.root, &without, &key.trust).await;
+    read.map_err(|failure| match failure.code {
+        Code::NotFound => CliError::from(failure).hint(format!(
+            "Nothing was changed. Check that this sheet belongs to {}. If the root key was rotated after the last \
+             update of that location, use the previous sheet.",
+            source.address
+        )),
+        _ => failure.into(),
+    })
+}
+
+fn new_bucket(args: &Args, address: &str) -> Result<(Storage, Keys), CliError> {
+    let mut bucket = location::read_storage(address, &args.options, storage::STORAGE)?;
+    if bucket.prefix.is_empty() {
+        bucket.prefix = SUBDIRECTORY.into();
+    }
+    Ok((bucket, Keys::read(&args.options, &args.provision)?))
+}
+
+fn check_space(directory: &Path, bytes: u64) -> Result<(), CliError> {
+    let Some(space) = directory.ancestors().find_map(|path| os::space(path).ok()) else { return Ok(()) };
+    if space.free >= bytes {
+        return Ok(());
+    }
+    Err(CliError::invalid(format!(
+        "the copy holds {}, but only {} are free for {}. Nothing was changed",
+        human::bytes(bytes),
+        human::bytes(space.free),
+        directory.display()
+    ))
+    .hint("Mount a larger disk."))
+}
+
+/// The host and the port of an address or an endpoint.
+fn split(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+}
+
+/// Whether `HOST:PORT` leads to an interface of this machine. Binding sends nothing.
+fn is_this_machine(address: &str) -> bool {
+    address.to_socket_addrs().is_ok_and(|mut found| found.any(|socket| UdpSocket::bind((socket.ip(), 0)).is_ok()))
+}

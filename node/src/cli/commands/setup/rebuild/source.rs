@@ -1,0 +1,130 @@
+//! The disk or bucket from which a cluster is rebuilt. It is only read, and a disk needs no server for that.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use env::{ObjectStore, Storages as _, store::StoreError};
+use node_admin::storage::copy::SUBDIRECTORY as COPY_SUBDIRECTORY;
+use node_s3::{
+    client::{Address, S3Storages, directory_storage},
+    server::Access,
+};
+use node_session::{
+    error::CliError,
+    storage::{
+        args::CredentialArgs,
+        location, read_credential,
+        recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
+    },
+    terminal::{input, output::Output},
+};
+use protocol::{
+    format::ledger::HEADS,
+    record::{Storage, StorageCredential},
+};
+
+use crate::cli::commands::setup::{
+    Args,
+    storage::{self, STORAGE, SUBDIRECTORY},
+};
+
+/// A location that holds a cluster.
+pub struct Source {
+    /// Its directory or URL, for messages and for a later run.
+    pub address: String,
+    pub storage: Storage,
+    pub credential: StorageCredential,
+    pub store: Arc<dyn ObjectStore>,
+    /// The directory of a built-in storage, which can be served again as it is.
+    pub directory: Option<PathBuf>,
+    pub is_bucket: bool,
+}
+
+/// The repository's path in the directory of a built-in storage.
+fn repository_path() -> PathBuf {
+    ["buckets", BUILT_IN_BUCKET, BUILT_IN_PREFIX].iter().collect()
+}
+
+/// The directory on this disk in which `setup` or `storage copy add` has left a cluster.
+pub fn recognise(disk: &Path) -> Option<PathBuf> {
+    let candidates = [disk.join(SUBDIRECTORY), disk.join(COPY_SUBDIRECTORY), disk.into()];
+    candidates.into_iter().find(|directory| directory.join(repository_path()).join(HEADS).is_dir())
+}
+
+impl Source {
+    /// Opens a directory or an S3 address, and fails unless it holds a cluster.
+    pub async fn open(args: &Args, address: &str, output: Output) -> Result<Self, CliError> {
+        let found = match location::parse(address)? {
+            Address::Directory(path) => Self::in_directory(&path).await?,
+            Address::Bucket(_) => Box::pin(Self::find_in_bucket(args, address, output)).await?,
+        };
+        found.ok_or_else(|| {
+            CliError::not_found(format!("{address} holds no backup of a cluster. Nothing was changed"))
+                .hint("Give a location from the recovery sheet.")
+        })
+    }
+
+    /// The cluster in or below a directory.
+    pub async fn in_directory(path: &Path) -> Result<Option<Self>, CliError> {
+        let path = recognise(path).unwrap_or_else(|| path.into());
+        let mut storage = directory_storage(&path, STORAGE).map_err(CliError::not_found)?;
+        let repository = PathBuf::from(&storage.bucket);
+        let directory = repository.ancestors().nth(repository_path().components().count());
+        let directory = directory.filter(|directory| {
+            repository.ends_with(repository_path()) && Access::of(directory).credentials_file().exists()
+        });
+        // The ledger backup recognises a disk by its bucket, its prefix and its credential.
+        let mut credential = StorageCredential::new("", "");
+        if let Some(directory) = directory {
+            let credentials_file = Some(Access::of(directory).credentials_file());
+            credential = read_credential(&CredentialArgs { credentials_file, ..Default::default() })?;
+            storage.bucket = BUILT_IN_BUCKET.into();
+            storage.prefix = BUILT_IN_PREFIX.into();
+        }
+        let store = S3Storages::standalone()?.with_directories().store(&storage, &credential)?;
+        let address = directory.unwrap_or(&repository).display().to_string();
+        let directory = directory.map(Path::to_path_buf);
+        Ok(Self { address, storage, credential, store, directory, is_bucket: false }.if_it_holds_a_cluster().await?)
+    }
+
+    /// The cluster at exactly this bucket and prefix.
+    pub async fn in_bucket(
+        args: &Args,
+        mut storage: Storage,
+        credential: StorageCredential,
+    ) -> Result<Option<Self>, StoreError> {
+        let storages = S3Storages::standalone()?;
+        if args.options.region.is_none() {
+            storages.discover_region(&mut storage, &credential).await;
+        }
+        let store = storages.store(&storage, &credential)?;
+        let address = storage.url();
+        Self { address, storage, credential, store, directory: None, is_bucket: true }.if_it_holds_a_cluster().await
+    }
+
+    /// An address without a prefix may also mean the prefix that `setup` adds.
+    async fn find_in_bucket(args: &Args, address: &str, output: Output) -> Result<Option<Self>, CliError> {
+        let storage = location::read_storage(address, &args.options, STORAGE)?;
+        let credential = match read_credential(&args.options.credential) {
+            Err(missing) if missing.code == "usage" && input::can_ask(output) => storage::ask_credential()?,
+            credential => credential?,
+        };
+        let as_given = Self::in_bucket(args, storage.clone(), credential.clone()).await;
+        if !storage.prefix.is_empty() || matches!(as_given, Ok(Some(_))) {
+            return Ok(as_given?);
+        }
+        Ok(Self::in_bucket(args, Storage { prefix: SUBDIRECTORY.into(), ..storage }, credential).await?)
+    }
+
+    async fn if_it_holds_a_cluster(self) -> Result<Option<Self>, StoreError> {
+        let has_ledger_backup = !self.store.list(HEADS).await?.is_empty();
+        Ok(has_ledger_backup.then_some(self))
+    }
+
+    /// The mount point of the disk, if this is the directory that `storage copy add` makes.
+    pub fn copy_mount_point(&self) -> Option<&Path> {
+        self.directory.as_deref().filter(|directory| directory.ends_with(COPY_SUBDIRECTORY))?.parent()
+    }
+}

@@ -1,0 +1,154 @@
+//! The result of a setup. Its text has only the parts that apply to this server.
+
+use std::path::Path;
+
+use node_admin::missing::Missing;
+use node_host::human;
+use node_session::{keys::kit::RecoveryKey, terminal::output::Output};
+use node_web::service::Prepared;
+use protocol::time::UnixMillis;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{cluster::Outcome, recovery_key, state::State, tcp, this_machine, web};
+
+#[derive(Serialize, JsonSchema)]
+pub struct Report<'a> {
+    name: &'a str,
+    address: String,
+    home: &'a Path,
+    storage: &'a str,
+    pruning: bool,
+    service: bool,
+    config: &'a Path,
+    token: Option<&'a str>,
+    token_uses: Option<u32>,
+    token_expires_ms: Option<u64>,
+    web: Option<&'a Prepared>,
+    recovery_key: Option<Vec<&'static str>>,
+    rebuilt: bool,
+    /// The names of the safeguards that the cluster still lacks.
+    missing: Vec<&'static str>,
+}
+
+/// Everything that the result mentions.
+pub struct Summary<'a> {
+    pub state: &'a State,
+    pub home: &'a Path,
+    pub outcome: &'a Outcome,
+    pub page: Option<&'a Prepared>,
+    /// The recovery key, if no terminal has shown its words.
+    pub unshown: Option<&'a RecoveryKey>,
+    pub is_rebuilt: bool,
+}
+
+impl Summary<'_> {
+    /// Prints it. `ending` says whether the server keeps running.
+    pub fn print(&self, ending: Option<String>, output: Output) {
+        let Self { state, home, outcome, .. } = self;
+        let token = outcome.token.as_ref();
+        let report = Report {
+            name: &outcome.name,
+            address: state.socket(state.port),
+            home,
+            storage: &outcome.location,
+            pruning: outcome.is_pruned,
+            service: state.is_service,
+            config: &state.config(home),
+            token: token.map(|token| token.text.as_str()),
+            token_uses: token.map(|token| token.uses),
+            token_expires_ms: token.map(|token| token.expires_ms),
+            web: self.page,
+            recovery_key: self.unshown.map(|key| key.words.words()),
+            rebuilt: self.is_rebuilt,
+            missing: outcome.missing.iter().map(|missing| missing.safeguard.name()).collect(),
+        };
+        output.result_with_advice(report, || {
+            let mut parts = if state.is_alone { self.for_one_machine() } else { self.for_several_machines() };
+            parts.extend(ending);
+            parts.join("\n\n")
+        });
+    }
+
+    fn for_one_machine(&self) -> Vec<String> {
+        let mut parts = vec![format!("Backups are stored in {}.", self.outcome.location)];
+        parts.extend(missing(&self.outcome.missing));
+        parts.extend(self.unshown.map(RecoveryKey::text));
+        parts.extend(self.page.map(Prepared::text));
+        parts
+    }
+
+    fn for_several_machines(&self) -> Vec<String> {
+        let Self { state, outcome, .. } = self;
+        let away = tcp::advice(&state.config(self.home));
+        let verb = if self.is_rebuilt { "is rebuilt" } else { "is ready" };
+        let mut parts = vec![format!("The cluster {:?} {verb}.", outcome.name), self.facts(away.is_some())];
+        parts.extend(missing(&outcome.missing));
+        if self.is_rebuilt {
+            parts.extend(self.page.map(Prepared::text));
+            parts.push(
+                "To bring a lost machine back, run `nuthatch recover` on its replacement. With the recovery key \
+                 instead of its kit,\nfirst run `nuthatch token create --recover NAME` here."
+                    .into(),
+            );
+            return parts;
+        }
+        parts.extend(away);
+        parts.push(format!(
+            "Away from this machine, keep the recovery sheet, its passphrase, and {}",
+            recovery_key::to_keep(state)
+        ));
+        parts.extend(self.unshown.map(RecoveryKey::text));
+        parts.push(web::text(self.page, state));
+        parts.push(match &outcome.token {
+            Some(token) => format!(
+                "On each machine to back up, run `nuthatch enroll` as root, and paste this token.\n\
+                 It admits {} until {}. Treat it like a password.\n\n{}",
+                human::counted(token.uses.into(), "machine"),
+                human::time(UnixMillis(token.expires_ms)),
+                token.text
+            ),
+            None => "To add a machine, run `nuthatch token create` here, and `nuthatch enroll` there.".into(),
+        });
+        parts
+    }
+
+    fn facts(&self, has_tcp: bool) -> String {
+        let Self { state, outcome, .. } = self;
+        let mut lines = vec![format!("Storage    {}", outcome.location)];
+        // Only the first run knows that nobody has changed the policy.
+        if outcome.token.is_some() {
+            let chosen = &state.choices.sources;
+            let sources = if chosen.is_empty() { this_machine::default_sources() } else { chosen.clone() }.join(", ");
+            lines.push(match state.own_sources.as_ref().filter(|own| !own.is_empty()) {
+                Some(own) => format!("Folders    {} here; {sources} on other Linux machines", own.join(", ")),
+                None if chosen.is_empty() => format!("Folders    {sources} on each Linux machine"),
+                None => format!("Folders    {sources}"),
+            });
+        }
+        if !outcome.copies.is_empty() {
+            lines.push(format!("Copies     {}", outcome.copies.join(", ")));
+        }
+        let kinds = if has_tcp { "UDP and TCP" } else { "UDP" };
+        let storage = state.directory.as_ref().map(|_| format!(" and TCP port {}", state.storage_port));
+        let ports = format!("{kinds} port {}{}", state.port, storage.unwrap_or_default());
+        lines.push(format!("Server     {}, {ports}; open them in the firewall", state.address));
+        lines.push(match (outcome.is_pruned, state.rebuild.is_some()) {
+            (true, _) => "Pruning    weekly; `nuthatch policy get cluster` shows the retention".into(),
+            (false, true) => {
+                "Pruning    off; once the lost machines have their files, run `nuthatch storage prune --enable`".into()
+            }
+            (false, false) => "Pruning    off; `nuthatch policy get cluster` shows the retention".into(),
+        });
+        lines.join("\n")
+    }
+}
+
+/// The missing safeguards for which a person must act, each with its command.
+fn missing(all: &[Missing]) -> Option<String> {
+    let line = |missing: &Missing| {
+        Some(format!("\n  {:<26}nuthatch {}", missing.safeguard.name(), missing.safeguard.command()?))
+    };
+    let lines: String = all.iter().filter_map(line).collect();
+    (!lines.is_empty()).then(|| format!("Still missing:{lines}"))
+}

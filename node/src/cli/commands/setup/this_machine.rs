@@ -1,0 +1,191 @@
+//! The offer to back up the server's own machine: its folders, its enrollment, its first backup and its agent.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use actors_client::{BackupRequest, Profile, identity::enroll::join_cluster, is_scheduled};
+use control::{escrow::Consent, policy, run_outcome::RunOutcome};
+use node_host::{host_name, human, os, text};
+use node_session::{
+    child::Process,
+    create::tokens::NewToken,
+    error::{CliError, Exit},
+    keys::custody,
+    options::args::DataArgs,
+    render::job_result,
+    session::{ClientSession, OperatorSession, absolute, client_env},
+    storage::location::expand_home,
+    terminal::{
+        input,
+        output::Output,
+        progress::{Shown, follow},
+    },
+};
+use protocol::{ids::ClientId, record::Selector, replicated::Ownership, system::System};
+use repo::{CancellationToken, Progress};
+
+use super::{
+    answers, cluster,
+    prompt::{Rejected, is_refusal, until_valid},
+    state::State,
+};
+use crate::service::manager;
+
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// The folders that a machine backs up unless a policy names others.
+pub fn default_sources() -> Vec<String> {
+    let defaults = policy::field("sources").map(|field| field.default_on(System::Linux));
+    defaults.unwrap_or_default().iter().map(|path| (*path).to_owned()).collect()
+}
+
+fn data_dir() -> Result<PathBuf, CliError> {
+    DataArgs { data_dir: std::env::var_os("NUTHATCH_DATA_DIR").map(Into::into) }.path()
+}
+
+/// Asks for this machine's folders. `None` leaves the machine out, and an empty list follows the cluster's policy.
+pub async fn ask(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliError> {
+    if data_dir()?.join(env::client_files::KEYS).exists() {
+        return Ok(None);
+    }
+    let inherited = if cluster_sources.is_empty() { default_sources() } else { cluster_sources.to_vec() }.join(", ");
+    // Only root can read the default sources.
+    let home = os::home_dir().filter(|_| cluster_sources.is_empty() && !os::is_elevated());
+    let proposed = home.map_or_else(|| inherited.clone(), |home| home.display().to_string());
+    until_valid(true, async || {
+        let question =
+            "Which folders of this machine should be backed up now? Separate them with commas, or type none.";
+        let answer = input::ask(question, Some(&proposed)).map_err(Rejected::Fatal)?;
+        let answer = if ["y", "yes"].contains(&answer.to_lowercase().as_str()) { &proposed } else { &answer };
+        if is_refusal(answer) {
+            Ok(None)
+        } else if *answer == inherited {
+            Ok(Some(Vec::new()))
+        } else {
+            Ok(Some(folders(answer)?))
+        }
+    })
+    .await
+}
+
+/// The absolute paths in an answer. A comma may also be part of a folder's name.
+fn folders(answer: &str) -> Result<Vec<String>, CliError> {
+    let is_one = expand_home(answer.into()).exists();
+    let typed: Vec<&str> = if is_one { vec![answer] } else { answer.split(',').map(str::trim).collect() };
+    let folder = |typed: &str| {
+        let path: PathBuf = absolute(&expand_home(typed.into()))?.components().collect();
+        path.read_dir().map_err(|error| CliError::file("read the folder", &path, &error))?;
+        path.into_os_string().into_string().map_err(|_| CliError::usage(format!("the path of {typed} is not UTF-8")))
+    };
+    let folders = typed.into_iter().filter(|typed| !typed.is_empty()).map(folder).collect::<Result<Vec<_>, _>>()?;
+    if folders.is_empty() {
+        return Err(CliError::usage("that names no folder"));
+    }
+    answers::sources_policy(&folders)?;
+    Ok(folders)
+}
+
+/// Enrolls the machine, and gives it its own folders. They are not the cluster's, because other machines lack them.
+pub async fn enroll(session: &OperatorSession, state: &State, output: Output) -> Result<(), CliError> {
+    let Some(sources) = &state.own_sources else { return Ok(()) };
+    let data = data_dir()?;
+    let real = client_env(&data).await?;
+    if let Err(error) = Box::pin(join(session, real.env(), &state.choices.name)).await {
+        real.close().await;
+        return Err(error);
+    }
+    let mut machine = ClientSession::of(real)?;
+    let client = Box::pin(finish_enrollment(&mut machine, &data, output)).await;
+    let client = machine.close(client).await?;
+    if sources.is_empty() {
+        return Ok(());
+    }
+    // The preview would report the loss of the default sources, which this machine has never backed up.
+    let policy = answers::sources_policy(sources)?;
+    Box::pin(cluster::set_policy(session, Selector::Client(client), &policy)).await.map(drop)
+}
+
+/// Redeems a token of its own, unless an interrupted run has done that.
+async fn join(session: &OperatorSession, env: &env::Env, domain: &str) -> Result<(), CliError> {
+    let root = session.operator.trust().root;
+    if Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.trust().root == root) {
+        return Ok(());
+    }
+    let new = NewToken { domain, uses: 1, lasts: TOKEN_LIFETIME, tags: &[], name: "server" };
+    let (token, _) = new.make(session).await?;
+    join_cluster(env, &token, &host_name(), Ownership::Personal).await?;
+    Ok(())
+}
+
+/// Accepts the domain's recovery key without a question, because the same person has just created it.
+async fn finish_enrollment(machine: &mut ClientSession, data: &Path, output: Output) -> Result<ClientId, CliError> {
+    let escrow = machine.client.escrow_asked().await?;
+    let consent = Consent { escrow, ..machine.client.profile().consent };
+    machine.client.consent(consent).await?;
+    custody::deposit(&mut machine.client, output).await;
+    manager::write_config(machine.env(), data)?;
+    Ok(machine.client.enrollment().client)
+}
+
+/// Makes the first backup, as the agent would.
+pub async fn back_up(output: Output) -> Result<Exit, CliError> {
+    let mut session = ClientSession::open(&data_dir()?).await?;
+    let clock = session.env().clock.clone();
+    let progress = Arc::new(Progress::new(true));
+    let cancel = CancellationToken::new();
+    let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
+    let backup = Box::pin(async {
+        let request = BackupRequest::by_policy(host_name());
+        let ran = Box::pin(session.client.run(request, progress.clone(), cancel.clone())).await?;
+        // If this fails, the agent reports the run later.
+        let _ = session.client.record_runs().await;
+        ran.made.map(|stored| (stored, RunOutcome::of(&ran.finished.run)))
+    });
+    let done = follow(output, clock, shown, &progress, &cancel, backup).await;
+    let done = done.and_then(|done| done.map_err(job_result::stopped("first backup", "`nuthatch backup` resumes it.")));
+    let (stored, outcome) = session.close(done).await?;
+
+    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
+    let files = human::counted(stored.stats.files, "file");
+    output.status(&format!("\nBacked up {files} ({}).", human::bytes(stored.stats.bytes_source)));
+    job_result::finish(&stored.problems, "could not be backed up", output);
+    Ok(outcome.into())
+}
+
+/// Starts the agent unless it runs: as a service, or else as a process that outlives this command.
+pub async fn start_agent(may_use_service: bool) -> Result<Option<Process>, CliError> {
+    let data = data_dir()?;
+    let real = client_env(&data).await?;
+    let is_running = is_scheduled(real.env()) || may_use_service && is_started_as_service(real.env(), &data).await;
+    real.close().await;
+    if is_running {
+        return Ok(None);
+    }
+    Ok(Some(Process::start("the agent", &data.join(manager::CONFIG), true, ["client "]).await?.0))
+}
+
+async fn is_started_as_service(env: &env::Env, data: &Path) -> bool {
+    data == os::system_data_dir()
+        && node_session::systemd::has_units(&[manager::NAME]).await
+        && manager::start(env, data).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_names_existing_folders() {
+        let directory = tempfile::tempdir().unwrap();
+        let [plain, odd] = ["Documents", "Taxes, 2025"].map(|name| directory.path().join(name).display().to_string());
+        [&plain, &odd].iter().for_each(|path| std::fs::create_dir(path).unwrap());
+
+        assert_eq!(folders(&odd).unwrap(), [odd.as_str()]);
+        assert_eq!(folders(&format!("{plain}/ , /,")).unwrap(), [plain.as_str(), "/"]);
+        assert!(folders(&format!("{plain}, {plain}s")).unwrap_err().message.contains("Documentss"));
+        folders(",").unwrap_err();
+    }
+}
