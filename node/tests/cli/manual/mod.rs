@@ -1,9 +1,11 @@
 //! Tests of the manual: its commands parse, its transcripts run, its links resolve, and its reference is current.
 
 pub mod advice;
+mod at_a_terminal;
 mod links;
 mod recipes;
 mod reference;
+mod terminal;
 mod transcripts;
 
 use std::path::{Path, PathBuf};

@@ -14,7 +14,10 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{markdown_files, read, root};
+use super::{
+    at_a_terminal::{DRILL, QUICK_START},
+    markdown_files, read, root,
+};
 use crate::{
     fleet::{Node, put},
     host::isolated,
@@ -219,10 +222,10 @@ impl Walk {
 
 /// A line without what is different each time: addresses, ids, times, counts, paths,
 /// and how wide the columns are.
-fn form(line: &str) -> String {
+pub(super) fn form(line: &str) -> String {
     let word = |word: &str| {
         let end = word.trim_end_matches(['.', ',', ':']);
-        let bare = end.trim_matches(['"', '(', ')']);
+        let bare = end.trim_matches(['"', '(', ')', '[', ']']);
         let is_id = bare.len() >= 8 && bare.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_code = bare.len() == 19 && bare.split('-').all(|group| group.len() == 4);
         let differs = is_id || is_code || bare.starts_with('/') || bare.bytes().any(|byte| byte.is_ascii_digit());
@@ -240,7 +243,8 @@ fn every_page_with_a_transcript_is_run() {
         !machine.is_empty() && machine.bytes().all(|byte| byte.is_ascii_lowercase())
     };
     for file in markdown_files() {
-        let is_listed = PAGES.iter().chain([&super::recipes::PAGE]).any(|page| root().join(page) == file);
+        let is_listed =
+            PAGES.iter().chain(&[super::recipes::PAGE, QUICK_START, DRILL]).any(|page| root().join(page) == file);
         let has_transcript = read(&file).lines().any(is_prompt);
         assert_eq!(is_listed, has_transcript, "PAGES must list {} exactly if it has a transcript", file.display());
     }

@@ -1,0 +1,107 @@
+//! The two pages whose commands ask questions: the quick start, and the drill after a fire.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::{
+    read, root,
+    terminal::Terminals,
+    transcripts::{Step, steps},
+};
+use crate::{
+    host::{reserve_port, setup_ports},
+    recovery_tokens::joined,
+    trees::{assert_same_content, restored_path},
+};
+
+pub const QUICK_START: &str = "docs/quick-start.md";
+pub const DRILL: &str = "docs/after-a-fire.md";
+
+const DOCUMENTS: &str = "mkdir -p /home/ada/Documents && cd /home/ada/Documents && echo 'Dear Bob' >letter.txt && \
+    echo 'Buy a second USB disk' >list.txt";
+
+/// Starts the server that an earlier `setup` has made.
+fn start_again(machine: &str) -> Step {
+    Step::Type { machine: machine.into(), command: "nuthatch setup".into(), shown: Vec::new() }
+}
+
+#[test]
+#[ignore = "needs script"]
+fn the_quick_start_takes_three_commands_four_questions_and_two_hundred_words() {
+    let mut terminals = Terminals::new();
+    terminals.prepare("ada", DOCUMENTS);
+    let mut steps = steps(&read(&root().join(QUICK_START)));
+    let mut questions = 0;
+    for step in &mut steps {
+        let Step::Type { command, shown, .. } = step else { panic!("{step:?}") };
+        // A question that the page does not answer would keep its command from ending.
+        questions += shown.iter().filter(|line| line.starts_with('>')).count();
+        if command.starts_with("nuthatch setup") {
+            *command += &format!(" {}", setup_ports());
+        }
+    }
+    let said: String = steps.iter().map(|step| terminals.take(step)).collect();
+
+    let words = said.split_whitespace().count();
+    assert!(steps.len() <= 3 && questions <= 4 && words <= 200, "{questions} questions and {words} words:\n{said}");
+    for term in ["systemctl", "domain", "ledger", "keyset", "token", "firewall"] {
+        assert!(!said.contains(term), "{term} does not apply here:\n{said}");
+    }
+    assert_eq!(read(&terminals.path("home/ada/Restored/letter.txt")), "Dear Bob\n");
+    let policy = terminals.prepare("ada", "nuthatch policy get cluster");
+    assert!(!policy.contains("Documents"), "other machines lack that folder: {policy}");
+
+    assert_eq!(terminals.stop("ada"), 2, "the server and the agent");
+    terminals.take(&start_again("ada"));
+    terminals.prepare("ada", "nuthatch restore latest:Documents/list.txt again");
+    assert_eq!(terminals.stop("ada"), 2);
+}
+
+/// Makes the household that the drill assumes, and takes the words and the sheet's lines from it.
+fn before_the_fire(terminals: &mut Terminals) {
+    terminals.prepare("server", DOCUMENTS);
+    terminals.prepare("server", "mkdir -p /mnt/usb && umask 077 && echo 'correct horse battery staple' >passphrase");
+    let options = format!("--address 127.0.0.1 {} --passphrase-file passphrase --recovery-key --json", setup_ports());
+    let made = terminals.prepare("server", &format!("nuthatch setup --dir /mnt/old --source /home/ada {options}"));
+    let made: Value = serde_json::from_str(&made).unwrap();
+    terminals.answers.insert("(the fifteen words)", joined(&made["recovery_key"]));
+    terminals.take(&start_again("server"));
+
+    for machine in ["desk", "attic", "laptop"] {
+        let token = made["token"].as_str().unwrap();
+        terminals.prepare(machine, &format!("echo {token} | nuthatch enroll --name {machine} && nuthatch backup"));
+    }
+    let add = format!("nuthatch storage copy add usb --dir /mnt/usb --any-dir --port {}", reserve_port());
+    terminals.prepare("server", &add);
+    terminals.prepare("laptop", "nuthatch backup --description 'not on the disk'");
+
+    let sheet = terminals.prepare("server", "nuthatch storage copy list --sheet");
+    assert!(sheet.contains("nuthatch setup --root-key - --from MOUNT_POINT --dir NEW_DISK"), "{sheet}");
+    let lines = sheet.lines().skip_while(|line| !line.starts_with("1: ")).take_while(|line| !line.is_empty());
+    terminals.answers.insert("(the numbered lines of the sheet)", lines.collect::<Vec<_>>().join("\n"));
+}
+
+#[test]
+#[ignore = "needs script"]
+fn the_drill_after_a_fire_works_as_printed() {
+    let mut terminals = Terminals::new();
+    before_the_fire(&mut terminals);
+    for step in steps(&read(&root().join(DRILL))) {
+        terminals.take(&step);
+        if matches!(&step, Step::Lose(machine) if machine == "server") {
+            fs::remove_dir_all(terminals.path("mnt/old")).unwrap();
+        }
+    }
+
+    assert_eq!(read(&terminals.path("home/friend/urgent/letter.txt")), "Dear Bob\n");
+    let files = terminals.path("home/ada");
+    for machine in ["desk", "attic"] {
+        assert_same_content(&files, &restored_path(&files, &terminals.path(&format!("home/{machine}/back"))));
+    }
+    let newest = |options: &str| {
+        let listed = terminals.prepare("laptop", &format!("nuthatch snapshot show latest --json {options}"));
+        serde_json::from_str::<Value>(&listed).unwrap()["id"].as_str().unwrap().to_owned()
+    };
+    assert_eq!(newest("--from-storage /mnt/usb"), newest(""), "the round has reached the disk");
+}
