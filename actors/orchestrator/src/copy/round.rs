@@ -30,7 +30,7 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 /// and copying the results may each take one.
 const REPAIR_PASSES_MAX: u32 = 5;
 /// The time for which one round waits for attestation in all. It covers the pause after a failed attestation.
-const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(90);
 const ATTESTATION_POLL: Duration = Duration::from_millis(500);
 
 /// The facts about a complete round that decide when the next one is due.
@@ -218,7 +218,7 @@ impl Task {
     }
 
     /// Waits until attestation has checked the effect of losses and repairs, and takes the time from `budget`.
-    async fn await_attestation(&self, budget: &mut Duration) -> KnownDamage {
+    pub(super) async fn await_attestation(&self, budget: &mut Duration) -> KnownDamage {
         loop {
             let damage = self.known_damage();
             if !damage.is_unchecked || budget.is_zero() {

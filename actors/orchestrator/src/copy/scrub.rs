@@ -9,7 +9,7 @@ use protocol::{
     replicated::{CopyPhase, CopyScrub, CopyStep},
 };
 
-use super::{Task, concurrent, store::COMMITS};
+use super::{Task, concurrent, round::ATTESTATION_TIMEOUT, store::COMMITS};
 
 /// The number of prefixes that are read between two updates of the position in the ledger.
 const PREFIXES_PER_STEP: u16 = 16;
@@ -43,6 +43,11 @@ impl Task {
             }
             position.next = (next % PREFIXES) as u8;
             self.step(CopyStep::Scrub(position)).await?;
+        }
+        if self.own.is_primary {
+            // The command that has asked for the scrub reports whether snapshots are affected.
+            let mut budget = ATTESTATION_TIMEOUT;
+            self.await_attestation(&mut budget).await;
         }
         Ok(())
     }
