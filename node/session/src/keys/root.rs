@@ -4,12 +4,12 @@ use std::path::Path;
 
 use actors_net::Trust;
 use env::Env;
-use node_host::{passphrase::Passphrase, text};
+use node_host::passphrase::Passphrase;
 use protocol::crypto::sign::Signer;
 
 use crate::{
     error::CliError,
-    home::{EncryptedKeyFile, Home, KeyKind},
+    home::{EncryptedKeyFile, Home, KeyKind, key_text},
     options::args::RootKeyArgs,
     session::OperatorSession,
     terminal::input,
@@ -46,10 +46,16 @@ pub struct RootCopy {
 impl RootCopy {
     /// Decrypts the copy, and refuses a directory that belongs to another cluster. It writes nothing.
     pub fn open(home: &Home, file: &Path, passphrase: &Passphrase, addresses: &[String]) -> Result<Self, CliError> {
-        let encrypted: EncryptedKeyFile = serde_json::from_str(&input::read_file(file)?).map_err(|_| {
-            CliError::invalid(format!("{} is not a root key file", text::safe_path(file)))
-                .hint("Give a copy of the file root.json from the operator's directory.")
-        })?;
+        Self::of(home, key_text::read(file)?, passphrase, addresses)
+    }
+
+    /// The same for a key that has been read already.
+    pub fn of(
+        home: &Home,
+        encrypted: EncryptedKeyFile,
+        passphrase: &Passphrase,
+        addresses: &[String],
+    ) -> Result<Self, CliError> {
         let root = encrypted.open(KeyKind::Root, passphrase)?;
 
         let mut trust = encrypted.trust(addresses.to_vec())?;
