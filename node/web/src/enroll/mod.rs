@@ -3,7 +3,7 @@
 //! The process has the rights to enroll, so it serves nothing else and ends with the last page. The machine's state
 //! selects the page, so a reload or a second visit never enrolls twice.
 
-mod steps;
+pub(crate) mod steps;
 
 use std::{
     path::PathBuf,

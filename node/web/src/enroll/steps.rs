@@ -15,15 +15,15 @@ use serde::Deserialize;
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
 /// The state of an enrolled machine.
-pub(super) struct Enrolled {
+pub(crate) struct Enrolled {
     pub(super) name: String,
     pub(super) is_agent_running: bool,
     /// The recovery kit as HTML, until a copy of it has been checked.
-    pub(super) kit: Option<String>,
+    pub(crate) kit: Option<String>,
 }
 
 /// Returns `None` if the machine has not completed an enrollment.
-pub(super) async fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, CliError> {
+pub(crate) async fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, CliError> {
     if !data_dir.join(::env::client_files::KEYS).exists() {
         return Ok(None);
     }
@@ -58,7 +58,7 @@ pub(super) async fn enroll(data_dir: &Path, token: &str, name: &str, custody: &s
 }
 
 /// Checks a copy of the recovery kit, which removes the kit from the machine.
-pub(super) async fn check_kit(data_dir: &Path, words: &str) -> Result<(), CliError> {
+pub(crate) async fn check_kit(data_dir: &Path, words: &str) -> Result<(), CliError> {
     run(program()?.args(["key", "check", "--data-dir"]).arg(data_dir), words).await
 }
 
