@@ -12,6 +12,7 @@ mod local_link;
 mod metered_upload;
 pub mod policy;
 pub(crate) mod read;
+mod recovery_job;
 pub mod self_test;
 pub mod snapshots;
 pub mod state;
@@ -51,12 +52,13 @@ pub use self::{
     local_link::LocalLink,
     read::{
         Reader, RestoreRequest,
-        from_storage::{RingOpener, StorageReader},
+        from_storage::{RingOpener, StorageReader, StoredMachine, StoredMachines},
         guest::Guest,
         kit_reader::KitReader,
         local::LocalReader,
         shares::{NewShare, OwnShare},
     },
+    recovery_job::RecoveryJob,
 };
 use self::{
     configuration::Verified,
@@ -74,6 +76,8 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(50);
 const REMEDY: Remedy = Remedy {
     text: "run `nuthatch reconnect HOST:PORT` with the new address of any one. If they are lost, use `nuthatch restore \
            --from-storage` to read backups without them",
+    rebuilt: "run `nuthatch reconnect HOST:PORT --accept-rebuild` with the address of its orchestrator. If the root \
+              key had been rotated, the admin must then repeat `nuthatch cluster rotate-root`",
     read_saved: |disk| Profile::load(disk).ok()?.map(|profile| profile.trust()),
 };
 
@@ -225,7 +229,9 @@ impl Client {
         let domain = Domain { repository: *repository, ..configuration.domain.clone() };
         let former = self.profile.former_identities();
         if let Some(author) = self.profile.author(whose) {
-            return Keys::with_former(domain, author, &self.welcome.generations, index, former);
+            let stored_key = self.stored_key(configuration, &author)?;
+            let keys = Keys::with_former(domain, author, &self.welcome.generations, index, former)?;
+            return Ok(keys.with_stored_key(stored_key));
         }
         let inherited = former.iter().find(|former| former.client == *whose).ok_or_else(unknown)?;
         let mut welcome = self.welcome.clone();

@@ -3,7 +3,7 @@
 //! Invariant: a machine wraps its ring key only for the escrow key that its domain names, and a personal machine only
 //! if its user has agreed to that key.
 
-use protocol::{format::escrow::EscrowKey, replicated::Ownership};
+use protocol::{format::escrow::EscrowKey, record::Domain, replicated::Ownership, wire::Health};
 use serde::{Deserialize, Serialize};
 
 /// The choices made on a machine, at enrollment or later.
@@ -23,11 +23,40 @@ impl Consent {
     }
 }
 
+/// The empty extension of a `Health` whose client can use its domain's recovery key.
+const HAS_RECOVERY_KEY: u32 = 40;
+/// The first release that stores keys in its commits.
+const STORES_KEYS: semver::Version = semver::Version::new(0, 5, 0);
+
+/// Marks a client's health if its domain has a recovery key, so that lists can give the key that name. For a client
+/// that has reported an older release, it is only an escrow key.
+pub fn mark_recovery_key(health: &mut Health, domain: Option<&Domain>) {
+    let is_bound = domain.and_then(Domain::unverified_escrow).is_some_and(|escrow| escrow.binding().is_some());
+    if is_bound && !health.report.as_ref().is_some_and(|(_, report)| is_too_old(&report.agent)) {
+        health.more.set(HAS_RECOVERY_KEY, &());
+    }
+}
+
+fn is_too_old(agent: &str) -> bool {
+    let version = agent.strip_prefix("nuthatch/").and_then(|version| semver::Version::parse(version).ok());
+    version.is_some_and(|version| version < STORES_KEYS)
+}
+
+/// Whether the key of a client's domain is a recovery key for that client, and not only an escrow key.
+pub fn has_recovery_key(health: &Health) -> bool {
+    health.more.get(HAS_RECOVERY_KEY).is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use protocol::ids::EncryptionKey;
 
     use super::*;
+
+    #[test]
+    fn only_released_programs_that_store_no_keys_are_too_old() {
+        assert_eq!(["nuthatch/0.4.0", "nuthatch/0.5.0", "other"].map(is_too_old), [true, false, false]);
+    }
 
     #[test]
     fn only_personal_machines_need_consent_to_escrow() {

@@ -15,6 +15,7 @@ use protocol::{
     format::{
         escrow::{Escrow, EscrowKey},
         keys::{self, Generation, IndexKey, IndexKeys},
+        recovery_key::BindingKey,
     },
     ids::{DomainId, EncryptionKey, PublicKey},
     limits,
@@ -64,6 +65,13 @@ impl Known {
         let present = self.records.winner(&subject).map(Record::version).unwrap_or_default();
         next_version(present, self.roster.record.version().keyset)
     }
+}
+
+/// A copy of the domain with this escrow, signed by the root.
+pub(super) fn with_escrow(domain: &Domain, escrow: Option<Escrow>, root: &Signer) -> Domain {
+    let mut domain = domain.clone();
+    domain.set_escrow(escrow.map(|escrow| escrow.sign(root)));
+    domain
 }
 
 impl Operator {
@@ -189,21 +197,38 @@ impl Operator {
         self.publish(id, &secrets).await
     }
 
-    /// Sets or clears the escrow key to which a domain's members encrypt their keys.
+    /// Sets or clears the escrow key to which a domain's members encrypt their keys. If it is the domain's recovery key
+    /// already, it stays one.
     pub async fn set_escrow(&self, id: &DomainId, key: Option<EscrowKey>, root: &Signer) -> Result<(), Failure> {
         let known = self.known(id).await?;
-        self.check_root(root)?;
-        let domain = self.with_escrow(&known.domain, key, root);
-        self.submit_to_most(&known.roster, vec![self.sign(known.next(Subject::Domain(*id))?, Payload::Domain(domain))])
-            .await
+        let present = known.domain.verified_escrow(&root.public()).filter(|present| Some(present.key) == key);
+        let escrow = present.or_else(|| key.map(|key| self.escrow(id, key)));
+        self.submit_escrow(&known, escrow, root).await
     }
 
-    /// A copy of the domain with this escrow key, signed by the root.
-    pub(super) fn with_escrow(&self, domain: &Domain, key: Option<EscrowKey>, root: &Signer) -> Domain {
-        let escrow = key.map(|key| Escrow { cluster: self.cluster, domain: domain.id, key, more: Default::default() });
-        let mut domain = domain.clone();
-        domain.set_escrow(escrow.map(|escrow| escrow.sign(root)));
-        domain
+    /// Sets an escrow key as the domain's recovery key, for which members also store their keys in their commits.
+    pub async fn set_recovery_key(
+        &self,
+        id: &DomainId,
+        key: EscrowKey,
+        binding_key: &BindingKey,
+        root: &Signer,
+    ) -> Result<(), Failure> {
+        let known = self.known(id).await?;
+        let binding = binding_key.bind(id, &self.own_copy(&known)?.generations);
+        let binding = binding.ok_or_else(|| Failure::corrupt("the domain's secrets have no generation"))?;
+        self.submit_escrow(&known, Some(self.escrow(id, key).with_binding(binding)), root).await
+    }
+
+    fn escrow(&self, domain: &DomainId, key: EscrowKey) -> Escrow {
+        Escrow { cluster: self.cluster, domain: *domain, key, more: Default::default() }
+    }
+
+    async fn submit_escrow(&self, known: &Known, escrow: Option<Escrow>, root: &Signer) -> Result<(), Failure> {
+        self.check_root(root)?;
+        let domain = with_escrow(&known.domain, escrow, root);
+        let version = known.next(Subject::Domain(domain.id))?;
+        self.submit_to_most(&known.roster, vec![self.sign(version, Payload::Domain(domain))]).await
     }
 
     /// Encrypts these secrets to the admins, and submits them to a majority.

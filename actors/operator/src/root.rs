@@ -15,7 +15,7 @@ use protocol::{
     wire,
 };
 
-use super::{ChangedAdmins, Operator, TIMEOUT, roster::keyset_of};
+use super::{ChangedAdmins, Operator, TIMEOUT, domains::with_escrow, roster::keyset_of};
 
 impl Operator {
     /// Fails unless this is the root key of the newest keyset that was seen.
@@ -50,8 +50,9 @@ impl Operator {
                 .insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
             number += 1;
             // Clients accept only an escrow key that the newest root has signed.
-            let escrowed = records.domains().filter_map(|domain| Some((domain, domain.escrow(&root.public())?)));
-            let renewed = escrowed.map(|(domain, key)| Payload::Domain(self.with_escrow(domain, Some(key), next)));
+            let escrowed =
+                records.domains().filter_map(|domain| Some((domain, domain.verified_escrow(&root.public())?)));
+            let renewed = escrowed.map(|(domain, escrow)| Payload::Domain(with_escrow(domain, Some(escrow), next)));
             let renewed = renewed.map(|domain| self.sign(Version::first(number), domain)).collect();
             let mut keyset = roster.keyset.clone();
             // The thief of the old key may have named it.

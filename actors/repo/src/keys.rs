@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use protocol::{
     crypto::{
         aead::Cipher,
+        encryption::EncryptedBox,
         sign::{Signed, Signer},
     },
     format::{
@@ -46,6 +47,8 @@ pub struct Keys {
     commit_keys: Vec<PublicKey>,
     /// The signing key, and the wrapped key ring that each commit carries. `None` for read-only keys.
     writing: Option<(Signer, WrappedRing)>,
+    /// The ring key that each commit carries for the domain's recovery key, if the client uses one.
+    pub(crate) stored_key: Option<EncryptedBox>,
     /// The shared excerpt, if these are a guest's keys. They then contain none of the client's secrets.
     pub(crate) excerpt: Option<Excerpt>,
     pub(crate) secrets: Secrets,
@@ -144,7 +147,13 @@ impl Keys {
         let Ring { domain, generations, index, own, .. } = ring;
         let repository = domain.repository;
         let secrets = Secrets::new(own, generations, index.clone().sealing_for(domain.generation))?;
-        Ok(Self { repository, domain: domain.clone(), client, commit_keys, writing: None, excerpt: None, secrets })
+        let domain = domain.clone();
+        Ok(Self { repository, domain, client, commit_keys, writing: None, stored_key: None, excerpt: None, secrets })
+    }
+
+    /// The same keys, whose commits carry this stored key.
+    pub fn with_stored_key(self, stored_key: Option<EncryptedBox>) -> Self {
+        Self { stored_key, ..self }
     }
 
     /// Derives read-only keys for a former identity, from the secrets of its domain.
@@ -163,6 +172,7 @@ impl Keys {
             client: excerpt.commit.client,
             commit_keys: excerpt.commit_keys.clone(),
             writing: None,
+            stored_key: None,
             excerpt: Some(excerpt),
             secrets: Secrets::new(&[OwnSecret { number: 0, secret }], &[], index)?,
         })

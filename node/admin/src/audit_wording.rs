@@ -149,7 +149,13 @@ fn escrow_change(before: &Domain, domain: &Domain) -> Option<Wording> {
     if before.signed_escrow() == domain.signed_escrow() {
         return None;
     }
-    let action = if domain.signed_escrow().is_some() { "escrow key set" } else { "escrow key removed" };
+    let is_recovery_key = |domain: &Domain| domain.unverified_escrow().is_some_and(|terms| terms.binding().is_some());
+    let action = match domain.signed_escrow() {
+        Some(_) if is_recovery_key(domain) => "recovery key set",
+        Some(_) => "escrow key set",
+        None if is_recovery_key(before) => "recovery key removed",
+        None => "escrow key removed",
+    };
     Some(Wording::new(action, format!("for the domain {}", domain.name)))
 }
 

@@ -226,7 +226,7 @@ fn a_recovery_key_replaces_only_the_machines_that_have_consented() {
     let key = joined(&created["words"]);
     let other = escrow(&fleet, &["create", "--words", "--page", "other.html"]);
     let other_page = fs::read_to_string(fleet.path("other.html")).unwrap();
-    assert!(other["words"].is_null() && other_page.contains("root.json"), "{other}");
+    assert!(other["words"].is_null() && other_page.contains("--from-storage"), "{other}");
     fleet.rooted(&["escrow", "set", "laptops", created["key"].as_str().unwrap(), "--yes"]).well();
     put(&fleet.path("source/letter"), "dear\n");
     fleet.enroll("a", &fleet.token(&[])).well();
@@ -238,7 +238,7 @@ fn a_recovery_key_replaces_only_the_machines_that_have_consented() {
         token(&fleet, name, &format!("{name}.token"), &[]);
     }
 
-    replace(&fleet, "new", "b.token", &key, &[]).fails(1, "denied", &["never put its keys in escrow"]);
+    replace(&fleet, "new", "b.token", &key, &[]).fails(1, "denied", &["never accepted a recovery key"]);
     replace(&fleet, "new", "a.token", &other_page, &[]).fails(1, "denied", &["another key"]);
     replace(&fleet, "new", "a.token", &words(&fleet, "b"), &[]).fails(1, "denied", &["neither a recovery key nor"]);
     recover(&fleet, "new", &key, &["--yes"]).fails(1, "invalid", &["recovery key", "token create --recover"]);

@@ -10,12 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
-    crypto::sign::{self, Signed, Signer},
+    crypto::{
+        encryption::EncryptedBox,
+        sign::{self, Signed, Signer},
+    },
     format::{self, Magic, kit::KeyCertificate, list},
     ids::{ChunkId, ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SeriesId, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::Coverage,
+    replicated::{Coverage, FileCounts},
     time::UnixMillis,
 };
 
@@ -122,6 +125,32 @@ impl CommitBody {
     const IMPORTED: u32 = 2;
     /// The extension that holds a `Coverage`, unless that is empty.
     const COVERAGE: u32 = 4;
+    /// The extension that holds the ring key for the domain's recovery key (`format::recovery_key`).
+    const STORED_KEY: u32 = 20;
+
+    /// The ring key, encrypted to a recovery key, if the client has stored it.
+    pub fn stored_key(&self) -> Option<EncryptedBox> {
+        self.more.read(MAGIC.name, Self::STORED_KEY).ok().flatten()
+    }
+
+    /// The same commit with this stored key, if one is given.
+    pub fn with_stored_key(mut self, sealed: Option<&EncryptedBox>) -> Self {
+        sealed.iter().for_each(|sealed| self.more.set(Self::STORED_KEY, sealed));
+        self
+    }
+    /// The extension that holds the `FileCounts` of a complete backup.
+    const FILE_COUNTS: u32 = 6;
+
+    /// The client's count of its files. None for a part or an import, or if the client is older than 0.5.0.
+    pub fn file_counts(&self) -> Option<FileCounts> {
+        self.more.read(MAGIC.name, Self::FILE_COUNTS).ok().flatten()
+    }
+
+    /// The same commit with these counts, if there are any.
+    pub fn with_file_counts(mut self, counts: Option<FileCounts>) -> Self {
+        counts.iter().for_each(|counts| self.more.set(Self::FILE_COUNTS, counts));
+        self
+    }
 
     /// The disks that the backup has read or missed. It is empty if the client is older than 0.3.0.
     pub fn coverage(&self) -> Coverage {

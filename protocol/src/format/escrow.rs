@@ -17,7 +17,10 @@ use crate::{
         encryption::{self, DecryptionKey, EncryptedBox},
         sign::{self, Signed, Signer},
     },
-    format::kit::{RingKey, WrappedRing},
+    format::{
+        kit::{RingKey, WrappedRing},
+        recovery_key::Binding,
+    },
     ids::{ClusterId, DomainId, EncryptionKey, PublicKey},
 };
 
@@ -75,17 +78,31 @@ pub struct Escrow {
 }
 
 impl Escrow {
+    /// The extension with the `Binding` of a recovery key. A program that skips it stores no key in its commits.
+    const BINDING: u32 = 2;
+
+    /// The binding, if this is a recovery key, which reads the storage without the cluster.
+    pub fn binding(&self) -> Option<Binding> {
+        self.more.read(WHAT, Self::BINDING).ok().flatten()
+    }
+
+    /// The same, as a recovery key with this binding.
+    pub fn with_binding(mut self, binding: Binding) -> Self {
+        self.more.set(Self::BINDING, &binding);
+        self
+    }
+
     /// Signs it with the root's key.
     pub fn sign(&self, root: &Signer) -> Signed {
         Signed::new(root, sign::ESCROW, codec::encode(self))
     }
 
-    /// The key that this root has named for a domain.
-    pub fn open(signed: &Signed, root: &PublicKey, domain: &DomainId) -> Result<EscrowKey, DecodeError> {
+    /// Decodes it, and checks that this root has signed it for this domain.
+    pub fn open(signed: &Signed, root: &PublicKey, domain: &DomainId) -> Result<Self, DecodeError> {
         let escrow: Self = signed.open(WHAT, sign::ESCROW)?;
         escrow.more.understood(WHAT, &[])?;
         if signed.author == *root && escrow.domain == *domain {
-            Ok(escrow.key)
+            Ok(escrow)
         } else {
             Err(DecodeError::Forged { what: WHAT, reason: "it is not signed by the root key for this domain" })
         }

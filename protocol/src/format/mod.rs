@@ -24,6 +24,7 @@ pub mod pack;
 pub mod platform;
 pub mod pruned;
 pub mod reading;
+pub mod recovery_key;
 pub mod tree;
 
 use crate::codec::DecodeError;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec::extensions::Extensions,
+    codec::{self, extensions::Extensions},
     crypto::sign::Signed,
     format::escrow::{Escrow, EscrowKey},
     ids::{DomainId, Hash, PublicKey, RepositoryId},
@@ -51,8 +51,19 @@ impl Domain {
 
     /// The domain's escrow key, if it has one that `root` signed.
     pub fn escrow(&self, root: &PublicKey) -> Option<EscrowKey> {
+        self.verified_escrow(root).map(|escrow| escrow.key)
+    }
+
+    /// The domain's `Escrow`, if it has one that `root` signed.
+    pub fn verified_escrow(&self, root: &PublicKey) -> Option<Escrow> {
         let signed: Signed = self.more.read("escrow", Self::ESCROW).ok()??;
         Escrow::open(&signed, root, &self.id).ok()
+    }
+
+    /// The domain's `Escrow`, whoever signed it. Nothing may be encrypted to its key.
+    pub fn unverified_escrow(&self) -> Option<Escrow> {
+        let signed: Signed = self.more.read("escrow", Self::ESCROW).ok()??;
+        codec::decode("escrow", &signed.body).ok()
     }
 
     /// The signed `Escrow`, without a check of its signature.

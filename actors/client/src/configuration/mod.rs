@@ -15,7 +15,7 @@ use protocol::{
     crypto::encryption::DecryptionKey,
     failure::Failure,
     format::{
-        escrow::EscrowKey,
+        escrow::{Escrow, EscrowKey},
         keys::{self, IndexKeys},
     },
     ids::{ClientId, DomainId, Hash, RepositoryId},
@@ -148,6 +148,11 @@ impl Configuration {
     /// The domain's escrow key, as signed by the root key.
     pub fn escrow(&self) -> Option<EscrowKey> {
         self.domain.escrow(self.records.root())
+    }
+
+    /// The same, with the terms that say whether it is a recovery key.
+    pub fn escrow_terms(&self) -> Option<Escrow> {
+        self.domain.verified_escrow(self.records.root())
     }
 
     /// The domain's newest generation, capped at the last that the keyset allows.

@@ -1,21 +1,29 @@
 //! The recovery kit and escrow, which can decrypt a client's backups after its machine is lost.
 //!
 //! Invariant: the kit is erased from disk only after the user has entered it; from then on a stolen disk cannot be used
-//! to take over the client. Only `control::escrow::Consent` permits encryption to an escrow key.
+//! to take over the client. Only `control::escrow::Consent` permits encryption to an escrow key, and
+//! only the root key can turn that into a recovery key, for which commits carry the ring key.
 
 use control::escrow::Consent;
 use env::Env;
 use protocol::{
     codec,
-    crypto::sign::{self, Signed},
+    crypto::{
+        encryption::EncryptedBox,
+        sign::{self, Signed},
+    },
     failure::Failure,
-    format::escrow::EscrowKey,
+    format::{
+        escrow::{Escrow, EscrowKey},
+        recovery_key::StoredKey,
+    },
     ids::RepositoryId,
     kit_words::KitWords,
     record::Storage,
     replicated::{Custody, Deposition},
     wire,
 };
+use repo::Author;
 
 use crate::{Client, Profile, Reader as _, configuration::Configuration};
 
@@ -78,6 +86,27 @@ impl Client {
     /// The escrow key that the root key has set for the client's domain.
     pub async fn escrow_asked(&mut self) -> Result<Option<EscrowKey>, Failure> {
         Ok(self.configure().await?.escrow())
+    }
+
+    /// The same key, with the terms that say whether it is a recovery key.
+    pub async fn escrow_terms(&mut self) -> Result<Option<Escrow>, Failure> {
+        Ok(self.configure().await?.escrow_terms())
+    }
+
+    /// Encrypts the ring key for commits, if the domain has a recovery key and this machine has accepted it.
+    pub(crate) fn stored_key(
+        &self,
+        configuration: &Configuration,
+        author: &Author,
+    ) -> Result<Option<EncryptedBox>, Failure> {
+        let Some(terms) = configuration.escrow_terms().filter(|terms| terms.binding().is_some()) else {
+            return Ok(None);
+        };
+        // The user may have changed the consent since this process started.
+        let consent = Profile::enrolled(&*self.env.disk).map_or(self.profile.consent, |(profile, ..)| profile.consent);
+        let Some(to) = consent.effective_key(Some(terms.key)) else { return Ok(None) };
+        let stored = StoredKey { key: author.ring_key.clone(), name: self.enrollment.name.clone() };
+        Ok(Some(stored.seal(&to, &author.key_certificate, &mut |bytes| self.env.rng.fill(bytes))?))
     }
 
     /// Saves the local user's consent to escrow.

@@ -1,12 +1,6 @@
 //! The health checks of a client's keys and stored data, which the ledger answers without a report from the client.
 
-use protocol::{
-    codec,
-    crypto::sign::Signed,
-    format::escrow::{Escrow, EscrowKey},
-    record::Domain,
-    replicated::{HealthIssue, IssueKind, Ownership, Severity},
-};
+use protocol::replicated::{HealthIssue, IssueKind, Ownership, Severity};
 
 use super::{Case, table::new_issue};
 use crate::{Ledger, RecordSet, advice::Cure, quota};
@@ -23,7 +17,8 @@ impl Case<'_> {
             return None;
         }
         if let Some(own) = custody.escrow {
-            let current = named_escrow_key(records.domain(&self.enrollment.domain)?)?;
+            // This only decides about a warning, and a check of the signature for each client would be slow.
+            let current = records.domain(&self.enrollment.domain)?.unverified_escrow()?.key;
             return (own != current).then(|| self.earlier_escrow_key(custody.ownership));
         }
         let severity = if self.joined.plus_secs(KIT_SECS) < self.now { Severity::Warning } else { Severity::Info };
@@ -99,12 +94,4 @@ impl Case<'_> {
         );
         Some(new_issue(IssueKind::Forgotten, text, advice))
     }
-}
-
-/// The escrow key in a domain's record. It only decides about a warning, so the root's signature is not verified, which
-/// would cost one verification for each client. Clients verify it before they use the key.
-fn named_escrow_key(domain: &Domain) -> Option<EscrowKey> {
-    let signed: Signed = codec::decode("escrow", domain.signed_escrow()?).ok()?;
-    let escrow: Escrow = codec::decode("escrow", &signed.body).ok()?;
-    Some(escrow.key)
 }

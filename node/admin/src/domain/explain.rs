@@ -1,8 +1,10 @@
 //! The `domain explain` command: who can read or infer what in a domain.
 
+use control::escrow::has_recovery_key;
 use node_host::{human, text};
 use node_session::{
     error::CliError,
+    keys::custody,
     options::args::HomeArgs,
     session::OperatorSession,
     terminal::{json_help, output::Output},
@@ -39,10 +41,14 @@ struct Report<'a> {
     trust: &'static str,
     generation: u32,
     escrow: Option<String>,
+    /// Whether `escrow` is a recovery key, which reads the storage without the cluster.
+    is_recovery_key: bool,
     admins: Vec<&'a str>,
     members: Vec<&'a str>,
     in_escrow: Vec<&'a str>,
     in_earlier_escrow: Vec<&'a str>,
+    /// Members that use the recovery key, but whose release is too old to let it read the storage.
+    needs_cluster: Vec<&'a str>,
     no_kit: Vec<&'a str>,
     behind: Vec<&'a str>,
     exposed: Vec<&'a str>,
@@ -62,15 +68,19 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let key_of = |client: &ClientStatus| client.custody().and_then(|custody| custody.escrow);
     // A machine keeps its key until it next connects, which a lost one never does.
     let has_earlier_key = |client: &ClientStatus| key_of(client).zip(escrow).is_some_and(|(own, set)| own != set);
+    let is_recovery_key = domain.verified_escrow(&root).is_some_and(|terms| terms.binding().is_some());
+    let is_too_old = |client: &ClientStatus| client.health().is_some_and(|health| !has_recovery_key(&health));
     let report = Report {
         name: &domain.name,
         trust: trust_name(domain.trust),
         generation: domain.generation,
         escrow: escrow.map(|key| key.to_string()),
+        is_recovery_key,
         admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
         members: names(&clients, |client| !client.revoked),
         in_escrow: names(&clients, |client| key_of(client).is_some() && !has_earlier_key(client)),
         in_earlier_escrow: names(&clients, has_earlier_key),
+        needs_cluster: names(&clients, |client| is_recovery_key && key_of(client) == escrow && is_too_old(client)),
         no_kit: names(&clients, |it| !it.revoked && it.custody().is_none_or(|it| !it.kit_kept && it.escrow.is_none())),
         behind: names(&clients, |client| !client.revoked && !has_newest(client)),
         exposed: names(&clients, |client| client.revoked && has_newest(client)),
@@ -99,10 +109,18 @@ fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
          a share can read the part that was shared."
             .into(),
         match &report.escrow {
+            Some(key) if report.is_recovery_key => format!(
+                "The holder of the recovery key {key} can read the backups of: {}. A backup disk or \
+                 a storage credential is enough for that, and the audit log does not record it.",
+                listed(&report.in_escrow)
+            ),
             Some(key) => {
                 format!("The holder of the escrow key {key} can read the backups of: {}.", listed(&report.in_escrow))
             }
-            None => "The domain has no escrow key. An earlier one still decrypts what was encrypted for it.".into(),
+            None => {
+                "The domain has no escrow key or recovery key. An earlier one still decrypts what was encrypted for it."
+                    .into()
+            }
         },
         format!(
             "Members cannot read each other's files. They can tell whether another member has a file that they also \
@@ -142,15 +160,23 @@ fn advice(report: &Report<'_>) -> Vec<String> {
     }
     if !report.in_earlier_escrow.is_empty() {
         advice.push(format!(
-            "These machines still use an earlier escrow key, so keep that key: {}. A company machine changes with its \
+            "These machines still use an earlier {}, so keep that key: {}. A company machine changes with its \
              next backup. On a personal one, run `nuthatch escrow consent`.",
+            custody::noun(report.is_recovery_key),
             listed(&report.in_earlier_escrow)
+        ));
+    }
+    if !report.needs_cluster.is_empty() {
+        advice.push(format!(
+            "The recovery key reads these machines only through the cluster, and not from a disk: {}. Upgrade nuthatch \
+             on them, and make a backup.",
+            listed(&report.needs_cluster)
         ));
     }
     if !report.no_kit.is_empty() {
         advice.push(format!(
-            "These members have no recovery kit or escrow, so their backups would be lost with the machine: {}. Run \
-             `nuthatch key export` on each.",
+            "These members have no recovery kit, recovery key or escrow, so their backups would be lost with the \
+             machine: {}. Run `nuthatch key export` on each.",
             listed(&report.no_kit)
         ));
     }

@@ -4,6 +4,7 @@ use actors_client::Client;
 use control::escrow::Consent;
 use node_session::{
     error::CliError,
+    keys::custody,
     lookup::choose,
     options::args::DataArgs,
     terminal::{json_help, output::Output},
@@ -12,9 +13,10 @@ use protocol::replicated::Ownership;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Give or withdraw consent to escrow on a personal machine.
+/// Give or withdraw consent to a recovery key or escrow on a personal machine.
 ///
-/// Consent lets the holders of the domain's current escrow key decrypt this machine's backups. Without --yes, the
+/// Consent lets the holders of the domain's current recovery key or escrow key decrypt this machine's backups. A
+/// recovery key also reads them from any backup disk or bucket, without an entry in the audit log. Without --yes, the
 /// command only shows which key that is.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
@@ -51,12 +53,23 @@ async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(),
             "this machine is enrolled as the company's, so it uses its domain's escrow key without consent",
         ));
     }
-    let (escrow, would) = match (args.withdraw, client.escrow_asked().await?) {
-        (true, _) => (None, "stop putting this machine's keys in escrow".to_owned()),
+    let terms = client.escrow_terms().await?;
+    let is_recovery_key = terms.as_ref().is_some_and(|terms| terms.binding().is_some());
+    let noun = custody::noun(is_recovery_key);
+    let (escrow, would) = match (args.withdraw, terms.map(|terms| terms.key)) {
+        (true, _) => (None, format!("stop encrypting this machine's keys for the {noun}")),
         (false, Some(key)) => {
-            (Some(key), format!("let the holders of {key} decrypt all backups of this machine, including earlier ones"))
+            let unaudited =
+                if is_recovery_key { ", from any backup disk and without an entry in the audit log" } else { "" };
+            let would = format!(
+                "let the holders of the {noun} {key} decrypt all backups of this machine, including \
+                 earlier ones{unaudited}"
+            );
+            (Some(key), would)
         }
-        (false, None) => return Err(CliError::invalid("this machine's domain has no escrow key to consent to")),
+        (false, None) => {
+            return Err(CliError::invalid("this machine's domain has no escrow key or recovery key to consent to"));
+        }
     };
     let report = Report { acted: args.yes, key: escrow.map(|key| key.to_string()) };
     if !choose::decided(output, args.yes, &[would], &report) {
@@ -65,10 +78,16 @@ async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(),
     client.consent(Consent { ownership, escrow }).await?;
     client.deposit().await?;
     output.result_with_advice(report, || match escrow {
+        Some(_) if is_recovery_key => {
+            "The recovery key now recovers this machine. It reads a disk or bucket once that \
+                                       has the machine's next backup: nuthatch snapshot create"
+                .into()
+        }
         Some(_) => "This machine's keys are in escrow.".into(),
-        None => "This machine no longer puts its keys in escrow.\n\
-                 The keys already in escrow also decrypt later backups, until you replace them: nuthatch key rotate"
-            .into(),
+        None => format!(
+            "This machine no longer encrypts its keys for the {noun}.\n\
+             Its present keys also decrypt later backups, until you replace them: nuthatch key rotate"
+        ),
     });
     Ok(())
 }

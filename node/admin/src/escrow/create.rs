@@ -11,6 +11,7 @@ use node_host::{OsRandom, human, text};
 use node_session::{
     error::CliError,
     keys::kit::RecoveryKey,
+    options::args::HomeArgs,
     terminal::{
         input, json_help,
         output::{Output, write_new},
@@ -29,8 +30,9 @@ use zeroize::Zeroizing;
 /// Prints the public key, and splits the private key into parts, with one file for each key holder. Fewer than the
 /// needed number of parts reveal nothing about the key. This command does not need a cluster.
 ///
-/// With --words, it creates a recovery key instead: one escrow key in fifteen words, which suits a family. On a
-/// terminal it shows the words and asks you to type them. It stores them nowhere.
+/// With --words, it creates a recovery key instead: fifteen words that recover all machines of a family, and read
+/// their backups from any disk or bucket. On a terminal it shows the words and asks you to type them. It stores them
+/// nowhere.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
@@ -52,6 +54,8 @@ pub struct Args {
     /// Write the words to a printable HTML page instead of showing them.
     #[arg(long, value_name = "FILE", requires = "words", conflicts_with = "output")]
     page: Option<PathBuf>,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -67,11 +71,12 @@ struct Report {
 pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     match &args.output {
         Some(directory) => in_parts(args, directory, output),
-        None => in_words(args.page.as_deref(), output),
+        None => in_words(args, output),
     }
 }
 
-fn in_words(page: Option<&Path>, output: Output) -> Result<(), CliError> {
+fn in_words(args: &Args, output: Output) -> Result<(), CliError> {
+    let page = args.page.as_deref();
     let key = RecoveryKey::generate();
     let public = key.public.to_string();
     let mut text = public.clone();
@@ -83,9 +88,18 @@ fn in_words(page: Option<&Path>, output: Output) -> Result<(), CliError> {
     } else {
         text = format!("{}\n\n{public}", key.text());
     }
+    // Only an admin's machine can go on without asking for the words again.
+    let home = args.home.path().ok().filter(|home| home.join("cluster.json").is_file());
+    if let Some(home) = &home {
+        key.prepare(home)?;
+    }
     let words = page.is_none().then(|| key.words.words());
     output.result(Report { key: public.clone(), parts: Vec::new(), needed: 1, words }, || text);
-    output.note(&format!("Next, on the machine with the root key: nuthatch escrow set DOMAIN {public}"));
+    output.note(&if home.is_some() {
+        format!("Next, on this machine: nuthatch escrow set DOMAIN {public}")
+    } else {
+        "Next, type the words on the machine with the root key: nuthatch escrow set DOMAIN --kit-file -".into()
+    });
     Ok(())
 }
 

@@ -7,7 +7,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use actors_client::RingOpener;
 use blahaj::{Share, Sharks};
 use node_host::{text, text_file};
 use node_session::{
@@ -84,7 +83,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
         )?,
     };
     let secret = match &args.parts[..] {
-        [only] if only == Path::new("-") => typed_key(only)?,
+        [only] if only == Path::new("-") => kit::read_recovery_key(only)?.0.kit().opener(),
         parts => join(parts)?,
     };
     let name = text::safe(&client.name);
@@ -159,14 +158,6 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
             .hint("An admin can create one: nuthatch escrow request"))
     } else {
         Ok(all)
-    }
-}
-
-/// The private half of a recovery key, from the terminal or standard input.
-fn typed_key(path: &Path) -> Result<DecryptionKey, CliError> {
-    match kit::read_for_token(path)? {
-        RingOpener::Kit(words) if words.escrow_key().is_some() => Ok(words.kit().opener()),
-        _ => Err(CliError::invalid("this is not a recovery key: compare each word with your written copy")),
     }
 }
 

@@ -25,6 +25,11 @@ impl From<Owner> for Ownership {
     }
 }
 
+/// The name of a domain's key in messages.
+pub fn noun(is_recovery_key: bool) -> &'static str {
+    if is_recovery_key { "recovery key" } else { "escrow key" }
+}
+
 /// Uploads a machine's key ring to the orchestrators. If that fails, the next backup tries again.
 pub async fn deposit(client: &mut Client, output: Output) -> Option<Custody> {
     let deposited = client.deposit().await;

@@ -10,11 +10,10 @@ use env::Env;
 use node_host::{text::path_word, text_file};
 use node_s3::client::S3Storages;
 use protocol::share::{self, ShareToken};
-use repo::RepoError;
 
 use super::{
     ChainGaps, KitArgs, ReaderSession, Source,
-    from_storage::{FromStorageArgs, open_with_kit},
+    from_storage::{FromStorageArgs, open_with_keys},
     source::Workspace,
 };
 use crate::{
@@ -179,13 +178,15 @@ impl ReadArgs {
 
         let opening = async {
             let mut reader = match &kits {
-                Some(kits) => open_with_kit(&env, &storage, &credential, kits, output).await?,
+                Some(kits) => {
+                    open_with_keys(&env, (&storage, &credential), kits, self.storage.client.as_deref(), output).await?
+                }
                 None => StorageReader::open(&env, &storage, &credential).await?,
             };
             if purpose == Purpose::Verify {
                 reader.read_all_commits().await?;
             }
-            Ok::<_, RepoError>(reader)
+            Ok::<_, CliError>(reader)
         };
         let opened = Box::pin(opening).await;
 

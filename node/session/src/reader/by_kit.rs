@@ -23,9 +23,9 @@ use crate::{
 pub struct KitArgs {
     /// Read the snapshots of the machine that this recovery kit belongs to. With `-`, you type its words.
     ///
-    /// FILE holds the kit's fifteen words, possibly among other text. With --token-file, it may hold a recovery key or
-    /// the output of `escrow recover` instead. That machine keeps its keys, and no data directory is changed. The audit
-    /// log records the reading.
+    /// FILE holds the kit's fifteen words, possibly among other text. With --token-file or --from-storage, it may hold
+    /// a recovery key or the output of `escrow recover` instead. That machine keeps its keys, and no data directory is
+    /// changed. The audit log records the reading, except with --from-storage.
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     pub(super) kit_file: Option<PathBuf>,
     /// The address of an orchestrator, as on the kit's page. May be given several times. Default: those in the token,
@@ -103,8 +103,9 @@ impl KitArgs {
 }
 
 fn needs_token(what: &str) -> CliError {
-    CliError::invalid(format!("this is {what}, which reads a machine's snapshots only with an admin's approval")).hint(
-        "Ask an admin to run `nuthatch token create --recover NAME --read-only`, and give that token with --token-file.",
+    CliError::invalid(format!("this is {what}, which reads through the cluster only with an admin's approval")).hint(
+        "Ask an admin to run `nuthatch token create --recover NAME --read-only`, and give that \
+         token with --token-file. Without the cluster, read a backup disk or a bucket with --from-storage.",
     )
 }
 

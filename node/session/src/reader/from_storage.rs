@@ -2,11 +2,12 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use actors_client::{RingOpener, StorageReader};
+use actors_client::{RingOpener, StorageReader, StoredMachines};
 use env::Env;
 use protocol::record::{Storage, StorageCredential};
 use repo::{Kind, RepoError};
 
+use super::by_recovery_key;
 use crate::{
     error::CliError,
     storage::args::{BucketArgs, CredentialArgs},
@@ -25,6 +26,10 @@ pub(super) struct FromStorageArgs {
     #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
     #[arg(conflicts_with_all = ["orchestrators", "token_file"])]
     pub(super) endpoint: Option<String>,
+    /// With a recovery key, the machine to read: its name at enrollment, or a prefix of its id. Without this option,
+    /// the command lists the machines if there are several.
+    #[arg(long, value_name = "NAME", requires_all = ["endpoint", "kit_file"])]
+    pub(super) client: Option<String>,
     /// The bucket, if the address does not include it.
     #[arg(long, requires = "endpoint")]
     bucket: Option<String>,
@@ -75,6 +80,7 @@ impl FromStorageArgs {
         let file = |value: &Option<PathBuf>| value.clone().map(OsString::from);
         let all = [
             ("--from-storage", text(&self.endpoint)),
+            ("--client", text(&self.client)),
             ("--bucket", text(&self.bucket)),
             ("--prefix", (!self.prefix.is_empty()).then(|| self.prefix.clone().into())),
             ("--region", text(&self.region)),
@@ -91,9 +97,34 @@ impl FromStorageArgs {
     }
 }
 
+/// Opens the storage with the contents of --kit-file. A recovery key reads the machine that `client` names.
+pub(super) async fn open_with_keys(
+    env: &Env,
+    (storage, credential): (&Storage, &StorageCredential),
+    kits: &[RingOpener],
+    client: Option<&str>,
+    output: Output,
+) -> Result<StorageReader, CliError> {
+    let recovery_key = kits.iter().find_map(|opener| match opener {
+        RingOpener::Kit(words) if words.escrow_key().is_some() => Some(words),
+        _ => None,
+    });
+    match (recovery_key, client) {
+        (Some(words), _) => {
+            let machines = StoredMachines::find(env, storage, credential, words).await?;
+            by_recovery_key::open(machines, client, output).await
+        }
+        (None, Some(_)) => Err(CliError::invalid("--client needs a recovery key, and this is none").hint(
+            "Compare each word with your written copy. A recovery kit reads only its own machine, so give it without \
+             --client.",
+        )),
+        (None, None) => Ok(open_with_kit(env, storage, credential, kits, output).await?),
+    }
+}
+
 /// Opens the storage with the first kit whose client has snapshots there. A machine that has separated has one kit for
 /// each client that it has been.
-pub(super) async fn open_with_kit(
+async fn open_with_kit(
     env: &Env,
     storage: &Storage,
     credential: &StorageCredential,

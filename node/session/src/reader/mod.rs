@@ -6,6 +6,7 @@
 
 mod args;
 mod by_kit;
+mod by_recovery_key;
 mod chain_gaps;
 mod from_storage;
 mod source;

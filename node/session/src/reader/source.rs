@@ -3,7 +3,6 @@
 use actors_client::{LocalLink, LocalReader, Reader};
 use env::Env;
 use protocol::failure::Failure;
-use repo::RepoError;
 use tempfile::TempDir;
 
 use super::ChainGaps;
@@ -37,7 +36,7 @@ impl Workspace {
     }
 
     /// Joins the environment to its reader, or closes it if the reader could not be opened.
-    pub async fn with_reader<R>(self, opened: Result<R, RepoError>) -> Result<Source<R>, CliError> {
+    pub async fn with_reader<R>(self, opened: Result<R, impl Into<CliError>>) -> Result<Source<R>, CliError> {
         match opened {
             Ok(reader) => Ok(Source::new(self, Box::new(reader))),
             Err(error) => {

@@ -1,13 +1,14 @@
 //! Reads a client's snapshots directly from the storage, without orchestrators.
 //!
-//! This needs a credential that can get and list, and the client's keys or recovery kit. Snapshots are found by listing
-//! commits, and chunks through index segments or, failing that, the packs' tables of contents.
+//! This needs a credential that can get and list, and the client's keys, its recovery kit or a recovery key. Snapshots
+//! are found by listing commits, and chunks through index segments or, failing that, the packs' tables of contents.
 //! The commits that prune records name are fetched only when they are needed.
 //!
 //! Invariant: nothing is written, neither to the storage nor beside the keys (I8).
 
 mod former;
 mod index;
+mod machines;
 mod objects;
 mod rings;
 mod search;
@@ -30,12 +31,15 @@ use protocol::{
 };
 use repo::{Context, RepoError, Segments};
 
-pub use self::rings::RingOpener;
 use self::{
     index::Listing,
     objects::StoredObjects,
     search::{Found, OwnKeys, Search, Secrets},
     selection::Selection,
+};
+pub use self::{
+    machines::{StoredMachine, StoredMachines},
+    rings::RingOpener,
 };
 use crate::{Profile, Reader, identity::clone_detection::Memory};
 
@@ -57,16 +61,19 @@ impl StorageReader {
         credential: &StorageCredential,
         opener: &RingOpener,
     ) -> Result<Self, RepoError> {
-        if matches!(opener, RingOpener::Kit(words) if words.escrow_key().is_some()) {
-            return Err(RepoError::invalid(
-                "these words are a recovery key, which needs the cluster: if that is lost, rebuild it with root.json \
-                 first. Then get a token with `nuthatch token create --recover NAME`",
-            ));
-        }
         let objects = Arc::new(StoredObjects::new(env, env.storages.store(storage, credential)?));
+        Self::of_objects(env, storage, objects, opener.clone()).await
+    }
+
+    async fn of_objects(
+        env: &Env,
+        storage: &Storage,
+        objects: Arc<StoredObjects>,
+        opener: RingOpener,
+    ) -> Result<Self, RepoError> {
         let mut selection = Selection::new(objects.clone());
         let clients = selection.list_clients(&opener.client()).await?;
-        Self::new(env, storage, objects, selection, Secrets::Rings { opener: opener.clone(), clients }).await
+        Self::new(env, storage, objects, selection, Secrets::Rings { opener, clients }).await
     }
 
     /// Finds the snapshots of the client whose keys are in `env`. The repository id is read from the storage.

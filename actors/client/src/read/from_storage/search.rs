@@ -307,7 +307,7 @@ impl<'a> Search<'a> {
 }
 
 /// Builds an error that explains why no commits were found.
-async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> RepoError {
+pub(super) async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> RepoError {
     let location = format!("{}/{}", storage.bucket, storage.prefix);
     let location = location.trim_end_matches('/');
     match objects.whole(MARKER, limits::MARKER_BYTES_MAX).await {

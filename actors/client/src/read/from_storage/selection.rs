@@ -178,7 +178,8 @@ impl Selection {
     }
 }
 
-fn by_client(listed: Vec<(String, u64)>) -> BTreeMap<ClientId, Vec<ObjectName>> {
+/// The commits in a listing, for each client in ascending order.
+pub(super) fn by_client(listed: Vec<(String, u64)>) -> BTreeMap<ClientId, Vec<ObjectName>> {
     let mut clients: BTreeMap<ClientId, Vec<ObjectName>> = BTreeMap::new();
     for key in listed.into_iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok()) {
         if let ObjectPrefix::Snapshot(client) = key.prefix {

@@ -8,7 +8,7 @@ use std::{
 use actors_client::RingOpener;
 use node_host::{os, text_file};
 use protocol::{
-    format::escrow::ANSWER,
+    format::escrow::{ANSWER, EscrowKey},
     kit_words::{self, KitWords, Typed, WORDS, WordsError},
 };
 use zeroize::Zeroizing;
@@ -37,12 +37,22 @@ pub fn read(path: &Path) -> Result<Vec<KitWords>, CliError> {
 
 /// Like [`read`], but also accepts the output of `escrow recover`.
 pub fn read_openers(path: &Path) -> Result<Vec<RingOpener>, CliError> {
-    openers(path, KIT)
+    openers(path, "recovery kit or recovery key")
 }
 
 /// Reads the keys that go with a recovery token: a recovery key, the output of `escrow recover`, or a kit.
 pub fn read_for_token(path: &Path) -> Result<RingOpener, CliError> {
     Ok(openers(path, "recovery key")?.swap_remove(0))
+}
+
+/// Reads the words of a recovery key, and returns them with its public half.
+pub fn read_recovery_key(path: &Path) -> Result<(KitWords, EscrowKey), CliError> {
+    if let RingOpener::Kit(words) = read_for_token(path)?
+        && let Some(public) = words.escrow_key()
+    {
+        return Ok((words, public));
+    }
+    Err(CliError::invalid("this is not a recovery key: compare each word with your written copy"))
 }
 
 /// `what` names the words that a terminal asks for.

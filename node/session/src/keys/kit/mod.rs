@@ -1,5 +1,6 @@
 //! Recovery kits on the command line: showing them, printing them and reading them back.
 
+mod binding;
 mod input;
 mod page;
 mod recovery_key;
@@ -12,31 +13,35 @@ use node_host::human;
 use protocol::kit_words::KitWords;
 
 pub use self::{
-    input::{is_stdin_on_disk_of, read, read_for_token, read_openers},
+    binding::{prepared_binding_key, set_escrow_key, set_recovery_key},
+    input::{is_stdin_on_disk_of, read, read_for_token, read_openers, read_recovery_key},
     page::{page, page_body},
     recovery_key::RecoveryKey,
     sheet::Sheet,
 };
 use crate::{
     error::CliError,
-    terminal::{
-        input::{agrees, can_ask},
-        output::Output,
-    },
+    terminal::{input::can_ask, output::Output, person::Person},
 };
 
 /// The time that a kit's commands wait for an orchestrator. They also work without one.
 pub const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The step that follows the export of a kit.
 pub const CHECK_NEXT: &str = "Next, verify your copy: nuthatch key check";
+/// The time for which the offer of a kit waits for a person who may not be there.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of words in a printed row.
 const ROW: usize = 5;
 
 /// Offers to show the kit of a machine that has just enrolled.
 pub async fn offer(client: &mut Client, output: Output) -> Result<(), CliError> {
-    if can_ask(output)
-        && !client.profile().present().is_kit_kept()
-        && agrees("Show the recovery kit now, so that you can write it down?")
+    offer_to(Person::at_stdin(output), client, output).await
+}
+
+/// Like [`offer`], for a person who may be behind a pipe.
+pub async fn offer_to(mut person: Person, client: &mut Client, output: Output) -> Result<(), CliError> {
+    if !client.profile().present().is_kit_kept()
+        && person.agrees("Show the recovery kit now, so that you can write it down?", false, OFFER_TIMEOUT)
     {
         output.note(&Sheet::of(client, None, output).await?.summary());
         output.note(CHECK_NEXT);

@@ -18,8 +18,9 @@ const TOKEN: &str = "  nuthatch token create --recover NAME --output token";
 const ABOUT_RECOVER: &str = "Take that file to the new machine, do not enroll it, run this as root or\n\
     administrator, and type the words:";
 const RECOVER: &str = "  nuthatch recover --token-file token --to DIRECTORY";
-const ABOUT_CLUSTER: &str = "The words need the cluster. If the server is lost too, first rebuild it with\n\
-    root.json and its passphrase, so keep those as well.";
+const ABOUT_DISK: &str = "If the server is lost too, the words and any backup disk return files. No log\n\
+    records that, so keep the words apart from the disks:";
+const RESTORE: &str = "  nuthatch restore latest DIRECTORY --kit-file - --from-storage DISK";
 
 /// A recovery key that has just been generated.
 pub struct RecoveryKey {
@@ -49,7 +50,7 @@ impl RecoveryKey {
     pub fn text(&self) -> String {
         format!(
             "Recovery key:\n\n{}\n{ABOUT}\n\n{ABOUT_TOKEN}\n\n{TOKEN}\n\n{ABOUT_RECOVER}\n\n{RECOVER}\n\n\
-             {ABOUT_CLUSTER}",
+             {ABOUT_DISK}\n\n{RESTORE}",
             rows(&self.words.words())
         )
     }
@@ -70,7 +71,8 @@ impl RecoveryKey {
 <pre>{TOKEN}</pre>
 <p>{ABOUT_RECOVER}</p>
 <pre>{RECOVER}</pre>
-<p>{ABOUT_CLUSTER}</p>
+<p>{ABOUT_DISK}</p>
+<pre>{RESTORE}</pre>
 <p>Its public key is not secret:</p>
 <pre>{}</pre>
 </html>

@@ -1,0 +1,79 @@
+//! Chooses one of the machines that a recovery key reads directly from a storage.
+
+use actors_client::{StorageReader, StoredMachine, StoredMachines};
+use node_host::{human, text};
+use protocol::ids::ClientId;
+
+use crate::{
+    error::CliError,
+    lookup::choose::choose,
+    terminal::{
+        input,
+        output::{Output, say},
+    },
+};
+
+/// Opens the machine that is `wanted`, or the only one, or the one that the user picks at a terminal.
+pub(super) async fn open(
+    mut machines: StoredMachines,
+    wanted: Option<&str>,
+    output: Output,
+) -> Result<StorageReader, CliError> {
+    let is_missing = wanted.is_some_and(|wanted| find(&machines, wanted).is_err());
+    if is_missing {
+        machines.search_others().await?;
+    }
+    let (name, client) = pick(&machines, wanted, output)?;
+    output.status(&format!("Reading the snapshots of {name:?} ({}).", client.short()));
+    Ok(machines.open(client).await?)
+}
+
+fn pick(machines: &StoredMachines, wanted: Option<&str>, output: Output) -> Result<(String, ClientId), CliError> {
+    if let Some(wanted) = wanted {
+        return find(machines, wanted);
+    }
+    let all = machines.list();
+    if let [only] = all[..] {
+        // The user may have another machine in mind, and must not take these files for its files.
+        if let Some(others) = others(machines) {
+            output.note(&format!("Note: {others}"));
+        }
+        return Ok((only.name.clone(), only.client));
+    }
+    if !input::can_ask(output) {
+        return Err(CliError::usage("choose a machine with --client NAME").hint(listing(machines)));
+    }
+
+    say(&listing(machines));
+    loop {
+        match find(machines, &input::ask("Which machine?", None)?) {
+            Ok(found) => return Ok(found),
+            Err(error) => say(&error.to_string()),
+        }
+    }
+}
+
+fn find(machines: &StoredMachines, wanted: &str) -> Result<(String, ClientId), CliError> {
+    let all = machines.list();
+    let found = choose(&all, wanted, "machine", "", |machine| &machine.name, |machine| machine.client.to_string());
+    found.map(|machine| (machine.name.clone(), machine.client)).map_err(|error| error.hint(listing(machines)))
+}
+
+/// Names the machines that the recovery key reads.
+fn listing(machines: &StoredMachines) -> String {
+    let label = |machine: &StoredMachine| format!("{} ({})", text::safe(&machine.name), machine.client.short());
+    let labels: Vec<String> = machines.list().into_iter().map(label).collect();
+    let others = others(machines).map(|others| format!(" {others}")).unwrap_or_default();
+    format!("The recovery key reads these machines here: {}.{others}", labels.join(", "))
+}
+
+fn others(machines: &StoredMachines) -> Option<String> {
+    let count = machines.others().len() as u64;
+    (count > 0).then(|| {
+        format!(
+            "This location also has {} whose backups were made without this recovery key. Those need a machine's own \
+             recovery kit, or the recovery key of that time.",
+            human::counted(count, "machine")
+        )
+    })
+}
