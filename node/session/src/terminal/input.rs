@@ -52,7 +52,12 @@ pub fn can_ask(output: Output) -> bool {
 pub fn agrees(question: &str) -> bool {
     say(&format!("{question} [y/N]"));
     let mut answer = String::new();
-    io::stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+    io::stdin().read_line(&mut answer).is_ok() && is_yes(&answer)
+}
+
+/// Whether an answer is yes.
+pub(super) fn is_yes(answer: &str) -> bool {
+    ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
 /// Asks that person for a line of text. An empty answer means the default, if there is one.

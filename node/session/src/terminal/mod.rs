@@ -3,5 +3,6 @@
 pub mod input;
 pub mod json_help;
 pub mod output;
+pub mod person;
 pub mod progress;
 pub mod signals;

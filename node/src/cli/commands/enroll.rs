@@ -3,6 +3,7 @@
 use std::{
     path::{Path, PathBuf},
     process::Command,
+    time::Duration,
 };
 
 use actors_client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
@@ -16,11 +17,11 @@ use node_session::{
     options::{args::DataArgs, value_parsers::label},
     platform::AS_ADMIN,
     session::{ClientSession, again, client_env},
-    terminal::{input, json_help, output::Output},
+    terminal::{input, json_help, output::Output, person::Person},
 };
 use protocol::{
     failure::Code,
-    format::escrow::EscrowKey,
+    format::escrow::{Escrow, EscrowKey},
     recovery_token,
     replicated::Ownership,
     token::{self, Token},
@@ -34,13 +35,17 @@ use crate::service::{
     manager::{self, CONFIG},
 };
 
+/// The time for which the question about the domain's key waits for a person who may not be there.
+const CONSENT_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Enroll this machine in a cluster.
 ///
 /// The token is read from a file or from standard input. It is not accepted as an argument, because other users of this
 /// machine could see it there. If enrollment is interrupted, run the command again with the same token.
 ///
 /// If the domain has an escrow key or a recovery key, its holders can decrypt this machine's backups. On a terminal the
-/// command asks whether you accept that. Otherwise it accepts, unless you give --no-escrow.
+/// command asks whether you accept that, also if the token comes from a pipe. It accepts if there is no terminal, with
+/// --json, or if the token was piped and nobody answers for a minute. --no-escrow declines.
 ///
 /// If the systemd unit nuthatch-client is installed, the command starts it. On Windows and macOS, it installs and
 /// starts the service if an administrator runs it. This agent then backs up the machine according to its policy.
@@ -62,7 +67,7 @@ pub struct Args {
     /// The owner of this machine. Default: personal.
     #[arg(long, value_enum, ignore_case = true)]
     owner: Option<Owner>,
-    /// Do not accept the domain's escrow key. Only the machine's own recovery kit can then recover it.
+    /// Do not accept the domain's recovery key or escrow key. Only the machine's own kit can then recover it.
     #[arg(long)]
     no_escrow: bool,
     /// Do not start the agent.
@@ -104,6 +109,8 @@ struct Outcome {
     ignored: Vec<&'static str>,
     /// The escrow key that the machine uses.
     escrow: Option<EscrowKey>,
+    /// Whether that is a recovery key.
+    is_recovery_key: bool,
 }
 
 /// Runs `enroll`.
@@ -137,11 +144,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     };
     let env = real.env().clone();
     let mut session = ClientSession::of(real)?;
+    // A company's machines are enrolled by scripts, as are those that repeat their enrollment.
+    let may_be_pasted = args.token_file.is_none() && ownership == Ownership::Personal && !is_repeat;
+    let mut person = if may_be_pasted { Person::behind_pipe(output) } else { Person::at_stdin(output) };
     let done = async {
         let outcome = if is_repeat {
             confirm(&mut session.client, &token, &args, output).await?
         } else {
-            accept_escrow(&mut session.client, &args, output).await?
+            accept_escrow(&mut session.client, &args, &mut person, output).await?
         };
         let started = finish(&env, &session.client, &args, &path, &outcome, output).await?;
         if let Some(joined) = joined.filter(|joined| joined.is_name_in_use) {
@@ -152,7 +162,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
                 joined.enrollment.client.short()
             ));
         }
-        kit::offer(&mut session.client, output).await.map(|()| started)
+        kit::offer_to(person, &mut session.client, output).await.map(|()| started)
     };
     let done = Box::pin(done).await;
     let started = session.close(done).await?;
@@ -192,20 +202,40 @@ fn read_token(file: Option<&Path>) -> Result<Token, CliError> {
 }
 
 /// Pins the escrow key that the domain has when the machine enrolls, unless the owner declines.
-async fn accept_escrow(client: &mut Client, args: &Args, output: Output) -> Result<Outcome, CliError> {
-    let asked = client.escrow_asked().await.map_err(again)?;
-    let is_asked = client.profile().consent.ownership == Ownership::Personal && input::can_ask(output);
-    let agrees = |key: &EscrowKey| {
-        input::agrees(&format!(
-            "This cluster has a recovery key or escrow key:\n  {key}\n\
-             Its holders could recover this machine without its kit, and could read all of its backups. Accept it?"
-        ))
-    };
-    let escrow = asked.filter(|key| !args.no_escrow && (!is_asked || agrees(key)));
+async fn accept_escrow(
+    client: &mut Client,
+    args: &Args,
+    person: &mut Person,
+    output: Output,
+) -> Result<Outcome, CliError> {
+    let terms = client.escrow_terms().await.map_err(again)?;
+    let is_company = client.profile().consent.ownership == Ownership::Company;
+    let is_accepted =
+        |terms: &Escrow| !args.no_escrow && (is_company || person.agrees(&question(terms), true, CONSENT_TIMEOUT));
+    let terms = terms.filter(is_accepted);
+    let escrow = terms.as_ref().map(|terms| terms.key);
     let consent = Consent { escrow, ..client.profile().consent };
     client.consent(consent).await?;
     custody::deposit(client, output).await;
-    Ok(Outcome { is_new: true, ignored: Vec::new(), escrow })
+    let is_recovery_key = terms.is_some_and(|terms| terms.binding().is_some());
+    Ok(Outcome { is_new: true, ignored: Vec::new(), escrow, is_recovery_key })
+}
+
+fn question(terms: &Escrow) -> String {
+    let key = terms.key;
+    if terms.binding().is_some() {
+        format!(
+            "This cluster has a recovery key:\n  {key}\n\
+             Whoever has its words can recover this machine without its kit. With a backup disk, they can also read \
+             all of its backups, and no log records that. Accept it?"
+        )
+    } else {
+        format!(
+            "This cluster has a recovery key or escrow key:\n  {key}\n\
+             Its holders could recover this machine without its kit, and could read all of its backups. The audit log \
+             does not record a read from the storage itself. Accept it?"
+        )
+    }
 }
 
 /// Checks an existing enrollment. It fails if the cluster refuses the client, but not if the cluster is unreachable.
@@ -213,16 +243,17 @@ async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output
     let consent = client.profile().consent;
     let own_token = *client.profile().token();
     client.link().try_for(kit::ORCHESTRATOR_TIMEOUT);
-    let escrow = match client.escrow_asked().await {
-        Ok(asked) => {
+    let (escrow, is_recovery_key) = match client.escrow_terms().await {
+        Ok(terms) => {
             // An interrupted run may have missed these steps. An unacknowledged secret is erased when it expires.
             let _ = client.link().call(wire::Acknowledge { token: own_token }).await;
             custody::deposit(client, output).await;
-            consent.effective_key(asked)
+            let escrow = consent.effective_key(terms.as_ref().map(|terms| terms.key));
+            (escrow, terms.is_some_and(|terms| terms.binding().is_some()))
         }
         Err(failure) if failure.code == Code::Retry => {
             output.note(&format!("Note: The cluster could not confirm the enrollment or the escrow key: {failure}"));
-            consent.escrow
+            (consent.escrow, false)
         }
         Err(failure) => return Err(failure.into()),
     };
@@ -240,9 +271,9 @@ async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output
     }
     if args.no_escrow && escrow.is_some() {
         ignored.push("--no-escrow");
-        output.note("Note: --no-escrow was ignored. To leave escrow, run `nuthatch escrow consent --withdraw`.");
+        output.note("Note: --no-escrow was ignored. To withdraw, run `nuthatch escrow consent --withdraw`.");
     }
-    Ok(Outcome { is_new: false, ignored, escrow })
+    Ok(Outcome { is_new: false, ignored, escrow, is_recovery_key })
 }
 
 /// Sets up the agent and prints the result. Returns whether the service was started.
@@ -281,11 +312,14 @@ async fn finish(
         }
     };
     let others = match (escrow, ownership) {
+        (Some(_), _) if outcome.is_recovery_key => {
+            "The recovery key can also decrypt them, from any backup disk and without an entry in the audit log.".into()
+        }
         (Some(key), _) => format!("The holders of its domain's escrow key can also decrypt them: {key}"),
         (None, Ownership::Company) => {
             "The company owns this machine: it can enable escrow to decrypt them, and can upgrade the program.".into()
         }
-        (None, Ownership::Personal) => "Nobody else can decrypt them, unless you consent to escrow here.".into(),
+        (None, Ownership::Personal) => "Nobody else can decrypt them, unless you consent to that here.".into(),
     };
     let headline = if is_new { "Enrolled this machine" } else { "This machine is already enrolled" };
     let has_kit = client.profile().present().is_kit_kept();

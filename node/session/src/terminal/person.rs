@@ -1,0 +1,124 @@
+//! Yes-or-no questions of a command whose standard input may be a pipe, as in `echo TOKEN | sudo nuthatch enroll`.
+//!
+//! Invariant: a question on the controlling terminal has a timeout, because a script may have a terminal too.
+
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, BufRead as _, BufReader, Read},
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+use super::{
+    input,
+    output::{Output, say},
+};
+
+/// The way to the person who has started a command.
+#[derive(Debug)]
+pub enum Person {
+    /// There is nobody to ask.
+    Absent,
+    /// Standard input is a terminal.
+    AtStdin,
+    /// Standard input is a pipe, and this is the controlling terminal.
+    AtTerminal(File),
+}
+
+impl Person {
+    /// The person at standard input, if there is one.
+    pub fn at_stdin(output: Output) -> Self {
+        if input::can_ask(output) { Self::AtStdin } else { Self::Absent }
+    }
+
+    /// Like [`Self::at_stdin`], for a command that has read its secret from standard input.
+    pub fn behind_pipe(output: Output) -> Self {
+        if input::can_ask(output) || !output.is_watched() {
+            return Self::at_stdin(output);
+        }
+        controlling_terminal().map_or(Self::Absent, Self::AtTerminal)
+    }
+
+    /// Asks a question. Any answer but yes is no. Without an answer in time, the result is `unattended`, and later
+    /// questions are not asked.
+    pub fn agrees(&mut self, question: &str, unattended: bool, timeout: Duration) -> bool {
+        let terminal = match self {
+            Self::Absent => return unattended,
+            Self::AtStdin => return input::agrees(question),
+            Self::AtTerminal(terminal) => &*terminal,
+        };
+        let default = if unattended { "yes" } else { "no" };
+        say(&format!("{question} [y/N; {default} if nobody answers in {} seconds]", timeout.as_secs()));
+        let read = || terminal.try_clone().and_then(|terminal| read_line(terminal, timeout)).ok().flatten();
+        let mut answer = read();
+        // The line may be a command that was pasted with this one.
+        if answer.as_deref().is_some_and(|answer| !is_answer(answer)) {
+            say("That line was not run. Please answer y or n.");
+            answer = read();
+        }
+        if let Some(answer) = answer {
+            return input::is_yes(&answer);
+        }
+        say("Nobody has answered, so this continues as it does in a script.");
+        *self = Self::Absent;
+        unattended
+    }
+}
+
+fn is_answer(line: &str) -> bool {
+    input::is_yes(line) || ["", "n", "no"].contains(&line.trim().to_lowercase().as_str())
+}
+
+/// Reads a line, unless the input ends or the time is up. The thread of an unanswered question ends with the process.
+fn read_line(terminal: impl Read + Send + 'static, timeout: Duration) -> io::Result<Option<String>> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    // Polling would not do: sudo hands over the terminal only when its command tries to read it.
+    thread::Builder::new().name("terminal".into()).spawn(move || {
+        let mut line = Vec::new();
+        if BufReader::new(terminal).read_until(b'\n', &mut line).is_ok_and(|len| len > 0) {
+            let _ = sender.send(String::from_utf8_lossy(&line).into_owned());
+        }
+    })?;
+    Ok(receiver.recv_timeout(timeout).ok())
+}
+
+/// The controlling terminal, unless reading it would stop this process, as it stops a background job.
+#[cfg(unix)]
+fn controlling_terminal() -> Option<File> {
+    use rustix::{process, termios};
+
+    let terminal = OpenOptions::new().read(true).open("/dev/tty").ok()?;
+    let foreground = termios::tcgetpgrp(&terminal).ok()?;
+    // In a pipeline, sudo starts its command in the background of a terminal of its own, which sudo's monitor holds.
+    let is_held_by_sudo = std::env::var_os("SUDO_COMMAND").is_some()
+        && process::getppid() == Some(foreground)
+        && process::getsid(None).is_ok_and(|leader| leader == foreground);
+    (foreground == process::getpgrp() || is_held_by_sudo).then_some(terminal)
+}
+
+/// The console.
+#[cfg(windows)]
+fn controlling_terminal() -> Option<File> {
+    OpenOptions::new().read(true).write(true).open("CONIN$").ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(600);
+
+    #[test]
+    fn a_silent_or_closed_terminal_gives_no_answer() {
+        let (silent, _open) = io::pipe().unwrap();
+        assert_eq!(read_line(silent, Duration::ZERO).unwrap(), None);
+        assert_eq!(read_line(io::empty(), LONG).unwrap(), None);
+
+        let (answering, mut keyboard) = io::pipe().unwrap();
+        keyboard.write_all(b"n\n").unwrap();
+        assert_eq!(read_line(answering, LONG).unwrap().as_deref(), Some("n\n"));
+    }
+}
