@@ -16,6 +16,7 @@ use super::{Operator, PAUSE, roster::keyset_of};
 pub(super) const REMEDY: Remedy = Remedy {
     text: "run `nuthatch cluster reconnect HOST:PORT` with the new address of any one. If they and their disks are \
            lost, run `nuthatch cluster rebuild`",
+    rebuilt: "run `nuthatch admin recover` with the root key of the rebuild and an empty directory as --home",
     read_saved: |_| None,
 };
 /// The time that orchestrators may take to connect. An older one needs ten seconds to publish its address record.

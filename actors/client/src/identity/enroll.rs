@@ -22,6 +22,7 @@ use crate::state;
 const REMEDY: Remedy = Remedy {
     text: "ask an admin for a new token, which contains their current addresses. Otherwise, check that the \
            firewall passes UDP to that port",
+    rebuilt: "ask for a new token",
     read_saved: |_| None,
 };
 

@@ -4,6 +4,7 @@ pub(super) mod clone_detection;
 pub mod enroll;
 pub mod kit;
 pub mod profile;
+pub mod rebuilt;
 pub(super) mod recovery;
 pub(super) mod recovery_token;
 mod separate;

@@ -19,8 +19,11 @@ use repo::{Context, Keys, RepoError, Segments, Snapshot};
 use crate::{Reader, configuration, configuration::Configuration, ticketed_objects::TicketedObjects};
 
 /// The advice shown when all orchestrators have moved.
-const REMEDY: Remedy =
-    Remedy { text: "ask for a new share, which contains their current addresses", read_saved: |_| None };
+const REMEDY: Remedy = Remedy {
+    text: "ask for a new share, which contains their current addresses",
+    rebuilt: "ask for a new share",
+    read_saved: |_| None,
+};
 
 /// The reader of a share.
 pub struct Guest {

@@ -25,6 +25,13 @@ use super::{Client, Ledger, refused};
 /// The size limit of a box that wraps one key, with headroom for future algorithms.
 const BOX_BYTES_MAX: usize = 2048;
 
+/// The further causes for an unknown kit in a cluster that was rebuilt.
+const NEWER_KIT: &str = ". The kit may also be newer than the backup from which the cluster was rebuilt. Then use the \
+    previous kit, or a token from `nuthatch token create --recover NAME` with the recovery key or \
+    on the machine itself";
+const NEWER_CLIENT: &str = ". Its machine may also have enrolled after the backup from which the cluster was rebuilt. \
+    Then it must enroll again, and the kit reads its snapshots with --from-storage in a location that has them";
+
 /// Decodes a succession and its key certificate. The caller must check who signed it.
 fn read_succession(signed: &Signed, known: &[u32]) -> Result<(Succession, KeyCertificate), Failure> {
     const WHAT: &str = "succession";
@@ -251,20 +258,23 @@ impl Ledger {
         if let Some(client) = alike().find(|client| client.enrollment.kit.signing == *kit) {
             return Ok(&client.enrollment);
         }
+        let if_rebuilt = |cause: &'static str| if self.incarnation > 1 { cause } else { "" };
         Err(match alike().find(|client| client.tenures.iter().any(|tenure| tenure.kit.signing == *kit)) {
             Some(client) => Failure::denied(format!(
                 "{:?} has a newer recovery kit: use that one. With --from-storage, this kit still decrypts the backups \
                  made before it was replaced",
                 client.enrollment.name
             )),
-            None if alike().next().is_some() => Failure::not_found(
+            None if alike().next().is_some() => Failure::not_found(format!(
                 "this recovery kit almost matches that of a client of this cluster: compare each word with your \
-                 written copy",
-            ),
-            None => Failure::not_found(
+                 written copy{}",
+                if_rebuilt(NEWER_KIT)
+            )),
+            None => Failure::not_found(format!(
                 "no client of this cluster has this recovery kit: it belongs to another cluster, or one of its last \
-                 words is mistyped",
-            ),
+                 words is mistyped{}",
+                if_rebuilt(NEWER_CLIENT)
+            )),
         })
     }
 

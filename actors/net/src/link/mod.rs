@@ -73,11 +73,13 @@ pub struct LinkReport {
     pub bytes_received: u64,
 }
 
-/// The ways to recover when all orchestrators have moved.
+/// The ways to recover when all orchestrators have moved, or were rebuilt.
 #[derive(Clone, Copy)]
 pub struct Remedy {
-    /// Advice for the user.
+    /// Advice for the user after a move.
     pub text: &'static str,
+    /// Advice after a rebuild from a backup that is older than the caller's trust anchors.
+    pub rebuilt: &'static str,
     /// Reads the addresses that another command may have saved meanwhile.
     pub read_saved: fn(&dyn Disk) -> Option<Trust>,
 }

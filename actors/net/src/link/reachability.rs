@@ -34,9 +34,16 @@ impl Reachability {
         self.reached() > self.probes.len() / 2
     }
 
+    /// The refusal of an orchestrator that is behind this machine's trust anchors, if no other one answers.
+    fn outdated(&self) -> Option<&Failure> {
+        let mut failures = self.probes.iter().filter_map(|(_, reached)| reached.as_ref().err());
+        failures.find(|failure| sentences::is_outdated_cluster(failure)).filter(|_| self.reached() == 0)
+    }
+
     /// Describes the lack of a majority.
     fn summary(&self) -> String {
         match (self.reached(), self.probes.len()) {
+            (0, _) if self.outdated().is_some() => "an orchestrator answers, but is out of date".into(),
             (0, _) if self.is_offline => "this machine has no network connection".into(),
             (0, 1) => "the orchestrator cannot be reached".into(),
             (0, all) => format!("none of {all} orchestrators can be reached"),
@@ -56,6 +63,9 @@ impl Reachability {
         if self.has_majority() || self.probes.is_empty() {
             return last;
         }
+        if let (Some(outdated), 1) = (self.outdated(), self.probes.len()) {
+            return outdated.clone();
+        }
         let each = self.probes.iter().map(|(address, reached)| match reached {
             Ok(()) => format!("{address} is reachable"),
             // Most of them name the address already.
@@ -69,6 +79,7 @@ impl Reachability {
                 let all: Vec<&str> = self.probes.iter().map(|(address, _)| address.as_str()).collect();
                 format!("{summary} to {}", all.join(" or "))
             }
+            0 if self.outdated().is_some() => format!("{summary} ({each})"),
             0 => format!("{summary} ({each}). If the orchestrators have moved, {remedy}"),
             _ => format!("{summary} ({each}). {READING}"),
         };

@@ -12,7 +12,7 @@ use protocol::{
     record::{Keyset, Orchestrator, Payload, Record, SignedRecord},
 };
 
-use super::{Link, lock};
+use super::{Link, Trust, lock};
 use crate::Peer;
 
 impl Link {
@@ -49,11 +49,22 @@ impl Link {
         if saved.root != own.root {
             return;
         }
+        self.adopt_anchors(&saved);
         self.set_addresses(if saved.keyset_floor > own.keyset_floor {
             address_book::merge(&saved.addresses, &own.addresses)
         } else {
             address_book::merge(&own.addresses, &saved.addresses)
         });
+    }
+
+    /// Takes saved trust anchors with a newer keyset. The machine's owner may have accepted a
+    /// rebuilt cluster, whose root key this link would refuse.
+    fn adopt_anchors(&self, saved: &Trust) {
+        let mut own = lock(&self.0.trust);
+        if saved.keyset_floor > own.keyset_floor {
+            own.keyset_floor = saved.keyset_floor;
+            own.later_root = saved.later_root;
+        }
     }
 
     /// Verifies and applies a keyset that the caller obtained elsewhere.
@@ -94,17 +105,29 @@ impl Link {
             return Err(Failure::retry("the orchestrator sent a record that is not a keyset"));
         };
         if record.keyset_under(&trust.newest_root()).is_none() {
+            if record.keyset_under(&trust.root).is_some() {
+                return Err(self.outdated("the orchestrator uses a root key that has been replaced"));
+            }
             return Err(Failure::retry("the orchestrator's keyset is not signed by this cluster's root key"));
         }
         let number = record.version().keyset;
         if number < trust.keyset_floor {
-            return Err(Failure::retry(format!(
-                "the orchestrator sent keyset {number}, but keyset {} is already known: it is lagging or compromised",
-                trust.keyset_floor
-            )));
+            let known = trust.keyset_floor;
+            return Err(
+                self.outdated(&format!("the orchestrator sent keyset {number}, but keyset {known} is already known"))
+            );
         }
         trust.keyset_floor = number;
         trust.later_root = keyset.later_root();
         Ok(keyset.clone())
+    }
+
+    /// The refusal of an orchestrator that is behind the trust anchors.
+    fn outdated(&self, finding: &str) -> Failure {
+        Failure::retry(format!(
+            "{finding}: it is lagging or compromised, or the cluster was rebuilt from an older \
+             backup. Only if an admin confirms such a rebuild, {}",
+            self.0.remedy.rebuilt
+        ))
     }
 }

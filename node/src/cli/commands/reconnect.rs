@@ -1,12 +1,14 @@
 //! `nuthatch reconnect`: gives a client the new address of an orchestrator after all of them have moved.
 
-use actors_client::Client;
+use actors_client::{Client, identity::rebuilt};
+use env::Env;
 use node_host::text;
 use node_session::{
     error::{CliError, Exit},
     options::{args::DataArgs, value_parsers::address_or_url},
     terminal::{json_help, output::Output},
 };
+use protocol::record::Orchestrator;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -15,14 +17,21 @@ use serde::Serialize;
 /// If only some orchestrators move, this machine learns their new addresses from the others. If all of them move at
 /// once, give the new address of any one. The machine verifies that orchestrator's key, saves the address, and learns
 /// the other addresses from it.
+///
+/// A machine refuses a cluster that was rebuilt from a backup with a root key that has since been replaced, because a
+/// thief of that key would look the same. If an admin confirms the rebuild and the address, add --accept-rebuild.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report<'_>>("\
-Example:
-  nuthatch reconnect one.example.org:7300"))]
+Examples:
+  nuthatch reconnect one.example.org:7300
+  nuthatch reconnect one.example.org:7300 --accept-rebuild"))]
 pub struct Args {
     /// The new address of an orchestrator.
     #[arg(value_name = "HOST:PORT", value_parser = address_or_url)]
     address: String,
+    /// Trust this orchestrator although its root key is older than the one that this machine has seen.
+    #[arg(long)]
+    accept_rebuild: bool,
     #[command(flatten)]
     data: DataArgs,
 }
@@ -37,7 +46,11 @@ struct Report<'a> {
 /// Runs `reconnect`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let session = args.data.open().await?;
-    let found = Client::reconnect(session.env(), &args.address).await.map_err(CliError::from);
+    let found = if args.accept_rebuild {
+        accept_rebuild(session.env(), &args.address, output).await
+    } else {
+        Client::reconnect(session.env(), &args.address).await.map_err(CliError::from)
+    };
     let found = session.close(found).await?;
     output.result(Report { name: &found.name, address: &found.address, node: found.id().to_string() }, || {
         format!(
@@ -47,4 +60,17 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         )
     });
     Ok(Exit::Success)
+}
+
+async fn accept_rebuild(env: &Env, address: &str, output: Output) -> Result<Orchestrator, CliError> {
+    let rebuilt::Accepted { orchestrator, before, after } = rebuilt::accept(env, address).await?;
+    if after.newest_root() != before.newest_root() {
+        output.note(&format!(
+            "This machine now trusts root key {} instead of {}. If the earlier rotation had a reason, an admin must \
+             repeat it with `nuthatch cluster rotate-root`.",
+            after.newest_root().short(),
+            before.newest_root().short()
+        ));
+    }
+    Ok(orchestrator)
 }

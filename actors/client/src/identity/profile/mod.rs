@@ -196,7 +196,9 @@ impl Profile {
             None => Ok(()),
             Some((subject, version)) => Err(Failure::denied(format!(
                 "the orchestrator sent version {version} of {subject:?}, but version {} is already known: it is \
-                 lagging or compromised",
+                 lagging or compromised. If an admin confirms that the cluster was rebuilt twice from the same backup, \
+                 make sure that you have this machine's recovery kit, stop its agent, move its data directory aside, \
+                 and run `nuthatch recover --orchestrator HOST:PORT`",
                 floor(subject)
             ))),
         }

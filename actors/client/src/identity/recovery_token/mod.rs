@@ -22,8 +22,12 @@ use protocol::{
 use crate::{Profile, REDEEM_TIMEOUT, RingOpener, configuration::Configuration};
 
 /// Advice for the case that all orchestrators have moved since the token was created.
-const REMEDY: Remedy =
-    Remedy { text: "ask an admin for a new token, which contains their current addresses", read_saved: |_| None };
+const REMEDY: Remedy = Remedy {
+    text: "ask an admin for a new token, which contains their current addresses",
+    rebuilt: "use a token from after the rebuild. If this machine is enrolled, first run `nuthatch reconnect \
+              HOST:PORT --accept-rebuild`",
+    read_saved: |_| None,
+};
 
 /// The client of a valid recovery token. Its key rings are still encrypted.
 pub struct TokenClient {
@@ -200,10 +204,17 @@ impl TokenClient {
                  each word with your written copy"
             ),
             RingOpener::Kit(_) if is_in_escrow => {
-                format!("the keys of {name:?} are in escrow for another key than this recovery key")
+                format!(
+                    "the cluster has the keys of {name:?} for another key than this recovery key. If the recovery \
+                     key was changed, or the cluster was rebuilt from a backup that is older than \
+                     it, use the previous one"
+                )
             }
             RingOpener::Kit(_) => {
-                format!("{name:?} never put its keys in escrow, so only its own recovery kit can decrypt its backups")
+                format!(
+                    "{name:?} never accepted a recovery key, or did so only after the backup from which the \
+                     cluster was rebuilt: use its own recovery kit"
+                )
             }
         }
     }

@@ -33,6 +33,7 @@ use crate::{
 const REMEDY: Remedy = Remedy {
     text: "give the new address of any one with --orchestrator. If they are lost, use `nuthatch restore \
            --from-storage` to read backups without them",
+    rebuilt: "give the address of its orchestrator with --orchestrator, and an empty directory with --data-dir",
     read_saved: |_| None,
 };
 

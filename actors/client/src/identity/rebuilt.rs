@@ -1,0 +1,48 @@
+//! Makes a machine trust a cluster that was rebuilt from a backup older than the machine's trust anchors.
+//!
+//! Invariant: only the machine's owner can return it to an earlier root key. A thief of that key looks exactly
+//! like such a cluster, so nothing that an orchestrator sends may do it.
+
+use actors_net::{Endpoint, Link, Pace, Trust, any_port};
+use env::Env;
+use protocol::{failure::Failure, record::Orchestrator};
+
+use crate::{Profile, REMEDY};
+
+/// The result of accepting a rebuilt cluster.
+pub struct Accepted {
+    /// The orchestrator at the given address.
+    pub orchestrator: Orchestrator,
+    /// The machine's earlier trust anchors.
+    pub before: Trust,
+    /// Its present ones.
+    pub after: Trust,
+}
+
+/// Takes the root key and the keyset of the orchestrator at `address`. They must descend from the cluster's first root
+/// key. The keyset must be newer than any that the machine has seen, as that of a rebuild is, so that an orchestrator
+/// without a root key gains nothing by replaying an old one.
+pub async fn accept(env: &Env, address: &str) -> Result<Accepted, Failure> {
+    let (profile, ..) = Profile::enrolled(&*env.disk)?;
+    let before = profile.trust();
+    let first = Trust::new(before.root, 0, vec![address.to_owned()]);
+    let endpoint = Endpoint::bind(env, &profile.identity(), any_port(&first.addresses), false)?;
+    let link = Link::new(env, endpoint, first, Pace::Busy, REMEDY);
+    let found = link.find(address).await;
+    let after = link.trust();
+    link.close().await;
+    let orchestrator = found?;
+
+    let is_accepted = (after.keyset_floor, after.newest_root()) == (before.keyset_floor, before.newest_root());
+    if after.keyset_floor <= before.keyset_floor && !is_accepted {
+        return Err(Failure::denied(format!(
+            "this orchestrator has keyset {}, but this machine has seen keyset {}, so nothing shows a later rebuild. \
+             It is lagging or compromised, unless the cluster was rebuilt twice from the same backup or by release 0.4.0 \
+             or earlier. If an admin confirms that, make sure that you have this machine's recovery kit, stop its \
+             agent, move its data directory aside, and run `nuthatch recover --orchestrator HOST:PORT`",
+            after.keyset_floor, before.keyset_floor
+        )));
+    }
+    Profile::change(env, |profile| Ok(profile.learn(after.clone()))).await?;
+    Ok(Accepted { orchestrator, before, after })
+}
