@@ -115,7 +115,7 @@ mod tests {
         directories.iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
         let program = root.path().join("nuthatch").to_str().unwrap().to_owned();
         for version in ["old", "new"] {
-            fs::write(&program, version).unwrap();
+            File::create(&program).unwrap().write_all(version.as_bytes()).unwrap();
             install(root.path(), &program).unwrap();
         }
 
