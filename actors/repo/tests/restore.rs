@@ -695,7 +695,7 @@ impl Objects for Hanging {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_directory_has_its_new_owner_when_all_is_in_it() {
     let mut world = World::new();
     world.files.write("/out/app/f", noise(1, 500_000));
@@ -798,7 +798,7 @@ async fn user_named_in_an_acl_gains_no_access_from_a_restore() {
     assert_eq!(world.files.xattrs("/srv/project".as_ref()).unwrap(), []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn killed_restore_to_a_new_disk_resumes() {
     let mut world = World::new();
     world.files.write("/srv/www/f", noise(1, 500_000));
@@ -848,7 +848,7 @@ async fn swap_checks_also_apply_to_kept_entries() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn root_resumes_an_unfinished_restore_for_another_user() {
     let mut world = World::new();
     for number in 0..8 {
