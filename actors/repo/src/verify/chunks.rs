@@ -148,7 +148,13 @@ impl Verifier {
         while let Some((pack, table, chunks)) = tables.next().await {
             self.report.packs += u64::from(self.met.insert(pack.name));
             match table {
-                Ok(rows) => self.compare(&rows, chunks, files),
+                Ok(rows) => {
+                    // An intact table says nothing about the chunks of a pack that is known to be damaged.
+                    if index.avoids(&pack.name) {
+                        self.odd.insert(pack.name);
+                    }
+                    self.compare(&rows, chunks, files);
+                }
                 Err((error, _)) if is_check && error.is_intended_archive() => _ = self.archived.insert(pack.name),
                 Err((error, cost)) if local(&error) => {
                     let key = context.keys.pack(pack.name);
@@ -184,7 +190,7 @@ impl Verifier {
         }
     }
 
-    /// Fetches and decrypts the chunks in sampled packs and in packs with a damaged header or table.
+    /// Fetches and decrypts the chunks in sampled packs, in suspect ones, and in those with a damaged header or table.
     async fn read(&mut self, fresh: Vec<(ChunkRef, usize)>, files: &[String]) -> Result<(), RepoError> {
         if matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. }) && self.odd.is_empty() {
             return Ok(());

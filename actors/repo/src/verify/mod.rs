@@ -2,7 +2,7 @@
 //!
 //! It checks each commit's signature and predecessor, and reads its manifest and tree, bypassing the cache. Every chunk
 //! is looked up in the index and compared with its pack's table of contents, which a scheduled check does only for its
-//! share of the packs. File data is decrypted on request.
+//! share of the packs. File data is decrypted on request, and if only a suspect pack has it.
 //!
 //! Invariant: damage goes into the report. An error means that the verification did not finish.
 
@@ -173,7 +173,7 @@ struct Verifier {
     bad: BTreeMap<ChunkId, Thing>,
     /// Packs that could not be read at all, and why.
     unread: BTreeMap<ObjectName, RepoError>,
-    /// Packs with a damaged header or table of contents.
+    /// Packs that are suspect, or have a damaged header or table of contents. Their data is always read.
     odd: BTreeSet<ObjectName>,
     /// Packs in the share of a check that are archived on purpose.
     archived: BTreeSet<ObjectName>,

@@ -85,6 +85,9 @@ fn snapshot_that_needs_only_the_intact_chunks_of_a_damaged_pack_is_whole() {
     let is_f0_damaged = verified["damage_list"][0]["files"][0].as_str().unwrap().ends_with("f0");
     let snapshot = Issue::of_machine(&fleet, "laptop", "damaged");
     snapshot.advice("cannot be fully restored");
+    let without_data = fleet.client("laptop", &["verify"]);
+    assert_eq!(without_data.code, 1, "{without_data:?}");
+    assert_eq!(without_data.json()["damage_list"][0]["files"], verified["damage_list"][0]["files"]);
 
     // No later backup stores this intact file again.
     fs::remove_file(fleet.path(if is_f0_damaged { "laptop-files/f1" } else { "laptop-files/f0" })).unwrap();
