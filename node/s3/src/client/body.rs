@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    io,
     ops::Range,
     sync::{
         Arc,
@@ -63,7 +64,11 @@ pub async fn body_of(
             body.reserve(SLICE_BYTES);
         }
         let read = line.soon(what, &response.route, response.stream.read_buf(&mut body)).await?;
-        let read = read.map_err(|error| unclear(what, &error))?;
+        let read = match read {
+            // The storage has closed the connection, and TLS's words for that would point at the network.
+            Err(error) if announced.is_some() && is_early_end(&error) => break,
+            read => read.map_err(|error| unclear(what, &error))?,
+        };
         if body.len() > len_max {
             return too_long();
         }
@@ -78,6 +83,12 @@ pub async fn body_of(
         }
         _ => Ok(body.freeze()),
     }
+}
+
+/// Whether an error, or one of its causes, is the unexpected end of the stream.
+fn is_early_end(error: &io::Error) -> bool {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::UnexpectedEof))
 }
 
 /// Reads the answer to a range, which must be all of the range that exists.
