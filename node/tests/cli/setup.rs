@@ -398,6 +398,8 @@ fn a_bucket_fills_the_new_primary_and_stays_a_copy_and_its_damage_is_reported() 
     }
 
     let _server = site.start_rebuilt();
+    let is_read = || site.run("storage copy list --home new").well()["primaries"][0]["read_ms"].is_u64();
+    assert!(polls().any(|()| is_read()), "the leader looks for the damage");
     site.assert_restores("back", "");
     plant(&site.path("source"), 1, 2);
     site.run("snapshot create").well();

@@ -58,9 +58,14 @@ pub async fn reattach(
             output.note(&format!("Note: {}", adoption_note(name)));
             continue;
         };
-        if let Err(error) = Box::pin(adopt(session, server, copy, mount_point, output)).await {
-            output.note(&format!("Warning: The copy {name:?} is not ready: {error}\n{}", adoption_note(name)));
-            all_work = false;
+        match Box::pin(adopt(session, server, copy, mount_point, output)).await {
+            Ok(()) => {}
+            // The disk is adopted, and only its first round has met damage.
+            Err(error) if error.code == "corrupt" => output.note(&format!("Warning: {}.", error.message)),
+            Err(error) => {
+                output.note(&format!("Warning: The copy {name:?} is not ready: {error}\n{}", adoption_note(name)));
+                all_work = false;
+            }
         }
     }
     Ok(all_work)

@@ -163,7 +163,7 @@ async fn read_regularly(session: &OperatorSession, storage: &Storage) -> Result<
 }
 
 /// The storage that this setup has added, or the only one if someone has finished that step by hand.
-fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, CliError> {
+pub fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, CliError> {
     match all.iter().position(|storage| storage.repository.to_string() == state.repository) {
         Some(at) => Ok(all.swap_remove(at)),
         None if state.stage == Stage::Done => Err(CliError::invalid("the storage that setup added has been removed")

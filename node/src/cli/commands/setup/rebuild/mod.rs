@@ -25,10 +25,11 @@ use node_session::{
     home::Home,
     lookup::choose,
     session::{OperatorSession, operator_env},
-    storage::{location, probe},
+    storage::{location, probe, storages},
     systemd::STORAGE_CONFIG,
     terminal::output::Output,
 };
+use protocol::{replicated::CopyRequest, wire};
 
 use self::{fill::Fill, plan::Plan, source::Source};
 use super::{
@@ -101,6 +102,9 @@ pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output
             exit = done?;
         }
         OperatorSession::with(&args.home, async |session| {
+            if exit == Exit::FileErrors {
+                request_reading(session, state).await?;
+            }
             if state.stage < Stage::Done && !Box::pin(serve_disks(session, home, state, output)).await? {
                 exit = Exit::Failed;
             }
@@ -271,6 +275,16 @@ async fn carry_out(
         output.note(&format!("Note: On each remaining machine, run `nuthatch reconnect {address}`."));
     }
     Ok(exit)
+}
+
+/// Has the leader read the whole primary, so that the cluster learns of the damage that the rebuild has met. That may
+/// take a day, so nothing waits for it.
+async fn request_reading(session: &OperatorSession, state: &State) -> Result<(), CliError> {
+    let storage = cluster::own_storage(state, storages(session).await?)?;
+    let request = CopyRequest { prune: false, read: true };
+    let call = wire::RunCopy { repository: storage.repository, slot: storage.primary().slot, request };
+    session.operator.call(call).await?;
+    Ok(())
 }
 
 /// Returns whether every mounted disk works.
