@@ -6,7 +6,7 @@ use control::snapshots::{Caution, Contents, Loss, LossKind, ShrinkageSearch, las
 use protocol::{
     format::{manifest::Stats, tree::What},
     path::Path,
-    replicated::SnapshotRecord,
+    replicated::{FileCounts, SnapshotRecord},
 };
 use repo::{Kind, RepoError, Snapshot, View};
 
@@ -20,12 +20,14 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 struct Figures {
     contents: Contents,
     stats: Stats,
+    counts: FileCounts,
 }
 
 impl Figures {
     fn of(shown: &Result<Snapshot, RepoError>) -> Option<Self> {
-        let manifest = &shown.as_ref().ok()?.manifest;
-        Some(Self { contents: Contents::of(manifest), stats: manifest.stats })
+        let Snapshot { manifest, commit, .. } = shown.as_ref().ok()?;
+        let counts = commit.file_counts().unwrap_or_default();
+        Some(Self { contents: Contents::of(manifest), stats: manifest.stats, counts })
     }
 }
 
@@ -108,8 +110,8 @@ async fn replacement(
 ) -> Result<Option<Loss>, RepoError> {
     let records = series_up_to(earlier.to_vec(), selected);
     let figures = read_figures(reader, scope, &records, selected).await?;
-    let readable = records.into_iter().zip(figures).filter_map(|(record, figures)| Some((record, figures?.stats)));
-    let series: Vec<_> = readable.collect();
+    let readable = records.into_iter().zip(figures).filter_map(|(record, figures)| Some((record, figures?)));
+    let series: Vec<_> = readable.map(|(record, figures)| (record, figures.stats, figures.counts)).collect();
 
     let earlier = last_before_replacement(&series).cloned();
     Ok(earlier.map(|earlier| Loss {

@@ -8,12 +8,8 @@
 
 use protocol::replicated::{Amount, FileCounts, Measure};
 
-use super::thresholds::is_similar;
+use super::thresholds::{is_similar, notable_encrypted_files};
 
-/// This many encrypted files are notable on a machine of any size.
-const ENCRYPTED_FILES: u64 = 20;
-/// Fewer are notable from this number on, if they are most of the files.
-const ENCRYPTED_FILES_MIN: u64 = 5;
 /// The replaced chunks that are notable. A file of less than a chunk counts as one.
 const WIPED_CHUNKS: u64 = 200;
 
@@ -41,7 +37,7 @@ impl PartialChange {
                 let FileCounts { all, encrypted } = self.files;
                 // Each replaced file has lost a chunk, which the orchestrator sees for itself.
                 let replaced = if self.is_count_comparable { encrypted.min(self.lost) } else { 0 };
-                (encrypted, replaced, (all / 2 + 1).clamp(ENCRYPTED_FILES_MIN, ENCRYPTED_FILES))
+                (encrypted, replaced, notable_encrypted_files(all))
             }
             Measure::WipedChunks => {
                 // Deleting a directory to save space must save it.

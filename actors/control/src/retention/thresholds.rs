@@ -14,6 +14,11 @@ pub fn is_tiny(size: TreeSize) -> bool {
     size.chunks < TINY.chunks || size.bytes < TINY.bytes
 }
 
+/// The number of encrypted files that is notable among `all` files: 20, or from 5 on if they are the majority.
+pub fn notable_encrypted_files(all: u64) -> u64 {
+    (all / 2 + 1).clamp(5, 20)
+}
+
 /// Whether so little is left of an amount that it counts as lost.
 pub fn is_lost(before: u64, after: u64) -> bool {
     after < before.div_ceil(2)

@@ -1,15 +1,15 @@
-//! Finds the last snapshot before most of a series' data was replaced, for readers that know no holds.
+//! Finds the last snapshot before most of a series' data was replaced or its files were encrypted, for readers that know no holds.
 //!
-//! Orchestrators compare trees. This rule uses only the statistics in the manifests, so it needs no further request,
+//! Orchestrators compare trees. This rule uses only the statistics in the commits, so it needs no further request,
 //! but it misses data that is replaced in slices.
 
 use protocol::{
     format::manifest::Stats,
-    replicated::{SnapshotRecord, TreeSize},
+    replicated::{FileCounts, SnapshotRecord, TreeSize},
 };
 
 use super::in_time_order;
-use crate::retention::thresholds::{is_lost, is_tiny};
+use crate::retention::thresholds::{TINY, is_lost, is_tiny, notable_encrypted_files};
 
 /// A replacement is reported for this long, because nothing in a storage says that an admin has confirmed it.
 const RECENT_SECS: u64 = 30 * 24 * 3600;
@@ -38,19 +38,19 @@ struct Step<'a> {
 }
 
 /// The last snapshot before a recent and unusual replacement, given the statistics of [`series_up_to`].
-pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Stats)]) -> Option<&'a SnapshotRecord> {
+pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Stats, FileCounts)]) -> Option<&'a SnapshotRecord> {
     let now = series.last()?.0.taken_at();
     let mut steps = Vec::new();
     let mut previous = None;
     let mut bytes_new = 0_u64;
-    for (snapshot, stats) in series {
+    for (snapshot, stats, counts) in series {
         bytes_new = bytes_new.saturating_add(stats.bytes_new);
         if !snapshot.commit.complete {
             continue;
         }
         if let Some((from, before)) = previous {
             let is_recent = now < snapshot.taken_at().plus_secs(RECENT_SECS);
-            steps.push(Step { from, is_replacement: is_replaced(before, stats, bytes_new), is_recent });
+            steps.push(Step { from, is_replacement: is_replaced(before, stats, *counts, bytes_new), is_recent });
         }
         previous = Some((*snapshot, stats));
         bytes_new = 0;
@@ -65,9 +65,10 @@ pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Stats)]) -> Op
     sudden[1].is_recent.then_some(sudden[1].from)
 }
 
-/// Whether less than half of the earlier data can be left, although the size has not halved.
-fn is_replaced(before: &Stats, after: &Stats, bytes_new: u64) -> bool {
+/// Whether many files were encrypted, or less than half of the earlier data can be left although the size has not halved.
+fn is_replaced(before: &Stats, after: &Stats, counts: FileCounts, bytes_new: u64) -> bool {
     let size = TreeSize { chunks: before.files, bytes: before.bytes_source };
     let bytes_old = after.bytes_source.saturating_sub(bytes_new);
-    !is_tiny(size) && !is_lost(size.bytes, after.bytes_source) && is_lost(size.bytes, bytes_old)
+    let is_mostly_new = !is_tiny(size) && !is_lost(size.bytes, after.bytes_source) && is_lost(size.bytes, bytes_old);
+    is_mostly_new || size.bytes >= TINY.bytes && counts.encrypted >= notable_encrypted_files(counts.all)
 }

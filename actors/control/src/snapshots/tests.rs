@@ -6,7 +6,9 @@ use protocol::{
     format::{commit::CommitFacts, manifest::Stats},
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
     names::ObjectName,
-    replicated::{Attest, ClientAttest, Disposition, Forgotten, ForgottenBy, IncompleteSnapshot, SnapshotRecord},
+    replicated::{
+        Attest, ClientAttest, Disposition, FileCounts, Forgotten, ForgottenBy, IncompleteSnapshot, SnapshotRecord,
+    },
     time::UnixMillis,
     wire::ReviewedSnapshot,
 };
@@ -246,7 +248,8 @@ fn before_replacement(all: &[SnapshotRecord], sizes: &[(u64, u64)]) -> Option<u6
         ..Stats::default()
     };
     let series = series_up_to(all, all.last().unwrap());
-    let series: Vec<_> = series.into_iter().zip(sizes.iter().map(stats)).collect();
+    let series: Vec<_> =
+        series.into_iter().zip(sizes).map(|(record, size)| (record, stats(size), FileCounts::default())).collect();
     last_before_replacement(&series).map(|snapshot| snapshot.commit.sequence)
 }
 
@@ -271,6 +274,20 @@ fn unusual_replacement_names_the_last_snapshot_before_it() {
     let much_later = SnapshotRecord { at: UnixMillis::of_day(31), ..snapshot(3) };
     let long_ago = [snapshot(0), snapshot(1), snapshot(2), much_later];
     assert_eq!(before_replacement(&long_ago, &[RENEWED, QUIET, RENEWED, QUIET]), None);
+}
+
+#[test]
+fn encrypted_files_name_the_last_snapshot_before_them_however_small_they_are() {
+    let all: Vec<_> = (0..4).map(snapshot).collect();
+    let stats = Stats { files: 1000, bytes_source: 1 << 30, bytes_new: 1 << 20, ..Stats::default() };
+    let named = |encrypted: [u64; 4]| {
+        let series =
+            all.iter().zip(encrypted).map(|(record, encrypted)| (record, stats, FileCounts { all: 1000, encrypted }));
+        last_before_replacement(&series.collect::<Vec<_>>()).map(|snapshot| snapshot.commit.sequence)
+    };
+    assert_eq!(named([0, 0, 30, 0]), Some(1));
+    assert_eq!(named([0, 0, 19, 0]), None);
+    assert_eq!(named([0, 30, 30, 30]), None, "an encrypted folder is in daily use");
 }
 
 #[test]

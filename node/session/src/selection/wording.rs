@@ -134,7 +134,7 @@ impl Wording {
             LossKind::Shrank => ("shrank", "is much larger"),
             LossKind::Replaced => (
                 "replaced",
-                "is the last one before most of the data was stored anew, as after ransomware or a domain rotation",
+                "is the last one before many files were stored anew, as after ransomware or a domain rotation",
             ),
         };
 
@@ -149,7 +149,7 @@ impl Wording {
         let effect = if !has_figures || loss.before.is_none() || loss.after.is_none() {
             "Files may be missing or replaced in"
         } else if loss.kind == LossKind::Held && loss.has_kept_its_size() {
-            "Most of the data seems to have been replaced in"
+            "Files seem to be encrypted or replaced in"
         } else {
             "Files may be missing from"
         };
