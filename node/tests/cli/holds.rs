@@ -169,7 +169,7 @@ fn a_missing_source_that_returns_empty_stays_held() {
 }
 
 #[test]
-fn an_unreadable_source_is_held_until_it_can_be_read() {
+fn an_unreadable_source_stays_in_the_snapshots_and_needs_no_hold() {
     for source in ["disk", "disk/file"] {
         let fleet = fleet(&["source", source]);
         put(&fleet.path("disk/file"), "precious");
@@ -182,7 +182,15 @@ fn an_unreadable_source_is_held_until_it_can_be_read() {
             assert!(run(command.arg(backup.get_program()).args(backup.get_args())).json()["snapshot"].is_string());
         };
         let set_mode = |mode| fs::set_permissions(fleet.path(source), fs::Permissions::from_mode(mode)).unwrap();
-        assert_held_while_lost(&fleet, back_up, || set_mode(0), || set_mode(0o700));
+        plant(&fleet.path("source"), 1, 1);
+        back_up();
+        set_mode(0);
+        (0..2).for_each(|_| back_up());
+        set_mode(0o700);
+
+        assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, true], false));
+        fleet.client("a", &["restore", &format!("latest:{}", fleet.file("disk/file")), &fleet.file("back")]).well();
+        assert_eq!(fs::read_to_string(fleet.path("back/file")).unwrap(), "precious");
     }
 }
 

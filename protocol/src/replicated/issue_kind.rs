@@ -60,6 +60,8 @@ kinds! {
     Quota = "quota",
     /// A hold keeps data that later backups lack.
     Held = "held",
+    /// A machine's recovery has not restored all of its files yet.
+    Recovering = "recovering",
     /// The scheduled backup is overdue, and later snapshots were made by hand.
     Unscheduled = "unscheduled",
     /// The last backup lacks some paths.

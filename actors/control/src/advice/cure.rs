@@ -97,6 +97,8 @@ pub enum Cure<'a> {
     RecoverWithNewKit,
     /// Does so with a recovery token.
     RecoverByToken,
+    /// Ends an unfinished recovery.
+    AbandonRecovery,
     /// Accepts the current escrow key.
     Consent,
     /// Makes a clone a client of its own.
@@ -204,6 +206,7 @@ impl Cure<'_> {
             Self::Recover => "nuthatch recover".into(),
             Self::RecoverWithNewKit => "nuthatch recover --new-kit".into(),
             Self::RecoverByToken => "nuthatch recover --token-file FILE".into(),
+            Self::AbandonRecovery => "nuthatch recover --abandon".into(),
             Self::Consent => "nuthatch escrow consent --yes".into(),
             Self::Separate => "nuthatch separate".into(),
             Self::AddStorage => format!("nuthatch storage add NAME {}", address(None)),

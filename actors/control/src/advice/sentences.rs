@@ -25,6 +25,11 @@ pub fn lockout(refusal: &str) -> Option<Lockout> {
     refusal.contains("`nuthatch recover --new-kit`").then_some(Lockout::Replaced)
 }
 
+/// Whether a link has refused an orchestrator because its root key or its keyset is older than a known one.
+pub fn is_outdated_cluster(failure: &Failure) -> bool {
+    failure.message.contains("or the cluster was rebuilt from an older backup. Only if")
+}
+
 /// Whether the error of a round says that this copy has no space left.
 pub fn is_copy_full(copy: &str, error: &str) -> bool {
     error.starts_with(&format!("{copy} is full. "))

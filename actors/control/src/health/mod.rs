@@ -9,6 +9,7 @@ mod from_ledger;
 mod held;
 pub mod issues;
 mod observed;
+mod recovery;
 mod reported;
 pub mod sighting;
 pub mod storage_access;
@@ -137,6 +138,7 @@ impl Judge {
         let held = held.as_deref().unwrap_or_default();
         issues.extend(case.held(ledger, held));
         issues.extend(case.without_kit(records, ledger));
+        issues.extend(case.unfinished_recovery());
         issues.extend(case.cloned(ledger));
         issues.extend(case.read_by_kit(ledger));
         issues.extend(case.over_quota(records, ledger));
@@ -164,6 +166,7 @@ impl Judge {
         if let Some(last_good) = held.iter().min_by_key(|snapshot| snapshot.reason != retention::Reason::BeforeChange) {
             health.more.set(verdict::BEFORE_CHANGE, &ledger.corrected(last_good.at));
         }
+        crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
         let locations = &self.observed.copies;
         let copied = (!locations.is_empty())
             .then(|| self.summaries.newest_copied(locations, ledger, client).map(|at| ledger.corrected(at)));
@@ -253,7 +256,13 @@ impl Judge {
 fn is_of_policy(report: &ClientReport) -> bool {
     let own =
         [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED, Cause::FS_SNAPSHOT];
-    report.next_run.is_some() && report.backup.and_then(|run| run.failed).is_some_and(|cause| own.contains(&cause))
+    let has_failed = |run: protocol::replicated::Run| {
+        run.failed.map_or_else(
+            || crate::run_outcome::is_mostly_unread(&run, report.torn_files().by_policy),
+            |cause| own.contains(&cause),
+        )
+    };
+    report.next_run.is_some() && report.backup.is_some_and(has_failed)
 }
 
 impl Case<'_> {

@@ -148,10 +148,7 @@ impl Case<'_> {
     }
 
     fn file_errors(&self, text: String) -> HealthIssue {
-        let advice = format!(
-            "Check that all disks are mounted and unlocked. For the paths, run {}.",
-            Cure::Diagnose(&self.word())
-        );
+        let advice = format!("For the paths and the reason for each, run {}.", Cure::Diagnose(&self.word()));
         new_issue(IssueKind::FileErrors, text, advice)
     }
 

@@ -63,6 +63,8 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::Held => row(Warning, "Older snapshots of {} are held, because later ones lack their data")
             .never_silenced()
             .for_user(HELD),
+        IssueKind::Recovering => row(Warning, "The recovery of {} has not finished")
+            .for_user("The recovery of this computer has not finished, so files may be missing. Tell your admin."),
         IssueKind::Unscheduled => row(Warning, "The scheduled backup of {} is overdue")
             .ending_with_backup()
             .for_user("The scheduled backup has not run for too long. Tell your admin."),

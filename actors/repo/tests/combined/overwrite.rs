@@ -141,7 +141,7 @@ impl Pair {
             Overwrite::Refuse | Overwrite::Never => true,
             Overwrite::IfNewer => self.newer >= 0,
             Overwrite::IfChanged => same_len && self.newer == 0,
-            Overwrite::Always => false,
+            Overwrite::Always | Overwrite::Continue(_) => false,
         }
     }
 }

@@ -33,6 +33,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::NoKit | IssueKind::Held | IssueKind::Quota => {
             Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota)
         }
+        IssueKind::Recovering => Followed(machines::unfinished_recovery_ends_when_it_is_repeated_or_abandoned),
         IssueKind::ReadByKit => Followed(machines::advice_cures_a_kit_that_somebody_else_has_used),
         IssueKind::CheckFailed => Followed(checks::scheduled_checks_state_what_they_read_and_find_a_flipped_bit),
         IssueKind::Silenced | IssueKind::Manual | IssueKind::Paused => {
@@ -101,6 +102,7 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         | Cure::ExportKit
         | Cure::CheckKit
         | Cure::MeasureUsage(..) => Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota),
+        Cure::AbandonRecovery => Followed(machines::unfinished_recovery_ends_when_it_is_repeated_or_abandoned),
         Cure::ReplaceKit => Followed(machines::advice_cures_a_kit_that_somebody_else_has_used),
         Cure::Check(..) => Followed(checks::scheduled_checks_state_what_they_read_and_find_a_flipped_bit),
         Cure::Unsilence(..) | Cure::SetForClient(..) | Cure::Pause(..) | Cure::Resume(..) => {

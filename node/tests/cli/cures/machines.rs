@@ -62,7 +62,7 @@ fn file_errors_for_an_unmounted_disk(fleet: &Fleet) {
 
     let advice = file_errors.advice("could not read");
     advice.command("order diagnose").run().says(&disk);
-    advice.says("Check that all disks are mounted");
+    advice.says("the reason for each");
     put(&fleet.path("desk-disk/file"), "precious");
     // The order stands in for the next scheduled backup.
     fleet.operator(&["order", "back-up", "client:desk", "--wait", "2m"]).well();

@@ -121,9 +121,11 @@ impl Standing {
             Self::Guest(_) => "a share's",
             Self::Reader(_) => "only admitted to read snapshots",
             Self::Unauthenticated => {
-                "not known to this cluster. A client must be enrolled first; if it got new keys just before a rebuild, \
-                 run `nuthatch recover` again, with a new token if it used one. An admin's key must be added as \
-                 `nuthatch admin create` printed it"
+                "not known to this cluster. A client must be enrolled first, and an admin's key must be added as \
+                 `nuthatch admin create` printed it. If the cluster was rebuilt, the key may be newer than its backup. \
+                 If the cluster still lists this machine, ask an admin to run `nuthatch token create --recover NAME \
+                 --output token`, and run `nuthatch key rotate --new-kit --token-file token` here. Otherwise stop the \
+                 agent, move the data directory aside and keep it, and run `nuthatch enroll` with a new token"
             }
         }
     }
