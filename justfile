@@ -42,7 +42,7 @@ mutants *ARGS:
 lab *ARGS:
     cargo build --release -p node
     cargo build -p sim
-    python3 deploy/lab {{ARGS}}
+    python3 .ci/lab {{ARGS}}
 
 # A fleet on three orchestrators: `just load --enrolled 2000 --live 500`; some ten minutes and 3 GiB at its full size.
 load *ARGS:

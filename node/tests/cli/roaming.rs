@@ -1,4 +1,4 @@
-//! Tests of public addresses and of the WebSocket fallback. `deploy/roaming-lab` also covers NAT, nginx and proxies.
+//! Tests of public addresses and of the WebSocket fallback. `.ci/roaming-lab` also covers NAT, nginx and proxies.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},

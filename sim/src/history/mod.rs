@@ -1,7 +1,7 @@
 //! Histories: the requests that people and machines made to a cluster, with their times and responses.
 //!
 //! Invariant: the checks depend only on Nuthatch's guarantees, not on its implementation. They therefore apply both to
-//! simulated runs (`recorder`) and to the real processes of `deploy/lab`, which write histories as JSON lines.
+//! simulated runs (`recorder`) and to the real processes of `.ci/lab`, which write histories as JSON lines.
 
 mod check;
 mod linear;

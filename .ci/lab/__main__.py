@@ -1,6 +1,6 @@
 """A lab: a whole cluster in network namespaces of its own, under chaos, on one machine.
 
-    sudo python3 deploy/lab [--seconds 120] [--seed 7] [--bin target/release/nuthatch]
+    sudo python3 .ci/lab [--seconds 120] [--seed 7] [--bin target/release/nuthatch]
 
 Three orchestrators, a storage, an operator and some clients run as real processes, each
 in a namespace with an address of its own. While clients join, back up and restore, a list
@@ -36,7 +36,7 @@ NOT_HERE = 75
 
 def arguments():
     words, _, rest = __doc__.partition("\n\n")
-    parser = argparse.ArgumentParser(prog="deploy/lab", description=words, epilog=rest,
+    parser = argparse.ArgumentParser(prog=".ci/lab", description=words, epilog=rest,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=120, help="how long faults strike (default: %(default)s)")
     parser.add_argument("--seed", type=int, help="which faults; by default a new one, which is printed")
@@ -83,7 +83,7 @@ def lab(options, directory):
                             ignore=shutil.ignore_patterns("objects", "filler", "tree", "back", "cache"))
     print(history.summary())
     if not well:
-        print(f"  again: deploy/lab --seed {seed} --seconds {options.seconds} --keep DIR")
+        print(f"  again: .ci/lab --seed {seed} --seconds {options.seconds} --keep DIR")
     return well
 
 

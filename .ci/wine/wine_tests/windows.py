@@ -6,7 +6,8 @@ from pathlib import Path, PureWindowsPath
 
 from .processes import ENVIRONMENT, run, run_json
 
-DEPLOY = Path(__file__).resolve().parent.parent
+WINE = Path(__file__).resolve().parent.parent
+DEPLOY = WINE.parent.parent / "deploy/windows"
 PROGRAM = r"C:\Program Files\Nuthatch\nuthatch.exe"
 DOWNLOAD = r"C:\Downloads\nuthatch.exe"
 DATA = r"C:\ProgramData\Nuthatch"
@@ -17,7 +18,7 @@ class Windows:
     def __init__(self, prefix, program):
         self.prefix = prefix
         self.env = ENVIRONMENT | {"WINEPREFIX": str(prefix), "WINEDEBUG": "-all"}
-        run(DEPLOY / "wine-prefix", prefix)
+        run(WINE / "wine-prefix", prefix)
         self.write(DOWNLOAD, program.read_bytes())
 
     def boot(self):
