@@ -56,6 +56,9 @@ jobs:
             echo "WINDOWS_TIMESTAMP_URL=$TIMESTAMP_URL"
           } >>"$GITHUB_ENV"
       - run: deploy/release dist x86_64 aarch64 windows macos
+        env:
+          WINDOWS_SIGN_COMMAND: ${{ vars.WINDOWS_SIGN_COMMAND }}
+          WINDOWS_SIGN_SECRET: ${{ secrets.WINDOWS_SIGN_SECRET }}
       - uses: actions/upload-artifact@v5
         with:
           name: dist
