@@ -120,3 +120,30 @@ jobs:
           gh release view "$GITHUB_REF_NAME" ||
             gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md."
           gh release upload "$GITHUB_REF_NAME" dist/*
+
+  # In the repository's settings, set the source of Pages to GitHub Actions, and let tags deploy to github-pages.
+  manual:
+    needs: attach
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.publish.outputs.page_url }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install mdBook
+        run: |
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
+          cargo install --locked mdbook@0.5.2
+      - run: .ci/book
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: target/book/site
+      - id: publish
+        uses: actions/deploy-pages@v4
