@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The pages with transcripts. Each continues with the cluster that the previous one leaves.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 13] = [
     "docs/getting-started.md",
     "docs/backup.md",
     "docs/restore.md",
@@ -35,7 +35,10 @@ const PAGES: [&str; 10] = [
     "docs/monitoring.md",
     "docs/cluster.md",
     "docs/keys.md",
-    "docs/disaster-recovery.md",
+    "docs/lost-machine.md",
+    "docs/stolen-machine.md",
+    "docs/lost-admin.md",
+    "docs/lost-server.md",
 ];
 /// Commands that ask for the passphrase of the root key.
 const ASK: [&str; 7] = [
