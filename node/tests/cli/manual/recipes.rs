@@ -14,13 +14,13 @@ one$ nuthatch node run --config orchestrator.toml
 you$ nuthatch cluster init --name home --orchestrator one=192.0.2.1:7300#code
 you$ nuthatch storage add main --endpoint https://s3.example.org --bucket backups --prefix home \
      --access-key-file access-key --secret-key-file secret-key
-you$ nuthatch domain create family
+you$ nuthatch domain create home
 you$ nuthatch storage copy add offsite --endpoint https://offsite.example.org/offsite \
      --access-key-file access-key --secret-key-file secret-key
 you$ scp ~/.config/nuthatch/root.json friend:
 offline$ nuthatch escrow create --parts 3 --needed 2 --output parts > escrow.key
 offline$ scp escrow.key you:
-you$ nuthatch escrow set family $(cat escrow.key) --yes
+you$ nuthatch escrow set home $(cat escrow.key) --yes
 you$ nuthatch token create --uses 2 --output token
 you$ scp token laptop:
 you$ scp token desk:
