@@ -91,7 +91,8 @@ impl Scanner {
     /// Reports a mount point that `one_file_system` excludes, if its files were once on the file system of the source.
     /// Returns whether it did. This must come before its volume gets a number.
     pub(super) fn report_new_mount(&mut self, path: &Path, before: &[Entry]) -> bool {
-        let was_local = before.iter().any(has_contents) && !self.volumes.is_gone(path);
+        let local = || self.volumes.known(self.within.last()?.device);
+        let was_local = before.iter().any(|was| has_contents(was) && Some(was.attributes.volume) == local());
         let is_lapsed = self.skeleton_at(path).is_none() && (was_local || before.iter().any(|was| was.unsettled));
         if is_lapsed {
             self.report_lapse(

@@ -57,6 +57,11 @@ impl Volumes {
         self.kept.insert(number);
     }
 
+    /// The volume number of a device that this backup has met.
+    pub fn known(&self, device: u64) -> Option<u32> {
+        self.numbers.get(&device).copied()
+    }
+
     /// Whether this backup has not met the device yet.
     pub fn is_new(&self, device: u64) -> bool {
         !self.numbers.contains_key(&device)
