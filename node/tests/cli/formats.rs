@@ -116,6 +116,12 @@ impl Sample {
                 expected[&HEXLOWER.encode(path.strip_prefix(&root).unwrap().as_os_str().as_bytes())].clone();
             let found = describe(&path);
             if !rustix::process::geteuid().is_root() {
+                // The permissions of a group that this user cannot set do not pass to her own.
+                if expected["owner"][1] != found["owner"][1] {
+                    let mode = expected["mode"].as_u64().unwrap();
+                    let common = (mode >> 3) & mode & 0o7;
+                    expected["mode"] = ((mode & !0o077) | (common << 3) | common).into();
+                }
                 expected["owner"] = found["owner"].clone();
             }
             if !self.compares_xattrs {

@@ -70,6 +70,10 @@ impl Machine for Desk {
     }
 
     fn back_up(&mut self, sources: &[&str]) {
+        // A new series inherits another's suspicion that an emptied source is a missing disk, until it is touched.
+        for directory in paths_below(&self.source("")).iter().filter(|path| path.is_dir()) {
+            fs::File::open(directory).unwrap().set_modified(std::time::SystemTime::now()).unwrap();
+        }
         let paths: Vec<String> = sources.iter().map(|source| self.source_text(source)).collect();
         let args: Vec<&str> = ["snapshot", "create"].into_iter().chain(paths.iter().map(String::as_str)).collect();
         // A missing or emptied source is a file error.

@@ -386,7 +386,9 @@ fn a_history_of_kopia_resumes_after_a_failure_and_respects_forget() {
     let listed = snapshots(&fleet);
     assert_eq!(json!([listed[0]["taken_ms"], listed[0]["tags"]]), json!([FIRST_MS, ["env:prod", "pin:legal"]]));
     let data = tree(&restored(&fleet, &listed[0]["id"], "/srv/data"));
-    assert_eq!(data.values().map(|seen| seen.mode & 0o7777).collect::<Vec<_>>(), [0o2750, 0o1777, 0o4755]);
+    // Only root can set the stored group, whose permissions do not pass to another.
+    let top = if rustix::process::geteuid().is_root() { 0o2750 } else { 0o2700 };
+    assert_eq!(data.values().map(|seen| seen.mode & 0o7777).collect::<Vec<_>>(), [top, 0o1777, 0o4755]);
     assert_eq!(data[Path::new("")].mtime, (1_577_836_800, 500_000_000));
     assert_eq!(fs::read(restored(&fleet, &listed[1]["id"], "/etc/motd").join("motd")).unwrap(), b"motd");
 
