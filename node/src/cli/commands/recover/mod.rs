@@ -41,7 +41,7 @@ use self::{
     takeover::{Takeover, take_over},
 };
 
-/// Replace a lost machine, using its recovery kit, a recovery key or escrow.
+/// Replace a lost machine, using its kit, a recovery key or escrow.
 ///
 /// This machine takes over the lost machine's client, with its name, tags and snapshots, and the old keys stop working.
 /// You need no token and no admin, only the kit and the address of an orchestrator, which is printed on the kit's page.
