@@ -101,9 +101,15 @@ impl Household {
         }
 
         self.shell.system(&format!("mount --bind {} usb", survivor.mount_point()));
-        let preview =
-            "setup --dir primary --from usb --root-key sheet --passphrase-file passphrase --no-service --no-run";
-        let previewed = self.shell.run(ADMIN, preview);
+        let mut preview = "setup --dir primary --from usb --root-key sheet --passphrase-file passphrase".to_owned();
+        preview += " --no-service --no-run";
+        let mut previewed = self.shell.run(ADMIN, &preview);
+        // After the loss of a primary, the other disk may have more. It has burnt too.
+        if let Some(other) = previewed.stderr.split_once("add --without ").and_then(|(_, rest)| rest.split('.').next())
+        {
+            preview += &format!(" --without {other}");
+            previewed = self.shell.run(ADMIN, &preview);
+        }
         let has_changed = self.shell.path("home/admin.json").exists();
         let done = self.shell.change(ADMIN, &format!("{preview} --yes"));
         self.shell.system("umount --lazy usb");
