@@ -151,7 +151,7 @@ async fn home_that_is_a_symbolic_link_is_followed_only_if_root_owns_the_link() {
 }
 
 #[tokio::test]
-async fn agent_on_a_mac_withholds_what_needs_full_disk_access() {
+async fn agent_on_a_mac_withholds_protected_folders() {
     let mut world = World::new();
     world.files.set_system(System::MacOs);
     for file in ["Library/Mail/inbox", ".Trash/old", "Pictures/My.photoslibrary/db", "Documents/Library/book"] {

@@ -1,4 +1,4 @@
-//! What the sources of a backup cover, on the real file system and up to the verdict.
+//! The coverage of a backup's sources, on the real file system and up to the verdict.
 
 use std::{
     fs::{self, File},

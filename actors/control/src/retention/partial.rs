@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_count_after_an_upgrade_only_shows_what_is_usual() {
+    fn the_first_count_after_an_upgrade_is_never_unusual() {
         let files = FileCounts { all: 1000, encrypted: 200 };
         let change = PartialChange { files, lost: 200, ..PartialChange::default() };
         assert_eq!(change.judge(Measure::EncryptedFiles, Some(0)), Some(Amount { seen: 200, unusual: 0 }));

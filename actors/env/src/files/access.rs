@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn another_group_gets_only_what_everybody_had() {
+    fn another_group_gets_only_the_common_permissions() {
         for (stored, expected) in [(0o660, 0o600), (0o664, 0o644), (0o644, 0o644), (0o604, 0o600), (0o2775, 0o755)] {
             let wanted = of_group_7(stored, Vec::new());
             assert_eq!((wanted.for_group(7).mode, wanted.for_group(8).mode), (stored, expected));

@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_names_only_what_has_happened() {
+    fn the_summary_omits_counts_of_zero() {
         let one = RestoreOutcome { files: 1, directories: 2, bytes: 5, ..RestoreOutcome::default() };
         assert_eq!(text(&one), "1 file");
         let more = RestoreOutcome { others: 1, unchanged: 3, kept: 4, ..one };

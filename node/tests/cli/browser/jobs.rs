@@ -45,12 +45,12 @@ fn an_admin_does_each_job_where_it_is_shown() {
     restore_from_the_holds(browser, &fleet);
     release_a_hold(browser, &fleet);
     change_the_settings(browser, &fleet);
-    assert_what_is_left(browser);
+    assert_remaining_items(browser);
     recover_a_lost_kit(browser, &fleet);
 }
 
 /// The other machine's kit, and a check of this one, which runs no agent, cannot be finished on the page.
-fn assert_what_is_left(browser: &mut Browser) {
+fn assert_remaining_items(browser: &mut Browser) {
     open_tab(browser, "Fleet");
     browser.wait_for_text("Still missing: a saved recovery kit, a passed check");
     browser.wait_for("[...document.querySelectorAll('#missing .button')].map(it => it.innerText) == 'Check own'");
