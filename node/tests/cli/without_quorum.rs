@@ -100,6 +100,8 @@ fn last_orchestrator_serves_restores_and_nothing_else() {
 fn latest_is_outdated_if_the_survivor_lacks_a_snapshot_of_this_machine() {
     let (mut cluster, first) = cluster_with_snapshot();
     replicate(&cluster);
+    // A node saves its commit index with the next entry, or a second later. Killed sooner, it would lack the snapshot.
+    cluster.fleet.enroll("later", &cluster.fleet.token(&[])).well();
     // An election is no reason for a caution.
     let status = cluster.fleet.operator(&["cluster", "status"]).well();
     let leader = status["orchestrators"].as_array().unwrap().iter().find(|node| node["leader"] == true).unwrap();
