@@ -151,7 +151,7 @@ impl Catalog {
         Ok(self.state().records.insert(records.into()).clone())
     }
 
-    /// Selects the snapshot that an address names, as [`select`] does.
+    /// Selects the snapshot that an address names, as [`select()`] does.
     pub async fn select(&self, address: &SnapshotAddress, focus: Option<&Path>) -> Result<Selection, SelectError> {
         let mut reader = self.reader().await.map_err(SelectError::Access)?;
         let records = self.records_from(&**reader).await.map_err(SelectError::Access)?;

@@ -40,6 +40,7 @@ const PATHS_MAX: usize = 1_000_000;
 /// nothing matches, and 3 if some snapshots could not be searched completely.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
+#[allow(rustdoc::broken_intra_doc_links, reason = "the help text shows a glob in brackets")]
 #[command(mut_arg("with_sources", |arg| arg.visible_alias("path")))]
 pub struct Args {
     /// A part of a name, or a glob. Quote a glob, so that the shell does not expand it.
