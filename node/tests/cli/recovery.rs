@@ -147,6 +147,32 @@ fn recovery_replaces_revoked_keys_but_not_a_revoked_client() {
 }
 
 #[test]
+fn admin_recover_does_not_pass_an_existing_key_off_as_a_new_one() {
+    let fleet = Fleet::ready();
+    let exposed = fleet.operator(&["admin", "list"]).well()["admins"][0].clone();
+    let exposed_name = exposed["name"].as_str().unwrap();
+    let root_key = fleet.file("home/root.json");
+    let address = &fleet.orchestrator.said[0];
+    let recover_as =
+        |name: &str| fleet.rooted(&["admin", "recover", name, "--root-key", &root_key, "--orchestrator", address]);
+    let says_unchanged = |report: &serde_json::Value| report["notes"].to_string().contains("which is unchanged");
+
+    recover_as("successor").fails(1, "invalid", &["no admin successor was created", "Replace an exposed admin key"]);
+    let repeated = recover_as(exposed_name).well();
+    assert_eq!(repeated["key"], exposed["key"]);
+    assert!(says_unchanged(&repeated), "{repeated}");
+
+    // The steps of that section of the manual.
+    fs::remove_file(fleet.path("home/admin.json")).unwrap();
+    fs::remove_file(fleet.path("home/cluster.json")).unwrap();
+    let replaced = recover_as("successor").well();
+    assert_ne!(replaced["key"], exposed["key"]);
+    assert!(!says_unchanged(&replaced), "{replaced}");
+    fleet.rooted(&["admin", "remove", exposed_name, "--yes"]).well();
+    fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
+}
+
+#[test]
 fn the_root_key_alone_goes_on_when_the_operators_machine_is_gone() {
     let (fleet, _) = at_work();
     let lost = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();

@@ -58,6 +58,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let passphrase = args.root.passphrase()?;
     let real = operator_env(&path).await?;
     let home = Home::of(real.env());
+    // An existing key is kept, so that an interrupted run can be repeated.
+    let had_key = home.admin().is_ok();
     let copy = home.lock().map_err(CliError::from).and_then(|_guard| {
         let copy = RootCopy::open(&home, &args.root_key, &passphrase, &args.orchestrators)?;
         copy.create_home(real.env(), &path, &args.name).map(|()| copy)
@@ -74,6 +76,17 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     })
     .await?;
     let admin = &changed.admin;
+    let how_to_replace = "For a new key, see \"Replace an exposed admin key\" in docs/lost-admin.md.";
+    if admin.name != args.name {
+        let message = format!(
+            "{} already has the key of the admin {}, so no admin {} was created",
+            path.display(),
+            text::safe(&admin.name),
+            text::safe(&args.name)
+        );
+        return Err(CliError::invalid(message).hint(how_to_replace));
+    }
+
     let others: Vec<&str> = keyset.admins.iter().filter(|it| it.key != admin.key).map(|it| &*it.name).collect();
     let report = Report { name: &admin.name, key: admin.key.to_string(), keyset: changed.keyset, others: &others };
     output.result(report, || {
@@ -84,9 +97,14 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
             path.display()
         )
     });
-    output.note(&format!(
-        "Other admins: {}. Remove the one whose machine is lost with `nuthatch admin remove NAME`.",
-        text::safe(&others.join(", "))
-    ));
+    if had_key {
+        output.note(&format!("The directory already had an admin key, which is unchanged. {how_to_replace}"));
+    }
+    if !others.is_empty() {
+        output.note(&format!(
+            "Other admins: {}. Remove the one whose machine is lost with `nuthatch admin remove NAME`.",
+            text::safe(&others.join(", "))
+        ));
+    }
     Ok(())
 }
