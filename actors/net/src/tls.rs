@@ -50,7 +50,9 @@ impl Credentials {
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(4096, 1, 1);
         let certificate = params.self_signed(&pair).map_err(refuse)?.der().clone();
-        Ok(Self { provider: Arc::new(ring::default_provider()), certificate, key })
+        #[allow(deprecated, reason = "the providers with a post-quantum key exchange cannot be simulated")]
+        let provider = Arc::new(ring::default_provider());
+        Ok(Self { provider, certificate, key })
     }
 
     /// The TLS configuration for accepting connections.

@@ -31,6 +31,7 @@ pub mod shadow_copy;
 pub mod sockets;
 pub mod text;
 pub mod text_file;
+pub mod tls;
 pub mod tls_roots;
 pub mod tunnel;
 #[cfg(windows)]

@@ -25,7 +25,7 @@ impl Proxy {
             .http(address("HTTP_PROXY"))
             .https(address("HTTPS_PROXY"))
             .no(variable("NO_PROXY"))
-            .build();
+            .build_lossy();
         Self::choose(&matcher, origin)
     }
 
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn no_proxy_and_loopback_are_reached_directly() {
-        let matcher = Matcher::builder().https("http://ada:pw@proxy.example:3128").no(".lan,10.0.0.0/8").build();
+        let matcher = Matcher::builder().https("http://ada:pw@proxy.example:3128").no(".lan,10.0.0.0/8").build_lossy();
         let (uri, login) = Proxy::choose(&matcher, "https://s3.example.org").0.unwrap();
         assert_eq!(uri.authority().unwrap(), "proxy.example:3128");
         assert_eq!(login.unwrap(), "Basic YWRhOnB3");
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn a_login_works_with_and_without_percent_encoding() {
         for login in [r"http://CORP\ada:p@s#1/x", r"CORP\ada:p@s#1/x", "http://CORP%5Cada:p%40s%231%2Fx"] {
-            let matcher = Matcher::builder().https(escape_login(&format!("{login}@proxy.example:3128/"))).build();
+            let matcher = Matcher::builder().https(escape_login(&format!("{login}@proxy.example:3128/"))).build_lossy();
             let (uri, header) = Proxy::choose(&matcher, "https://s3.example.org").0.unwrap();
             assert_eq!(uri.authority().unwrap(), "proxy.example:3128");
             assert_eq!(header.unwrap(), "Basic Q09SUFxhZGE6cEBzIzEveA==");
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_socks_proxy_is_not_used() {
-        let matcher = Matcher::builder().all("socks5://proxy.example:1080").build();
+        let matcher = Matcher::builder().all("socks5://proxy.example:1080").build_lossy();
         assert!(Proxy::choose(&matcher, "https://s3.example.org").0.is_none());
     }
 }

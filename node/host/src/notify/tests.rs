@@ -38,7 +38,7 @@ impl Identity {
     }
 
     fn new(trusted: Vec<u8>, own: Vec<u8>, key: &KeyPair) -> Self {
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(crate::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

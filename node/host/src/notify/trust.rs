@@ -39,7 +39,7 @@ impl Trust {
         } else {
             [&rustls_native_certs::load_native_certs().certs[..], crate::tls_roots::additional()].concat()
         };
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = crate::tls::provider().signature_verification_algorithms;
         Self { certificates, are_given, algorithms }
     }
 
@@ -48,7 +48,7 @@ impl Trust {
         self,
         authority: &Authority,
     ) -> Result<TlsStream<TcpStream>, Box<dyn std::error::Error + Send + Sync>> {
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(crate::tls::provider())
             .with_safe_default_protocol_versions()?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self))

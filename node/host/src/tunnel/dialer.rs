@@ -67,7 +67,7 @@ async fn open(url: &TunnelUrl, stream: TcpStream) -> Result<Arc<dyn AsyncUdpSock
 }
 
 async fn start_tls(url: &TunnelUrl, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(crate::tls::provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .with_root_certificates(Arc::clone(&ROOTS))
