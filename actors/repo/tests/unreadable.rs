@@ -70,6 +70,32 @@ async fn unreadable_entries_keep_their_version_and_date_in_every_backup() {
 }
 
 #[tokio::test]
+async fn file_whose_data_contradicts_its_size_keeps_its_version() {
+    let mut world = World::new();
+    let write = |world: &World, name: &str, generation: u8, claimed: u64| {
+        let path = format!("/src/{name}");
+        world.files.write(&path, page(generation));
+        world.files.change(&path, |metadata| metadata.len = claimed);
+    };
+    write(&world, "cut", 1, 1024);
+    write(&world, "overstated", 1, 4096);
+    write(&world, "zero", 1, 1024);
+    assert_eq!(reported(&back_up(&mut world).await), ["/src/overstated"]);
+
+    for generation in [2, 3] {
+        world.files.write("/src/cut", [generation; 100]);
+        world.files.change("/src/cut", |metadata| metadata.len = 1024);
+        write(&world, "overstated", generation, 4096);
+        write(&world, "zero", generation, 0);
+        let outcome = back_up(&mut world).await;
+        assert_eq!(reported(&outcome), ["/src/cut", "/src/overstated", "/src/zero"]);
+        assert!(outcome.problems.named[0].reason.starts_with("only 100 of its 1024 bytes"), "{outcome:?}");
+        assert_eq!(outcome.shortfall.kept_files, 2);
+    }
+    assert_eq!(generations(&world).await, ["cut=1", "overstated=3", "zero=1"]);
+}
+
+#[tokio::test]
 async fn kept_entries_end_when_they_are_deleted_or_excluded() {
     let mut world = World::new();
     ["closed/a.tmp", "closed/b", "denied", "z"].iter().for_each(|name| world.files.write(format!("/src/{name}"), [1]));

@@ -269,11 +269,9 @@ impl Scanner {
         }
         if remaining == 0 {
             if is_said_to_be_empty(&mut open) {
-                self.problem(&open.path, "it reports a size of 0 but is not empty, so it was not backed up");
-                self.forget(&open);
-            } else {
-                self.end_file(open);
+                return self.unreadable(open, &io::Error::other("it reports a size of 0 but is not empty"));
             }
+            self.end_file(open);
             return None;
         }
 
@@ -416,7 +414,7 @@ impl Scanner {
             return self.store_file(open, Change::None);
         }
 
-        let has_grown = open.read == before.len && after.is_some_and(|after| after.len > open.read);
+        let has_grown = open.read == before.len && after.as_ref().is_some_and(|after| after.len > open.read);
         if !open.is_clone
             && let Some(clone) = self.open_clone(&open.path, &open.name)
         {
@@ -431,7 +429,11 @@ impl Scanner {
             // Its previous chunks are already in `known`.
             return self.try_reading(open.path, open.name, PreviousChunks::default(), retries_left);
         }
-        if has_grown { self.read_again(open) } else { self.store_file(open, Change::Modified) }
+        if has_grown {
+            self.read_again(open);
+        } else if !self.keep_if_cut_short(&open, after.as_ref()) {
+            self.store_file(open, Change::Modified);
+        }
     }
 
     /// Has the next steps compare the file with the hash of its first reading. Without a hash it counts as modified.

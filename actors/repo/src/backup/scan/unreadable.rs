@@ -5,10 +5,10 @@
 
 use std::io;
 
-use env::files::{Name, is_cloud_only};
+use env::files::{Metadata, Name, is_cloud_only};
 use protocol::{
     codec::blob::Blob,
-    format::tree::Entry,
+    format::tree::{Entry, What},
     path::{Path, PathBuf},
 };
 
@@ -16,6 +16,7 @@ use super::{
     Scanner, describe,
     frame::Waiting,
     kept::{Unread, has_contents, is_directory, is_file},
+    read_file::Open,
     unchanged_files::Reuse,
     walk::{UNFOUND, UNFOUND_MAX, UNREACHABLE},
 };
@@ -103,6 +104,26 @@ impl Scanner {
             None if is_cloud_only(error) => self.leave_out_cloud_only(path),
             None => self.skipped.vanished += 1,
         }
+    }
+
+    /// Keeps the previous version of a file whose data ended early although its size and times stayed the same, as when
+    /// a FUSE file system loses its server. Returns false if there is no version that is known to be better: a file
+    /// system that always overstates sizes has only unsettled ones, and its files must still be updated.
+    pub(super) fn keep_if_cut_short(&mut self, open: &Open, after: Option<&Metadata>) -> bool {
+        let before = &open.metadata;
+        let is_unchanged =
+            |after: &Metadata| (after.len, after.mtime, after.ctime) == (before.len, before.mtime, before.ctime);
+        if open.read >= before.len || !after.is_some_and(is_unchanged) {
+            return false;
+        }
+        let is_whole =
+            |was: &mut Entry| !was.unsettled || matches!(was.what, What::File { len, .. } if len == before.len);
+        let Some(previous) = self.previous.take_if(is_whole) else { return false };
+
+        self.forget(open);
+        let reason = format!("only {} of its {} bytes could be read", open.read, before.len);
+        self.keep_or_report(&open.path, Some(previous), &reason);
+        true
     }
 
     /// Describes the error of an entry, unless that entry was deleted or is cloud-only.
