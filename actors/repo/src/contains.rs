@@ -2,24 +2,30 @@
 
 use futures_util::future::join_all;
 use protocol::{
-    format::{manifest::Manifest, tree::What},
-    path::Path,
+    format::{
+        manifest::Manifest,
+        tree::{Entry, What},
+    },
+    path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
 
-use crate::{context::Context, error::RepoError, index::Segments, paths, view::View};
+use crate::{Rules, context::Context, error::RepoError, index::Segments, paths, view::View};
 
 /// The most manifests that are read at a time. This hides the storage's latency in a search through a long history.
 const MANIFESTS_IN_FLIGHT: usize = 16;
 
 /// The result of a search, as positions in the list that was searched.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PathSearch {
     /// The first snapshot that contains the path.
     pub first: Option<usize>,
     /// The first snapshot that backed up the path itself. Others may hold it only as the parent of a source, or as an
     /// empty directory that could not be read.
     pub whole: Option<usize>,
+    /// A snapshot that reached the path through a symbolic link, and the real path under which it has the files. It
+    /// ends the search if no earlier one contains the path.
+    pub behind_link: Option<(usize, PathBuf)>,
 }
 
 /// Searches `snapshots` in order for the absolute `path`.
@@ -49,7 +55,7 @@ pub async fn search_path(
                 snapshot => snapshot?.manifest,
             };
             if names.is_empty() {
-                return Ok(PathSearch { first: Some(position), whole: Some(position) });
+                return Ok(PathSearch { first: Some(position), whole: Some(position), behind_link: None });
             }
             let is_covered = manifest.paths.iter().any(|source| {
                 crate::spelling::starts_with(path, Path::new(&paths::os(source)), protocol::path::is_windows(path))
@@ -59,6 +65,11 @@ pub async fn search_path(
                     Err(_) if found.first.is_some() => return Ok(found),
                     entry => entry?,
                 };
+                if found.first.is_none()
+                    && let Some(real) = real_path(&view, &manifest, path, entry.as_ref()).await?
+                {
+                    return Ok(PathSearch { behind_link: Some((position, real)), ..found });
+                }
                 found.first = found.first.or(entry.is_some().then_some(position));
                 if entry.is_some_and(|entry| is_covered && !was_unreadable(&manifest, &entry.what, path)) {
                     return Ok(PathSearch { whole: Some(position), ..found });
@@ -68,6 +79,30 @@ pub async fn search_path(
         }
     }
     Ok(found)
+}
+
+/// The path under which a snapshot has the files of `path`, if its backup followed a link to a source there.
+/// `entry` is the snapshot's entry at `path` itself.
+async fn real_path(
+    view: &View,
+    manifest: &Manifest,
+    path: &Path,
+    entry: Option<&Entry>,
+) -> Result<Option<PathBuf>, RepoError> {
+    if entry.is_some_and(|entry| !matches!(entry.what, What::Symlink { .. })) {
+        return Ok(None);
+    }
+    // Rules that this release cannot decode must not keep it from restoring.
+    let Ok(Some(rules)) = Rules::of_manifest(manifest) else { return Ok(None) };
+    for (source, link) in &rules.aliases {
+        let Ok(below) = path.strip_prefix(link) else { continue };
+        let real: PathBuf = source.iter().chain(below.iter()).collect();
+        let Ok(names) = paths::components(&real) else { continue };
+        if view.trees.find(manifest.directory(), &names).await?.is_some() {
+            return Ok(Some(real));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether the entry is a directory that was stored empty with an error, such as a disk that was not mounted.
