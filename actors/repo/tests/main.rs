@@ -8,6 +8,7 @@ mod coverage;
 mod data_dirs;
 mod diff;
 mod distance;
+mod encrypted_files;
 mod failures;
 mod full_disk;
 mod gitignore;

@@ -36,6 +36,8 @@ pub struct Baseline {
     pub bytes: u64,
     /// The cloud-only counts of the complete parent, if it has the same sources.
     pub cloud_counts: Option<CloudCounts>,
+    /// The files that look encrypted in a partial parent of this series. The walk does not read them again.
+    pub encrypted_files: u64,
     /// The newest commit that is built upon.
     pub newest: Option<ObjectName>,
     /// Chunks that may have been lost since. Files that need them are read and stored again.
@@ -83,6 +85,8 @@ impl Baseline {
                         if snapshot.commit.complete {
                             let not_stored = snapshot.manifest.not_stored();
                             baseline.cloud_counts = Some(CloudCounts { snapshot: parent.id, not_stored });
+                        } else if let Some(counts) = snapshot.commit.file_counts() {
+                            baseline.encrypted_files = counts.encrypted;
                         }
                     }
                     baseline.oldest_at = Some(files_at(&snapshot));

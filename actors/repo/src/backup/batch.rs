@@ -42,8 +42,13 @@ pub enum Item {
     },
     /// Reading the current file failed, so its pieces are discarded.
     Abort,
-    /// The walk pauses until the next part. Carries the volumes seen so far.
-    Pause(Vec<Blob>),
+    /// The walk pauses until the next part.
+    Pause {
+        /// The volumes seen so far.
+        volumes: Vec<Blob>,
+        /// The count of `Displaced` so far for each open directory, from the root down.
+        displaced: Vec<u64>,
+    },
     /// The walk is complete. Carries the volumes that it visited.
     End(Vec<Blob>, Coverage),
     /// An entry that is complete as it stands: taken over from the parent, or without content.
@@ -110,7 +115,8 @@ pub struct EncryptedChunk {
     pub reference: ChunkRef,
     /// The range of its ciphertext in the batch, or `None` if it is already stored.
     pub fresh: Option<Range<usize>>,
-    /// Whether a file that starts with it looks encrypted. False for a chunk that was known.
+    /// Whether a file that starts with it looks encrypted. False for a chunk that is older than this backup and the
+    /// interrupted ones before it, or that was known.
     pub looks_encrypted: bool,
 }
 

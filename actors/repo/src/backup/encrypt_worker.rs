@@ -4,7 +4,10 @@
 
 use std::sync::Arc;
 
-use protocol::format::chunk::{ChunkRef, MessageKey, Under};
+use protocol::{
+    format::chunk::{ChunkRef, MessageKey, Under},
+    ids::LeaseId,
+};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -37,6 +40,8 @@ pub struct EncryptWorkerArguments {
     pub context: Context,
     pub index: Arc<Index>,
     pub known: Arc<KnownChunks>,
+    /// The lease of the last complete snapshot.
+    pub last_complete: Option<LeaseId>,
     pub buffers: Arc<Buffers>,
     pub sealed_buffers: Arc<Buffers>,
     pub writer: ActorRef<WriterMessage>,
@@ -143,11 +148,14 @@ impl EncryptWorkerArguments {
         let ids: Vec<_> = asked.iter().map(|number| work.chunks[*number].reference.id).collect();
         let stored = self.index.reuse(&ids).await?;
         let mut refuted = Vec::new();
-        for (number, stored) in asked.into_iter().zip(stored) {
-            match (&mut work.chunks[number].fresh, stored) {
-                (fresh @ Some(_), true) => *fresh = None,
-                (None, false) => refuted.push(number),
-                _ => {}
+        for (number, stored_under) in asked.into_iter().zip(stored) {
+            let chunk = &mut work.chunks[number];
+            if stored_under.is_some() {
+                chunk.fresh = None;
+                // A chunk that an interrupted backup has stored is still new to the complete snapshots.
+                chunk.looks_encrypted &= stored_under > self.last_complete;
+            } else if chunk.fresh.is_none() {
+                refuted.push(number);
             }
         }
         Ok(refuted)

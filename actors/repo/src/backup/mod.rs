@@ -226,6 +226,7 @@ async fn run(
     let damaged = context.damaged.clone();
     let damaged_at_start: BTreeSet<ObjectName> = damaged.keys().into_iter().map(|key| key.name).collect();
     let lease = job.lease.clone();
+    let last_complete = lease.parent_complete.or(lease.parent).map(|parent| parent.object.lease);
     let job = Arc::new(job);
 
     if let Some(checkpoint) = checkpoint {
@@ -235,8 +236,9 @@ async fn run(
     } else {
         let from_parents = (baseline.roots, baseline.oldest_at, baseline.volumes, baseline.disks);
         let chunks = (suspects.clone(), known.clone());
-        *checkpoint =
-            Some(first_checkpoint(&context, &job, from_parents, chunks, assembly_arguments, &progress).await?);
+        let mut first = first_checkpoint(&context, &job, from_parents, chunks, assembly_arguments, &progress).await?;
+        first.assembly.continue_count(baseline.encrypted_files);
+        *checkpoint = Some(first);
     }
     let start = checkpoint.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
     let Checkpoint { scanner, assembly, memory, unstored, .. } = start;
@@ -270,6 +272,7 @@ async fn run(
             index,
             known,
             known_trees,
+            last_complete,
             memory: reader_memory,
             part,
             writer,

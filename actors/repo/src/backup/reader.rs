@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use protocol::format::chunk::ChunkRef;
+use protocol::{format::chunk::ChunkRef, ids::LeaseId};
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -44,6 +44,8 @@ pub struct ReaderArguments {
     pub trees: TreeReader,
     pub known: Arc<KnownChunks>,
     pub known_trees: Arc<KnownChunks>,
+    /// The lease of the last complete snapshot.
+    pub last_complete: Option<LeaseId>,
     /// Chunks of the parents that were lost since.
     pub suspects: Arc<Suspects>,
     pub memory: Memory,
@@ -90,6 +92,7 @@ impl Actor for Reader {
             trees,
             known,
             known_trees,
+            last_complete,
             suspects,
             memory: Memory { credit, buffers, encrypted_buffers: sealed_buffers },
             part,
@@ -104,6 +107,7 @@ impl Actor for Reader {
                 context: context.clone(),
                 index: index.clone(),
                 known: known.clone(),
+                last_complete,
                 buffers: buffers.clone(),
                 sealed_buffers: sealed_buffers.clone(),
                 writer: writer.clone(),

@@ -446,7 +446,7 @@ impl WriterState {
         }
         .with_coverage(&coverage)
         .with_stored_key(keys.stored_key.as_ref())
-        .with_file_counts((complete && import.is_none()).then_some(file_counts))
+        .with_file_counts(import.is_none().then_some(file_counts))
         .with_imported(import.map(|import| import.origin.taken_at));
 
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
     format::index::{ChunkRow, IndexObject, PackRow},
-    ids::ChunkId,
+    ids::{ChunkId, LeaseId},
     limits,
     names::ObjectName,
 };
@@ -157,8 +157,9 @@ impl Index {
         Ok(first_homes(wanted.found))
     }
 
-    /// Returns whether each chunk is already stored. Chunks from shared segments are sampled for `check_sample`.
-    pub async fn reuse(&self, ids: &[ChunkId]) -> Result<Vec<bool>, RepoError> {
+    /// Returns for each chunk that is already stored the lease of its pack. Chunks from shared segments are sampled for
+    /// `check_sample`.
+    pub async fn reuse(&self, ids: &[ChunkId]) -> Result<Vec<Option<LeaseId>>, RepoError> {
         let found = self.search(ids, false).await?;
         let mut sample = lock(&self.sample);
         for (id, homes) in ids.iter().zip(&found) {
@@ -166,7 +167,7 @@ impl Index {
                 sample.offer(*id, *home, &*self.context.rng);
             }
         }
-        Ok(found.iter().map(|homes| !homes.is_empty()).collect())
+        Ok(found.iter().map(|homes| homes.iter().map(|(home, _)| home.pack.name.lease).min()).collect())
     }
 
     /// All indexed locations of a chunk, starting with the one from `find_all`. This consults every segment, so use it

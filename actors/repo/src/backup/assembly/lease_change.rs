@@ -35,7 +35,7 @@ impl Assembly {
         let not_stored = self.not_stored;
         let shortfall = self.shortfall;
         let complete = self.complete;
-        let encrypted_files = self.encrypted_files;
+        let encrypted_files = self.encrypted_files + if complete { 0 } else { self.encrypted_at_pause };
         Ok(Assembled {
             encrypted_files,
             root,
@@ -102,6 +102,11 @@ impl Assembly {
                 self.pending.extend(rows.iter().map(|row| row.id));
             }
         }
+    }
+
+    /// Starts from the count of encrypted files at which an interrupted backup has committed its last part.
+    pub fn continue_count(&mut self, encrypted_files: u64) {
+        self.encrypted_files = encrypted_files;
     }
 
     /// Resets the statistics that are reported per commit.

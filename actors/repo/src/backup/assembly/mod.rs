@@ -118,7 +118,10 @@ pub struct Assembly {
     file: ListBuilder<Piece>,
     /// Whether the current file starts with new data which looks encrypted. `None` before its first chunk.
     is_encrypted: Option<bool>,
+    /// The files of the closed directories that count as encrypted, with those of an interrupted backup.
     encrypted_files: u64,
+    /// The same for the directories that were open at the last pause.
+    encrypted_at_pause: u64,
     links: BTreeMap<(u32, u64), Linked>,
     imported: ImportedContents,
     owners: Owners,
@@ -163,6 +166,7 @@ impl Assembly {
             file: ListBuilder::default(),
             is_encrypted: None,
             encrypted_files: 0,
+            encrypted_at_pause: 0,
             links: BTreeMap::new(),
             imported: ImportedContents::default(),
             owners: Owners::default(),
@@ -247,7 +251,9 @@ impl Assembly {
                 self.file = ListBuilder::default();
                 self.is_encrypted = None;
             }
-            Item::Pause(volumes) => {
+            Item::Pause { volumes, displaced } => {
+                let open = self.directories.iter().zip(displaced);
+                self.encrypted_at_pause = open.map(|(directory, count)| directory.encrypted_files.min(count)).sum();
                 self.volumes = volumes;
                 self.complete = false;
             }
@@ -273,7 +279,7 @@ impl Assembly {
 
     fn chunk(&mut self, chunk: EncryptedChunk, sealed: &[u8]) -> Result<(), RepoError> {
         let EncryptedChunk { reference, fresh, looks_encrypted } = chunk;
-        self.is_encrypted.get_or_insert(looks_encrypted && fresh.is_some());
+        self.is_encrypted.get_or_insert(looks_encrypted);
         self.stats.bytes_read += u64::from(reference.len);
         if let Some(range) = fresh
             && self.pending.insert(reference.id)

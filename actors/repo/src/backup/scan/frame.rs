@@ -80,6 +80,11 @@ impl Frame {
         }
     }
 
+    /// The number of the oldest parent's entries that are gone or were read again, as far as its nodes have been read.
+    pub fn displaced(&self) -> u64 {
+        self.parents.entries_read().saturating_sub(self.retained)
+    }
+
     /// The oldest parent snapshot's entry among those that the last lookup has found.
     pub fn previous<'a>(&self, found: &'a [Entry]) -> Option<&'a Entry> {
         self.parents.previous(found).filter(|_| self.is_in_oldest)

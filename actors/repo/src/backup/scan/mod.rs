@@ -324,7 +324,8 @@ impl Scanner {
             None => self.end_batch(0),
         };
         batch.last = true;
-        batch.items.push(Item::Pause(self.volumes.paths(false)));
+        let displaced = self.stack.iter().map(Frame::displaced).collect();
+        batch.items.push(Item::Pause { volumes: self.volumes.paths(false), displaced });
         batch
     }
 

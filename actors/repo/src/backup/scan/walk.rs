@@ -15,7 +15,7 @@ use protocol::{
 
 use super::{
     Need, Scanner, Step, describe,
-    frame::{NamedSource, Waiting},
+    frame::{Frame, NamedSource, Waiting},
     prefetch::{Detail, Prefetched},
     unchanged_files::Reuse,
     xattrs_len,
@@ -215,8 +215,7 @@ impl Scanner {
     /// Closes the directory being walked.
     pub(super) fn leave(&mut self) {
         self.report_unfound();
-        let displaced = self.stack.last().map(|frame| frame.parents.entries_read().saturating_sub(frame.retained));
-        if let Some(count @ 1..) = displaced {
+        if let Some(count @ 1..) = self.stack.last().map(Frame::displaced) {
             self.item(Item::Displaced(count), 0);
         }
         if let Some(count @ 1..) = self.stack.last().map(|frame| frame.cloud_only) {
