@@ -2,6 +2,10 @@
 //!
 //! Invariant: an admitted request uses Signature Version 4 for S3, all its `x-amz-*` headers are signed and known, and
 //! an upload states its hash. On servers that ignore unsigned or unknown headers, tickets can be abused.
+//!
+//! `s3s` parses the signature again, so a request is refused if the two could read it differently.
+
+use std::collections::BTreeSet;
 
 use hyper::{HeaderMap, Method, http::request::Parts};
 use protocol::limits::OBJECT_BYTES_MAX;
@@ -15,12 +19,13 @@ const CHECKSUM: &str = "x-amz-checksum-sha256";
 
 /// Checks a request's head.
 pub fn check(parts: &Parts) -> S3Result<()> {
-    let signed = signed_headers(parts)?;
+    check_parameter_names(parts.uri.query().unwrap_or(""))?;
+    let signed = signed_names(signed_headers(parts)?)?;
     for name in parts.headers.keys().map(hyper::header::HeaderName::as_str) {
         if !name.starts_with("x-amz-") {
             continue;
         }
-        if !signed.split(';').any(|signed| signed == name) {
+        if !signed.contains(name) {
             return Err(s3_error!(AccessDenied, "the header {name} is not signed"));
         }
         if !KNOWN.contains(&name) {
@@ -38,6 +43,34 @@ pub fn check(parts: &Parts) -> S3Result<()> {
     }
 }
 
+/// Refuses the parameter with which `s3s` selects Signature Version 2, whatever other signature the request has. It
+/// compares that kind in variable time.
+fn check_parameter_names(query: &str) -> S3Result<()> {
+    for pair in query.split('&') {
+        let name = pair.split_once('=').map_or(pair, |(name, _)| name);
+        if name == "Signature" {
+            return Err(s3_error!(AccessDenied, "requests must be signed with AWS4-HMAC-SHA256 for the service s3"));
+        }
+        // No parameter of S3 needs an escape in its name, and `s3s` would decode it.
+        if name.contains('%') {
+            return Err(s3_error!(InvalidRequest, "the name of a parameter must not be percent-encoded"));
+        }
+    }
+    Ok(())
+}
+
+/// Splits a list of signed headers. `s3s` copies a header once for each mention before it checks the signature, so
+/// repeated names would let a small request take gigabytes.
+fn signed_names(list: &str) -> S3Result<BTreeSet<&str>> {
+    let mut names = BTreeSet::new();
+    for name in list.split(';') {
+        if !names.insert(name) {
+            return Err(s3_error!(AccessDenied, "a header must be signed only once"));
+        }
+    }
+    Ok(names)
+}
+
 /// The names of a request's signed headers, separated by `;`.
 fn signed_headers(parts: &Parts) -> S3Result<&str> {
     let denied = |reason: &'static str| Err(S3Error::with_message(s3s::S3ErrorCode::AccessDenied, reason));
@@ -47,6 +80,9 @@ fn signed_headers(parts: &Parts) -> S3Result<&str> {
         // Without it, a body might be awaited before anything is checked.
         (Some(_), None) if only(&parts.headers, "x-amz-content-sha256")?.is_none() => {
             denied("a signed request must state the SHA-256 of its body")
+        }
+        (Some(authorization), None) if authorization.matches("SignedHeaders=").count() > 1 => {
+            denied("a request must have only one list of signed headers")
         }
         (Some(authorization), None) => {
             let signed = authorization.split_once("SignedHeaders=").and_then(|(_, rest)| rest.split(',').next());
@@ -173,6 +209,28 @@ mod tests {
             |headers: &mut HeaderMap| assert!(headers.append("x-amz-content-sha256", "0".parse().unwrap())),
         ] {
             upload(change).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn the_list_of_signed_headers_is_unambiguous() {
+        let list = SIGNED.split(' ').nth(2).unwrap();
+        for authorization in [SIGNED.replace("=host;", "=host;host;"), SIGNED.replace("/r/", &format!("/{list}/"))] {
+            let error = upload(|headers| set(headers, "authorization", &authorization)).unwrap_err();
+            assert_eq!(error.code().as_str(), "AccessDenied", "{authorization}");
+        }
+    }
+
+    #[test]
+    fn no_other_kind_of_signature_hides_in_the_query() {
+        let admits = |more: &str| {
+            let url = format!("/bucket/key?X-Amz-SignedHeaders=host&{more}");
+            check(&Request::delete(url).body(()).unwrap().into_parts().0).is_ok()
+        };
+        assert!(admits("X-Amz-Signature=0&prefix=a%2FSignature"));
+        for more in ["AWSAccessKeyId=k&Expires=1&Signature=0", "Signature", "%53ignature=0", "X-Amz-Signed%48eaders=a"]
+        {
+            assert!(!admits(more), "{more}");
         }
     }
 
