@@ -85,6 +85,16 @@ mod tests {
     }
 
     #[test]
+    fn a_machine_whose_name_could_be_a_field_or_an_option_is_named_by_its_id() {
+        let client = ClientId([7; 16]);
+        assert_eq!(client_word("ada-laptop.lan", &client), "ada-laptop.lan");
+        for name in ["keep_last=1", "--yes", "my laptop"] {
+            let command = format!("`nuthatch snapshot retention {} --release-holds`", client.short());
+            assert_eq!(Cure::ReleaseHolds(&client_word(name, &client)).to_string(), command);
+        }
+    }
+
+    #[test]
     fn the_refill_command_names_the_storage_its_address_and_its_own_ca() {
         let mut storage = Storage {
             repository: protocol::ids::RepositoryId([1; 16]),
