@@ -208,6 +208,12 @@ async fn search<'a>(
             Err(_) if first.is_some() => break,
             found => found?,
         };
+        if let Some((position, real)) = found.behind_link {
+            if first.is_some() {
+                break;
+            }
+            return Err(NoMatch::BehindLink { path: path.to_owned(), real, snapshot: group[position].id }.into());
+        }
         first = first.or(found.first.map(|position| group[position]));
         if let (Some(first), Some(whole)) = (first, found.whole) {
             return Ok((first, group[whole]));

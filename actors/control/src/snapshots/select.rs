@@ -48,6 +48,15 @@ pub enum NoMatch {
     },
     /// No complete snapshot contains this path.
     PathNotFound(PathBuf),
+    /// The newest backup of this path followed a symbolic link, and stored the files under their real path.
+    BehindLink {
+        /// The path that was asked for.
+        path: PathBuf,
+        /// The path in the snapshot.
+        real: PathBuf,
+        /// The snapshot.
+        snapshot: SnapshotId,
+    },
     /// No id starts with this prefix.
     UnknownId(String),
     /// Several ids start with this prefix.

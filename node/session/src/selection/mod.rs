@@ -119,6 +119,17 @@ impl From<NoMatch> for CliError {
             .hint(
                 "`nuthatch snapshot list` shows the paths that were backed up, and `nuthatch find NAME` searches them.",
             ),
+            NoMatch::BehindLink { path, real, snapshot } => Self::not_found(format!(
+                "{} is behind a symbolic link, and snapshot {} has it as {}",
+                safe_path(&path),
+                snapshot.short(),
+                safe_path(&real)
+            ))
+            .hint(format!(
+                "Repeat the command with latest:{}. For the link itself, or a version from before it was made, give \
+                 a snapshot's id.",
+                node_host::text::path_word(&real)
+            )),
             NoMatch::UnknownId(prefix) => {
                 Self::not_found(format!("this machine has no snapshot {prefix:?}")).hint(match prefix.contains(':') {
                     true => "This command does not take SNAPSHOT:PATH. Give the path as a separate argument.",
