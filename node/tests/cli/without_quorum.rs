@@ -88,6 +88,8 @@ fn last_orchestrator_serves_restores_and_nothing_else() {
     let unknown = fleet.client("c", &["snapshot", "show", "0123456789"]);
     unknown.fails(1, "not_found", &[]);
     assert!(unknown.stdout.contains("cannot reach a quorum"), "{unknown:?}");
+    // The survivor cannot know that this machine has made no backup.
+    fleet.client("replacement", &["snapshot", "show", "latest"]).fails(1, "retry", &["some may exist"]);
     let backup = ["snapshot", "create", &fleet.file("source"), "--retry-for", "1s"];
     fleet.client("c", &backup).fails(1, "retry", &[]);
 

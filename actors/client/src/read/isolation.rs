@@ -11,6 +11,14 @@ use crate::{Client, state};
 /// The series whose newest snapshots are remembered. The file is written at each backup, so it must stay small.
 const SERIES_MAX: usize = 32;
 
+/// The error that replaces an empty list, from which every reader would conclude that there is no backup.
+pub(super) fn nothing_listed() -> Failure {
+    Failure::retry(
+        "the orchestrator that answered has no quorum and knows no snapshot of this machine, although some may exist: \
+         start the other orchestrators, or use `nuthatch restore --from-storage` to read backups without them",
+    )
+}
+
 impl Client {
     /// Remembers a snapshot that was just committed. A failure is only logged, because the backup has succeeded.
     pub(crate) async fn remember_snapshot(&self, repository: RepositoryId, committed: &Outcome) {

@@ -310,6 +310,9 @@ impl Reader for Client {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         let mut snapshots = list_snapshots(&self.link).await?;
         let is_isolated = self.link.is_listing_isolated();
+        if is_isolated && snapshots.is_empty() {
+            return Err(isolation::nothing_listed());
+        }
         let unreplicated = if is_isolated { Some(Box::pin(self.unreplicated(&snapshots)).await?) } else { None };
         self.isolation.write(|isolation| *isolation = unreplicated);
 

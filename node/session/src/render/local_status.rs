@@ -19,6 +19,8 @@ pub fn title(verdict: &LocalVerdict) -> &'static str {
         Headline::Unprotected => "This computer is not protected",
         Headline::Failed => "The last backup did not succeed",
         Headline::NeedsAttention => "The backups of this computer need attention",
+        // The machine's own records omit backups of named paths, and those from before a recovery.
+        Headline::NotYet if verdict.knowledge == Knowledge::Absent => "No backup of this computer is known",
         Headline::NotYet => "This computer has no backup yet",
         Headline::Home(HomeCoverage::Outside) => "Your home folder is not backed up",
         Headline::Home(HomeCoverage::Pending) => "Your home folder is not backed up yet",
@@ -155,6 +157,11 @@ mod tests {
     use super::*;
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+    #[test]
+    fn machine_that_has_had_no_answer_does_not_deny_its_backups() {
+        assert_eq!(title(&LocalVerdict::of(&Status::default(), NOW)), "No backup of this computer is known");
+    }
 
     #[test]
     fn offline_machine_does_not_promise_a_backup() {
