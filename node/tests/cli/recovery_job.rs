@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    io::{BufRead as _, BufReader},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -23,6 +24,18 @@ fn caution_kinds(done: &Value) -> Vec<&str> {
     done["cautions"].as_array().unwrap().iter().map(|caution| caution["kind"].as_str().unwrap()).collect()
 }
 
+/// Kills a recovery on the machine `new` as soon as it says that it has taken over the client.
+fn kill_after_takeover(fleet: &Fleet, args: &[&str]) {
+    let source = ["recover", "--orchestrator", &fleet.orchestrator.said[0], "--kit-file", &fleet.file("kit")];
+    let mut command = fleet.client_command("new", &[&source, args].concat());
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    let has_taken_over = lines.any(|line| line.unwrap().starts_with("This machine is now"));
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(has_taken_over);
+}
+
 #[test]
 fn repeated_recovery_keeps_its_snapshots_and_the_users_edits() {
     let (fleet, kit) = at_work();
@@ -36,6 +49,9 @@ fn repeated_recovery_keeps_its_snapshots_and_the_users_edits() {
     // A link in place of a directory keeps the first run from finishing.
     fs::create_dir_all(&restored).unwrap();
     symlink("elsewhere", restored.join("films")).unwrap();
+    kill_after_takeover(&fleet, &args);
+    let machine = fleet.operator(&["client", "show", "a"]).json().to_string();
+    assert!(machine.contains("recover --abandon"), "{machine}");
     assert_eq!(recover(&fleet, "new", &kit, &args).code, 3);
     fs::remove_file(restored.join("films")).unwrap();
     put(&restored.join("thesis/chapter"), "edited\n");

@@ -206,16 +206,18 @@ async fn restore(
 ) -> Result<Option<Exit>, CliError> {
     // A preview of a repeated run changes nothing, not even the owner.
     let mut keys = None;
+    let mut begun = None;
     if takeover == Takeover::Done || args.yes {
         new_system::save_new_kit(args, client)?;
+        if takeover == Takeover::Done && RecoveryJob::load(env).is_none() {
+            // Its failure must not keep the user from seeing a new kit.
+            begun = Some(job::begin(client, env.clock.now()).await);
+        }
         keys = Some(finish_takeover(client, args, output).await?);
         output.note(&taken_over(client));
     }
     let reporter = Reporter::new(output, String::new());
-    let mut unfinished = RecoveryJob::load(env);
-    if unfinished.is_none() && takeover == Takeover::Done {
-        unfinished = Some(job::begin(client, env.clock.now()).await?);
-    }
+    let unfinished = begun.transpose()?.or_else(|| RecoveryJob::load(env));
     let plan = Box::pin(Plan::of(client, unfinished.as_ref())).await?;
     new_system::check(args, &plan.layers)?;
     let shrunk = losses::warn(client, &plan.layers, &reporter).await?;
