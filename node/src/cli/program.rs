@@ -28,6 +28,9 @@ pub fn run(cli: Cli) -> ExitCode {
     if !is_node {
         log_warnings();
     }
+    // These two start the server themselves.
+    #[cfg(target_os = "linux")]
+    let uses_server = !is_node && !matches!(cli.command, Command::Setup(_));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let done = match runtime {
         Ok(runtime) => {
@@ -45,6 +48,8 @@ pub fn run(cli: Cli) -> ExitCode {
         Ok(exit) if is_node => exit.into(),
         Ok(exit) => output.finish(exit).into(),
         Err(error) => {
+            #[cfg(target_os = "linux")]
+            let error = if uses_server { super::commands::setup::advise_start(error) } else { error };
             #[cfg(windows)]
             if has_no_console && error.code != "cancelled" {
                 node_sys::windows::desktop::show_error(&error.to_string());

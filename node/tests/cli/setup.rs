@@ -7,8 +7,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use node_host::{OsRandom, passphrase::Passphrase};
+use node_host::{OsRandom, passphrase::Passphrase, text::word};
 use node_session::home::{EncryptedKeyFile, KeyKind};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -117,6 +118,11 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
     site.run("setup --source /other").fails(1, "invalid", &["--source", "policy set"]);
     site.run("setup https://127.0.0.1:1/bucket").fails(1, "invalid", &["another storage"]);
     assert_eq!(site.run("snapshot retention a").well()["snapshots"].as_array().unwrap().len(), 1);
+
+    kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
+    server.0.wait().unwrap();
+    let start = format!("`nuthatch setup --home {}` starts it again", word(&site.path("home").to_string_lossy()));
+    site.run("snapshot create --retry-for 1s").fails(1, "retry", &[&start]);
 }
 
 #[test]
@@ -363,6 +369,7 @@ fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
 
     let rebuilt = run(&mut site.rebuild("--json")).well();
     assert_eq!(rebuilt["storage"], site.path("fresh/nuthatch").to_str().unwrap());
+    assert!(rebuilt["missing"].to_string().contains("sheet"), "the sheet names the old address: {rebuilt}");
     let _server = site.start_rebuilt();
     site.run(&format!("reconnect 127.0.0.1:{port}")).well();
     site.assert_restores("back", "");

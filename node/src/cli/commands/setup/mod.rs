@@ -41,6 +41,7 @@ use node_session::{
 use node_web::service::NewService;
 use protocol::limits::TOKEN_USES_MAX;
 
+pub use self::server::advise_start;
 use self::{
     answers::Gathered,
     cluster::Outcome,

@@ -10,6 +10,7 @@ use node_host::{DataDir, text::word};
 use node_session::{
     child::Process,
     error::CliError,
+    options::args::HomeArgs,
     settings::Settings,
     terminal::{output::Output, signals::StopSignals},
 };
@@ -64,8 +65,7 @@ impl Server {
         );
         write_config(state, &config, &text)?;
         let disk = DataDir::open(&state.data_dir).map_err(|error| CliError::file("create", &state.data_dir, &error))?;
-        if disk.lock(actors_client::state::NODE_LOCK.name).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-        {
+        if is_running(&disk) {
             return Ok(Self { child: None, lifetime });
         }
         let outlives = lifetime == Lifetime::Background;
@@ -123,6 +123,34 @@ impl Server {
         process.ended().await;
         CliError::new("internal", "the server has stopped").hint(format!("{} says why.", process.log().display()))
     }
+}
+
+/// Whether a node uses this data directory.
+fn is_running(disk: &DataDir) -> bool {
+    disk.lock(actors_client::state::NODE_LOCK.name).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+/// Adds the way to start this user's server to the error of an outage, if `setup` has made one that is stopped. Nothing
+/// but `setup` starts a server without systemd, also after a reboot.
+pub fn advise_start(error: CliError) -> CliError {
+    let Some(home) = (error.code == "retry").then(home_of_stopped_server).flatten() else { return error };
+    let start = format!(
+        "The server on this machine is not running. `nuthatch setup --home {}` starts it again.",
+        word(&home.to_string_lossy())
+    );
+    let hint = error.hint.as_ref().map(|hint| format!("{start} {hint}"));
+    error.hint(hint.unwrap_or(start))
+}
+
+fn home_of_stopped_server() -> Option<PathBuf> {
+    let home = HomeArgs { home: std::env::var_os("NUTHATCH_HOME").map(Into::into) }.path().ok()?;
+    let state = State::load(&home).ok()??;
+    // A server that has lost its data directory needs a rebuild.
+    if state.is_service || state.stage != super::state::Stage::Done || !state.data_dir.is_dir() {
+        return None;
+    }
+    let disk = DataDir::open(&state.data_dir).ok()?;
+    (!is_running(&disk)).then_some(home)
 }
 
 /// The data directory and the port in an orchestrator's configuration, or only `default_data` if there is no such file.
