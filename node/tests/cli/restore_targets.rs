@@ -90,6 +90,27 @@ fn latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it() {
 }
 
 #[test]
+fn latest_with_a_path_through_a_followed_link_names_the_real_path() {
+    let fleet = backed_up();
+    put(&fleet.path("source/sub/deleted"), "deleted\n");
+    fleet.back_up("a").well();
+    fs::remove_file(fleet.path("source/sub/deleted")).unwrap();
+    fs::rename(fleet.path("source/sub"), fleet.path("moved")).unwrap();
+    symlink(fleet.path("moved"), fleet.path("source/sub")).unwrap();
+    put(&fleet.path("moved/inner"), "newer\n");
+    fleet.client("a", &["snapshot", "create", &fleet.file("source"), &(fleet.file("source/sub") + "/")]).well();
+
+    for (typed, real) in [("source/sub", "moved"), ("source/sub/inner", "moved/inner")] {
+        let advice = format!("latest:{}", fleet.file(real));
+        restore(&fleet, typed, "out", &[]).fails(1, "not_found", &["symbolic link", &advice]);
+    }
+    restore(&fleet, "moved/inner", "out", &[]).well();
+    assert_eq!(read(&fleet.path("out/inner")), "newer\n");
+    restore(&fleet, "source/sub/deleted", "out", &[]).well();
+    assert_eq!(read(&fleet.path("out/deleted")), "deleted\n");
+}
+
+#[test]
 fn the_path_of_an_address_may_be_relative_or_start_with_a_tilde() {
     let fleet = backed_up();
     let in_source = |args: &[&str]| {

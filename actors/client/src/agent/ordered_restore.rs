@@ -60,7 +60,7 @@ impl From<SelectError> for Refusal {
                     NoMatch::NoSnapshots | NoMatch::OnlyPartial { .. } | NoMatch::OnlyOfClones { .. } => {
                         Cause::NO_SNAPSHOT
                     }
-                    NoMatch::PathNotFound(_) => Cause::PATH_NOT_FOUND,
+                    NoMatch::PathNotFound(_) | NoMatch::BehindLink { .. } => Cause::PATH_NOT_FOUND,
                     _ => Cause::SNAPSHOT_NOT_FOUND,
                 };
                 Self(cause, "nothing was restored".into())
