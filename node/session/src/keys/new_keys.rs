@@ -29,7 +29,7 @@ pub async fn finish(client: &mut Client, output: Output) -> NewKeysReport {
     let has_kit = client.profile().present().is_kit_kept();
     let mut old_kit_only = Vec::new();
     if client.profile().present().has_new_kit() && !has_kit {
-        old_kit_only = report_old_kit(client, output).await;
+        old_kit_only = report_old_kit(client, custody.escrow.is_some(), output).await;
         output.note(NEW_KIT);
     }
     let enrollment = client.enrollment();
@@ -45,19 +45,19 @@ pub async fn finish(client: &mut Client, output: Output) -> NewKeysReport {
 }
 
 /// Says which storages and copies still need the old kit, and returns their names.
-async fn report_old_kit(client: &mut Client, output: Output) -> Vec<String> {
+async fn report_old_kit(client: &mut Client, has_escrow: bool, output: Output) -> Vec<String> {
     let locations = match client.used_storages().await {
         Ok(used) => retired::old_kit_only(&used),
         Err(error) => {
             output.note(&format!(
-                "Note: with --from-storage, only the old kit opens a storage or a copy until that has received a new \
+                "Note: with --from-storage, the new kit opens a storage or a copy only after that has received a new \
                  backup. They could not be listed: {error}"
             ));
             return Vec::new();
         }
     };
     if !locations.is_empty() {
-        output.note(&retired::old_kit_note(&locations));
+        output.note(&retired::old_kit_note(&locations, has_escrow));
     }
     locations.into_iter().map(|location| location.name).collect()
 }

@@ -43,13 +43,14 @@ pub fn old_kit_only(used: &UsedStorages) -> Vec<OldKitOnly> {
     used.with_snapshots.iter().flat_map(of_storage).collect()
 }
 
-/// The note about these locations.
-pub fn old_kit_note(locations: &[OldKitOnly]) -> String {
+/// The note about these locations. `has_escrow` says that the machine has accepted a recovery key or an escrow key.
+pub fn old_kit_note(locations: &[OldKitOnly], has_escrow: bool) -> String {
     let lines: String = locations.iter().map(|location| format!("  - {};\n", location.text)).collect();
+    let unaffected = if has_escrow { "\nA recovery key or escrow that opens them is not affected." } else { "" };
     format!(
-        "Through the cluster, the new kit opens all snapshots. With --from-storage, only the old kit opens:\n\
+        "Through the cluster, the new kit opens all snapshots. With --from-storage, it does not open:\n\
          {lines}  - {OTHER_COPIES}.\n\
-         If you have the old kit, keep it while any of these needs it."
+         If you have the old kit, keep it while any of these needs it.{unaffected}"
     )
 }
 
