@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use node_admin::missing::Missing;
+use node_admin::missing::{Missing, Safeguard};
 use node_host::human;
 use node_session::{keys::kit::RecoveryKey, terminal::output::Output};
 use node_web::service::Prepared;
@@ -72,7 +72,7 @@ impl Summary<'_> {
 
     fn for_one_machine(&self) -> Vec<String> {
         let mut parts = vec![format!("Backups are stored in {}.", self.outcome.location)];
-        parts.extend(missing(&self.outcome.missing));
+        parts.extend(missing(&self.outcome.missing, true));
         parts.extend(self.unshown.map(RecoveryKey::text));
         parts.extend(self.page.map(Prepared::text));
         parts
@@ -83,12 +83,17 @@ impl Summary<'_> {
         let away = tcp::advice(&state.config(self.home));
         let verb = if self.is_rebuilt { "is rebuilt" } else { "is ready" };
         let mut parts = vec![format!("The cluster {:?} {verb}.", outcome.name), self.facts(away.is_some())];
-        parts.extend(missing(&outcome.missing));
+        parts.extend(missing(&outcome.missing, false));
         if self.is_rebuilt {
             parts.extend(self.page.map(Prepared::text));
             parts.push(
                 "To bring a lost machine back, run `nuthatch recover` on its replacement. With the recovery key \
                  instead of its kit,\nfirst run `nuthatch token create --recover NAME` here."
+                    .into(),
+            );
+            parts.push(
+                "A rebuild neither restores nor backs up the server's own folders. If the lost server had any,\n\
+                 follow \"After a fire\" in the manual, from step 4."
                     .into(),
             );
             return parts;
@@ -144,11 +149,28 @@ impl Summary<'_> {
     }
 }
 
-/// The missing safeguards for which a person must act, each with its command.
-fn missing(all: &[Missing]) -> Option<String> {
+/// The missing safeguards for which a person must act, each with its command. Unless this machine is the only one, a
+/// kit is saved on other machines, which its line names.
+fn missing(all: &[Missing], is_alone: bool) -> Option<String> {
     let line = |missing: &Missing| {
-        Some(format!("\n  {:<26}nuthatch {}", missing.safeguard.name(), missing.safeguard.command()?))
+        let step = match missing.safeguard {
+            Safeguard::Kit if !is_alone => missing.step.clone(),
+            safeguard => format!("nuthatch {}", safeguard.command()?),
+        };
+        Some(format!("\n  {:<26}{step}", missing.safeguard.name()))
     };
     let lines: String = all.iter().filter_map(line).collect();
     (!lines.is_empty()).then(|| format!("Still missing:{lines}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_kit_names_its_machine_unless_there_is_only_one() {
+        let all = [Missing { safeguard: Safeguard::Kit, step: "On desk, run `nuthatch key export`.".into() }];
+        assert!(missing(&all, false).unwrap().ends_with("  On desk, run `nuthatch key export`."));
+        assert!(missing(&all, true).unwrap().ends_with("  nuthatch key export"));
+    }
 }

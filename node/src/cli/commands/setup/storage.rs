@@ -112,7 +112,8 @@ async fn claim(args: &Args, state: &mut State, disk: &Path, is_new: bool, output
         }
     }
     plan_directory(args, state, &new_directory(disk)?, STORAGE_PORT)?;
-    create_directory(state, output)?;
+    create_directory(state)?;
+    note_system_disk(&own, output);
     Ok(Chosen::Settled)
 }
 
@@ -155,19 +156,30 @@ pub fn plan_directory(args: &Args, state: &mut State, own: &Path, default_port: 
 }
 
 /// Creates the planned directory. If that fails, `state` has none.
-pub fn create_directory(state: &mut State, output: Output) -> Result<(), CliError> {
+pub fn create_directory(state: &mut State) -> Result<(), CliError> {
     let Some(own) = state.directory.take() else { return Ok(()) };
     let disk = own.parent().unwrap_or(&own);
     let made =
         std::fs::create_dir_all(disk).and_then(|()| node_host::private_dir(&own)).and_then(|()| own.canonicalize());
     let made = made.map_err(|error| CliError::file("create", &own, &error))?;
-    if os::device(&made).ok() == os::device(Path::new("/")).ok() {
-        let is_mount_point = ["/mnt", "/media", "/run/media"].iter().any(|parent| disk.starts_with(parent));
-        let hint = if is_mount_point { " If you meant another disk, it is not mounted." } else { "" };
-        output.note(&format!("Note: {} is on the system disk.{hint}", disk.display()));
-    }
     state.directory = Some(made);
     Ok(())
+}
+
+/// The device on which a directory is, or would be created.
+pub fn device(directory: &Path) -> Option<u64> {
+    directory.ancestors().find_map(|path| os::device(path).ok())
+}
+
+/// Points out that the storage's directory is on the system disk. The directory need not exist yet.
+pub fn note_system_disk(own: &Path, output: Output) {
+    if device(own) != device(Path::new("/")) {
+        return;
+    }
+    let disk = own.parent().unwrap_or(own);
+    let is_mount_point = ["/mnt", "/media", "/run/media"].iter().any(|parent| disk.starts_with(parent));
+    let hint = if is_mount_point { " If you meant another disk, it is not mounted." } else { "" };
+    output.note(&format!("Note: {} is on the system disk.{hint}", disk.display()));
 }
 
 /// A bucket's location, as it is shown and compared.

@@ -18,7 +18,7 @@ use node_admin::{
     cluster::rebuild,
     storage::copy::{NewServer, reattach},
 };
-use node_host::{DataDir, host_name, human, os};
+use node_host::{DataDir, host_name, human};
 use node_s3::client::Address;
 use node_session::{
     error::{CliError, Exit},
@@ -81,6 +81,7 @@ pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output
             let (plan, state) = Box::pin(make_plan(args, home, found, earlier, output)).await?;
             let is_confirmed = args.rebuild.yes || confirmed_source.as_ref() == Some(&plan.source.address);
             rebuild::findings(&plan.remains, output);
+            note_shared_disks(&plan, &state, output);
             let preview = rebuild::Plan::of(&plan.remains, plan.key.trust.keyset_floor);
             if !choose::confirmed(output, is_confirmed, &plan.would(&state), preview) {
                 return Ok(Exit::Success);
@@ -90,7 +91,7 @@ pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output
     };
     let page = web::ask(&args.web, &state, home, output).await?;
     if let Some(plan) = &plan {
-        begin(home, &mut state, plan, output)?;
+        begin(home, &mut state, plan)?;
     }
 
     let steps = async |state: &mut State| {
@@ -191,21 +192,29 @@ async fn make_plan(
     planned
 }
 
+/// Points out a new primary that shares its disk with the system or the copy, while the choice can still be changed.
+fn note_shared_disks(plan: &Plan, state: &State, output: Output) {
+    let Some(primary) = state.directory.as_deref().filter(|_| plan.objects.is_some()) else { return };
+    storage::note_system_disk(primary, output);
+    let copy_device = plan.source.directory.as_deref().and_then(storage::device);
+    if copy_device.is_some() && copy_device == storage::device(primary) {
+        output.note("Note: The new storage is on the copy's disk, so one failure can take both.");
+    }
+}
+
 /// Saves what a later run needs to continue, so that nobody types the root key twice.
-fn begin(home: &Path, state: &mut State, plan: &Plan, output: Output) -> Result<(), CliError> {
-    if plan.objects.is_some() && state.directory.is_some() {
-        storage::create_directory(state, output)?;
-        let devices = [&state.directory, &plan.source.directory].map(|path| os::device(path.as_ref()?).ok());
-        if devices[0].is_some() && devices[0] == devices[1] {
-            output.note("Note: The new storage is on the copy's disk, so one failure can take both.");
-        }
+fn begin(home: &Path, state: &mut State, plan: &Plan) -> Result<(), CliError> {
+    if plan.objects.is_some() {
+        storage::create_directory(state)?;
     }
     let operator = open_home(home)?;
     operator.protect(home)?;
     let is_from_elsewhere = !operator.has_root_key();
     state.save(home)?;
     operator.put_root_key(&plan.key.encrypted)?;
-    if is_from_elsewhere {
+    // The sheet that was just used names the server's address and the primary.
+    let is_sheet_current = plan.old_addresses().contains(&state.socket(state.port)) && plan.bucket.is_none();
+    if is_from_elsewhere && is_sheet_current {
         operator.record_copy_of_root_key()?;
     }
     Ok(())

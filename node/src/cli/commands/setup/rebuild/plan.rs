@@ -60,7 +60,7 @@ impl Plan {
     ) -> Result<(Self, State), CliError> {
         let source = match found {
             Some(source) => source,
-            None => Box::pin(Source::open(args, &source_address(args, earlier.as_ref(), output)?, output)).await?,
+            None => Box::pin(open_source(args, earlier.as_ref(), output)).await?,
         };
         let key = unlock(args, &Home::of(env), output).await?;
         output.status(&format!("Reading the cluster in {}.", source.address));
@@ -251,6 +251,26 @@ impl Plan {
     }
 }
 
+async fn open_source(args: &Args, earlier: Option<&State>, output: Output) -> Result<Source, CliError> {
+    let address = source_address(args, earlier, output)?;
+    Source::open(args, &address, output).await.map_err(|error| match earlier {
+        Some(earlier) => advise_mount(error, &address, earlier),
+        None => error,
+    })
+}
+
+/// Adds the way to continue, if `address` is the directory from which an interrupted run has begun, and is gone.
+fn advise_mount(error: CliError, address: &str, earlier: &State) -> CliError {
+    let Some(rebuild) = earlier.rebuild.as_ref().filter(|rebuild| rebuild.source == address) else { return error };
+    let source = Path::new(address);
+    if !source.is_absolute() || source.exists() {
+        return error;
+    }
+    let may_move = rebuild.has_new_primary && answers::is_adopted(&earlier.data_dir).is_ok_and(|adopted| !adopted);
+    let elsewhere = if may_move { " If it is now mounted elsewhere, add --from with that mount point." } else { "" };
+    error.hint(format!("This rebuild has begun from that disk. Mount it there, and run this command again.{elsewhere}"))
+}
+
 /// The location to read: that of the flags, of an interrupted run, or of an answer.
 fn source_address(args: &Args, earlier: Option<&State>, output: Output) -> Result<String, CliError> {
     let remembered = earlier.and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
@@ -342,4 +362,27 @@ fn split(address: &str) -> Option<(&str, u16)> {
 /// Whether `HOST:PORT` leads to an interface of this machine. Binding sends nothing.
 fn is_this_machine(address: &str) -> bool {
     address.to_socket_addrs().is_ok_and(|mut found| found.any(|socket| UdpSocket::bind((socket.ip(), 0)).is_ok()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rebuild_whose_disk_is_gone_says_how_to_continue() {
+        let directory = tempfile::tempdir().unwrap();
+        let source = directory.path().join("usb").display().to_string();
+        let hint = |address: &str, has_new_primary| {
+            let rebuild = Rebuild { source: source.clone(), has_new_primary, page_may_order: None };
+            let earlier =
+                State { data_dir: directory.path().join("server"), rebuild: Some(rebuild), ..State::default() };
+            advise_mount(CliError::not_found("cannot read it"), address, &earlier).hint
+        };
+
+        assert!(hint(&source, true).unwrap().contains("add --from"));
+        assert!(hint(&source, false).unwrap().ends_with("run this command again."), "the primary cannot move");
+        assert!(hint("/mistyped", true).is_none());
+        std::fs::create_dir(&source).unwrap();
+        assert!(hint(&source, true).is_none(), "a mounted disk fails for another reason");
+    }
 }
