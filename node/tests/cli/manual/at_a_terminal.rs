@@ -61,6 +61,7 @@ fn the_quick_start_takes_three_commands_four_questions_and_two_hundred_words() {
 /// Makes the household that the drill assumes, and takes the words and the sheet's lines from it.
 fn before_the_fire(terminals: &mut Terminals) {
     terminals.prepare("server", DOCUMENTS);
+    terminals.prepare("server", "mkdir /home/shared && echo 'Sunday at noon' >/home/shared/plans.txt");
     terminals.prepare("server", "mkdir -p /mnt/usb && umask 077 && echo 'correct horse battery staple' >passphrase");
     let options = format!("--address 127.0.0.1 {} --passphrase-file passphrase --recovery-key --json", setup_ports());
     let made = terminals.prepare("server", &format!("nuthatch setup --dir /mnt/old --source /home/ada {options}"));
@@ -68,7 +69,7 @@ fn before_the_fire(terminals: &mut Terminals) {
     terminals.answers.insert("(the fifteen words)", joined(&made["recovery_key"]));
     terminals.take(&start_again("server"));
 
-    for machine in ["desk", "attic", "laptop"] {
+    for machine in ["desk", "attic", "laptop", "server"] {
         let token = made["token"].as_str().unwrap();
         terminals.prepare(machine, &format!("echo {token} | nuthatch enroll --name {machine} && nuthatch backup"));
     }
@@ -87,17 +88,24 @@ fn before_the_fire(terminals: &mut Terminals) {
 fn the_drill_after_a_fire_works_as_printed() {
     let mut terminals = Terminals::new();
     before_the_fire(&mut terminals);
+    let mut said = String::new();
     for step in steps(&read(&root().join(DRILL))) {
-        terminals.take(&step);
+        said += &terminals.take(&step);
         if matches!(&step, Step::Lose(machine) if machine == "server") {
             fs::remove_dir_all(terminals.path("mnt/old")).unwrap();
         }
     }
 
+    // Both disks of this test are directories on one file system.
+    let (preview, rest) = said.split_once("Continue? [y/N]").unwrap();
+    assert!(preview.contains("The new storage is on the copy's disk"), "{preview}");
+    assert!(rest.contains("A recovery key or escrow that opens them is not affected"), "{rest}");
+    assert!(rest.contains("neither restores nor backs up the server's own folders"), "{rest}");
+
     assert_eq!(read(&terminals.path("home/friend/urgent/letter.txt")), "Dear Bob\n");
     let files = terminals.path("home/ada");
-    for machine in ["desk", "attic"] {
-        assert_same_content(&files, &restored_path(&files, &terminals.path(&format!("home/{machine}/back"))));
+    for restored in ["home/desk/back", "home/attic/back", "home/laptop/from-server"] {
+        assert_same_content(&files, &restored_path(&files, &terminals.path(restored)));
     }
     let newest = |options: &str| {
         let listed = terminals.prepare("laptop", &format!("nuthatch snapshot show latest --json {options}"));
