@@ -309,6 +309,8 @@ async fn formerly_authorized_connections_do_not_block_other_clients() {
         let_in += usize::from(ask(&mut stream, path, "200").await.is_ok());
         // Some have to make room for others.
         let _ = ask(&mut stream, "/", "403").await;
+        // This answer is no refusal, although the request has no signature.
+        let _ = ask(&mut stream, "/backups?events&X-Amz-SignedHeaders=host", "501").await;
         held.push(stream);
     }
     assert!(let_in > 60, "{let_in}");

@@ -29,6 +29,7 @@ use s3s::{
 use tokio::time::timeout;
 
 use super::{
+    authorization::RequireSignature,
     directory::{Directory, Facts, Key, Query},
     reading::{Reads, send},
     temp_file::TempFile,
@@ -51,6 +52,7 @@ pub fn service(
 ) -> S3Service {
     let mut builder = S3ServiceBuilder::new(Handlers { directory, trash, blocking, reading, reads: Reads::default() });
     builder.set_auth(SimpleAuth::from_single(&*credential.access_key, &*credential.secret_key));
+    builder.set_access(RequireSignature);
     builder.build()
 }
 

@@ -7,7 +7,7 @@ use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use ::env::Clock;
 use hyper::{
-    Method, StatusCode,
+    Method,
     body::Incoming,
     header::{CONNECTION, HeaderValue},
     server::conn::http1,
@@ -27,6 +27,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{
     admission,
+    authorization::Authorized,
     connections::{Connection, Connections},
     trash,
 };
@@ -166,15 +167,15 @@ async fn answer(
     request: hyper::Request<Incoming>,
     connection: Arc<Connection>,
 ) -> Result<HttpResponse, HttpError> {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let uploads = parts.method == Method::PUT;
     let mut response = match admission::check(&parts) {
         Ok(()) => {
             connection.begin();
+            let authorized = Authorized::default();
+            parts.extensions.insert(authorized.clone());
             let answered = service.call(hyper::Request::from_parts(parts, s3s::Body::from(body))).await;
-            // Only authorized callers get any other status.
-            let is_refused = |status| matches!(status, StatusCode::FORBIDDEN | StatusCode::BAD_REQUEST);
-            let is_authorized = answered.as_ref().is_ok_and(|response| !is_refused(response.status()));
+            let is_authorized = authorized.is_set();
             connection.end(is_authorized);
             let mut response = answered?;
             if is_authorized {

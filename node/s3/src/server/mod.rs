@@ -10,6 +10,7 @@
 
 mod access;
 mod admission;
+mod authorization;
 mod capacity;
 mod connections;
 mod directory;
