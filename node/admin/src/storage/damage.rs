@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use control::damage::Rescue;
+use control::{advice::Cure, damage::Rescue};
 use node_host::human;
 use node_session::{error::CliError, session::OperatorSession, storage::storages};
-use protocol::ids::RepositoryId;
+use protocol::{
+    ids::RepositoryId,
+    record::{Location, Storage},
+};
 
 /// The time that the leader gets to repair the objects from a copy, in polls.
 const POLLS: u32 = 20;
@@ -25,15 +28,21 @@ impl DamageWatch {
 
     /// Returns an error that describes the damage which the run has added.
     pub async fn found(&self, session: &OperatorSession) -> Result<Option<CliError>, CliError> {
-        self.await_repair(session, false).await
+        self.await_repair(session, None).await
     }
 
-    /// The same for a run that has read every object. It has also met the known damage that snapshots suffer from.
-    pub async fn remaining(&self, session: &OperatorSession) -> Result<Option<CliError>, CliError> {
-        self.await_repair(session, true).await
+    /// The same for a run that has read every object of a location. It has also met the known damage that snapshots
+    /// suffer from.
+    pub async fn remaining(&self, session: &OperatorSession, read: &Location) -> Result<Option<CliError>, CliError> {
+        self.await_repair(session, Some(read)).await
     }
 
-    async fn await_repair(&self, session: &OperatorSession, counts_known: bool) -> Result<Option<CliError>, CliError> {
+    async fn await_repair(
+        &self,
+        session: &OperatorSession,
+        read: Option<&Location>,
+    ) -> Result<Option<CliError>, CliError> {
+        let counts_known = read.is_some();
         let mut count = self.count(session, counts_known).await?;
         if count == 0 {
             return Ok(None);
@@ -48,9 +57,14 @@ impl DamageWatch {
             }
         }
 
-        let rescue = storage.as_ref().map(Rescue::of).unwrap_or_default();
         let objects = human::counted(count, "missing or damaged object");
         let error = CliError::new("corrupt", format!("the storage has {objects} that could not be repaired"));
+        if let Some((storage, read)) = storage.as_ref().zip(read)
+            && read.slot != storage.primary().slot
+        {
+            return Ok(Some(error.hint(advice_after_round(storage, read))));
+        }
+        let rescue = storage.as_ref().map(Rescue::of).unwrap_or_default();
         Ok(Some(error.hint(format!("{rescue} `nuthatch status` names the affected machines."))))
     }
 
@@ -64,6 +78,19 @@ impl DamageWatch {
         }
         Ok(now.saturating_sub(self.before))
     }
+}
+
+/// The steps that remain after a round of this copy has left damage in the primary.
+pub fn advice_after_round(storage: &Storage, copy: &Location) -> String {
+    let others = storage.copies().into_iter().filter(|other| other.slot != copy.slot);
+    let rescue = Rescue::Copies(others.map(|other| other.storage.name).collect());
+    format!(
+        "{:?} does not have that data intact either, so another round with it will not help. {rescue} Otherwise back \
+         up the machines that {status} names, which stores again the data that they still have. That command also \
+         says how to give up the snapshots that stay damaged.",
+        copy.storage.name,
+        status = Cure::ClusterStatus
+    )
 }
 
 async fn count_suspects(session: &OperatorSession) -> Result<u64, CliError> {

@@ -22,7 +22,7 @@ use super::{
     list::{StateJson, progress_text},
     local_disk::LocalDisk,
 };
-use crate::storage::damage::DamageWatch;
+use crate::storage::damage::{DamageWatch, advice_after_round};
 
 /// The interval between two lines about the same phase.
 const REPEAT: Duration = Duration::from_secs(10);
@@ -84,7 +84,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             lines.push(format!("Checked {checked}, and deleted {deleted} of pruned data."));
         }
         if let Some(damage) = damage {
-            damage.remaining(session).await?.map_or(Ok(()), Err)?;
+            damage.remaining(session, &location).await?.map_or(Ok(()), Err)?;
             let total = |state: &LocationState| state.repairs.map_or(0, |repairs| repairs.total);
             let repaired = human::counted(total(&state).saturating_sub(total(&before)), "object");
             lines.push(format!("Read all objects of {name:?}, and repaired {repaired}."));
@@ -139,12 +139,9 @@ pub(super) async fn follow(
     })?;
     let Some(round) = state.round.filter(|round| round.damaged > 0) else { return Ok(state) };
     let damaged = human::counted(round.damaged, "damaged object");
-    Err(CliError::new("corrupt", format!("{name:?} has received everything except {damaged} of the primary")).hint(
-        format!(
-            "{} Otherwise the next backup of the machines that `nuthatch cluster status` names stores the data again.",
-            control::damage::Rescue::AnyCopy
-        ),
-    ))
+    let (storage, _) = super::named(session, name).await?;
+    let error = CliError::new("corrupt", format!("{name:?} has received everything except {damaged} of the primary"));
+    Err(error.hint(advice_after_round(&storage, location)))
 }
 
 /// Describes a copy after a complete round.
