@@ -17,6 +17,11 @@ impl Operator {
         applied.ok_or_else(|| Failure::retry("no orchestrator responds"))
     }
 
+    /// Returns once the storages have a ledger backup with every change that an admin has made so far.
+    pub async fn await_ledger_backup(&self) -> Result<(), Failure> {
+        self.wait_for_backup(self.applied().await?).await
+    }
+
     /// Returns once a backup has all records that were submitted to a majority before this call.
     ///
     /// `applied` is the log position before they were submitted. It is used only for a leader of 0.1.0, which does not

@@ -144,7 +144,8 @@ impl Remains {
                 Some(why) => format!(" The newest cannot be used: {why}."),
                 None => " Use --prefix to name the part of the bucket that contains `cluster` and `domain`. If its \
                          objects were deleted, bring them back first with `nuthatch storage undelete --endpoint URL`, \
-                         or on the built-in storage with `nuthatch node restore-trash`."
+                         or on the built-in storage with `nuthatch node restore-trash`. If the storage has a copy, \
+                         you can rebuild from that location instead."
                     .into(),
             };
             return Err(Failure::not_found(format!(

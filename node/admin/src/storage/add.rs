@@ -118,6 +118,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let start_over = args.start_over;
         let allow_archive = args.allow_archive;
         let added = NewStorage { storage, credential, adopt, start_over, refill, allow_archive }.add(session).await?;
+        if refill {
+            await_ledger_backup(session, output).await;
+        }
         let is_archive = added.is_known && added.storage.has(StorageFlag::Archive);
         let was_pruned = is_archive
             && end_pruning(session, &added.storage).await.map_err(|error| {
@@ -142,13 +145,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                 storage.name
             );
         }
-        if let Some(copy) = storage.copies().first().filter(|_| args.refill) {
-            return format!(
-                "The storage {:?} is filled again from its copies.\nTo start now and follow it: nuthatch storage copy \
-                 run {}",
-                storage.name,
-                word(&copy.storage.name)
-            );
+        if args.refill {
+            return refill_text(&storage);
         }
         if is_known {
             return format!(
@@ -174,6 +172,23 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         output.note(&format!("Note: {PLAIN_HTTP_RISK} Clients need nuthatch 0.2.0 or later."));
     }
     Ok(())
+}
+
+/// Advises a round of every copy, because each may have snapshots that the others lack.
+fn refill_text(storage: &Storage) -> String {
+    let mut text = format!("The storage {:?} is filled again from its copies. Run a round of each.", storage.name);
+    for copy in storage.copies() {
+        text += &format!("\nTo start now and follow it: nuthatch storage copy run {}", word(&copy.storage.name));
+    }
+    text
+}
+
+/// Copies bring no ledger backup, and without one no cluster can be rebuilt from the new primary.
+async fn await_ledger_backup(session: &OperatorSession, output: Output) {
+    output.status("Waiting for the first ledger backup in the new primary.");
+    if let Err(failure) = session.operator.await_ledger_backup().await {
+        output.note(&format!("Warning: For now, a lost server can be rebuilt only from a copy, because {failure}."));
+    }
 }
 
 /// Ends a storage's weekly runs and cancels its current one. Returns whether there were any.

@@ -26,6 +26,24 @@ fn a_restore_reads_damaged_objects_from_the_copy() {
 }
 
 #[test]
+fn a_round_with_an_equally_damaged_copy_advises_the_next_step() {
+    let sites = Sites::copied();
+    let copied = files(&sites.fleet.path("far/objects/buckets/nuthatch/copy/domain"));
+    let pack =
+        objects(&sites.fleet, "/pack/").into_iter().max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap();
+    let twin = copied.iter().find(|path| path.file_name() == pack.file_name()).unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes[1000] ^= 1;
+    [&pack, twin].iter().for_each(|path| fs::write(path, &bytes).unwrap());
+
+    for line in ["run far --read", "run far"] {
+        let round = sites.copy(line);
+        round.fails(1, "corrupt", &["another round with it will not help", "back up the machines"]);
+        assert!(!round.stdout.contains("storage copy run"), "{round:?}");
+    }
+}
+
+#[test]
 fn an_emptied_primary_is_read_around_and_refilled() {
     let mut sites = Sites::copied();
     fs::rename(sites.fleet.path("storage/objects/buckets/bucket/fleet"), sites.fleet.path("lost")).unwrap();
@@ -35,6 +53,8 @@ fn an_emptied_primary_is_read_around_and_refilled() {
     let status = sites.fleet.operator(&["cluster", "status"]);
     assert!(status.stdout.contains("storage add main --refill --endpoint http"), "{status:?}");
     sites.fleet.add_storage("main", &["--refill"]).well();
+    let heads = files(&sites.fleet.path("storage/objects/buckets/bucket/fleet").join(protocol::format::ledger::HEADS));
+    assert!(!heads.is_empty(), "the new disk has no ledger backup to rebuild from");
     sites.copy("run far").well();
     assert_eq!(sites.copy("list").well()["primaries"][0]["repaired"], 0, "the new disk is not blamed");
     sites.far.kill();

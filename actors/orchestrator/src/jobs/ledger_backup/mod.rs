@@ -21,7 +21,7 @@ use protocol::{
     codec::extensions::Extensions,
     format::ledger::{Head, sealing_key},
     ids::{Hash, RepositoryId},
-    record::{Committed, SecretId},
+    record::{Committed, SecretId, Subject},
     replicated::{Command, LedgerBackup, cluster_version},
     wire::BackupStatus,
 };
@@ -86,6 +86,8 @@ struct BackupTarget {
     last: Option<Newest>,
     /// The monotonic time before which it is not retried.
     rests_until: Duration,
+    /// The hash of the storage's record when it was last considered.
+    record: Option<Hash>,
     heads: Heads,
 }
 
@@ -198,6 +200,7 @@ impl Work {
         self.targets.retain(|storage, _| known.contains(storage));
         self.newest.retain(|storage, _| known.contains(storage));
         self.troubles.retain(|about, _| about.is_none_or(|storage| known.contains(&storage)));
+        self.retry_changed_storages();
         let ready = self.targets.iter().filter(|(_, target)| target.rests_until <= now);
         let ready: Vec<(RepositoryId, Option<Last>)> =
             ready.map(|(storage, target)| (*storage, target.last(now))).collect();
@@ -206,6 +209,18 @@ impl Work {
         let all = ready.iter().any(|(storage, last)| is_well(storage) && is_due(last.as_ref(), state, asks));
         let is_due = |last: Option<&Last>| is_due(last, state, asks) || all && is_behind(last, state);
         ready.into_iter().filter(|(_, last)| is_due(last.as_ref())).map(|(storage, _)| storage).collect()
+    }
+
+    /// A changed record may name a new disk, which has no backup and must not wait for the failures of the old one.
+    fn retry_changed_storages(&mut self) {
+        let records = self.context.records.set().read();
+        for (storage, target) in &mut self.targets {
+            let record = records.winner(&Subject::Storage(*storage)).map(|record| *record.hash());
+            if target.record != record {
+                target.record = record;
+                target.rests_until = Duration::ZERO;
+            }
+        }
     }
 
     fn begin(&mut self, storage: RepositoryId, content: &Arc<Content>) {

@@ -61,8 +61,9 @@ impl Source {
             Address::Bucket(_) => Box::pin(Self::find_in_bucket(args, address, output)).await?,
         };
         found.ok_or_else(|| {
-            CliError::not_found(format!("{address} holds no backup of a cluster. Nothing was changed"))
-                .hint("Give a location from the recovery sheet.")
+            CliError::not_found(format!("{address} holds no backup of a cluster. Nothing was changed")).hint(
+                "Give a location from the recovery sheet. Each copy that it lists will do as well as the primary.",
+            )
         })
     }
 
