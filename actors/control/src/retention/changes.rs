@@ -39,7 +39,7 @@ pub struct Step<'a> {
     pub comparison: Option<&'a Comparison>,
     /// Whether an admin has confirmed its losses by releasing the holds.
     pub is_released: bool,
-    /// Whether it can show that lost data is back: it is not damaged, and no person has forgotten it.
+    /// Whether it can show that lost data is back: a snapshot that is neither damaged nor forgotten has its data.
     pub is_good: bool,
     /// Whether new default exclusions explain its losses.
     pub is_correction: bool,

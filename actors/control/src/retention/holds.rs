@@ -15,7 +15,8 @@ use protocol::{
     limits,
     record::{Payload, Subject},
     replicated::{
-        Comparison, Coverage, Disposition, Extent, ForgottenBy, SeriesSummary, SnapshotRecord, cluster_version,
+        Comparison, Coverage, Disposition, Extent, ForgottenBy, Measure, SeriesSummary, SnapshotRecord, TreeSize,
+        cluster_version,
     },
 };
 
@@ -32,7 +33,8 @@ pub struct Holds {
     pub held: BTreeMap<SnapshotId, Reason>,
     /// The snapshots that cannot be compared yet: the unmeasured ones, and those directly before them.
     pub(super) pending: BTreeSet<SnapshotId>,
-    /// The snapshots that stay without an alert: a loss in slices may go on, or large directories were replaced.
+    /// The snapshots that stay without an alert: a loss in slices may go on, large directories were replaced, or the
+    /// data has come back only in damaged snapshots.
     pub(super) at_risk: BTreeSet<SnapshotId>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
     pub(super) with_disk: Vec<BTreeSet<SnapshotId>>,
@@ -47,6 +49,8 @@ pub(super) struct Measured<'a> {
     is_judged: bool,
     /// False if a person has forgotten it, or it is damaged. Its size then does not show that lost data is back.
     pub is_good: bool,
+    /// Whether it is good, or its data has passed through its successors into a good snapshot.
+    has_lasting_data: bool,
     /// Whether it differs from its predecessor only by new default exclusions. A series has at most one such snapshot.
     is_correction: bool,
 }
@@ -95,10 +99,33 @@ fn is_return(before: &Measured<'_>, after: &Measured<'_>) -> bool {
     let [of_predecessor, of_earlier @ ..] = losses else { return false };
     let negligible = after.extent.size.bytes / 10;
     let kept = before.extent.size.bytes.saturating_sub(of_predecessor.size.bytes);
-    after.is_good
-        && of_predecessor.base == before.sequence()
+    of_predecessor.base == before.sequence()
         && kept <= negligible
         && of_earlier.iter().any(|loss| loss.size.bytes <= negligible)
+}
+
+/// Whether a snapshot was compared with this predecessor, and still has almost all of its data.
+fn has_kept_data(before: &Measured<'_>, after: &Measured<'_>) -> bool {
+    let Some(comparison) = after.comparison.as_deref() else { return false };
+    let Some(loss) = comparison.of_snapshots().first() else { return false };
+    let size = before.extent.size;
+    let kept = TreeSize {
+        chunks: size.chunks.saturating_sub(loss.size.chunks),
+        bytes: size.bytes.saturating_sub(loss.size.bytes),
+    };
+    let has_encrypted_files = comparison.amount(Measure::EncryptedFiles).seen > 0;
+    loss.base == before.sequence() && is_about_as_large(size, kept) && !has_encrypted_files
+}
+
+/// Sets `has_lasting_data`. Only the first snapshot after a restore is compared with the held one, so the later ones
+/// must vouch for it when it is damaged or forgotten.
+fn mark_lasting_data(series: &mut [Measured<'_>]) {
+    for index in (0..series.len()).rev() {
+        let snapshot = &series[index];
+        let is_passed_on = |next: &Measured<'_>| next.has_lasting_data && has_kept_data(snapshot, next);
+        let has_lasting_data = snapshot.is_good || series.get(index + 1).is_some_and(is_passed_on);
+        series[index].has_lasting_data = has_lasting_data;
+    }
 }
 
 impl RecordSet {
@@ -130,7 +157,7 @@ impl Changes {
                 size: snapshot.extent.size,
                 comparison: snapshot.comparison.as_deref(),
                 is_released: Some(snapshot.record.commit.lease) <= released,
-                is_good: snapshot.is_good,
+                is_good: snapshot.has_lasting_data,
                 is_correction: snapshot.is_correction,
             });
         }
@@ -147,13 +174,58 @@ impl Holds {
         }
         let all = holds.measured_series(ledger, client);
         let released = records.released_holds(client);
-        for (_, series) in all.iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
-            holds.add_shrunk(series, released);
-            holds.add_lost_disks(series, released);
-            holds.add_replaced_disks(series, released);
-            holds.add_changed(series, &Changes::of(ledger, series, released));
+        for (_, series) in all.into_iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
+            let mut found = Self::of_series(ledger, &series, released);
+            // Damage has its own alert. That of a hold would advise restoring old files over the current ones.
+            if !found.held.is_empty() && Self::is_held_only_for_damage(ledger, client, series, released) {
+                holds.at_risk.extend(found.held.into_keys());
+            } else {
+                holds.held.append(&mut found.held);
+            }
+            holds.at_risk.append(&mut found.at_risk);
+            holds.with_disk.append(&mut found.with_disk);
         }
         holds
+    }
+
+    fn of_series(ledger: &Ledger, series: &[Measured<'_>], released: Option<LeaseId>) -> Self {
+        let mut holds = Self::default();
+        holds.add_shrunk(series, released);
+        holds.add_lost_disks(series, released);
+        holds.add_replaced_disks(series, released);
+        holds.add_changed(series, &Changes::of(ledger, series, released));
+        holds.add_intact_predecessors(series);
+        holds
+    }
+
+    /// A damaged snapshot may lack the data for which it is held, so the last intact one before it is held too.
+    fn add_intact_predecessors(&mut self, series: &[Measured<'_>]) {
+        let mut intact = None;
+        for snapshot in series.iter().filter(|snapshot| snapshot.is_judged) {
+            if snapshot.is_good {
+                intact = Some(snapshot.record.id);
+            } else if let Some((intact, reason)) = intact.zip(self.held.get(&snapshot.record.id).copied()) {
+                self.held.entry(intact).or_insert(reason);
+            }
+        }
+    }
+
+    /// Whether a series has damaged snapshots, and would have no hold if they were intact.
+    fn is_held_only_for_damage(
+        ledger: &Ledger,
+        client: &ClientId,
+        mut series: Vec<Measured<'_>>,
+        released: Option<LeaseId>,
+    ) -> bool {
+        let damaged = ledger.lacking_snapshots(client);
+        if damaged.is_empty() {
+            return false;
+        }
+        for snapshot in &mut series {
+            snapshot.is_good |= damaged.contains(&snapshot.record.id);
+        }
+        mark_lasting_data(&mut series);
+        Self::of_series(ledger, &series, released).held.is_empty()
     }
 
     /// Sorts the measured snapshots into their series, and adds the others to `pending`.
@@ -177,8 +249,15 @@ impl Holds {
             match extent {
                 Some(extent) => {
                     let comparison = ledger.comparison(record);
-                    let mut snapshot =
-                        Measured { record, extent, comparison, is_judged, is_good, is_correction: false };
+                    let mut snapshot = Measured {
+                        record,
+                        extent,
+                        comparison,
+                        is_judged,
+                        is_good,
+                        has_lasting_data: is_good,
+                        is_correction: false,
+                    };
                     snapshot.is_correction = follows_measured
                         && snapshot.has_corrected_defaults()
                         && !series.iter().rev().any(Measured::has_corrected_defaults);
@@ -189,6 +268,9 @@ impl Holds {
                 }
                 None => {}
             }
+        }
+        for series in all.values_mut() {
+            mark_lasting_data(series);
         }
         all
     }

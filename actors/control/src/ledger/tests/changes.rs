@@ -6,7 +6,10 @@ use std::{
 };
 
 use protocol::{
-    replicated::{Command, Comparison, Extent, HealthIssue, IssueKind, Loss, Severity, TreeSize},
+    replicated::{
+        Attest, Command, Comparison, DispositionAction, Extent, HealthIssue, IncompleteSnapshot, IssueKind, Loss,
+        Severity, TreeSize,
+    },
     time::UnixMillis,
 };
 
@@ -92,6 +95,15 @@ impl Series {
         self.machine.retain().iter().map(|it| it.commit.sequence).collect()
     }
 
+    /// Records that attestation has found these snapshots damaged, and no others.
+    fn damage(&mut self, sequences: &[u64]) {
+        let history = self.machine.ledger.history(&client(0));
+        let damaged = history.iter().filter(|it| sequences.contains(&it.commit.sequence));
+        let lacking = damaged.map(|it| IncompleteSnapshot { snapshot: it.id, chunks: 1, never_stored: false });
+        let attest = Attest { through: history.len() as u64, epoch: 0, again: false, lacking: lacking.collect() };
+        self.machine.apply(Command::RecordAttest { client: client(0), repository: repository(1), attest });
+    }
+
     fn issue(&self) -> Option<HealthIssue> {
         let Machine { ledger, records } = &self.machine;
         let enrollment = ledger.enrollment(&client(0)).unwrap();
@@ -145,6 +157,63 @@ fn restoring_files_that_compress_better_does_not_hold_the_encrypted_ones() {
     series.back_up(1);
     series.files = clean;
     assert_eq!(series.back_up(1), [7]);
+}
+
+/// Snapshot 3 is clean, 4 has this many encrypted files instead, and 5 has the clean ones again.
+fn restored_after_attack(encrypted_files: u64, rule: &str) -> Series {
+    let mut series = Series::calm();
+    series.machine.records = super::imports::records(&[rule]);
+    let clean = std::mem::replace(&mut series.files, (1000..1000 + encrypted_files).collect());
+    assert_eq!(series.back_up(1), [3]);
+    series.files = clean;
+    assert_eq!(series.back_up(1), []);
+    series
+}
+
+#[test]
+fn damage_after_a_restore_keeps_the_clean_snapshot_without_an_alert() {
+    for encrypted_files in [0, 90, 300] {
+        let mut series = restored_after_attack(encrypted_files, "keep_last=1");
+        assert_eq!(series.kept(), [5]);
+        series.damage(&[5]);
+        assert_eq!(series.issue(), None, "{encrypted_files}");
+        assert!(series.kept().contains(&3), "no other intact snapshot has the files");
+
+        assert_eq!(series.back_up(1), []);
+        assert_eq!(series.kept(), [6]);
+    }
+}
+
+#[test]
+fn damage_does_not_silence_a_hold_that_has_not_ended() {
+    let mut series = Series::calm();
+    // Only snapshots that have not expired are attested.
+    series.machine.records = super::imports::records(&["keep_last=20"]);
+    series.replace(0..90).back_up(1);
+    series.damage(&[3, 4]);
+    assert_eq!(series.back_up(0), [2, 3], "the intact snapshot before the damaged one is held too");
+    assert!(!series.issue().unwrap().advice.contains("is damaged"));
+
+    series.damage(&[1, 2, 3, 4]);
+    assert_eq!(series.back_up(0), [3]);
+    assert!(series.issue().unwrap().advice.contains("is damaged"));
+}
+
+#[test]
+fn giving_up_the_restored_snapshot_brings_no_hold_back_while_later_ones_have_its_data() {
+    for encrypted_files in [90, 300] {
+        let mut series = restored_after_attack(encrypted_files, "keep_last=20");
+        for start in [0, 3, 6, 9] {
+            series.replace(start..start + 3).back_up(1);
+        }
+        series.machine.change(DispositionAction::Forget, &[5, 6]);
+        assert_eq!(series.back_up(1), [], "{encrypted_files}");
+    }
+
+    let mut series = restored_after_attack(90, "keep_last=20");
+    series.replace(0..90).back_up(1);
+    series.machine.change(DispositionAction::Forget, &[5]);
+    assert!(series.back_up(0).contains(&3), "no later snapshot has the files");
 }
 
 #[test]
