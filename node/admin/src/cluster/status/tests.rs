@@ -11,7 +11,7 @@ use protocol::{
     wire::{ClientStatus, Health},
 };
 
-use super::text::{headline, issues};
+use super::text::{headline, issues, settled_coverage};
 use crate::client::list_text;
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
@@ -70,6 +70,19 @@ fn headline_is_healthy_only_if_every_machine_is_protected() {
     assert!(of(3, 3, 1).contains("No backup is scheduled on 1 machine"));
     assert!(of(0, 0, 0).contains("no machines"));
     assert_eq!(headline("c", Verdict::NeedsAttention, None), "Cluster \"c\" works but needs attention.");
+}
+
+#[test]
+fn headline_calls_no_machine_protected_while_a_storage_is_unreachable() {
+    let of = |kind, protected| {
+        let issue = HealthIssue { kind, severity: Severity::Critical, text: String::new(), advice: String::new() };
+        let cluster_issues = ClusterIssues::from_iter([ClusterIssue::of("main", issue)]);
+        let coverage = Some(Coverage { protected, total: 3, ..Coverage::default() });
+        headline("c", cluster_issues.verdict(coverage), settled_coverage(&cluster_issues, coverage))
+    };
+    assert_eq!(of(IssueKind::StorageUnreachable, 3), "Cluster \"c\" has a problem that stops some or all backups.");
+    assert!(of(IssueKind::StorageUnreachable, 0).ends_with("it protects 0 of 3 machines."));
+    assert!(of(IssueKind::LedgerBackup, 3).ends_with("it protects 3 of 3 machines."));
 }
 
 #[test]

@@ -13,13 +13,15 @@ use node_session::{
     },
     storage,
 };
+use protocol::replicated::IssueKind;
 
 use super::Status;
 use crate::orchestrator;
 
 /// The overall health, the issues, the orchestrators and the remaining details, separated by empty lines.
 pub(super) fn render(status: &Status, verbose: bool) -> String {
-    let headline = headline(&status.roster.keyset.name, status.verdict(), status.coverage);
+    let coverage = settled_coverage(&status.cluster_issues, status.coverage);
+    let headline = headline(&status.roster.keyset.name, status.verdict(), coverage);
     let sections = [
         headline,
         issues(&status.cluster_issues, &status.client_issues, status.coverage),
@@ -29,6 +31,13 @@ pub(super) fn render(status: &Status, verbose: bool) -> String {
     ];
     let sections: Vec<&str> = sections.iter().map(|it| it.trim_end()).filter(|it| !it.is_empty()).collect();
     sections.join("\n\n")
+}
+
+/// Withholds a count that an unreachable storage contradicts. This command sees an outage at once, but each orchestrator
+/// first waits out a possible restart before it calls the machines unprotected.
+pub(super) fn settled_coverage(cluster_issues: &ClusterIssues, coverage: Option<Coverage>) -> Option<Coverage> {
+    let has_outage = cluster_issues.problems().any(|issue| issue.kind == IssueKind::StorageUnreachable);
+    coverage.filter(|coverage| !has_outage || coverage.protected == 0)
 }
 
 pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>) -> String {
