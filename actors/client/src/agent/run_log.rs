@@ -118,6 +118,15 @@ impl RunLog {
         Self { begun: BTreeSet::from([(UNBOUNDED, LOST_ORDERS)]), ..Self::default() }
     }
 
+    /// Forgets all backups and checks, so that both are due as after an enrollment. Pauses, orders and hooks stay.
+    pub(crate) fn forget_runs(&mut self) {
+        self.backups = Runs::default();
+        self.verifications = Runs::default();
+        self.backup = None;
+        self.check = None;
+        self.outlook = Outlook::default();
+    }
+
     fn lost_until(&self) -> Option<UnixMillis> {
         self.begun.iter().find(|(_, order)| *order == LOST_ORDERS).map(|(until, _)| *until)
     }
@@ -235,6 +244,18 @@ mod tests {
             more: Default::default(),
         };
         (order, PublicKey([0; 32]))
+    }
+
+    #[test]
+    fn forgetting_the_runs_repeats_no_order_and_ends_no_pause() {
+        let (order, _) = order(10);
+        let mut kept = RunLog { paused: Some(UnixMillis(500)), ..RunLog::default() };
+        kept.begin(&order);
+        let finished = Some(Finished::at(UnixMillis(20)));
+        let mut log = RunLog { backup: finished.clone(), check: finished, ..kept.clone() };
+
+        log.forget_runs();
+        assert_eq!(log, kept);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Invariant: the new keys are saved before they are used, and an interrupted attempt resumes with the same keys. The
 //! old keys are kept only to read old snapshots.
 
+use env::Disk;
 use protocol::{
     codec,
     crypto::sign::{self, Signed},
@@ -12,14 +13,14 @@ use protocol::{
 };
 
 use super::{clone_detection::Memory, profile::MachineKeys};
-use crate::{Client, Profile, backup::lock};
+use crate::{Client, Profile, agent::run_log::RunLog, backup::lock, state};
 
 impl Client {
     /// Makes this machine a separate client called `name`. `me` names the holder of the backup lock.
     pub async fn separate(&mut self, name: &str, me: &str) -> Result<Enrollment, Failure> {
         let disk = self.env.disk.clone();
         let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");
-        let _turn = lock::try_take(&self.env, me)?.ok_or_else(busy)?;
+        let turn = lock::try_take(&self.env, me)?.ok_or_else(busy)?;
         let _guard = Profile::lock(&*disk)?;
         if self.profile.is_replaced(&*disk) {
             return Err(Failure::retry(
@@ -56,6 +57,22 @@ impl Client {
         profile.replace(enrollment.clone(), &*disk)?;
         self.profile = profile;
         Memory::reset_markers(&self.env).await;
+        remove_former_results(&*disk);
+
+        // The first backup becomes due, so the agent must be able to take the lock.
+        drop(turn);
+        if let Err(failure) = RunLog::change(&self.env, RunLog::forget_runs).await {
+            tracing::warn!(%failure, "the status shows the former client's runs until the next backup and check");
+        }
         Ok(enrollment)
+    }
+}
+
+/// Removes the files that vouch for the former client's snapshots. They say nothing about a client that has none yet.
+fn remove_former_results(disk: &dyn Disk) {
+    for name in [state::CHECKS.name, state::LAST_COMPLETE.name, state::ASSESSMENT.name, state::CONCERN.name] {
+        if let Err(error) = disk.remove(name) {
+            tracing::warn!(%error, "cannot remove the file {name}, which describes the former client's backups");
+        }
     }
 }

@@ -88,6 +88,9 @@ async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<()
             enrollment.client.short()
         )
     });
+    output.note(
+        "The new client is not protected until that backup. A running agent starts it now, if the policy has a schedule.",
+    );
     output.note(&format!(
         "The policy and tags that an admin has set for {old_name} alone no longer apply, so this machine may back up \
          less. An admin can see them with `nuthatch policy get client:{}`.",

@@ -6,7 +6,13 @@ use super::{
     advice::{Issue, Step},
     cluster, enroll,
 };
-use crate::{alerts::Receiver, fleet::Fleet, people::key_of, retention::admin, trees::copy_tree};
+use crate::{
+    alerts::Receiver,
+    fleet::{Fleet, put},
+    people::key_of,
+    retention::admin,
+    trees::copy_tree,
+};
 
 #[test]
 pub fn advice_cures_the_states_of_a_schedule() {
@@ -66,15 +72,22 @@ fn forgotten_by_the_owner(fleet: &Fleet) {
 
 fn cloned_machine(fleet: &Fleet) {
     enroll(fleet, "original", &[]);
-    fleet.back_up("original").well();
+    fleet.client("original", &["backup"]).well();
     copy_tree(&fleet.path("original"), &fleet.path("clone"));
     for machine in ["original", "clone", "original"] {
         fleet.back_up(machine).well();
     }
     let cloned = Issue::of_machine(fleet, "original", "copied");
 
+    let shows_a_backup = || !fleet.client("clone", &["schedule", "status"]).well()["backup"].is_null();
+    assert!(shows_a_backup());
+    let checks = fleet.path("clone/checks");
+    put(&checks, "the original's checks");
+
     cloned.advice("Several machines").command("separate").on("clone").adding(&["--yes"]).run();
     cloned.assert_clears();
+    assert!(!shows_a_backup(), "the new client has no snapshot");
+    assert!(!checks.exists());
 }
 
 fn unreached_target(fleet: &Fleet) {
