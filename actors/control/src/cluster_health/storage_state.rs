@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use protocol::{
     ids::RepositoryId,
-    record::Slot,
+    record::{Slot, Storage},
     replicated::{HealthIssue, IssueKind, Severity},
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies, StorageHealth},
@@ -83,7 +83,7 @@ fn describe(
         storage.issues.extend(case.issues());
     }
 
-    for (about, issue) in copy_issues(locations, now) {
+    for (about, issue) in copy_issues(locations, record, now) {
         // The issue of an emptied copy already explains why its rounds fail.
         let is_explained = storage.issues.iter().any(|(known, found)| *known == about && found.kind == issue.kind);
         if !is_explained {
@@ -107,7 +107,7 @@ fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCop
     stopped.take(PRUNES_MAX).collect()
 }
 
-fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthIssue)> {
+fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMillis) -> Vec<(String, HealthIssue)> {
     let name = &storage.name;
     let mut found = Vec::new();
     let about = |location: &LocationStatus| format!("{name}/{}", location.name);
@@ -137,7 +137,11 @@ fn copy_issues(storage: &StorageCopies, now: UnixMillis) -> Vec<(String, HealthI
             let message = error.message.trim_end_matches('.');
             let text =
                 format!("The copy {} of the storage {name} has been failing since {since}: {message}.", copy.name);
-            let advice = format!("Once the cause is fixed, {run} tries again.");
+            let mut advice = format!("Once the cause is fixed, {run} tries again.");
+            if let Some(location) = record.and_then(|record| record.location(copy.slot)) {
+                advice +=
+                    &format!(" If the copy's credential has changed, run {}.", Cure::AdoptCopy(&location.storage));
+            }
             let severity = if is_lasting { Severity::Warning } else { Severity::Info };
             found.push((about(copy), HealthIssue { severity, ..new_issue(IssueKind::CopyFailing, text, advice) }));
         }
@@ -194,7 +198,7 @@ mod tests {
             let repository = RepositoryId([1; 16]);
             let name = "main".into();
             let storage = StorageCopies { repository, name, primary, copies: vec![copy] };
-            let found = copy_issues(&storage, since.plus_secs(secs)).into_iter();
+            let found = copy_issues(&storage, None, since.plus_secs(secs)).into_iter();
             found.map(|(_, issue)| (issue.kind, issue.severity)).collect::<Vec<_>>()
         };
         assert_eq!(issues(LocationSettings::default(), 3599), [(IssueKind::CopyFailing, Severity::Info)]);

@@ -120,7 +120,18 @@ pub async fn advice_cures_an_emptied_and_a_stopped_copy() {
     assert_eq!(fleet.operator(&["storage", "copy", "run", "far"]).code, 1);
     let advice = failing.advice("has been failing since");
     assert!(is_complete(&fleet), "an outage loses nothing");
+    let mut far = Node::start(&fleet.path("far.toml"), &["serving "]);
+    advice.command("storage copy run").run();
+    failing.assert_clears();
+
+    // The primary has already read the secret, and keeps the old one.
+    far.kill();
+    put(&fleet.path("secret"), "another-secret-key\n");
+    put(&fleet.path("key"), "aws_access_key_id = the-access-key\naws_secret_access_key = another-secret-key\n");
     let _far = Node::start(&fleet.path("far.toml"), &["serving "]);
+    assert_eq!(fleet.operator(&["storage", "copy", "run", "far"]).code, 1);
+    let advice = failing.advice("has been failing since");
+    advice.says("credential has changed").command("storage copy add").filling("FILE", &fleet.file("key")).run();
     advice.command("storage copy run").run();
     failing.assert_clears();
 }
