@@ -137,13 +137,15 @@ fn a_storage_that_is_empty_for_a_while_loses_nothing() {
     let before = CLIENTS.map(|name| outage.back_up(name)["snapshot"].as_str().unwrap().to_owned());
 
     outage.unmount("disk");
+    // An emptied bucket looks the same, and waiting would let its old versions expire.
+    let reasons = ["main", "contains nothing", "only for a limited time"];
     for name in CLIENTS {
         let verified = outage.fleet.client(name, &["verify"]);
         assert_eq!(verified.code, 1, "{verified:?}");
-        outage.try_to_back_up(name, &["--retry-for", "1s"]).fails(1, "retry", &["main", "contains nothing"]);
+        outage.try_to_back_up(name, &["--retry-for", "1s"]).fails(1, "retry", &reasons);
     }
     let status = outage.fleet.operator(&["cluster", "status"]);
-    assert!(status.stdout.contains("marker"), "{status:?}");
+    assert!(status.stdout.contains("marker") && status.stdout.contains("storage undelete"), "{status:?}");
     outage.mount("disk");
 
     for (name, before) in CLIENTS.iter().zip(&before) {

@@ -40,8 +40,9 @@ const TICKET_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The explanation for a storage that lacks the marker.
 const OUT_OF_ORDER: &str = "it contains nothing of this repository, not even its marker. Check that its disk is \
-                            mounted and that the bucket is right. It is safe to wait: backups resume when the \
-                            repository is back";
+                            mounted and that the bucket is right. Backups resume when the repository is back. If \
+                            its objects were deleted, they can be brought back only for a limited time, and the \
+                            cluster's status says how";
 
 /// The result of reading a storage's marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
