@@ -223,6 +223,12 @@ fn the_preview_does_not_advise_forgetting_the_snapshots_of_former_sources() {
     back_up(&fleet);
     let preview = run(super::fleet::nuthatch().args(["snapshot", "retention", "a", "--home"]).arg(fleet.path("home")));
     assert!(preview.stdout.contains("the only copy") && !preview.stdout.contains("forget"), "{preview:?}");
+
+    // After a rollback the other series has no source of its own, so the note must not claim one.
+    admin(&fleet, &format!("policy set cluster sources+={}", fleet.file("disk"))).well();
+    back_up(&fleet);
+    let restored = run(&mut fleet.client_command("a", &["restore", "latest", &fleet.file("restored")]));
+    assert!(restored.stderr.contains("snapshots of a different set of source paths"), "{restored:?}");
 }
 
 #[test]

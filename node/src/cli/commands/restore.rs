@@ -450,7 +450,7 @@ fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], output
         let newest: Vec<_> =
             newest.map(|it| format!("{} from {}", it.id.short(), human::time(it.taken_at()))).collect();
         output.note(&format!(
-            "Note: other sources of this machine are in separate snapshots. The newest are: {}.",
+            "Note: this machine also has snapshots of a different set of source paths. The newest are: {}.",
             newest.join(", ")
         ));
     }
