@@ -138,10 +138,10 @@ impl CommitBody {
         sealed.iter().for_each(|sealed| self.more.set(Self::STORED_KEY, sealed));
         self
     }
-    /// The extension that holds the `FileCounts` of a complete backup.
+    /// The extension that holds the `FileCounts` of a backup.
     const FILE_COUNTS: u32 = 6;
 
-    /// The client's count of its files. None for a part or an import, or if the client is older than 0.5.0.
+    /// The client's count of its files so far. None for an import, or if the client is older than 0.5.0.
     pub fn file_counts(&self) -> Option<FileCounts> {
         self.more.read(MAGIC.name, Self::FILE_COUNTS).ok().flatten()
     }

@@ -215,7 +215,7 @@ pub struct Amount {
     pub unusual: u64,
 }
 
-/// The files of a complete backup, as the client has counted them.
+/// The files of a backup, as the client has counted them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileCounts {
     /// All regular files.
