@@ -12,7 +12,7 @@ impl Case<'_> {
     /// Names each hold with its date. Replaced data comes first and is critical, because ransomware may be at work.
     pub(super) fn held(&self, ledger: &Ledger, held: &[Held]) -> Option<HealthIssue> {
         let mut held: Vec<&Held> = held.iter().collect();
-        held.sort_by_key(|snapshot| snapshot.reason != Reason::BeforeChange);
+        held.sort_by_key(|snapshot| (snapshot.reason != Reason::BeforeChange, snapshot.is_damaged));
         let (first, others) = held.split_first()?;
 
         let date = |snapshot: &Held| ledger.corrected(snapshot.at).utc();
@@ -37,8 +37,10 @@ impl Case<'_> {
         } else {
             "Check the machine's disks and exclusions."
         };
+        let caveat =
+            if first.is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
         let advice = format!(
-            "{check} To get the files back, run {restore} on it. If the change is intended, run \
+            "{check}{caveat} To get the files back, run {restore} on it. If the change is intended, run \
              {release_holds}.",
             restore = Cure::Restore(&id),
             release_holds = Cure::ReleaseHolds(&self.word())

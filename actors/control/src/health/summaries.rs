@@ -50,6 +50,7 @@ pub(crate) struct Held {
     pub id: SnapshotId,
     pub at: UnixMillis,
     pub reason: Reason,
+    pub is_damaged: bool,
 }
 
 /// The inputs of `Holds::of` that a stamp does not cover.
@@ -108,8 +109,10 @@ impl Summaries {
         self.held.get(ledger, client, inputs, || {
             let reasons = Holds::of((records, ledger), client).held;
             let history = if reasons.is_empty() { Vec::new() } else { ledger.history(client) };
+            let damaged = ledger.lacking_snapshots(client);
             let held = history.into_iter().filter_map(|snapshot| {
-                reasons.get(&snapshot.id).map(|reason| Held { id: snapshot.id, at: snapshot.at, reason: *reason })
+                let reason = *reasons.get(&snapshot.id)?;
+                Some(Held { id: snapshot.id, at: snapshot.at, reason, is_damaged: damaged.contains(&snapshot.id) })
             });
             held.collect()
         })

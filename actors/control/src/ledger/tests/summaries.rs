@@ -60,16 +60,17 @@ fn only_a_client_that_has_changed_is_summarized_again() {
 fn a_cached_hold_follows_suspect_commits_and_releases() {
     let mut machine = Machine::new();
     let mut judge = Judge::default();
-    for (megabytes, is_held) in [(100, false), (1, true), (100, false)] {
-        back_up(&mut machine, megabytes);
-        assert_eq!(has(&mut judge, &machine, &IssueKind::Held, 1), is_held);
-    }
+    back_up(&mut machine, 100);
+    assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
+    let held = machine.ledger.snapshot_newest(&client(0)).unwrap().commit.object;
+    back_up(&mut machine, 1);
+    assert!(has(&mut judge, &machine, &IssueKind::Held, 1));
 
     // Neither of these changes the client's part of the ledger.
-    let newest = machine.ledger.snapshot_newest(&client(0)).unwrap().commit.object;
-    let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(newest), is_missing: true }];
+    let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(held), is_missing: true }];
     machine.apply(Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects });
     assert!(has(&mut judge, &machine, &IssueKind::Held, 1));
+    assert!(judge.summaries().held((&machine.records, &machine.ledger), &client(0))[0].is_damaged);
     machine.release();
     assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
 }
