@@ -85,9 +85,10 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
             ),
             format!(
                 "{rescue} Otherwise each machine's next backup uploads the data that it still has, and \
-                 {} there lists the files that are lost. This warning ends when every snapshot is whole \
-                 or forgotten, and a prune has deleted the damaged objects. If no restore is running, {prune_now} \
-                 does that without waiting a day, or names the snapshots that stop it.",
+                 {} there lists the files that are lost. This warning ends when no snapshot needs the \
+                 damaged objects, and a prune has deleted them. If no restore is running, {prune_now} \
+                 does that without waiting a day, or names the snapshots that stop it. A snapshot that has expired \
+                 or was forgotten keeps its objects for another seven days.",
                 Cure::Verify
             ),
         );

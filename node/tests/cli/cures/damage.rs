@@ -64,7 +64,7 @@ pub fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
     let pruned = admin(&fleet, "storage prune --now");
     assert!(pruned.code != 0 && format!("{pruned:?}").contains("restore-trash"), "{pruned:?}");
     let objects = Issue::of_cluster(&fleet, "objects_damaged");
-    objects.advice("missing or damaged").says("every snapshot is whole or forgotten");
+    objects.advice("missing or damaged").says("no snapshot needs the damaged objects");
     let snapshot = Issue::of_machine(&fleet, "laptop", "damaged");
     let advice = snapshot.advice("An earlier snapshot");
     advice.command("snapshot forget").filling("ID", &lost).adding(&["--yes"]).run();
