@@ -12,6 +12,8 @@ use super::{
 use crate::manual::advice::commands::{commands, is_placeholder};
 
 const ROUNDS: usize = 3;
+/// The time for which an expired snapshot can be undeleted.
+const GRACE_DAYS: u64 = 7;
 /// These issues report a past event, and end after some days.
 const NOTICES: [&str; 2] = ["repaired", "read_by_kit"];
 /// These issues are cured among the machine's files, and not by a command.
@@ -52,12 +54,11 @@ impl Household {
 
     pub fn follow_advice(&mut self) -> Checked {
         self.scrub()?;
-        for _ in 0..ROUNDS {
-            let issues = self.issues()?;
-            if issues.is_empty() {
-                break;
-            }
-            issues.iter().try_for_each(|issue| self.follow(issue))?;
+        self.follow_every_issue()?;
+        let is_waiting = |issue: &Issue| issue.advice.contains("keeps its objects for another seven days");
+        if self.issues()?.iter().any(is_waiting) {
+            self.pass_time(GRACE_DAYS + 1, 1)?;
+            self.follow_every_issue()?;
         }
 
         if !settles(|| Ok(self.issues()?.is_empty()))? {
@@ -65,6 +66,17 @@ impl Household {
             return Rule::AdviceCures.broken(remaining.join(" "));
         }
         self.has_damage = false;
+        Ok(())
+    }
+
+    fn follow_every_issue(&mut self) -> Checked {
+        for _ in 0..ROUNDS {
+            let issues = self.issues()?;
+            if issues.is_empty() {
+                break;
+            }
+            issues.iter().try_for_each(|issue| self.follow(issue))?;
+        }
         Ok(())
     }
 
@@ -103,6 +115,7 @@ impl Household {
             }
             ["storage", "prune", .., "--now"] => self.prune_as_advised(&line),
             ["node", "restore-trash", ..] => self.run_advised(ADMIN, &line.replace("FILE", SERVER_CONFIG)).map(drop),
+            ["restore", ..] if issue.advice.contains("The held snapshot is damaged") => Ok(()),
             // The owner has the kit already.
             ["key", "export"] => Ok(()),
             ["key", "check"] => machines.try_for_each(|index| {

@@ -10,7 +10,7 @@ use super::{
     steps::Location,
 };
 use crate::{
-    fleet::put,
+    fleet::{Done, put},
     manual::advice::commands::{commands, is_placeholder},
 };
 
@@ -50,7 +50,18 @@ impl Household {
         for next in commands(&said, |word| word == "storage") {
             self.run_advised(ADMIN, &next.join(" "))?;
         }
-        self.check_survivors(&survivors)
+        self.check_survivors(&survivors)?;
+        self.check_refilled(&survivors)
+    }
+
+    /// The advice must bring back the newest copied snapshot, whichever disk has it.
+    fn check_refilled(&self, survivors: &[Vec<Listed>]) -> Checked {
+        for (index, copied) in survivors.iter().enumerate() {
+            let Some(newest) = copied.last() else { continue };
+            let is_back = self.restores(index, newest, Location::Primary)?;
+            Rule::AdviceCures.require(is_back, format!("the refill has left out {}", newest.id))?;
+        }
+        Ok(())
     }
 
     /// Other rules ensure that a listed snapshot restores, or is given up only if no disk has it.
@@ -67,10 +78,18 @@ impl Household {
     pub fn lose_server(&mut self) -> Checked {
         let whole = (0..self.machines.len()).map(|index| Ok(self.standing(index)?.whole()));
         let survivors = whole.collect::<Checked<Vec<_>>>()?;
+        self.await_ledger_backup()?;
         self.rebuild(&fs::read_to_string(self.shell.path("home/root.json")).unwrap())?;
         self.check_survivors(&survivors)?;
         self.reconnect_disks()?;
         self.reconnect_machines()
+    }
+
+    /// The ledger backup follows an enrollment after a few seconds.
+    fn await_ledger_backup(&self) -> Checked {
+        let clients = self.shell.list("client list", "clients")?.len();
+        let has_all = settles(|| Ok(self.shell.query("status", "keyset")?["backup"]["clients"] == clients))?;
+        Rule::MachineContinues.require(has_all, "the ledger backup lacks a machine")
     }
 
     /// The disk with the last round becomes the new server's, and a new disk takes its turns.
@@ -103,13 +122,7 @@ impl Household {
         self.shell.system(&format!("mount --bind {} usb", survivor.mount_point()));
         let mut preview = "setup --dir primary --from usb --root-key sheet --passphrase-file passphrase".to_owned();
         preview += " --no-service --no-run";
-        let mut previewed = self.shell.run(ADMIN, &preview);
-        // After the loss of a primary, the other disk may have more. It has burnt too.
-        if let Some(other) = previewed.stderr.split_once("add --without ").and_then(|(_, rest)| rest.split('.').next())
-        {
-            preview += &format!(" --without {other}");
-            previewed = self.shell.run(ADMIN, &preview);
-        }
+        let previewed = self.preview_rebuild(&mut preview);
         let has_changed = self.shell.path("home/admin.json").exists();
         let done = self.shell.change(ADMIN, &format!("{preview} --yes"));
         self.shell.system("umount --lazy usb");
@@ -127,6 +140,16 @@ impl Household {
         self.reconnect_machines()
     }
 
+    /// After the loss of a primary, the other disk may have more. It has burnt too, so `line` gains `--without`.
+    fn preview_rebuild(&self, line: &mut String) -> Done {
+        let done = self.shell.run(ADMIN, line);
+        let other = done.stderr.split_once("add --without ").and_then(|(_, rest)| rest.split('.').next());
+        let Some(other) = other.filter(|_| self.has_damage) else { return done };
+
+        *line += &format!(" --without {other}");
+        self.shell.run(ADMIN, line)
+    }
+
     /// Starts a new server at the old address, with nothing but the primary's disk and a root key.
     fn rebuild(&mut self, root_key: &str) -> Checked {
         self.server = None;
@@ -135,14 +158,15 @@ impl Household {
         put(&self.shell.path("root.json"), root_key);
 
         let code = self.restart_server();
-        let preview = format!(
+        let mut preview = format!(
             "cluster rebuild --root-key root.json --passphrase-file passphrase --orchestrator nas=127.0.0.1:{}#{code} \
              --endpoint https://127.0.0.1:{}/nuthatch/repository --ca-file primary/nuthatch/access/ca.pem \
              --credentials-file primary/nuthatch/access/credentials",
             self.port, self.storage_port
         );
         let has_succeeded = |code| code == 0 || code == 3 && self.has_damage;
-        Rule::CommandSucceeds.require(has_succeeded(self.shell.run(ADMIN, &preview).code), "the preview has failed")?;
+        let previewed = self.preview_rebuild(&mut preview);
+        Rule::CommandSucceeds.require(has_succeeded(previewed.code), "the preview has failed")?;
         let has_admin = self.shell.path("home/admin.json").exists();
         Rule::PreviewChangesNothing.require(!has_admin, "the preview of a rebuild has left an admin key")?;
 
