@@ -111,7 +111,7 @@ pub async fn look_up(arguments: &LookupArguments) -> Result<(), BenchError> {
     let job = layout.job();
     let began = Instant::now();
     for batch in job.chunks(BATCH) {
-        let found = index.reuse(batch).await?;
+        let found: Vec<bool> = index.reuse(batch).await?.iter().map(Option::is_some).collect();
         if found != [true, false].repeat(batch.len() / 2) || !index.damaged_so_far().is_empty() {
             return Err(BenchError("the index gave a wrong answer, or read a block that was not written".into()));
         }
