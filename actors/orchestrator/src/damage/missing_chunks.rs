@@ -5,8 +5,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::{
-        Mutex, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -28,6 +29,7 @@ use protocol::{
 };
 use repo::packs::{RangeCosts, RangeLimits, join_ranges};
 
+use super::node_batches::{self, NODE_COST, NodeBatch, Reach};
 use crate::{
     index::{
         heads::Heads,
@@ -37,24 +39,19 @@ use crate::{
     reads::Reads,
 };
 
-/// The number of nodes per index lookup.
-pub const NODES_AT_ONCE: usize = 1024;
 /// The number of chunks per index lookup. It is large because each lookup may read much of the index.
 pub const CHUNKS_AT_ONCE: usize = 256 << 10;
 /// The limit on ids in memory: 200 MB.
 const IDS_MAX: usize = 4 << 20;
 /// Ranges that are read at the same time.
 const RANGES_IN_FLIGHT: usize = 4;
+/// The same if all are short, as after scattered changes.
+const SHORT_RANGES_IN_FLIGHT: usize = 16;
+const SHORT_RANGE_BYTES_MAX: usize = 1 << 20;
 /// The nodes of a level that are read together with the base's. Their references are held until those arrive.
 const NODES_WITH_BASE: usize = 16;
 /// The memory that an id takes in the sets of a walk, with its location.
 const ID_BYTES: usize = 128;
-/// A pack up to this length is read whole, because a small backup has the nodes of all its levels in one such pack.
-const SMALL_PACK_BYTES: u32 = 128 << 10;
-/// The cost of reading one node by its range, as the bytes that could have been downloaded instead.
-const NODE_COST: u64 = 16 << 10;
-/// The same in a full batch. Batches go by id, so the following ones will need the same packs.
-const NODE_COST_IN_FULL_BATCH: u64 = 256 << 10;
 
 /// The missing data of a snapshot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,8 +79,8 @@ struct BaseLevel {
     chunks: BTreeSet<ChunkId>,
 }
 
-/// The locations of chunks in packs that are not suspect.
-type Homes = BTreeMap<ChunkId, Vec<Location>>;
+/// Receives a tree node's references.
+pub type OnNode<'a> = &'a mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send);
 
 /// Finds the missing chunks of one client's snapshots.
 pub struct MissingChunkFinder<'a> {
@@ -138,6 +135,7 @@ impl<'a> MissingChunkFinder<'a> {
     /// Counts the missing chunks below `roots`. The trees below `base` are known to be complete, so only the
     /// differences are read.
     pub async fn missing(&self, roots: &[ChunkId], base: &[ChunkId]) -> Result<Missing, Failure> {
+        let reach = Reach::beside(base);
         let mut missing = Missing::default();
         let mut seen = BTreeSet::new();
         let mut chunks = BTreeSet::new();
@@ -151,8 +149,7 @@ impl<'a> MissingChunkFinder<'a> {
                 break;
             }
             let level: Vec<ChunkId> = fresh.into_iter().collect();
-            let at_once = probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE);
-            let (first, rest) = level.split_at(level.len().min(at_once).min(NODES_WITH_BASE));
+            let (first, rest) = level.split_at(level.len().min(probe::limit(Limit::AttestBatchIds, NODES_WITH_BASE)));
             let (of_base, of_first) = try_join(self.base_level(known), self.references(first, &mut missing)).await?;
 
             let mut below = BTreeSet::new();
@@ -161,14 +158,16 @@ impl<'a> MissingChunkFinder<'a> {
             let held = seen.len() + of_base.chunks.len();
             check(held + below.len() + chunks.len())?;
             self.count_if_many(&mut chunks, &mut missing).await?;
-            for some in rest.chunks(at_once) {
-                self.needs(some, &mut missing, &mut |_, needs| {
-                    below.extend(needs.nodes);
-                    chunks.extend(needs.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
-                    check(held + below.len() + chunks.len())
-                })
-                .await?;
-                self.count_if_many(&mut chunks, &mut missing).await?;
+            for some in node_batches::lookups(rest) {
+                for batch in self.locate(some, reach, &mut missing).await? {
+                    self.needs(batch, &mut missing, &mut |_, needs| {
+                        below.extend(needs.nodes);
+                        chunks.extend(needs.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
+                        check(held + below.len() + chunks.len())
+                    })
+                    .await?;
+                    self.count_if_many(&mut chunks, &mut missing).await?;
+                }
             }
             fresh = below;
             known = of_base.nodes;
@@ -182,31 +181,38 @@ impl<'a> MissingChunkFinder<'a> {
     async fn base_level(&self, nodes: BTreeSet<ChunkId>) -> Result<BaseLevel, Failure> {
         let nodes: Vec<ChunkId> = nodes.into_iter().collect();
         let mut level = BaseLevel::default();
-        let mut unread = Missing::default();
-        for some in nodes.chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE)) {
-            self.needs(some, &mut unread, &mut |_, needs| {
-                // Use only as much of a large base as fits in half the memory budget.
-                if level.nodes.len() + level.chunks.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
-                    level.nodes.extend(needs.nodes);
-                    level.chunks.extend(needs.chunks);
-                }
-                Ok(())
-            })
-            .await?;
-        }
+        self.read_nodes(&nodes, &mut Missing::default(), &mut |_, needs| {
+            // Use only as much of a large base as fits in half the memory budget.
+            if level.nodes.len() + level.chunks.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
+                level.nodes.extend(needs.nodes);
+                level.chunks.extend(needs.chunks);
+            }
+            Ok(())
+        })
+        .await?;
         Ok(level)
     }
 
     /// Returns the references of a few nodes, and adds nodes without an intact copy to `missing`.
     async fn references(&self, nodes: &[ChunkId], missing: &mut Missing) -> Result<Needs, Failure> {
         let mut all = Needs::default();
-        self.needs(nodes, missing, &mut |_, needs| {
+        self.read_nodes(nodes, missing, &mut |_, needs| {
             all.nodes.extend(needs.nodes);
             all.chunks.extend(needs.chunks);
             check(all.nodes.len() + all.chunks.len())
         })
         .await?;
         Ok(all)
+    }
+
+    /// Locates and reads sorted nodes that are only a part of their tree.
+    async fn read_nodes(&self, nodes: &[ChunkId], missing: &mut Missing, on_node: OnNode<'_>) -> Result<(), Failure> {
+        for some in node_batches::lookups(nodes) {
+            for batch in self.locate(some, Reach::Difference, missing).await? {
+                self.needs(batch, missing, on_node).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Counts and empties `chunks` once they are enough for a lookup.
@@ -243,24 +249,27 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(found)
     }
 
-    /// Passes each node's references to the callback, and adds nodes without an intact copy to `missing`.
-    pub async fn needs(
+    /// Looks up sorted nodes, and adds those without a usable location to `missing`.
+    pub async fn locate(
         &self,
         nodes: &[ChunkId],
+        reach: Reach,
         missing: &mut Missing,
-        on_chunk: &mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send),
-    ) -> Result<(), Failure> {
-        let mut locations = Homes::new();
-        for location in self.homes(nodes, missing).await? {
-            locations.entry(location.id).or_default().push(location);
-        }
+    ) -> Result<Vec<NodeBatch>, Failure> {
+        Ok(node_batches::batches(self.homes(nodes, missing).await?, reach))
+    }
 
+    /// Passes each node's references to the callback, and adds nodes without an intact copy to `missing`.
+    pub async fn needs(&self, batch: NodeBatch, missing: &mut Missing, on_node: OnNode<'_>) -> Result<(), Failure> {
+        let NodeBatch { homes: mut locations, node_cost } = batch;
         while !locations.is_empty() {
             // Try one location per node in each pass.
             let mut this_pass: Vec<Location> = locations.values_mut().filter_map(Vec::pop).collect();
             this_pass.sort_unstable_by_key(|location| (location.pack.name, location.offset));
-            let ranges = self.plan_ranges(&this_pass).await?;
-            let mut read = stream::iter(ranges).map(|range| self.read(range)).buffered(RANGES_IN_FLIGHT);
+            let ranges = self.plan_ranges(&this_pass, node_cost).await?;
+            let are_short = ranges.iter().all(|range| extent(range).len() <= SHORT_RANGE_BYTES_MAX);
+            let in_flight = if are_short { SHORT_RANGES_IN_FLIGHT } else { RANGES_IN_FLIGHT };
+            let mut read = stream::iter(ranges).map(|range| self.read(range)).buffered(in_flight);
 
             let mut mismatched_packs = BTreeSet::new();
             while let Some(nodes_read) = read.next().await {
@@ -269,7 +278,7 @@ impl<'a> MissingChunkFinder<'a> {
                         Read::Needs(needs) => {
                             locations.remove(&location.id);
                             self.reads.spend((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
-                            on_chunk(location.id, needs)?;
+                            on_node(location.id, needs)?;
                         }
                         // Any other copy has the same bytes, so do not try it.
                         Read::Closed => missing.chunks += u64::from(locations.remove(&location.id).is_some()),
@@ -294,18 +303,15 @@ impl<'a> MissingChunkFinder<'a> {
     }
 
     /// Groups nodes, sorted by pack and offset, into reads. A pack from which many are read is first spooled whole.
-    async fn plan_ranges(&self, nodes: &[Location]) -> Result<Vec<Vec<Location>>, Failure> {
-        let by_pack: Vec<&[Location]> = nodes.chunk_by(|one, next| one.pack == next.pack).collect();
-        let node_cost = if nodes.len() < NODES_AT_ONCE { NODE_COST } else { NODE_COST_IN_FULL_BATCH };
-        let whole: Vec<PackRow> =
-            by_pack.iter().filter(|it| self.justifies_whole(it, node_cost)).map(|it| it[0].pack).collect();
+    async fn plan_ranges(&self, nodes: &[Location], node_cost: u64) -> Result<Vec<Vec<Location>>, Failure> {
+        let whole = node_batches::whole_packs(&mut self.costs(), nodes, node_cost);
         // They leave memory as they arrive.
         self.reads.spend(whole.iter().take(RANGES_IN_FLIGHT).map(|pack| pack.len as usize).sum())?;
         let spool = |pack: PackRow| self.reads.spooled(self.store, self.store.pack(pack.name), 0..pack.len.into());
         stream::iter(whole).map(spool).buffer_unordered(RANGES_IN_FLIGHT).count().await;
 
         let mut ranges = Vec::new();
-        for nodes in by_pack {
+        for nodes in nodes.chunk_by(|one, next| one.pack == next.pack) {
             let pack = nodes[0].pack;
             let is_spooled = self.reads.is_spooled(self.store, self.store.pack(pack.name), 0..pack.len.into());
             let limits =
@@ -315,11 +321,8 @@ impl<'a> MissingChunkFinder<'a> {
         Ok(ranges)
     }
 
-    /// Counts the cost of reading these nodes of one pack.
-    fn justifies_whole(&self, nodes: &[Location], node_cost: u64) -> bool {
-        let pack = nodes[0].pack;
-        let cost = if pack.len <= SMALL_PACK_BYTES { u64::MAX } else { nodes.len() as u64 * node_cost };
-        self.costs.lock().unwrap_or_else(PoisonError::into_inner).justifies_whole(&pack, cost)
+    fn costs(&self) -> MutexGuard<'_, RangeCosts> {
+        self.costs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Scrubs these packs and marks the damaged ones as suspect, so that the next backup avoids them.
@@ -335,9 +338,8 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// Reads nodes that lie close together.
     async fn read(&self, homes: Vec<Location>) -> Result<Vec<(Location, Read)>, Failure> {
-        let Some((first, last)) = homes.first().zip(homes.last()) else { return Ok(Vec::new()) };
-        let start = first.offset;
-        let end = last.offset.saturating_add(last.len);
+        let Some(first) = homes.first() else { return Ok(Vec::new()) };
+        let Range { start, end } = extent(&homes);
         let range = u64::from(start)..u64::from(end);
         self.reads.spend((end - start) as usize)?;
         if let Some(bytes) = self.reads.spooled(self.store, self.store.pack(first.pack.name), range.clone()).await
@@ -368,6 +370,11 @@ impl<'a> MissingChunkFinder<'a> {
         };
         homes.iter().map(|home| Ok((*home, open(home)?))).collect()
     }
+}
+
+/// The range that covers a group from `join_ranges`.
+fn extent(homes: &[Location]) -> Range<u32> {
+    homes.first().zip(homes.last()).map_or(0..0, |(first, last)| first.offset..last.offset.saturating_add(last.len))
 }
 
 pub fn check(ids: usize) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ mod crowds;
 pub mod in_copies;
 pub mod inventory;
 pub mod missing_chunks;
+pub mod node_batches;
 pub(crate) mod prefetch;
 pub mod recheck;
 pub mod rescue;

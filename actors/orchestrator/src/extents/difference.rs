@@ -15,7 +15,10 @@ use protocol::{
     replicated::{FileCounts, TreeSize},
 };
 
-use crate::damage::missing_chunks::{CHUNKS_AT_ONCE, NODES_AT_ONCE, check};
+use crate::damage::{
+    missing_chunks::{CHUNKS_AT_ONCE, OnNode, check},
+    node_batches::{self, NodeBatch, Reach},
+};
 
 /// The chunks that a balance tracks before it turns to a sample of them: about 30 MB.
 const BALANCE_MAX: usize = 512 << 10;
@@ -32,16 +35,15 @@ pub struct Tree {
     pub files: Option<FileCounts>,
 }
 
-/// Receives a tree node's references.
-pub type OnNode<'a> = &'a mut (dyn FnMut(ChunkId, Needs) -> Result<(), Failure> + Send);
-
 /// The trees of one client's snapshots in one repository.
 #[async_trait]
 pub trait Trees: Sync {
     /// The tree of the snapshot with this sequence number. None if it is purged or forgotten, or its commit is lost.
     async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure>;
-    /// Passes the references of these sorted nodes to the callback. Returns false if a node is missing.
-    async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure>;
+    /// Looks up these sorted nodes. None if one is missing.
+    async fn locate(&self, nodes: &[ChunkId], reach: Reach) -> Result<Option<Vec<NodeBatch>>, Failure>;
+    /// Passes the references of these nodes to the callback. Returns false if a node is missing.
+    async fn needs(&self, batch: NodeBatch, on_node: OnNode<'_>) -> Result<bool, Failure>;
     /// The stored lengths of those of these sorted chunks that are known.
     async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure>;
 }
@@ -210,21 +212,24 @@ pub async fn compare(
     level.add(base, -1);
     while !level.0.is_empty() {
         let mut below = Difference::default();
-        for nodes in level.ids().chunks(probe::limit(Limit::AttestBatchIds, NODES_AT_ONCE)) {
-            let mut add_node = |node: ChunkId, needs: Needs| {
-                let references = level.0.get(&node).copied().unwrap_or(0);
-                below.add(&needs.nodes, references);
-                totals.chunks.add(&needs.chunks, references);
-                totals.nodes.add(&[node], references);
-                if references < 0 && !needs.chunks.is_empty() && replaced.len() < REPLACED_NODES_MAX {
-                    replaced.push(ReplacedNode::of(&needs.chunks));
+        for nodes in node_batches::lookups(&level.ids()) {
+            let Some(batches) = trees.locate(nodes, Reach::beside(base)).await? else { return Ok(None) };
+            for batch in batches {
+                let mut add_node = |node: ChunkId, needs: Needs| {
+                    let references = level.0.get(&node).copied().unwrap_or(0);
+                    below.add(&needs.nodes, references);
+                    totals.chunks.add(&needs.chunks, references);
+                    totals.nodes.add(&[node], references);
+                    if references < 0 && !needs.chunks.is_empty() && replaced.len() < REPLACED_NODES_MAX {
+                        replaced.push(ReplacedNode::of(&needs.chunks));
+                    }
+                    check(level.0.len() + below.0.len() + totals.waiting())
+                };
+                let is_complete = trees.needs(batch, &mut add_node).await?;
+                let is_full = totals.waiting() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE);
+                if !is_complete || is_full && !totals.drain(trees).await? {
+                    return Ok(None);
                 }
-                check(level.0.len() + below.0.len() + totals.waiting())
-            };
-            let is_complete = trees.needs(nodes, &mut add_node).await?;
-            let is_full = totals.waiting() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE);
-            if !is_complete || is_full && !totals.drain(trees).await? {
-                return Ok(None);
             }
         }
         level = below;

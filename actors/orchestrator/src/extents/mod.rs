@@ -17,10 +17,13 @@ use protocol::{
     time::UnixMillis,
 };
 
-use self::difference::{Identity, OnNode, Tree, Trees, compare};
+use self::difference::{Identity, Tree, Trees, compare};
 use super::{context::Context, index::store::DomainStore, retention::read_commit};
 use crate::{
-    damage::missing_chunks::{Missing, MissingChunkFinder},
+    damage::{
+        missing_chunks::{Missing, MissingChunkFinder, OnNode},
+        node_batches::{NodeBatch, Reach},
+    },
     reads::Reads,
 };
 
@@ -52,9 +55,15 @@ impl Trees for StoredTrees<'_> {
         Ok(read_commit(self.context, &self.chain[index].0, self.reads).await?.map(|commit| tree_of(&commit)))
     }
 
-    async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure> {
+    async fn locate(&self, nodes: &[ChunkId], reach: Reach) -> Result<Option<Vec<NodeBatch>>, Failure> {
         let mut missing = Missing::default();
-        self.finder.needs(nodes, &mut missing, on_node).await?;
+        let batches = self.finder.locate(nodes, reach, &mut missing).await?;
+        Ok((missing.chunks == 0).then_some(batches))
+    }
+
+    async fn needs(&self, batch: NodeBatch, on_node: OnNode<'_>) -> Result<bool, Failure> {
+        let mut missing = Missing::default();
+        self.finder.needs(batch, &mut missing, on_node).await?;
         Ok(missing.chunks == 0)
     }
 

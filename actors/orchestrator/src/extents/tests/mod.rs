@@ -8,7 +8,10 @@ mod partial;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use async_trait::async_trait;
@@ -28,7 +31,7 @@ use protocol::{
 use repo::Keys;
 
 use self::support::{World, noise};
-use super::{OnNode, Predecessor, Tree, Trees, measure, tree_of};
+use super::{NodeBatch, OnNode, Predecessor, Reach, Tree, Trees, measure, tree_of};
 
 /// Chunks are 256 times smaller than by default, so a megabyte here stands for a quarter of a gigabyte.
 const CHUNKER: Chunker = Chunker { min: 1 << 10, average: 4 << 10, max: 16 << 10 };
@@ -39,6 +42,8 @@ struct MemoryTrees {
     keeper: KeeperKey,
     trees: BTreeMap<u64, Tree>,
     chunks: BTreeMap<ChunkId, Bytes>,
+    /// The number of index lookups for nodes.
+    lookups: AtomicUsize,
 }
 
 #[async_trait]
@@ -47,8 +52,14 @@ impl Trees for MemoryTrees {
         Ok(self.trees.get(&sequence).cloned())
     }
 
-    async fn needs(&self, nodes: &[ChunkId], on_node: OnNode<'_>) -> Result<bool, Failure> {
-        for id in nodes {
+    async fn locate(&self, nodes: &[ChunkId], _: Reach) -> Result<Option<Vec<NodeBatch>>, Failure> {
+        self.lookups.fetch_add(1, Ordering::Relaxed);
+        let homes = nodes.iter().map(|id| (*id, Vec::new())).collect();
+        Ok(Some(vec![NodeBatch { homes, node_cost: 0 }]))
+    }
+
+    async fn needs(&self, batch: NodeBatch, on_node: OnNode<'_>) -> Result<bool, Failure> {
+        for id in batch.homes.keys() {
             on_node(*id, node::needs(&self.keeper, &self.chunks[id]).unwrap())?;
         }
         Ok(true)
@@ -76,8 +87,9 @@ fn index_keys() -> IndexKeys {
 impl Machine {
     fn new() -> Self {
         let world = World::with_chunker(CHUNKER);
+        let keeper = world.context.keys.keeper();
         let trees =
-            MemoryTrees { keeper: world.context.keys.keeper(), trees: BTreeMap::new(), chunks: BTreeMap::new() };
+            MemoryTrees { keeper, trees: BTreeMap::new(), chunks: BTreeMap::new(), lookups: AtomicUsize::new(0) };
         let changes = Changes::default();
         Self { world, trees, indexed_packs: BTreeSet::new(), changes, predecessor: None, ever_held: BTreeSet::new() }
     }
@@ -158,6 +170,16 @@ fn text(seed: u64, len: usize) -> Vec<u8> {
 /// A number below `bound`, the same for the same seed.
 fn pick(seed: u64, bound: u64) -> u64 {
     u64::from_le_bytes(noise(seed, 8).try_into().unwrap()) % bound
+}
+
+#[tokio::test]
+async fn a_wide_level_takes_one_index_lookup() {
+    let mut machine = Machine::new();
+    (0..4200).for_each(|number| machine.write(&format!("{number}/{number}"), Vec::new()));
+    machine.back_up().await;
+    // The root, at most three levels for the entries of `/data`, and its subdirectories.
+    let lookups = machine.trees.lookups.load(Ordering::Relaxed);
+    assert!(lookups <= 5, "{lookups}");
 }
 
 #[tokio::test]

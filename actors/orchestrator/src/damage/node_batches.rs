@@ -1,0 +1,124 @@
+//! The order in which attestation and measuring read the tree nodes of one level, and the packs that they read whole.
+//!
+//! One lookup locates many batches, because each lookup may decrypt the whole index. The batches follow the order of the
+//! packs, so that a pack's nodes are read together.
+
+use std::collections::BTreeMap;
+
+use probe::Limit;
+use protocol::{format::index::PackRow, ids::ChunkId};
+use repo::packs::RangeCosts;
+
+use crate::index::store::Location;
+
+/// The nodes of one index lookup. Their locations take about 20 MB.
+const NODES_PER_LOOKUP: usize = 64 << 10;
+/// The nodes that are read together. Their references wait in memory until the batch has ended.
+const NODES_PER_BATCH: usize = 1024;
+/// A pack up to this length is read whole, because a small backup has the nodes of all its levels in one such pack.
+const SMALL_PACK_BYTES: u32 = 128 << 10;
+/// The cost of reading one node by its range, as the bytes that could have been downloaded instead.
+pub const NODE_COST: u64 = 16 << 10;
+/// The same in a wide level of a whole tree, whose other levels will need the same packs.
+const NODE_COST_IN_WIDE_TREE: u64 = 256 << 10;
+
+/// The part of a tree that a walk reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    Whole,
+    /// The nodes in which it differs from another tree.
+    Difference,
+}
+
+impl Reach {
+    /// The reach of a walk that skips what the tree with these roots has too.
+    pub fn beside(base: &[ChunkId]) -> Self {
+        if base.is_empty() { Self::Whole } else { Self::Difference }
+    }
+}
+
+/// Nodes that are read together.
+pub struct NodeBatch {
+    /// The locations of each node. The last one is tried first.
+    pub homes: BTreeMap<ChunkId, Vec<Location>>,
+    /// The cost of reading one of them by its range.
+    pub node_cost: u64,
+}
+
+/// Divides the sorted nodes of a level into lookups.
+pub fn lookups(nodes: &[ChunkId]) -> std::slice::Chunks<'_, ChunkId> {
+    nodes.chunks(probe::limit(Limit::AttestBatchIds, NODES_PER_LOOKUP))
+}
+
+/// Divides the locations that one lookup has found into batches.
+pub fn batches(locations: Vec<Location>, reach: Reach) -> Vec<NodeBatch> {
+    let mut homes: BTreeMap<ChunkId, Vec<Location>> = BTreeMap::new();
+    for location in locations {
+        // Nearly every node has one location, and a vector would otherwise reserve four.
+        homes.entry(location.id).or_insert_with(|| Vec::with_capacity(1)).push(location);
+    }
+    let is_wide_tree = reach == Reach::Whole && homes.len() >= NODES_PER_BATCH;
+    let node_cost = if is_wide_tree { NODE_COST_IN_WIDE_TREE } else { NODE_COST };
+
+    let mut nodes: Vec<_> = homes.into_iter().collect();
+    nodes.sort_by_key(|(_, homes)| homes.last().map(|home| (home.pack.name, home.offset)));
+    let at_once = probe::limit(Limit::AttestBatchIds, NODES_PER_BATCH);
+    let count = nodes.len().div_ceil(at_once);
+    let mut nodes = nodes.into_iter();
+    (0..count).map(|_| NodeBatch { homes: nodes.by_ref().take(at_once).collect(), node_cost }).collect()
+}
+
+/// Counts the cost of reading these nodes, sorted by pack, and returns the packs that are better read whole.
+pub fn whole_packs(costs: &mut RangeCosts, nodes: &[Location], node_cost: u64) -> Vec<PackRow> {
+    let justified = nodes.chunk_by(|one, next| one.pack == next.pack).filter(|nodes| {
+        let pack = nodes[0].pack;
+        let cost = if pack.len <= SMALL_PACK_BYTES { u64::MAX } else { nodes.len() as u64 * node_cost };
+        costs.justifies_whole(&pack, cost)
+    });
+    justified.map(|nodes| nodes[0].pack).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        format::{chunk, pack::Tail},
+        ids::{Hash, LeaseId, Sha256},
+        names::ObjectName,
+    };
+
+    use super::*;
+
+    const PACKS: u32 = 40;
+    const NODES_PER_PACK: u32 = 4000;
+    const NODE_BYTES: u32 = 1000;
+
+    fn location(number: u32) -> Location {
+        let lease = LeaseId { incarnation: 1, index: (number / NODES_PER_PACK).into() };
+        let name = ObjectName { lease, hash: Sha256([0; 32]) };
+        let pack = PackRow { name, len: NODES_PER_PACK * NODE_BYTES, tail: Tail { len: 0, hash: Hash::default() } };
+        let offset = number % NODES_PER_PACK * NODE_BYTES;
+        Location { id: chunk::id_of(&number.to_le_bytes()), pack, offset, len: NODE_BYTES }
+    }
+
+    /// Plans a level that has one node in 50 of every pack. Returns the visits to packs, and the packs read whole.
+    fn plan_scattered_level(reach: Reach) -> (usize, usize) {
+        let level = (0..PACKS * NODES_PER_PACK).step_by(50).map(location).collect();
+        let mut costs = RangeCosts::default();
+        let mut visits = 0;
+        let mut whole = 0;
+        for NodeBatch { homes, node_cost } in batches(level, reach) {
+            let mut nodes: Vec<Location> = homes.into_values().flatten().collect();
+            nodes.sort_by_key(|node| node.pack);
+            visits += nodes.chunk_by(|one, next| one.pack == next.pack).count();
+            whole += whole_packs(&mut costs, &nodes, node_cost).len();
+        }
+        (visits, whole)
+    }
+
+    #[test]
+    fn a_scattered_change_does_not_download_the_whole_tree() {
+        // Three packs span two batches.
+        assert_eq!(plan_scattered_level(Reach::Difference), (43, 0));
+        assert_eq!(plan_scattered_level(Reach::Whole), (43, 40));
+    }
+}
