@@ -6,6 +6,7 @@
 
 mod cache;
 mod load;
+mod nodes;
 mod packs;
 mod partitions;
 mod read;

@@ -32,21 +32,30 @@ fn chunk_id(number: u32) -> ChunkId {
     chunk::id_of(&number.to_le_bytes())
 }
 
+fn push_node(keys: &NodeKeys, writer: &mut PackWriter, needs: Needs) -> ChunkId {
+    let node = Node { needs, body: vec![Kind::Entries as u8] };
+    let sealed = keys.seal(&keys.key(&node), &node.needs, (PayloadCodec::Raw, &node.body));
+    writer.push(chunk::id_of(&sealed), &sealed);
+    chunk::id_of(&sealed)
+}
+
 /// Three clients, and packs of ten chunks. The tree nodes are in the last pack.
 struct Domain {
     index: IndexKeys,
     keys: NodeKeys,
     packs: BTreeMap<ObjectName, Bytes>,
     trees: Vec<Vec<Option<Tree>>>,
-    table_reads: AtomicUsize,
+    requests: AtomicUsize,
+    downloaded: AtomicUsize,
 }
 
 #[async_trait]
 impl PackSource for Domain {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
-        let bytes = &self.packs[&pack];
-        self.table_reads.fetch_add(usize::from(range.end == bytes.len() as u64), Ordering::Relaxed);
-        Ok(Some(bytes.slice(range.start as usize..range.end as usize)))
+        let bytes = self.packs[&pack].slice(range.start as usize..range.end as usize);
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.downloaded.fetch_add(bytes.len(), Ordering::Relaxed);
+        Ok(Some(bytes))
     }
 }
 
@@ -59,16 +68,12 @@ struct Outcome {
 
 impl Domain {
     fn new() -> Self {
-        let index = IndexKeys::new([6; 32]);
         let keys = NodeKeys::new(&[7; 32]);
         let mut writers: Vec<PackWriter> = (0..=PACKS).map(|_| PackWriter::new(0)).collect();
         (0..PACKS * 10).for_each(|number| writers[number as usize / 10].push(chunk_id(number), &number.to_le_bytes()));
         let mut node = |nodes: Vec<ChunkId>, chunks: Range<u32>| {
             let needs = Needs { nodes, chunks: chunks.map(chunk_id).collect() };
-            let node = Node { needs, body: vec![Kind::Entries as u8] };
-            let sealed = keys.seal(&keys.key(&node), &node.needs, (PayloadCodec::Raw, &node.body));
-            writers[PACKS as usize].push(chunk::id_of(&sealed), &sealed);
-            chunk::id_of(&sealed)
+            push_node(&keys, &mut writers[PACKS as usize], needs)
         };
         let tree = |root, is_kept| Some(Tree { nodes: vec![root], is_kept });
         let shared = node(vec![], 0..300);
@@ -78,21 +83,53 @@ impl Domain {
             vec![None, tree(node(vec![shared, incomplete], 0..200), true)],
             vec![tree(node(vec![chunk_id(999)], 0..1), true), tree(shared, true)],
         ];
+        Self::of(keys, writers, trees)
+    }
+
+    /// One client with 2,048 directories in 256 groups. Each of its later snapshots changes a directory in every group.
+    fn aged(snapshots: u32) -> Self {
+        let keys = NodeKeys::new(&[7; 32]);
+        let mut directories = [chunk_id(0); 2048];
+        let mut writers = Vec::new();
+        let mut trees = Vec::new();
+        for snapshot in 0..snapshots {
+            let mut writer = PackWriter::new(0);
+            let mut node = |nodes, chunks| push_node(&keys, &mut writer, Needs { nodes, chunks });
+            let mut groups = Vec::new();
+            for (group, members) in (0..).zip(directories.chunks_mut(8)) {
+                for (member, id) in (0..).zip(&mut *members) {
+                    if snapshot == 0 || member == snapshot % 8 {
+                        *id = node(Vec::new(), vec![chunk_id(snapshot << 16 | group << 8 | member)]);
+                    }
+                }
+                groups.push(node(members.to_vec(), Vec::new()));
+            }
+            trees.push(Some(Tree { nodes: vec![node(groups, Vec::new())], is_kept: true }));
+            writers.push(writer);
+        }
+        Self::of(keys, writers, vec![trees])
+    }
+
+    fn of(keys: NodeKeys, writers: Vec<PackWriter>, trees: Vec<Vec<Option<Tree>>>) -> Self {
+        let index = IndexKeys::new([6; 32]);
         let packs = (0..).zip(writers).map(|(number, writer)| {
             let bytes = writer.finish(&index).bytes;
             let lease = LeaseId { incarnation: 1, index: number };
             (ObjectName { lease, hash: Sha256::of(&bytes) }, Bytes::from(bytes))
         });
         let packs = packs.collect();
-        Self { index, keys, packs, trees, table_reads: AtomicUsize::new(0) }
+        Self { index, keys, packs, trees, requests: AtomicUsize::new(0), downloaded: AtomicUsize::new(0) }
     }
 
-    /// Returns the outcome, and the number of requests for tables.
+    /// Returns the outcome, and the number of requests for tables. The counters then have only the walk's traffic.
     async fn mark(&self, disk: &Arc<MemoryDisk>, memory_bytes: usize, cache: Option<&str>) -> (Outcome, usize) {
         let mut listing = PackListing::with_memory(&testkit::env(disk.clone()), memory_bytes);
         self.packs.iter().rev().for_each(|(name, bytes)| listing.push(*name, bytes.len() as u64));
         let mark = listing.into_mark().await.unwrap();
+        self.requests.store(0, Ordering::Relaxed);
         mark.load(self, &self.index, cache.map(String::from), &Activity::default()).await.unwrap();
+        let table_reads = self.requests.swap(0, Ordering::Relaxed);
+        self.downloaded.store(0, Ordering::Relaxed);
         mark.update_all(|_, pack| pack.indexed = Indexed::ForAll).await.unwrap();
         let mut walk = Walk::new(&mark);
         for trees in &self.trees {
@@ -102,7 +139,7 @@ impl Domain {
         let plan = mark.plan(Repacking { max_unused: 0, spares_mostly_needed: false }, usize::MAX).await.unwrap();
         let sources = mark.select(plan.sources.clone(), Selection::Useful).await.unwrap();
         let sources = sources.into_iter().map(|pack| (pack.row, pack.offsets)).collect();
-        (Outcome { found, plan, sources }, self.table_reads.swap(0, Ordering::Relaxed))
+        (Outcome { found, plan, sources }, table_reads)
     }
 }
 
@@ -122,6 +159,17 @@ async fn the_result_does_not_depend_on_memory_or_on_a_usable_disk() {
     }
     let _busy: Vec<_> = (0..16).map(|number| disk.file(&format!("mark-scratch-{number}")).unwrap()).collect();
     assert_eq!(domain.mark(&disk, 1, None).await.0, expected);
+}
+
+#[tokio::test]
+async fn a_walk_downloads_each_tree_pack_of_a_history_once() {
+    let domain = Domain::aged(8);
+    let (outcome, _) = domain.mark(&Arc::default(), AMPLE, None).await;
+    assert!(outcome.found[0].iter().all(|found| !found.is_broken));
+    let stored: usize = domain.packs.values().map(Bytes::len).sum();
+    let requests = domain.requests.load(Ordering::Relaxed);
+    let downloaded = domain.downloaded.load(Ordering::Relaxed);
+    assert!(requests <= 16 && downloaded <= stored * 11 / 10, "{requests} requests, {downloaded} of {stored} bytes");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use protocol::{
     limits,
 };
 
-use super::{Mark, PackSource, partitions::Reference, read_chunks};
+use super::{Mark, PackSource, nodes::NodeReader, partitions::Reference};
 
 /// Nodes that are read together, and their bytes. The latter bounds the references that wait in memory.
 const NODES_AT_ONCE: usize = 1024;
@@ -172,6 +172,7 @@ impl<'a> Walk<'a> {
 
         let client = (self.results.len() + self.waiting.len()) as u32;
         let first = self.found.len();
+        let mut reader = NodeReader::new(&self.mark.env, source);
         let mut nodes = Nodes::default();
         nodes.graph.roots = vec![None; trees.len()];
 
@@ -184,7 +185,8 @@ impl<'a> Walk<'a> {
                 }
             }
             while !nodes.unread.is_empty() {
-                self.read_some(source, keepers, &mut nodes, first, Need { client, is_kept, is_node: false }).await?;
+                let need = Need { client, is_kept, is_node: false };
+                self.read_some(&mut reader, keepers, &mut nodes, first, need).await?;
             }
         }
 
@@ -196,7 +198,7 @@ impl<'a> Walk<'a> {
     /// Reads some unread nodes, and queues their references. The client's results begin at `first` in `self.found`.
     async fn read_some(
         &mut self,
-        source: &dyn PackSource,
+        reader: &mut NodeReader<'_>,
         keepers: &[KeeperKey],
         nodes: &mut Nodes,
         first: usize,
@@ -215,7 +217,7 @@ impl<'a> Walk<'a> {
 
         let found = &mut self.found;
         let mut references = Vec::new();
-        read_chunks(source, wanted, &mut |id, encrypted| {
+        let mut add_node = |id: &ChunkId, encrypted: &[u8]| {
             // A node that no keeper key opens stays broken.
             let needs = keepers.iter().find_map(|keeper| node::needs(keeper, encrypted).ok());
             let Some((needs, number)) = needs.zip(nodes.numbers.get(id).copied()) else { return Ok(()) };
@@ -224,8 +226,8 @@ impl<'a> Walk<'a> {
             references.push(Reference { prefix: prefix(id), node, need: Need { is_node: true, ..need } });
             references.extend(needs.chunks.iter().map(|chunk| Reference { prefix: prefix(chunk), node, need }));
             needs.nodes.into_iter().try_for_each(|child| nodes.link(number, child))
-        })
-        .await?;
+        };
+        reader.read(wanted, &mut add_node).await?;
 
         if self.mark.run(move |data| data.queue(&references)).await? {
             self.join().await?;

@@ -1,0 +1,84 @@
+//! Reads the tree nodes of one client's walk.
+//!
+//! A walk comes back to a tree pack for each level and each snapshot. If its nodes there are scattered, the pack is
+//! downloaded into a spool, so that requests and downloads stay in proportion to the packs.
+//!
+//! Invariant: the spool lasts for one client of one mark. A node that it does not yield intact is read from the source.
+
+use std::collections::BTreeMap;
+
+use env::Env;
+use futures_util::{StreamExt as _, stream};
+use protocol::{
+    failure::Failure,
+    format::{chunk, index::PackRow},
+    ids::ChunkId,
+    names::ObjectName,
+};
+use repo::{
+    packs::RangeCosts,
+    spool::{DiskLimits, Spool},
+};
+
+use super::{Home, PackSource, Visitor, read_chunks_across};
+use crate::damage::node_batches::NODE_COST;
+
+/// Whole packs that are downloaded at the same time, which take at most 32 MiB.
+const PACKS_IN_FLIGHT: usize = 4;
+/// A pack is read whole once its ranges have wasted a quarter of its length.
+const WASTE_WEIGHT: u64 = 4;
+
+pub struct NodeReader<'a> {
+    source: &'a dyn PackSource,
+    spool: Spool<ObjectName>,
+    costs: RangeCosts,
+}
+
+impl<'a> NodeReader<'a> {
+    pub fn new(env: &Env, source: &'a dyn PackSource) -> Self {
+        let spool = Spool::new(env.cache.clone(), env.blocking.clone(), DiskLimits::METADATA);
+        Self { source, spool, costs: RangeCosts::default() }
+    }
+
+    /// Visits each node that one of its homes has.
+    pub async fn read(&mut self, wanted: BTreeMap<ChunkId, Vec<Home>>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
+        let downloads: Vec<_> = self.whole_packs(&wanted).into_iter().map(|pack| self.download(pack)).collect();
+        stream::iter(downloads).buffer_unordered(PACKS_IN_FLIGHT).count().await;
+
+        let mut unread = BTreeMap::new();
+        for (id, homes) in wanted {
+            let spooled = homes.first().and_then(|home| {
+                let start = u64::from(home.offset);
+                self.spool.get(home.pack.name, start..start + u64::from(home.len))
+            });
+            match spooled.filter(|encrypted| chunk::id_of(encrypted) == id) {
+                Some(encrypted) => visit(&id, &encrypted)?,
+                None => _ = unread.insert(id, homes),
+            }
+        }
+        tokio::task::yield_now().await;
+        read_chunks_across(NODE_COST as u32, self.source, unread, visit).await.map(drop)
+    }
+
+    /// Counts the waste of reading these nodes by ranges, and returns the packs that are better read whole.
+    fn whole_packs(&mut self, wanted: &BTreeMap<ChunkId, Vec<Home>>) -> Vec<PackRow> {
+        let mut homes: Vec<Home> = wanted.values().filter_map(|homes| homes.first().copied()).collect();
+        homes.sort_unstable();
+        let by_pack = homes.chunk_by(|one, next| one.pack == next.pack);
+        let justified = by_pack.filter(|homes| self.costs.justifies_whole(&homes[0].pack, WASTE_WEIGHT * waste(homes)));
+        justified.map(|homes| homes[0].pack).collect()
+    }
+
+    /// A failure is ignored, because the damage may lie outside the nodes that are needed.
+    async fn download(&self, pack: PackRow) {
+        if let Ok(Some(bytes)) = self.source.read_range(pack.name, 0..pack.len.into()).await {
+            self.spool.insert(pack.name, vec![(0, bytes)]).await;
+        }
+    }
+}
+
+/// The cost of the requests for these sorted nodes of one pack, and of the gaps that the requests span.
+fn waste(homes: &[Home]) -> u64 {
+    let gaps = homes.windows(2).map(|pair| pair[1].offset.saturating_sub(pair[0].offset.saturating_add(pair[0].len)));
+    NODE_COST + gaps.map(|gap| u64::from(gap).min(NODE_COST)).sum::<u64>()
+}
