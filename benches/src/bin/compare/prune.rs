@@ -48,6 +48,8 @@ pub fn run(round: &Round<'_>, snapshots: u64) -> Result<Vec<Pruned>, BenchError>
         if number > 1 {
             corpus::edit(round.part, &source, round.seed.wrapping_add(number << 32)).map_err(at_source)?;
         }
+        // The next backup would read a file again that has only just changed, and store its directory twice.
+        measure::settle(true);
         for (who, contender) in &contenders {
             measure::run(contender.backup(&source, &number.to_string()), &round.work.join(format!("{who}.log")))?;
         }
