@@ -54,6 +54,12 @@ pub fn read(process: u32) -> Option<Reading> {
     Some(Reading { resident: bytes("VmRSS:")?, peak: bytes("VmHWM:")?, cpu, written })
 }
 
+/// Lowers the peak memory of a process to its resident memory, so that the next reading covers only the time from now.
+pub fn reset_peak(process: u32) -> Result<(), BenchError> {
+    fs::write(format!("/proc/{process}/clear_refs"), "5")
+        .map_err(|error| BenchError(format!("cannot reset the peak memory of process {process}: {error}")))
+}
+
 /// The bytes that a process has passed to write calls, whatever their destination. `None` if it has exited.
 pub fn bytes_output(process: u32) -> Option<u64> {
     let io = fs::read_to_string(format!("/proc/{process}/io")).ok()?;

@@ -42,6 +42,12 @@ impl Requests {
         self.0.values().sum()
     }
 
+    /// The number of uploads and listings, which providers price above reads.
+    pub fn uploads_and_listings(&self) -> u64 {
+        let counts = self.0.iter().filter(|((_, method), _)| ["PUT", "POST", "LIST"].contains(method));
+        counts.map(|(_, count)| count).sum()
+    }
+
     /// The number of GET requests for one kind of object.
     pub fn downloads(&self, kind: &'static str) -> u64 {
         self.0.get(&(kind, "GET")).copied().unwrap_or_default()
@@ -83,6 +89,7 @@ mod tests {
             requests.count(piece.as_bytes());
         }
         assert_eq!(requests.total(), 5);
+        assert_eq!(requests.uploads_and_listings(), 2);
         assert_eq!(requests.breakdown(1), "commit LIST 1, commit PUT 1, other HEAD 1, pack GET 2");
         assert!(requests.breakdown(4).ends_with("pack GET 0.5"));
 

@@ -113,6 +113,21 @@ impl Nuthatch {
         self.node(&format!("orchestrator-{name}"), &roles, ["listening on ", "code "])
     }
 
+    /// Starts the client's agent. It follows orders, and starts no backup or check by itself.
+    pub fn start_agent(&self) -> Result<Node, BenchError> {
+        self.operator(&["policy", "set", "cluster", "schedule=manual", "verify=manual"])?;
+        let roles = "roles = [\"client\"]\n";
+        Node::start(&self.program, &self.work, CLIENT, roles, ["client "]).map(|(agent, _)| agent)
+    }
+
+    /// Exports the client's kit, and returns the command with which a new machine recovers its files into `target`.
+    pub fn recover(&self, target: &Path) -> Result<Command, BenchError> {
+        self.run(self.client(CLIENT, &["key", "export", "--output", "kit"]))?;
+        let mut command = self.client("replacement", &["recover", "--yes", "--orchestrator", &self.addresses[0]]);
+        command.arg("--kit-file").arg(self.path("kit")).arg("--to").arg(target);
+        Ok(command)
+    }
+
     fn enroll(&self, name: &str) -> Result<(), BenchError> {
         let token = format!("{name}.token");
         self.operator(&["token", "create", "--name", name, "--domain", "bench", "--output", &token])?;
@@ -183,7 +198,8 @@ impl Nuthatch {
         Ok(said)
     }
 
-    fn operator(&self, words: &[&str]) -> Result<(), BenchError> {
+    /// Runs a command of the cluster's admin, which must succeed.
+    pub fn operator(&self, words: &[&str]) -> Result<(), BenchError> {
         self.run(self.operator_command(words))
     }
 

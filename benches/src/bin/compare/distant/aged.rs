@@ -1,9 +1,7 @@
 //! Restores a snapshot whose files and directories many backups wrote, before and after a prune.
 
 use std::{
-    env::consts::ARCH,
     path::{Path, PathBuf},
-    process::Command,
     thread,
 };
 
@@ -21,6 +19,8 @@ use crate::{
 };
 
 const FILES: u64 = 20_000;
+/// A backup trusts the timestamps of a file that is two seconds old.
+const EDIT_AGE_SECS: u64 = 3;
 /// A client reaches its rate limit after about 70 backups in a row. A restart of the orchestrator resets the limit.
 const BACKUPS_PER_RESTART: u64 = 50;
 
@@ -68,7 +68,7 @@ fn back_up_together(writers: &[Subject], source: &Path) -> Result<(), BenchError
     let back_up = |writer: &Subject| {
         let mut command = writer.backup_command(source);
         if !writer.tool.is_peer() {
-            age_edits(&mut command);
+            sources::age_edits(&mut command, EDIT_AGE_SECS);
         }
         writer.prepare(command)
     };
@@ -76,16 +76,6 @@ fn back_up_together(writers: &[Subject], source: &Path) -> Result<(), BenchError
         let threads: Vec<_> = writers.iter().map(|writer| scope.spawn(move || back_up(writer))).collect();
         threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| BenchError("a backup panicked".into()))?)
     })
-}
-
-/// Makes the edits look old to a backup, because the next one would otherwise store their directories again. It moves
-/// the command's clock if libfaketime is installed, and waits if not.
-fn age_edits(backup: &mut Command) {
-    let directories = [format!("/usr/lib/{ARCH}-linux-gnu"), "/usr/lib".to_owned()];
-    let libraries = directories.map(|directory| Path::new(&directory).join("faketime/libfaketimeMT.so.1"));
-    let Some(library) = libraries.iter().find(|library| library.exists()) else { return sources::settle() };
-    backup.env("LD_PRELOAD", library).env("FAKETIME", "+3");
-    backup.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
 }
 
 fn prune(writer: &Subject) -> Result<(), BenchError> {

@@ -76,6 +76,15 @@ impl<'a> Lab<'a> {
         Link { round_trip, bytes_per_second: u64::from(self.arguments.rate) * 1_000_000 }
     }
 
+    /// An unused prefix of the bucket, behind a relay of its own.
+    pub fn repository(&self) -> Result<(Relay, Remote), BenchError> {
+        self.repositories.set(self.repositories.get() + 1);
+        let relay = Relay::start(&format!("http://{}", self.address))?;
+        let prefix = format!("repository-{}", self.repositories.get());
+        let remote = Remote::new(relay.endpoint(), BUCKET, credential()).below(&prefix);
+        Ok((relay, remote))
+    }
+
     /// Gives a program an empty repository behind a relay of its own. Nuthatch gets one orchestrator.
     pub fn subject(&self, tool: Tool) -> Result<Subject, BenchError> {
         self.subject_in(&self.path("subjects"), tool, 1)
@@ -83,10 +92,8 @@ impl<'a> Lab<'a> {
 
     /// Like `subject`, with so many orchestrators, and with the program's data and restores below `parent`.
     pub fn subject_in(&self, parent: &Path, tool: Tool, orchestrators: usize) -> Result<Subject, BenchError> {
-        self.repositories.set(self.repositories.get() + 1);
-        let relay = Relay::start(&format!("http://{}", self.address))?;
-        let prefix = format!("repository-{}", self.repositories.get());
-        let remote = Some(Remote::new(relay.endpoint(), BUCKET, credential()).below(&prefix));
+        let (relay, remote) = self.repository()?;
+        let remote = Some(remote);
         let work = temporary_directory(parent)?;
         let program = if tool == Tool::Restic {
             Program::Restic(Box::new(peers::restic(work.path(), remote)?))

@@ -5,7 +5,9 @@
 mod aged;
 mod directories;
 mod growth;
+mod idle;
 mod lab;
+mod large;
 mod memory;
 mod resume;
 mod round_trips;
@@ -35,7 +37,7 @@ use crate::{contender::Tool, measure, prune::KEPT};
 /// the PATH.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The cases to run. Default: all.
+    /// The cases to run. Default: all but `large` and `idle`.
     cases: Vec<Case>,
     /// The program of this project. Default: the one that was built with this one.
     #[arg(long, value_name = "FILE")]
@@ -95,11 +97,21 @@ enum Case {
     Memory,
     /// Count the round trips of an unchanged backup, and compare 10,000 small files with one large file.
     RoundTrips,
+    /// Take a machine with a million files and a 20 GB image through a month, and one of a tenth of that size. It needs
+    /// root and 35 GB.
+    Large,
+    /// Count the requests of an idle orchestrator for an hour.
+    Idle,
 }
 
 impl Case {
     fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// Whether it compares programs in rows. The other cases take long, and run only if they are named.
+    fn is_comparison(self) -> bool {
+        !matches!(self, Self::Large | Self::Idle)
     }
 
     fn run(self, lab: &Lab<'_>) -> Result<Vec<Target>, BenchError> {
@@ -113,6 +125,8 @@ impl Case {
             Self::Growth => growth::run(lab),
             Self::Memory => memory::run(lab),
             Self::RoundTrips => round_trips::run(lab),
+            Self::Large => large::run(lab),
+            Self::Idle => idle::run(lab),
         }
     }
 }
@@ -143,13 +157,18 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
         println!("{name}: {version}");
     }
 
-    let cases = if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases[..] };
+    let mut cases = arguments.cases.clone();
+    if cases.is_empty() {
+        cases.extend(Case::value_variants().iter().copied().filter(|case| case.is_comparison()));
+    }
     let mut failed = Vec::new();
     for case in cases {
         let name = case.name();
         let began = Instant::now();
         println!("\n== {name}, at scale {} and load {:.1}", arguments.scale, measure::load());
-        row::print_heading();
+        if case.is_comparison() {
+            row::print_heading();
+        }
         match Lab::start(arguments).and_then(|lab| case.run(&lab)) {
             Ok(targets) => println!("{}\nThe case took {} s.", target::table(&targets), began.elapsed().as_secs()),
             Err(BenchError(text)) => {

@@ -1,9 +1,11 @@
 //! The sources of the cases. Each depends only on its size, and is quick to make in an unoptimized build.
 
 use std::{
+    env::consts::ARCH,
     fs::{self, File},
     io::{self, Write as _},
     path::Path,
+    process::Command,
     thread,
     time::Duration,
 };
@@ -25,6 +27,18 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Waits until new files are so old that a backup trusts their timestamps.
 pub fn settle() {
     thread::sleep(Duration::from_millis(2100));
+}
+
+/// Makes the edits look so many seconds old to a backup, because the next one would otherwise read them again. It moves
+/// the command's clock if libfaketime is installed, and waits if not.
+pub fn age_edits(backup: &mut Command, seconds: u64) {
+    let directories = [format!("/usr/lib/{ARCH}-linux-gnu"), "/usr/lib".to_owned()];
+    let libraries = directories.map(|directory| Path::new(&directory).join("faketime/libfaketimeMT.so.1"));
+    let Some(library) = libraries.iter().find(|library| library.exists()) else {
+        return thread::sleep(Duration::from_secs(seconds));
+    };
+    backup.env("LD_PRELOAD", library).env("FAKETIME", format!("+{seconds}"));
+    backup.env("NO_FAKE_STAT", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
 }
 
 /// So many files of the `tree` corpus.

@@ -159,7 +159,8 @@ impl Subject {
         self.await_leader_for(LEADER_TIMEOUT)
     }
 
-    fn await_leader_for(&self, timeout: Duration) -> Result<(), BenchError> {
+    /// Like `await_leader`, with another timeout.
+    pub fn await_leader_for(&self, timeout: Duration) -> Result<(), BenchError> {
         let servers = self.contender().servers();
         let downloads = || {
             let requests = self.relay.counts().leader.requests;
@@ -189,12 +190,13 @@ impl Subject {
         }
     }
 
-    fn set_link(&self, link: Link) {
+    pub fn set_link(&self, link: Link) {
         self.relay.set_round_trip(link.round_trip);
         self.relay.set_rate(link.bytes_per_second);
     }
 
-    fn log(&self) -> PathBuf {
+    /// The file with the output of the last command.
+    pub fn log(&self) -> PathBuf {
         self.work.path().join("measured.log")
     }
 }
