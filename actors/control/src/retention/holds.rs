@@ -281,7 +281,10 @@ impl Holds {
             let named = series.iter().filter(move |it| it.is_judged && sequences.contains(&it.record.commit.sequence));
             named.map(|it| it.record.id)
         };
-        for id in judged(changes.held()).take(limits::HOLDS_MAX) {
+        // The hold of a forgotten snapshot passes to the one before it, which has most of the same data.
+        let holder = |held: u64| series.iter().rev().find(|it| it.is_judged && it.sequence() <= held);
+        let holders = changes.held().into_iter().filter_map(holder).map(Measured::sequence).collect();
+        for id in judged(holders).take(limits::HOLDS_MAX) {
             self.held.entry(id).or_insert(Reason::BeforeChange);
         }
         self.at_risk.extend(judged(changes.at_risk()));

@@ -197,6 +197,10 @@ fn damage_does_not_silence_a_hold_that_has_not_ended() {
     series.damage(&[1, 2, 3, 4]);
     assert_eq!(series.back_up(0), [3]);
     assert!(series.issue().unwrap().advice.contains("is damaged"));
+
+    series.damage(&[3, 4]);
+    series.machine.change(DispositionAction::Forget, &[3, 4]);
+    assert_eq!(series.back_up(0), [2], "giving up the damaged snapshots releases nothing");
 }
 
 #[test]
