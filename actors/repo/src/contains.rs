@@ -95,8 +95,11 @@ async fn real_path(
     // Rules that this release cannot decode must not keep it from restoring.
     let Ok(Some(rules)) = Rules::of_manifest(manifest) else { return Ok(None) };
     for (source, link) in &rules.aliases {
-        let Ok(below) = path.strip_prefix(link) else { continue };
-        let real: PathBuf = source.iter().chain(below.iter()).collect();
+        if !crate::spelling::starts_with(path, link, rules.ignores_case) {
+            continue;
+        }
+        let below = path.iter().skip(link.iter().count());
+        let real: PathBuf = source.iter().chain(below).collect();
         let Ok(names) = paths::components(&real) else { continue };
         if view.trees.find(manifest.directory(), &names).await?.is_some() {
             return Ok(Some(real));
