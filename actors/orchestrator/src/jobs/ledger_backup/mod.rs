@@ -219,6 +219,7 @@ impl Work {
             if target.record != record {
                 target.record = record;
                 target.rests_until = Duration::ZERO;
+                self.troubles.remove(&Some(*storage));
             }
         }
     }
