@@ -62,7 +62,7 @@ impl Source {
         };
         found.ok_or_else(|| {
             CliError::not_found(format!("{address} holds no backup of a cluster. Nothing was changed")).hint(
-                "Give a location from the recovery sheet. Each copy that it lists will do as well as the primary.",
+                "Give a location from the recovery sheet. If the primary is lost, give the copy with the newest round.",
             )
         })
     }
