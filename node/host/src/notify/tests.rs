@@ -256,3 +256,10 @@ async fn an_address_that_is_not_ascii_needs_a_server_that_supports_it() {
     assert!(sent.unwrap_err().to_string().contains("SMTPUTF8"));
     assert!(!is_received);
 }
+
+#[test]
+fn a_header_may_have_utf8_but_no_line_break() {
+    let headers = |value: &str| super::webhook::headers(&[("title".into(), value.into())]);
+    assert_eq!(headers("Büro").unwrap()["title"].as_bytes(), "Büro".as_bytes());
+    assert!(headers("one\r\ntwo: 2").is_err());
+}

@@ -69,7 +69,8 @@ pub(super) async fn send(
 pub(super) fn headers(given: &[(String, String)]) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
     for (name, value) in given {
-        let header = HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+        // Only the conversion from bytes accepts UTF-8, as in the header `Title: Büro`.
+        let header = HeaderName::try_from(name).ok().zip(HeaderValue::from_bytes(value.as_bytes()).ok());
         let (name, value) = header.ok_or_else(|| format!("the HTTP header {name:?} is invalid"))?;
         headers.insert(name, value);
     }
