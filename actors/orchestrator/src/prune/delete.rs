@@ -182,6 +182,10 @@ impl Run<'_> {
                 store.mark_suspect(&[suspect]).await?;
             }
         }
+
+        let unindexed = needed.iter().filter(|(id, _)| homes.get(id).is_some_and(Vec::is_empty));
+        let keys = unindexed.map(|(id, (key, _))| (*id, *key)).collect();
+        Box::pin(self.publish_lost_rows(keys, mark)).await?;
         Ok(unread)
     }
 

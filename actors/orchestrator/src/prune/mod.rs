@@ -8,6 +8,7 @@ mod archive;
 pub mod census;
 mod delete;
 mod drop_records;
+mod lost_rows;
 pub mod mark;
 mod merging;
 mod records;

@@ -185,14 +185,19 @@ impl Run<'_> {
     }
 
     async fn publish_copies(&self, copies: &mut Copies) -> Result<(), Failure> {
-        if copies.rows.is_empty() {
+        self.publish_for_all(std::mem::take(&mut copies.rows)).await
+    }
+
+    /// Publishes rows for the whole domain, unless another run has begun.
+    pub(super) async fn publish_for_all(&self, rows: Vec<Location>) -> Result<(), Failure> {
+        if rows.is_empty() {
             return Ok(());
         }
         let _publishing = self.context.publishing.lock().await;
         // The claim is taken first. A run that begins after the check ends it, and with it this publication.
         let publisher = Publisher::open(self.context, self.store.repository, self.store.domain).await?;
         self.check_current().await?;
-        publish_rows(&publisher, None, std::mem::take(&mut copies.rows)).await
+        publish_rows(&publisher, None, rows).await
     }
 }
 
