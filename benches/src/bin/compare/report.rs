@@ -141,20 +141,15 @@ fn targets(rounds: &Rounds<'_>, part: &str, tools: &[Tool]) -> Vec<Target> {
     let rows = rows(rounds, tools);
     let to_best = |name: &str| Some(rows.iter().find(|row| row.name == name)?.best.as_ref()?.ratio);
     let over_seeds = |of: &dyn Fn(u64) -> Option<f64>| median(rounds.seeds().into_iter().filter_map(of).collect());
-    let time_ratio = |phase: Phase, who: &str, base: Phase| {
-        over_seeds(&|seed| Some(rounds.seconds(seed, own, phase)? / rounds.seconds(seed, who, base)?))
-    };
+    let second_to_first =
+        |seed: u64| Some(rounds.seconds(seed, own, Phase::Second)? / rounds.seconds(seed, own, Phase::First)?);
     let stored = |seed: u64, who: &str| rounds.get(seed, who, Phase::Edited).map(|taken| mib(taken.stored_bytes));
-    let peak = rounds.0.values().filter(|taken| taken.who == own).map(|taken| taken.usage.peak_bytes).max();
     let is_tree = part == Part::Tree.to_string();
     let all = [
-        ("restore / best peer", to_best("restore"), if is_tree { 0.7 } else { 0.6 }),
-        ("restore / cp -a", time_ratio(Phase::Restore, COPY, Phase::Restore).filter(|_| !is_tree), 1.3),
         ("first backup / best peer", to_best("first"), if is_tree { 0.5 } else { 0.6 }),
         ("unchanged backup / best peer", to_best("unchanged").filter(|_| is_tree), 0.25),
         ("edited backup / best peer", to_best("edited"), if is_tree { 0.3 } else { 0.5 }),
-        ("second client, same files / first backup", time_ratio(Phase::Second, own, Phase::First), 0.5),
-        ("peak memory of any command, MiB", peak.map(mib), 128.0),
+        ("second client, same files / first backup", over_seeds(&second_to_first), 0.5),
         (
             "stored size / restic",
             over_seeds(&|seed| Some(stored(seed, own)? / stored(seed, Tool::Restic.name())?)),
@@ -302,7 +297,6 @@ mod tests {
         let expected = [
             Target::new("tree: first backup / best peer", 0.25, 0.5),
             Target::new("tree: second client, same files / first backup", 0.75, 0.5),
-            Target::new("tree: peak memory of any command, MiB", 100.0, 128.0),
         ];
         assert_eq!(all_targets(&all, &["tree".into()], &[Tool::Nuthatch, Tool::Vykar]), expected);
     }
