@@ -26,6 +26,7 @@ use serde_json::Value;
 use super::{
     fleet::{Done, Fleet, nuthatch, put, run},
     kits::words,
+    recovery::recover,
     recovery_tokens::{escrow, joined, replace, token},
     trees::files_below,
 };
@@ -94,6 +95,26 @@ fn the_words_and_a_location_read_each_machine_that_has_accepted_them() {
     read(&fleet, "kit", &["snapshot", "list", "--client", "early"]).fails(1, "invalid", &["needs a recovery key"]);
     put(&fleet.path("foreign"), &joined(&escrow(&fleet, &["create", "--words"])["words"]));
     read(&fleet, "foreign", &["snapshot", "list"]).fails(1, "invalid", &["another recovery key", "another cluster"]);
+}
+
+#[test]
+fn the_words_read_a_machine_that_its_kit_has_replaced_once_it_consents() {
+    let fleet = Fleet::ready();
+    set_recovery_key(&fleet);
+    put(&fleet.path("source/letter"), "a letter\n");
+    fleet.enroll("laptop", &fleet.token(&[])).well();
+    fleet.back_up("laptop").well();
+    let kit = words(&fleet, "laptop");
+    let recovered = recover(&fleet, "spare", &kit, &["--to", &fleet.file("recovered"), "--yes"]).well();
+    assert!(recovered["notes"].to_string().contains("nuthatch escrow consent"), "{recovered}");
+    fleet.back_up("spare").well();
+
+    let restore = || read(&fleet, "words", &["restore", "latest", &fleet.file("back")]);
+    restore().fails(1, "invalid", &["these keys cannot open 1 newer snapshot", "machine's current recovery kit"]);
+    fleet.client("spare", &["escrow", "consent", "--yes"]).well();
+    fleet.back_up("spare").well();
+    restore().well();
+    assert_eq!(count(&read(&fleet, "words", &["snapshot", "list"])), 3);
 }
 
 #[test]

@@ -53,6 +53,8 @@ impl Household {
             self.check_rest_is_saved(index, &snapshots, &expected, &found)?;
         }
         self.require_refusal(THIEF, "snapshot list")?;
+        // A recovery with a kit advises this, because the replacement does not inherit the recovery key.
+        self.shell.succeed(name, "escrow consent --yes")?;
         self.back_up(index)
     }
 

@@ -156,9 +156,11 @@ impl Reader for StorageReader {
 
     fn unlisted(&self) -> Vec<Unlisted> {
         let Found { chain, damaged, newer, .. } = &self.found;
+        let has_kit = matches!(self.secrets, Secrets::Rings { opener: RingOpener::Kit(_), .. });
+        let to_newer = if has_kit { Obstacle::ReplacedKit } else { Obstacle::LaterKeys };
         let mut unlisted = Vec::new();
         for (key, _) in damaged {
-            let obstacle = if newer.contains(&key.name) { Obstacle::ReplacedKit } else { Obstacle::Damaged };
+            let obstacle = if newer.contains(&key.name) { to_newer.clone() } else { Obstacle::Damaged };
             unlisted.push(Unlisted { obstacle, lease: key.name.lease, record: None });
         }
 
