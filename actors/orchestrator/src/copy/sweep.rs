@@ -3,7 +3,10 @@
 //! Invariant: an object is deleted only if its newest deletion record is older than the delay, the primary lacks it, and
 //! no snapshot in the copy needs it (I21, I22). Segments are deleted before packs.
 
-use control::copies::{Directory, Listing, Object};
+use control::{
+    advice::Cure,
+    copies::{Directory, Listing, Object},
+};
 use protocol::{
     failure::{Code, Failure},
     ids::DomainId,
@@ -59,6 +62,16 @@ impl Task {
         problem.filter(|_| request.prune || request.read).map_or(Ok(()), |problem| Err(Failure::invalid(problem)))
     }
 
+    /// The snapshots may have expired, and then no other warning says how to give them up. A copy needs them until it has
+    /// a prune's record of them.
+    fn advice_on_lost_data(&self) -> String {
+        format!(
+            "Run `nuthatch verify` on those machines to check the primary. If no location has the data, give these \
+             snapshots up with `nuthatch snapshot forget --client NAME --now ID`, and then run {}",
+            Cure::Prune(&self.storage.name)
+        )
+    }
+
     async fn sweep_domain(
         &self,
         domain: DomainId,
@@ -78,13 +91,13 @@ impl Task {
         if !marked.broken.is_empty() {
             return Err(Failure::invalid(format!(
                 "the directories of {} cannot be read in the copy, and the primary could not repair them, so nothing \
-                 of their domain is deleted. Run `nuthatch verify` on those machines, and forget the snapshots that \
-                 are lost",
-                named(&marked.broken)
+                 of their domain is deleted. {}",
+                named(&marked.broken),
+                self.advice_on_lost_data()
             )));
         }
         if !marked.incomplete.is_empty() {
-            let advice = "Run `nuthatch verify` on those machines to check the primary";
+            let advice = self.advice_on_lost_data();
             sweep.problem.get_or_insert(format!("the copy lacks data of {}. {advice}", named(&marked.incomplete)));
         }
         if !self.may_delete(request) {

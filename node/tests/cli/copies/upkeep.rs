@@ -110,3 +110,24 @@ fn a_restore_from_the_copy_finds_the_pruned_pack_that_a_sweep_has_kept() {
     assert!(!kept.is_empty() && kept != pruned, "the sweep kept {kept:?} of {pruned:?}");
     sites.assert_restores(3, "--from-copy far");
 }
+
+#[test]
+#[ignore = "needs many seconds of processor time"]
+fn check_of_a_copy_says_how_to_give_up_a_forgotten_snapshot_that_is_lost() {
+    let sites = Sites::new();
+    let lost = sites.back_up(1);
+    let lost = lost.as_str().unwrap();
+    let trees = |node| objects(&sites, node, "pack").into_iter().min_by_key(|pack| pack.metadata().unwrap().len());
+    sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
+    sites.copy("run far").well();
+    let packs = ["storage", "far"].map(|node| trees(node).unwrap());
+    sites.back_up(2);
+    admin(&sites.fleet, &format!("snapshot forget --client a {lost} --yes")).well();
+    packs.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+
+    let advice = [&lost[..8], "snapshot forget --client NAME --now ID", "`nuthatch storage prune main"];
+    sites.copy("run far --prune").fails(1, "retry", &advice);
+    admin(&sites.fleet, &format!("snapshot forget --client a --now {lost} --yes")).well();
+    admin(&sites.fleet, "storage prune main").well();
+    sites.copy("run far --prune").well();
+}

@@ -113,7 +113,9 @@ impl Household {
                 let lines: Vec<String> = self.disks.values().map(|disk| line.replace("NAME", &disk.name)).collect();
                 lines.iter().try_for_each(|line| self.run_advised(ADMIN, line).map(drop))
             }
-            ["storage", "prune", .., "--now"] => self.prune_as_advised(&line),
+            ["storage", "prune", .., "--now"] | ["storage", "copy", "run", _, "--prune"] => {
+                self.prune_as_advised(&line)
+            }
             ["node", "restore-trash", ..] => self.run_advised(ADMIN, &line.replace("FILE", SERVER_CONFIG)).map(drop),
             ["restore", ..] if issue.advice.contains("The held snapshot is damaged") => Ok(()),
             // The owner has the kit already.
@@ -141,10 +143,10 @@ impl Household {
         Ok(())
     }
 
-    /// Only a prune finds the damage of an expired snapshot. It then stops, and says how to give that up.
+    /// Only a prune or a copy's check finds the damage of an expired snapshot. It then says how to give that up.
     fn prune_as_advised(&mut self, line: &str) -> Checked {
-        let done = self.shell.change(ADMIN, line);
-        if done.code == 0 {
+        let done = self.run_with_disk(line);
+        if is_round_finished(&done) {
             return Ok(());
         }
         let mut advised = commands(&done.stderr, |_| false).into_iter().map(|args| args.join(" "));
@@ -153,6 +155,8 @@ impl Household {
         };
 
         for index in 0..self.machines.len() {
+            // A snapshot that has just inherited a hold is found damaged only after the issues were listed.
+            self.give_up_damaged(index, &forget)?;
             let name = self.machines[index].name;
             for row in self.shell.list(&format!("snapshot retention {name}"), "snapshots")? {
                 let id = text(&row["id"]);
@@ -160,6 +164,9 @@ impl Household {
                     self.run_advised(ADMIN, &forget.replace("NAME", name).replace("ID", &id))?;
                 }
             }
+        }
+        if let Some(prune) = advised.find(|line| line.starts_with("storage prune")) {
+            self.run_advised(ADMIN, &prune)?;
         }
         self.run_advised(ADMIN, line).map(drop)
     }
