@@ -238,14 +238,20 @@ impl Ledger {
         let Some(reuse) = self.reuse(repository, domain).filter(|reuse| reuse.suspects().next().is_some()) else {
             return 0;
         };
-        let epoch = reuse.suspects.newest_shared();
-        let mut members = self.clients.values().filter(|client| client.enrollment.domain == *domain);
-        let is_resolved = reuse.has_room()
-            && reuse.lost.is_empty()
-            && !reuse.needs_reindex()
-            && members.all(|member| self.is_whole(member, repository, epoch));
+        let is_resolved = self.is_damage_resolved(repository, domain);
         let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.prefix, ObjectPrefix::Pack(_));
         reuse.suspects().filter(|suspect| !is_resolved || is_damaged_pack(suspect)).count() as u64
+    }
+
+    /// Whether every snapshot of a domain is known to need no suspect object, or was given up.
+    pub fn is_damage_resolved(&self, repository: &RepositoryId, domain: &DomainId) -> bool {
+        let Some(reuse) = self.reuse(repository, domain) else { return true };
+        let epoch = reuse.suspects.newest_shared();
+        let mut members = self.clients.values().filter(|client| client.enrollment.domain == *domain);
+        reuse.has_room()
+            && reuse.lost.is_empty()
+            && !reuse.needs_reindex()
+            && members.all(|member| self.is_whole(member, repository, epoch))
     }
 
     /// Whether a client's snapshots are known to need no object that was suspect in this epoch.

@@ -3,7 +3,7 @@
 //! Invariant: the roots are read linearizably, and the packs are listed after that. A stale listing therefore only
 //! hides candidates or makes a snapshot look broken.
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -51,6 +51,8 @@ pub struct Census {
     pub segments: (u64, u64),
     /// Snapshots of which data is missing.
     pub missing_data: Vec<NamedSnapshot>,
+    /// Damaged packs that have since left the storage, and that nothing needs. Only a batch can end their reports.
+    pub vanished: BTreeSet<ObjectName>,
     /// The clients in the order of the mark, each with its newest sequence number.
     clients: Vec<(ClientId, u64)>,
 }
@@ -123,7 +125,8 @@ pub async fn take(
     };
     let cache = archive.is_none().then(|| cache_name(&store.repository, &store.domain));
     usage.unreadable = mark.load(source, &store.index, cache, activity).await?;
-    classify(store, &input, &mark).await?;
+    let mut vanished = vanished_packs(context, store, &input, &mark);
+    classify(store, &input, &mark, &mut vanished).await?;
 
     activity.begin("finding the data that snapshots need", input.members.len());
     let mut walk = Walk::new(&mark);
@@ -141,6 +144,10 @@ pub async fn take(
             // After a rebuild, a snapshot that was purged can count as merely forgotten.
             if found.is_broken && !root.was_purged {
                 broken.push((member.name.clone(), root.id));
+            }
+            // A copy may still have the pack that this snapshot needs.
+            if (found.is_broken || found.is_missing_data) && !root.was_purged {
+                vanished.clear();
             }
             if root.is_forgotten {
                 usage.snapshots_forgotten += 1;
@@ -177,6 +184,7 @@ pub async fn take(
         usage,
         segments: (segments.iter().map(|(_, len)| len).sum(), stale_bytes),
         missing_data,
+        vanished,
         clients,
     })
 }
@@ -218,8 +226,24 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
     Ok((input, usage))
 }
 
-/// Notes for each pack how the index names it, and whether a backup may still use it.
-async fn classify(store: &DomainStore, input: &MarkInput, mark: &Mark) -> Result<(), Failure> {
+/// The damaged packs that are not listed, as after a refill from a copy that never had them.
+fn vanished_packs(context: &Context, store: &DomainStore, input: &MarkInput, mark: &Mark) -> BTreeSet<ObjectName> {
+    if !context.log.ledger().read().is_damage_resolved(&store.repository, &store.domain) {
+        return BTreeSet::new();
+    }
+    let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.prefix, ObjectPrefix::Pack(_));
+    let damaged = store.suspects().into_iter().filter(is_damaged_pack).map(|suspect| suspect.key.name);
+    let is_pending = |name: &ObjectName| name.lease >= input.horizon || input.pending.contains(&name.lease);
+    damaged.filter(|name| !mark.is_listed(name) && !is_pending(name)).collect()
+}
+
+/// Notes for each pack how the index names it, and whether a backup may still use it. Such a pack leaves `vanished`.
+async fn classify(
+    store: &DomainStore,
+    input: &MarkInput,
+    mark: &Mark,
+    vanished: &mut BTreeSet<ObjectName>,
+) -> Result<(), Failure> {
     let suspect_keys = store.suspect_keys();
     let withdrawn = store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
     let horizon = input.horizon;
@@ -249,6 +273,9 @@ async fn classify(store: &DomainStore, input: &MarkInput, mark: &Mark) -> Result
             named => named.unwrap_or_default(),
         };
         let named: Vec<ObjectName> = named.iter().map(|row| row.name).filter(|it| !withdrawn.contains(it)).collect();
+        if indexed.is_none() {
+            named.iter().for_each(|name| _ = vanished.remove(name));
+        }
         mark.update(named, move |pack| {
             pack.indexed = pack.indexed.max(indexed.unwrap_or_default());
             pack.is_pending |= indexed.is_none();

@@ -48,7 +48,8 @@ impl Run<'_> {
         census.check_complete()?;
         let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
         let unneeded = self.unneeded(&census.mark, &retired).await?;
-        let still_needed: Vec<_> = retired.iter().filter(|name| !unneeded.contains_key(name)).copied().collect();
+        let may_go = |name: &ObjectName| unneeded.contains_key(name) || census.vanished.contains(name);
+        let still_needed: Vec<_> = retired.iter().filter(|name| !may_go(name)).copied().collect();
         self.spare(&still_needed).await?;
 
         self.write_records(&strays, true).await?;

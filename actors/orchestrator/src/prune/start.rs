@@ -55,9 +55,11 @@ impl Run<'_> {
 
         let dead = census.mark.select(plan.dead, Selection::Nothing).await?;
         let sources = census.mark.select(plan.sources, Selection::Useful).await?;
+        let room = store.prune_batch_max().saturating_sub(dead.len() + sources.len());
+        let vanished: Vec<ObjectName> = census.vanished.iter().copied().take(room).collect();
         drop(census);
         let Copies { sources, bytes: copied, is_full, .. } = self.repack(sources).await?;
-        let packs: Vec<ObjectName> = dead.iter().map(|pack| pack.row.name).chain(sources).collect();
+        let packs: Vec<ObjectName> = dead.iter().map(|pack| pack.row.name).chain(sources).chain(vanished).collect();
         if packs.is_empty() && !has_stale_segments {
             let problem = is_full.then(|| NO_SPACE.into());
             return self.finish(Ending { is_recorded: true, problem, ..Ending::default() }).await;

@@ -7,7 +7,11 @@ mod table_cache;
 use std::{fs, path::Path};
 
 use self::server::{REPOSITORY, Server};
-use super::{agent::polls, shared::number, trees::copy_tree};
+use super::{
+    agent::polls,
+    shared::{number, plant},
+    trees::copy_tree,
+};
 
 const PRUNE: &str = "storage prune --now --max-unused 0";
 
@@ -125,4 +129,27 @@ fn repack_uses_half_of_the_reserve_and_reports_when_that_is_taken() {
     leave_free(2 << 20);
     assert!(number(&server.run(PRUNE).well(), "bytes_freed") > 500_000);
     server.assert_restores(&kept);
+}
+
+#[test]
+#[ignore = "needs many seconds of processor time"]
+fn prune_ends_the_warning_about_a_damaged_pack_that_has_vanished() {
+    let server = Server::new();
+    let warns = || server.run("status").stdout.contains("objects_damaged");
+    plant(&server.path("source"), 1, 1);
+    let snapshot = server.back_up();
+    let pack = server.objects().into_iter().find(|object| kind_of(object) == Some("pack")).unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes[1000] ^= 1;
+    fs::write(&pack, bytes).unwrap();
+    assert_ne!(server.run("verify --read-data").code, 0);
+    assert!(polls().any(|()| warns()));
+
+    fs::remove_file(&pack).unwrap();
+    server.run(PRUNE);
+    assert!(warns(), "the snapshot still needs the pack");
+
+    server.back_up();
+    assert!(polls().any(|()| server.run(PRUNE).code == 0 && !warns()));
+    server.assert_restores(&snapshot);
 }

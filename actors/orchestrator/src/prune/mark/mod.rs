@@ -109,6 +109,11 @@ impl Mark {
         .await;
     }
 
+    /// Whether the storage has listed a pack, even if its table cannot be read.
+    pub fn is_listed(&self, name: &ObjectName) -> bool {
+        self.data.read().packs.number(name).is_some()
+    }
+
     /// The state of a pack whose table was read.
     pub fn state(&self, name: &ObjectName) -> Option<Pack> {
         let data = self.data.read();
