@@ -66,7 +66,10 @@ impl Run<'_> {
 
         self.activity.begin("deleting", segments.len() + packs.len());
         let mut ending = Ending { is_recorded: true, more: more && !packs.is_empty(), ..Ending::default() };
-        if let Err(failure) = self.write_deletion_records(&segments, &packs).await {
+        // A copy may still have a vanished pack, which is no longer suspect. The record makes its sweep delete the pack.
+        let condemned_packs: Vec<ObjectName> = retired.iter().copied().filter(may_go).collect();
+        let condemned_segments: Vec<ObjectName> = segments.iter().map(|(key, _)| key.name).collect();
+        if let Err(failure) = self.write_deletion_records(&condemned_segments, &condemned_packs).await {
             return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;
         }
         for objects in [segments, packs] {

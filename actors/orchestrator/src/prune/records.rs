@@ -17,7 +17,7 @@ use protocol::{
     },
     ids::{Sha256, SnapshotId},
     limits,
-    names::{ObjectKey, ObjectName},
+    names::ObjectName,
     replicated::cluster_version,
 };
 
@@ -61,19 +61,18 @@ impl Run<'_> {
     /// Records the objects that are about to be deleted. Without the records, a copy would send them back.
     pub(super) async fn write_deletion_records(
         &self,
-        segments: &[(ObjectKey, u64)],
-        packs: &[(ObjectKey, u64)],
+        segments: &[ObjectName],
+        packs: &[ObjectName],
     ) -> Result<(), Failure> {
         let context = self.context;
         let DomainStore { repository, domain, .. } = &self.store;
         if context.log.ledger().read().cluster_version() < cluster_version::COPIES {
             return Ok(());
         }
-        let [segments, packs] = [segments, packs].map(|all| all.iter().map(|(key, _)| key.name).collect::<Vec<_>>());
         // Without a majority of clocks, the local one may be behind, which would shorten the delay of the copies.
         let latest = context.log.ledger().read().cluster_time().max(context.env.clock.now());
         let at = context.log.time().unwrap_or(latest);
-        let records = DeletionRecord::naming(at, &segments, &packs).iter().map(DeletionRecord::encode).collect();
+        let records = DeletionRecord::naming(at, segments, packs).iter().map(DeletionRecord::encode).collect();
         let stored = self.store_records(&deleted::directory(domain), records).await;
         // Without copies the records only serve one that is being seeded, so a full storage is pruned without them.
         let has_copies = context.records.set().read().storage(repository).is_some_and(|it| !it.copies().is_empty());

@@ -6,6 +6,8 @@ mod table_cache;
 
 use std::{fs, path::Path};
 
+use protocol::format::deleted::DeletionRecord;
+
 use self::server::{REPOSITORY, Server};
 use super::{
     agent::polls,
@@ -152,4 +154,9 @@ fn prune_ends_the_warning_about_a_damaged_pack_that_has_vanished() {
     server.back_up();
     assert!(polls().any(|()| server.run(PRUNE).code == 0 && !warns()));
     server.assert_restores(&snapshot);
+
+    // Without a deletion record, a copy would keep the damaged pack, and trust it after a promotion.
+    let records = server.objects().into_iter().filter(|object| object.parent().unwrap().ends_with("deleted"));
+    let mut recorded = records.flat_map(|record| DeletionRecord::decode(&fs::read(record).unwrap()).unwrap().packs);
+    assert!(recorded.any(|name| pack.to_str().unwrap().contains(&name.to_string())));
 }
