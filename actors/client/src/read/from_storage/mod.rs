@@ -132,7 +132,7 @@ impl StorageReader {
         &self.found.chain
     }
 
-    /// Those of [`Self::damaged`] that only a newer recovery kit opens.
+    /// Those of [`Self::damaged`] that only newer keys open.
     pub fn newer(&self) -> impl Iterator<Item = &ObjectKey> {
         self.found.damaged.iter().map(|(key, _)| key).filter(|key| self.found.newer.contains(&key.name))
     }

@@ -261,7 +261,7 @@ impl<'a> Search<'a> {
     fn note_damaged(&mut self, client: ClientId, object: ObjectName, error: RepoError) {
         let key = ObjectPrefix::Snapshot(client).object(object);
         if self.found.newer.contains(&object) {
-            self.found.damaged.push((key, RepoError::invalid("it needs a newer recovery kit")));
+            self.found.damaged.push((key, RepoError::invalid("it needs newer keys than these")));
             return;
         }
         // If the commit is intact, it is the keys that are lacking.
