@@ -101,7 +101,7 @@ fn latest_with_a_path_through_a_followed_link_names_the_real_path() {
     fleet.client("a", &["snapshot", "create", &fleet.file("source"), &(fleet.file("source/sub") + "/")]).well();
 
     for (typed, real) in [("source/sub", "moved"), ("source/sub/inner", "moved/inner")] {
-        let advice = format!("latest:{}", fleet.file(real));
+        let advice = format!("latest:{}", node_host::text::path_word(&fleet.path(real)));
         restore(&fleet, typed, "out", &[]).fails(1, "not_found", &["symbolic link", &advice]);
     }
     restore(&fleet, "moved/inner", "out", &[]).well();

@@ -65,7 +65,7 @@ fn a_limited_role_is_refused_and_gets_the_complete_command() {
     assert_eq!(count(&fleet, &["audit"], "entries"), audited);
 
     let operator = &people[1];
-    let home = format!("--home {}", fleet.file("operator"));
+    let home = format!("--home {}", node_host::text::path_word(&fleet.path("operator")));
     let shown = |path: &str, form: &[(&str, &str)]| command_in(&operator.post(path, form).is(200, &[]).body);
     let asking = [("action", "command")];
     assert_eq!(
