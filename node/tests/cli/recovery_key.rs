@@ -113,6 +113,9 @@ fn the_words_read_a_machine_that_its_kit_has_replaced_once_it_consents() {
     restore().fails(1, "invalid", &["these keys cannot open 1 newer snapshot", "machine's current recovery kit"]);
     let listed = read(&fleet, "words", &["snapshot", "list"]).stdout;
     assert!(listed.contains("it needs newer keys") && !listed.contains("newer recovery kit"), "{listed}");
+    let verified = read(&fleet, "words", &["verify"]);
+    verified.fails(1, "invalid", &["Not checked: 1 newer snapshot"]);
+    assert!(verified.stdout.contains("\"damages\":0"), "{verified:?}");
     fleet.client("spare", &["escrow", "consent", "--yes"]).well();
     fleet.back_up("spare").well();
     restore().well();

@@ -16,7 +16,7 @@ const MISSING_LISTED_MAX: usize = 1000;
 pub struct ChainGaps {
     missing: Vec<RangeInclusive<u64>>,
     damaged: Vec<(String, CliError)>,
-    /// Those of `damaged` that are unreadable only because the recovery kit was replaced. A caution reports them.
+    /// Those of `damaged` that are unreadable only because they need newer keys. A caution reports them.
     newer: BTreeSet<String>,
     /// The number of commits that the cluster has lost together with their keys.
     orphaned: usize,
@@ -43,6 +43,16 @@ impl ChainGaps {
         self.damaged.iter().map(|(object, error)| (&**object, error))
     }
 
+    /// The number of snapshots that only newer keys open. They are not damaged.
+    pub fn needing_newer_keys(&self) -> u64 {
+        self.newer.len() as u64
+    }
+
+    /// The commit objects that newer keys would not open either.
+    fn corrupt(&self) -> impl Iterator<Item = (&str, &CliError)> {
+        self.damaged().filter(|(object, _)| !self.newer.contains(*object))
+    }
+
     /// The missing and the damaged snapshots, as findings of a verification.
     pub fn lost(&self) -> impl Iterator<Item = Damage> {
         let damage = |object, reason| Damage { object, reason, cost: Cost::Snapshot, files: Vec::new() };
@@ -50,11 +60,11 @@ impl ChainGaps {
         let missing = self.missing_text().filter(|(count, _)| *count > self.damaged.len() as u64);
         let missing = missing
             .map(|(_, numbers)| damage(format!("snapshot number {numbers}"), "it is missing from the storage".into()));
-        self.damaged().map(move |(object, error)| damage(object.to_owned(), error.message.clone())).chain(missing)
+        self.corrupt().map(move |(object, error)| damage(object.to_owned(), error.message.clone())).chain(missing)
     }
 
     pub(super) fn report(&self, output: Output) {
-        for (object, error) in self.damaged.iter().filter(|(object, _)| !self.newer.contains(object)) {
+        for (object, error) in self.corrupt() {
             output.note(&format!("Note: a snapshot cannot be read: {object}: {}", error.message));
         }
         if self.orphaned > 0 {

@@ -108,7 +108,8 @@ struct DamagedObject {
 }
 
 impl Report {
-    fn new(found: &VerifyReport, seconds: f64, missing: Vec<u64>) -> Self {
+    fn new(found: &VerifyReport, seconds: f64, missing: Vec<u64>, unopened: Option<&str>) -> Self {
+        let damaged = (!found.is_sound()).then(|| JobFailure::new("corrupt", verdict(found)));
         Self {
             snapshots: found.snapshots,
             trees: found.trees,
@@ -122,7 +123,7 @@ impl Report {
             damages: found.damages_count,
             damage_list: found.damages.iter().map(DamagedObject::new).collect(),
             missing,
-            failure: (!found.is_sound()).then(|| JobFailure::new("corrupt", verdict(found))),
+            failure: damaged.or_else(|| unopened.map(|text| JobFailure::new("invalid", text))),
         }
     }
 }
@@ -167,16 +168,28 @@ async fn verify(session: &ReaderSession, args: &Args, output: Output) -> Result<
     let job = reader.verify(&snapshots, args.data_to_read(), JobLimits::default(), progress.clone(), cancel.clone());
     let done = follow(output, clock.clone(), shown, &progress, &cancel, Box::pin(job)).await?;
     let mut found = done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))?;
+    let mut unopened = None;
     if args.snapshot.is_none() && !is_filtered {
         session.gaps.lost().for_each(|damage| found.add(damage));
+        unopened = unopened_text(session.gaps.needing_newer_keys());
     }
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    output.result(Report::new(&found, seconds, session.gaps.missing()), || text(&found, args.read_data, seconds));
+    let report = Report::new(&found, seconds, session.gaps.missing(), unopened.as_deref());
+    let exit = if report.failure.is_some() { Exit::Failed } else { Exit::Success };
+    output.result(report, || text(&found, args.read_data, seconds));
     if args.sample.is_some() {
         note_sample(&found, output);
     }
+    if let Some(unopened) = unopened {
+        output.note(&unopened);
+    }
     note_findings(&found, &skipped, &reader.rescue(), output);
-    Ok(if found.is_sound() { Exit::Success } else { Exit::Failed })
+    Ok(exit)
+}
+
+fn unopened_text(count: u64) -> Option<String> {
+    (count > 0)
+        .then(|| format!("Not checked: {} that these keys cannot open.", human::counted(count, "newer snapshot")))
 }
 
 fn note_sample(found: &VerifyReport, output: Output) {
