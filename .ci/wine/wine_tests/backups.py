@@ -1,6 +1,8 @@
 """The steps for backups and restores on Windows, and between Windows and Linux."""
 
+import json
 import random
+import re
 import time
 
 from .browser import Browser
@@ -105,12 +107,18 @@ def recover(fleet):
 
 
 def self_test(fleet):
-    report = fleet.windows.nuthatch("self-test")
-    results = {check["name"]: check["result"] for check in report["checks"]}
+    """The service's own run of the self-test and an administrator's have the same results."""
+    windows = fleet.enrolled()
+    logged = eventually(lambda: re.search(r"the self-test has not passed.* report=(.*)\n", windows.log()))
+    # A service that was stopped by a power cut may have left its files.
+    files_before = set(windows.path(r"C:\Users").rglob("nuthatch-self-test-*"))
     passed = ["contents", "names", "attributes", "hard-links", "changes", "overwrite", "pipe-caller"]
     unsupported = ["symbolic-links", "unfinished-files", "permissions", "link-in-target", "link-above-target",
                    "junctions", "invalid-unicode", "preserved-times", "open-files", "shadow-copies", "delete",
                    "pipe-guards"]
-    assert results == dict.fromkeys(passed, "passed") | dict.fromkeys(unsupported, "unsupported"), report
-    assert not report["all_passed"]
-    assert not list(fleet.windows.path(r"C:\Users").rglob("nuthatch-self-test-*")), "the self-test left its files"
+    for report in (json.loads(logged[1]), windows.nuthatch("self-test")):
+        results = {check["name"]: check["result"] for check in report["checks"]}
+        assert results == dict.fromkeys(passed, "passed") | dict.fromkeys(unsupported, "unsupported"), report
+        assert not report["all_passed"]
+    # The service may be in another run, after a restart.
+    eventually(lambda: set(windows.path(r"C:\Users").rglob("nuthatch-self-test-*")) - files_before, lambda it: not it)

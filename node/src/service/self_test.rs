@@ -4,7 +4,6 @@ use std::{convert::Infallible, fs, io, path::Path, process::Stdio, time::Duratio
 
 use actors_client::{LocalBackup, self_test::is_required};
 use env::Env;
-use node_host::private_dir;
 use tokio::{process::Command, time::timeout};
 
 /// The time between two looks for a moment without a backup. Windows makes only one shadow copy at a time.
@@ -13,8 +12,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Several times what the slowest check may take.
 const RUN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// The test's temporary directory. It is in the data directory, which is private and never backed up.
-const FILES: &str = actors_client::state::SELF_TEST_FILES.name;
+/// Where an interrupted run of an earlier release has left its files, in the data directory.
+const OLD_FILES: &str = actors_client::state::SELF_TEST_FILES.name;
 
 /// Runs the self-test whenever this machine lacks a pass.
 pub(super) async fn run_while_required(env: &Env, data: &Path) -> Infallible {
@@ -36,15 +35,14 @@ pub(super) async fn run_while_required(env: &Env, data: &Path) -> Infallible {
 
 /// Runs the test in a process of its own, which records the result. Returns its report.
 async fn run(data: &Path) -> io::Result<String> {
-    let files = data.join(FILES);
-    // A run that was stopped with the service has left its files.
-    let _ = fs::remove_dir_all(&files);
-    private_dir(&files)?;
+    let _ = fs::remove_dir_all(data.join(OLD_FILES));
+    // The test cannot run in the data directory, where `restore --delete` is refused. The service owns the test's
+    // directory, so that it is also removed when the test is killed.
+    let files = tempfile::Builder::new().prefix("nuthatch-").tempdir()?;
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["self-test", "--json", "--data-dir"]).arg(data);
     // Windows ignores the usual variables for SYSTEM, and reads `SystemTemp`.
-    command.envs(["TMP", "TMPDIR", "SystemTemp"].map(|name| (name, &files)));
+    command.envs(["TMP", "TMPDIR", "SystemTemp"].map(|name| (name, files.path())));
     let output = timeout(RUN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-    let _ = fs::remove_dir_all(&files);
     Ok(String::from_utf8_lossy(&output??.stdout).trim().to_owned())
 }
