@@ -1,9 +1,16 @@
 //! Runs the self-test for the service on Windows and macOS, so that the features which need a pass need no terminal.
 
-use std::{convert::Infallible, fs, io, path::Path, process::Stdio, time::Duration};
+use std::{
+    convert::Infallible,
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
 
 use actors_client::{LocalBackup, self_test::is_required};
 use env::Env;
+use node_host::private_dir;
 use tokio::{process::Command, time::timeout};
 
 /// The time between two looks for a moment without a backup. Windows makes only one shadow copy at a time.
@@ -23,7 +30,7 @@ pub(super) async fn run_while_required(env: &Env, data: &Path) -> Infallible {
         if !lacks_pass() || LocalBackup::load(env).is_some() {
             continue;
         }
-        let report = run(data).await.unwrap_or_else(|error| error.to_string());
+        let report = run(env, data).await.unwrap_or_else(|error| error.to_string());
         if lacks_pass() {
             tracing::warn!(%report, "the self-test has not passed, so users cannot restore without an administrator");
             env.clock.sleep(RETRY_INTERVAL).await;
@@ -33,16 +40,34 @@ pub(super) async fn run_while_required(env: &Env, data: &Path) -> Infallible {
     }
 }
 
+/// The test's private directory, which is removed on drop. It is in the system's temporary directory, because
+/// `restore --delete` is refused in a data directory.
+struct TestDirectory(PathBuf);
+
+impl TestDirectory {
+    fn create(env: &Env) -> io::Result<Self> {
+        // Other users may write to the parent, so they must not be able to guess the name.
+        let name = format!("nuthatch-self-test-{:016x}", u64::from_le_bytes(env.rng.array()));
+        let path = std::env::temp_dir().join(name);
+        private_dir(&path)?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for TestDirectory {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
 /// Runs the test in a process of its own, which records the result. Returns its report.
-async fn run(data: &Path) -> io::Result<String> {
+async fn run(env: &Env, data: &Path) -> io::Result<String> {
     let _ = fs::remove_dir_all(data.join(OLD_FILES));
-    // The test cannot run in the data directory, where `restore --delete` is refused. The service owns the test's
-    // directory, so that it is also removed when the test is killed.
-    let files = tempfile::Builder::new().prefix("nuthatch-").tempdir()?;
+    let files = TestDirectory::create(env)?;
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["self-test", "--json", "--data-dir"]).arg(data);
     // Windows ignores the usual variables for SYSTEM, and reads `SystemTemp`.
-    command.envs(["TMP", "TMPDIR", "SystemTemp"].map(|name| (name, files.path())));
+    command.envs(["TMP", "TMPDIR", "SystemTemp"].map(|name| (name, &files.0)));
     let output = timeout(RUN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     Ok(String::from_utf8_lossy(&output??.stdout).trim().to_owned())
 }
