@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Several times what the slowest check may take.
 const RUN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Where an interrupted run of an earlier release has left its files, in the data directory.
+/// The files that an interrupted run of an earlier release has left in the data directory.
 const OLD_FILES: &str = actors_client::state::SELF_TEST_FILES.name;
 
 /// Runs the self-test whenever this machine lacks a pass.
