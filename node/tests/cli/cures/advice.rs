@@ -36,13 +36,20 @@ impl<'a> Issue<'a> {
     #[track_caller]
     pub fn advice(&self, reason: &str) -> Advice<'a> {
         let is_wanted = |issue: &Value| issue["kind"] == self.kind && issue["text"].as_str().unwrap().contains(reason);
-        let issues = eventually(|| self.listed(), |issues| issues.iter().flatten().any(is_wanted));
-        let issue = issues.into_iter().flatten().find(is_wanted).unwrap();
-        let text = issue["advice"].as_str().unwrap().to_owned();
+        let read_advice = || {
+            let issues = self.listed();
+            let Some(issue) = issues.iter().flatten().find(|issue| is_wanted(issue)) else {
+                return Err(format!("without the issue: {issues:?}"));
+            };
+            let text = issue["advice"].as_str().unwrap().to_owned();
 
-        // People read the text output, so it must have the same advice.
-        let printed = || run(nuthatch().args(&self.listing).env("NUTHATCH_HOME", self.fleet.path("home")));
-        eventually(printed, |printed| printed.stdout.contains(&text));
+            // People read the text output, so it must have the same advice.
+            let printed = run(nuthatch().args(&self.listing).env("NUTHATCH_HOME", self.fleet.path("home")));
+            if printed.stdout.contains(&text) { Ok(text) } else { Err(format!("without `{text}`: {printed:?}")) }
+        };
+
+        // Each attempt reads both outputs again, because a figure in the advice can change between two readings.
+        let text = eventually(read_advice, Result::is_ok).unwrap();
         Advice { fleet: self.fleet, text }
     }
 
