@@ -54,9 +54,10 @@ pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
     copy.state.round.map(|round| now.since(round.began) / 1000)
 }
 
-/// The time before which a copy has every backup. A copy that holds nothing has none.
+/// The time before which a copy has every backup. A copy has none if it holds nothing, or if its last round had to
+/// omit needed objects.
 pub fn complete_as_of(state: &LocationState) -> Option<UnixMillis> {
-    state.round.filter(|round| round.stored > 0).map(|round| round.began)
+    state.round.filter(|round| round.stored > 0 && round.damaged == 0).map(|round| round.began)
 }
 
 /// Whether a round has left all the data of a snapshot in its copy.

@@ -6,7 +6,8 @@ use serde_json::json;
 
 use super::{Sites, files};
 use crate::{
-    fleet::{Node, put},
+    agent::eventually,
+    fleet::{Node, nuthatch, put, run},
     host::split_line,
     retention::admin,
     shared::{objects, published},
@@ -26,7 +27,7 @@ fn a_restore_reads_damaged_objects_from_the_copy() {
 }
 
 #[test]
-fn a_round_with_an_equally_damaged_copy_advises_the_next_step() {
+fn an_equally_damaged_copy_is_incomplete_until_the_advised_backup() {
     let sites = Sites::copied();
     let copied = files(&sites.fleet.path("far/objects/buckets/nuthatch/copy/domain"));
     let pack =
@@ -41,6 +42,23 @@ fn a_round_with_an_equally_damaged_copy_advises_the_next_step() {
         round.fails(1, "corrupt", &["another round with it will not help", "back up the machines"]);
         assert!(!round.stdout.contains("storage copy run"), "{round:?}");
     }
+    status_says(&sites, "The copy far is not complete.");
+    let listed = printed(&sites, &["storage", "copy", "list"]);
+    assert!(listed.contains("without 1 damaged object"), "{listed}");
+
+    sites.fleet.back_up("a").well();
+    eventually(|| sites.copy("run far"), |round| round.code == 0);
+    status_says(&sites, "The copy far has all backups");
+}
+
+/// The text output of an operator's command.
+fn printed(sites: &Sites, args: &[&str]) -> String {
+    run(nuthatch().args(args).env("NUTHATCH_HOME", sites.fleet.path("home"))).stdout
+}
+
+#[track_caller]
+fn status_says(sites: &Sites, line: &str) {
+    eventually(|| printed(sites, &["cluster", "status"]), |status| status.contains(line));
 }
 
 #[test]
@@ -61,7 +79,7 @@ fn an_emptied_primary_is_read_around_and_refilled() {
     sites.assert_restores(1, "");
 
     // A read from the stopped copy names it, and the way around it.
-    let mut command = crate::fleet::nuthatch();
+    let mut command = nuthatch();
     command.args(["restore", "latest", &sites.fleet.file("waits"), "--from-copy", "far"]);
     command.args(["--data-dir", &sites.fleet.file("a")]).stderr(std::process::Stdio::piped());
     let mut waiting = command.spawn().unwrap();

@@ -115,7 +115,7 @@ impl CopyRow {
             name: shown(&copy.name),
             url: shown(&copy.url),
             badge,
-            age: Moment::or(copies::complete_as_of(state), now, "never"),
+            age: Moment::or(copies::complete_as_of(state), now, "–"),
             size: state.round.map_or_else(|| "–".into(), |round| human::bytes(round.stored)),
             checked: Moment::or(state.sweep.as_ref().map(|sweep| sweep.at), now, "not yet"),
             remark,

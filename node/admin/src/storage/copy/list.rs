@@ -205,6 +205,10 @@ fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) 
         let late = if is_late(location, now) { ", which is too old" } else { "" };
         let copied = state.round.map(|round| match round.stored {
             0 => format!("nothing, because there was no backup {}{late}", ago(round.began)),
+            stored if round.damaged > 0 => {
+                let omitted = human::counted(round.damaged, "damaged object");
+                format!("{}, without {omitted}, as of {}{late}", human::bytes(stored), ago(round.began))
+            }
             stored => format!("{}, as of {}{late}", human::bytes(stored), ago(round.began)),
         });
         rows.push(("Copied", copied.unwrap_or_else(|| "the first round has not finished".into())));
