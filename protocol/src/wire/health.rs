@@ -1,6 +1,6 @@
 //! The space of storages and the progress of running backups. Neither is replicated: orchestrators keep both in memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub struct StorageHealth {
     pub space: Option<StorageSpace>,
     /// Whether it refuses backups for lack of space.
     pub is_full: bool,
-    /// The name of each copy, and the start of its last complete round.
+    /// The name of each copy, and the time before which it has every backup.
     pub copies: Vec<(String, Option<UnixMillis>)>,
     /// Its other health issues, each with the name of the storage, domain or copy that has it.
     pub issues: Vec<(String, HealthIssue)>,
@@ -68,6 +68,7 @@ pub struct StorageHealth {
 impl StorageHealth {
     const IS_BUILT_IN: u32 = 10;
     const STANDBY_COPIES: u32 = 12;
+    const PARTIAL_COPIES: u32 = 14;
 
     /// Whether the primary is a built-in storage, which one machine serves.
     pub fn is_built_in(&self) -> bool {
@@ -84,6 +85,18 @@ impl StorageHealth {
         self.more.set(Self::IS_BUILT_IN, &is_built_in);
         self.more.set(Self::STANDBY_COPIES, &standby_copies);
         self
+    }
+
+    /// The name of each copy whose last round had to omit needed objects, and the start of that round.
+    pub fn partial_copies(&self) -> BTreeMap<String, UnixMillis> {
+        self.more.read("storage health", Self::PARTIAL_COPIES).ok().flatten().unwrap_or_default()
+    }
+
+    /// Adds a copy to those.
+    pub fn add_partial_copy(&mut self, name: &str, began: UnixMillis) {
+        let mut copies = self.partial_copies();
+        copies.insert(name.to_owned(), began);
+        self.more.set(Self::PARTIAL_COPIES, &copies);
     }
 }
 

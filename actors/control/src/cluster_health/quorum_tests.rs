@@ -111,13 +111,14 @@ fn only_orchestrator_that_reaches_the_storage_is_indispensable() {
 fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
     let advice = |standby: &[String]| {
         let copy = |name: &str, at: Option<u64>| (name.to_owned(), at.map(UnixMillis));
-        let storage = StorageHealth {
+        let mut storage = StorageHealth {
             repository: RepositoryId([1; 16]),
             name: "main".into(),
             stored: 0,
             space: None,
             is_full: false,
             copies: vec![
+                copy("partial", None),
                 copy("old", Some(1)),
                 copy("new", Some(2)),
                 copy("usb", Some(3)),
@@ -127,6 +128,7 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
             issues: vec![("main/full".into(), new_issue(IssueKind::StorageFull, "", ""))],
             more: Default::default(),
         };
+        storage.add_partial_copy("partial", UnixMillis(5));
         let mut roster = acknowledged_by_all();
         let status = roster.nodes[0].1.clone().unwrap();
         roster.nodes[0].1 = Ok(status.with_storages(vec![storage.with_redundancy(false, standby)]));
@@ -139,6 +141,10 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
     };
     assert!(advice(&["old", "new", "full", "empty"].map(String::from)).contains("`nuthatch storage copy promote new"));
     assert!(!advice(&["empty".into()]).contains("promote"));
+
+    assert!(!advice(&["old".into()]).contains("also lacks data"));
+    let partial = advice(&["old", "partial"].map(String::from));
+    assert!(partial.contains("copy promote partial") && partial.contains("also lacks data"), "{partial}");
 }
 
 #[test]

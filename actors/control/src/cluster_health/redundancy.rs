@@ -94,13 +94,20 @@ fn promotion(storage: &StorageHealth, wording: &Wording) -> Option<String> {
         own.map(|(_, issue)| &issue.kind).any(|kind| UNFIT.contains(kind))
     };
     let is_healthy = |name: &String| standby.contains(name) && !is_unfit(name);
-    let complete = storage.copies.iter().filter_map(|(name, complete)| Some(((*complete)?, name)));
-    let (complete, name) = complete.filter(|(_, name)| is_healthy(name)).max()?;
+    // A failing disk often damages some objects before it stops, so a copy without those is still worth promoting.
+    let partial = storage.partial_copies();
+    let filled = storage.copies.iter().filter_map(|(name, complete)| {
+        let began = complete.or_else(|| partial.get(name).copied())?;
+        Some((began, name))
+    });
+    let (began, name) = filled.filter(|(_, name)| is_healthy(name)).max()?;
+    let omission =
+        if partial.contains_key(name) { " The copy also lacks data that the primary had already lost." } else { "" };
     Some(format!(
         " If it stays down, {} makes the copy {name:?} the primary, so that backups continue there. Snapshots made \
-         after {} then cannot be restored until the old primary returns.",
+         after {} then cannot be restored until the old primary returns.{omission}",
         Cure::PromoteCopy(name),
-        (wording.time)(complete)
+        (wording.time)(began)
     ))
 }
 

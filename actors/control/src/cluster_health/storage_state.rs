@@ -78,6 +78,9 @@ fn describe(
         } else {
             let round = state.round.filter(|_| !findings.has_lost_round(state));
             storage.copies.push((status.name.clone(), round.and(copies::complete_as_of(state))));
+            if let Some(round) = round.filter(|round| round.stored > 0 && round.damaged > 0) {
+                storage.add_partial_copy(&status.name, round.began);
+            }
         }
         let case = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
         storage.issues.extend(case.issues());

@@ -55,9 +55,16 @@ pub fn line(storage: &StorageHealth) -> String {
 
 /// One line for each copy of the storage, with its age.
 pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
-    let line = |(name, complete): &(String, Option<UnixMillis>)| match complete {
-        Some(at) => format!("  The copy {} has all backups until {} ago.", safe(name), human::roughly(now.since(*at))),
-        None => format!("  The copy {} is not complete.", safe(name)),
+    let partial = storage.partial_copies();
+    let age = |at: &UnixMillis| human::roughly(now.since(*at));
+    let line = |(name, complete): &(String, Option<UnixMillis>)| match (complete, partial.get(name)) {
+        (Some(at), _) => format!("  The copy {} has all backups until {} ago.", safe(name), age(at)),
+        (None, Some(at)) => format!(
+            "  The copy {} is not complete. Its last round, {} ago, omitted data that the primary has lost.",
+            safe(name),
+            age(at)
+        ),
+        (None, None) => format!("  The copy {} is not complete.", safe(name)),
     };
     storage.copies.iter().map(line).collect()
 }

@@ -42,7 +42,7 @@ fn an_equally_damaged_copy_is_incomplete_until_the_advised_backup() {
         round.fails(1, "corrupt", &["another round with it will not help", "back up the machines"]);
         assert!(!round.stdout.contains("storage copy run"), "{round:?}");
     }
-    status_says(&sites, "The copy far is not complete.");
+    status_says(&sites, "The copy far is not complete. Its last round");
     let listed = printed(&sites, &["storage", "copy", "list"]);
     assert!(listed.contains("without 1 damaged object"), "{listed}");
 
