@@ -13,6 +13,7 @@ mod metered_upload;
 pub mod policy;
 pub(crate) mod read;
 mod recovery_job;
+pub mod runs;
 pub mod self_test;
 pub mod snapshots;
 pub mod state;
@@ -40,7 +41,6 @@ pub use self::{
         by_policy::PolicyRun,
         lock::Contention,
         request::{BackupRequest, RetryPolicy},
-        running::LocalBackup,
     },
     identity::{
         enroll::enroll,
@@ -58,7 +58,7 @@ pub use self::{
         local::LocalReader,
         shares::{NewShare, OwnShare},
     },
-    recovery_job::RecoveryJob,
+    state::formats::{LocalBackup, RecoveryJob},
 };
 use self::{
     configuration::Verified,

@@ -4,21 +4,12 @@
 //! snapshots from expiring.
 
 use env::{Env, run_blocking};
-use protocol::{failure::Failure, ids::SnapshotId, time::UnixMillis};
-use serde::{Deserialize, Serialize};
+use protocol::failure::Failure;
 
-use crate::{Client, state::RECOVERY_JOB};
-
-/// An unfinished recovery.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryJob {
-    /// The start of its first run.
-    pub started: UnixMillis,
-    /// The complete snapshots that existed then. A later one may hold the half-restored machine.
-    pub candidates: Vec<SnapshotId>,
-    /// Those of them that files are restored from.
-    pub used: Vec<SnapshotId>,
-}
+use crate::{
+    Client,
+    state::{RECOVERY_JOB, formats::RecoveryJob},
+};
 
 impl RecoveryJob {
     /// The stored job, if there is one.

@@ -141,7 +141,7 @@ fn die_of_panics(disk: Arc<DataDir>) {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         previous_hook(panic);
-        if !actors_net::db::is_guarded() && upgrade::remembered(&*disk).is_on_probation() {
+        if !actors_net::db::is_guarded() && actors_client::runs::upgrades(&*disk).is_on_probation() {
             std::process::abort();
         }
     }));

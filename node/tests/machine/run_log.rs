@@ -1,6 +1,6 @@
 //! The lock of the run log, on a real data directory.
 
-use actors_client::agent::run_log::RunLog;
+use actors_client::runs::RunLog;
 use futures_util::FutureExt as _;
 use node_host::CacheSettings;
 use node_session::real_env::{EnvSettings, RealEnv};

@@ -4,10 +4,8 @@
 //!
 //! Invariant: reactions to a fleet-wide event are jittered, so that agents do not all call at once.
 
-pub mod check_log;
 pub mod local;
 mod ordered_restore;
-pub mod run_log;
 mod sample_restore;
 mod scheduler;
 mod snapshot_check;
@@ -32,8 +30,8 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use repo::CancellationToken;
 use tokio::sync::watch;
 
-use self::{run_log::RunLog, scheduler::Scheduler, upgrade::Upgrader};
-use super::{Client, Profile, policy::Followed, state};
+use self::{scheduler::Scheduler, upgrade::Upgrader};
+use super::{Client, Profile, policy::Followed, runs::RunLog, state};
 
 /// Time allowed for the after-backup hooks at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);

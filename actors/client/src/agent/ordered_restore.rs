@@ -26,10 +26,10 @@ use protocol::{
 };
 use repo::{CancellationToken, RepoError};
 
-use super::run_log::Finished;
 use crate::{
     Client, JobLimits, Reader, RestoreRequest,
     backup::by_policy::cause,
+    runs::Finished,
     self_test,
     snapshots::{Scope, SelectError, Selection, select},
 };

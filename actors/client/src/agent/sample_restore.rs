@@ -20,8 +20,7 @@ use protocol::{
 };
 use repo::{CancellationToken, RepoError};
 
-use super::run_log::Finished;
-use crate::{Client, JobLimits, Reader, RestoreRequest, state};
+use crate::{Client, JobLimits, Reader, RestoreRequest, runs::Finished, state};
 
 /// The limits on the size of a sample.
 #[derive(Debug, Clone, Copy)]

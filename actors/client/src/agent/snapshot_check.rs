@@ -13,12 +13,12 @@ use protocol::{
 };
 use repo::{CancellationToken, ReadData, RepoError, VerifyReport};
 
-use super::{
-    check_log,
-    run_log::{Finished, RunLog},
-    sample_restore::SampleSize,
+use super::sample_restore::SampleSize;
+use crate::{
+    Client, JobLimits, Need, Reader,
+    backup::by_policy::cause,
+    runs::{Finished, RunLog, check_log},
 };
-use crate::{Client, JobLimits, Need, Reader, backup::by_policy::cause};
 
 /// The occasion of a check. The numbers are the percentages of the packs to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

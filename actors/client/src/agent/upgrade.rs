@@ -24,8 +24,12 @@ use protocol::{
 };
 use semver::Version;
 
-use super::run_log::RunLog;
-use crate::{Profile, policy::Followed, state};
+use crate::{
+    Profile,
+    policy::Followed,
+    runs::{self, RunLog},
+    state,
+};
 
 const DETAILS_BYTES_MAX: usize = 600;
 
@@ -39,11 +43,6 @@ pub struct Upgrader {
     pub installer: Arc<dyn Installer>,
     /// Whether the owner allows upgrades by policy. By default, only company-owned machines do.
     pub allowed: Option<bool>,
-}
-
-/// Reads the upgrade state.
-pub fn remembered(disk: &dyn Disk) -> Upgrades {
-    state::UPGRADES.load(disk).unwrap_or_default()
 }
 
 /// Counts a start of the node. Call it before anything that could crash. Blocks.
@@ -148,7 +147,7 @@ impl Attempt<'_> {
 
 /// Updates the upgrade state. The caller must hold the node's lock. Returns `None` if the write fails.
 fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
-    let before = remembered(disk);
+    let before = runs::upgrades(disk);
     let mut upgrades = before.clone();
     let changed = how(&mut upgrades);
     if upgrades != before {

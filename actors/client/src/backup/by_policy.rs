@@ -16,14 +16,10 @@ use repo::{
     CancellationToken, DryRunListener, DryRunOutcome, Kind, Outcome, Problems, Progress, ProtectedDirs, RepoError,
 };
 
-use super::{fs_snapshot::FsSnapshots, hooks, stall, torn_files};
+use super::{fs_snapshot::FsSnapshots, hooks, sources::Sources, stall};
 use crate::{
     BackupRequest, Client, Configuration,
-    agent::{
-        local::{keep_last_complete, keep_policy_of_backup},
-        run_log::{Finished, RunLog},
-    },
-    policy::Sources,
+    runs::{Finished, RunLog, keep_last_complete, keep_policy_of_backup, torn_files},
 };
 
 const FILE_ERRORS: &str =
@@ -232,11 +228,6 @@ impl Client {
             is_protected
         };
         if RunLog::change(&self.env, record).await? { Ok(()) } else { self.record_runs().await }
-    }
-
-    /// Reports the run log to the orchestrators.
-    pub async fn record_runs(&self) -> Result<(), Failure> {
-        self.link.call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, self.followed.as_deref())) }).await
     }
 
     /// Rejects a backup that is bound to fail before any hook runs, because a hook may stop a database.

@@ -13,8 +13,8 @@ use control::policy::{FsSnapshot, Values};
 use env::{Env, Files, run_blocking};
 use repo::{CancellationToken, Kind, Progress, RepoError, SnapshotFiles, SnapshotPlan};
 
-use super::{hooks, lock, stall};
-use crate::{BackupRequest, agent::run_log::PendingHooks, state};
+use super::{hooks, stall};
+use crate::{BackupRequest, runs::PendingHooks, state};
 
 /// The interval at which a running backup checks that its snapshots have not run out of space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -183,7 +183,7 @@ pub(super) async fn remove(env: &Env, progress: &Progress) {
 /// Removes the snapshots that a dead process has left, unless a backup is running.
 pub(crate) async fn remove_leftovers(env: &Env) {
     if may_exist(env)
-        && let Ok(Some(_lock)) = lock::try_take(env, "the agent")
+        && let Ok(Some(_lock)) = state::try_lock_backups(env, "the agent")
     {
         let progress = Progress::default();
         remove(env, &progress).await;

@@ -16,11 +16,11 @@ use repo::{CancellationToken, Progress, RepoError};
 
 use super::{
     by_policy::{Failed, failed},
-    fs_snapshot, lock,
+    fs_snapshot,
 };
-use crate::agent::{
-    local::last_backup_policy,
-    run_log::{PendingHooks, RunLog},
+use crate::{
+    runs::{PendingHooks, RunLog, last_backup_policy},
+    state,
 };
 
 /// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
@@ -29,7 +29,7 @@ pub(crate) async fn run_pending(env: &Env) -> bool {
     if RunLog::load(env).pending_hooks.names.is_empty() {
         return true;
     }
-    let Ok(Some(_lock)) = lock::try_take(env, "the agent") else { return true };
+    let Ok(Some(_lock)) = state::try_lock_backups(env, "the agent") else { return true };
     clean_up_after_crash(env).await;
     RunLog::load(env).pending_hooks.names.is_empty()
 }

@@ -6,11 +6,9 @@
 use std::time::Duration;
 
 use env::{Env, disk::Guard};
-use protocol::failure::Failure;
 use repo::{CancellationToken, Kind, Progress, RepoError};
 
-use super::running::LocalBackup;
-use crate::state;
+use crate::state::{self, formats::LocalBackup};
 
 /// The polling interval for the lock.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -27,15 +25,6 @@ pub enum Contention {
     TakeOver,
 }
 
-/// Takes the lock, if nobody has it, and resets any damaged state files.
-pub fn try_take(env: &Env, me: &str) -> Result<Option<Box<dyn Guard>>, Failure> {
-    let Some(guard) = state::BACKUP_LOCK.try_take(&*env.disk)? else { return Ok(None) };
-    state::repair(&*env.disk);
-    // The file is only informational, so a full disk must not fail the backup.
-    let _ = state::BACKUP_HOLDER.write(&*env.disk, &me.to_owned());
-    Ok(Some(guard))
-}
-
 /// Waits for the lock.
 pub async fn take(
     env: &Env,
@@ -44,7 +33,7 @@ pub async fn take(
     cancel: &CancellationToken,
 ) -> Result<Box<dyn Guard>, RepoError> {
     loop {
-        if let Some(guard) = try_take(env, me)? {
+        if let Some(guard) = state::try_lock_backups(env, me)? {
             progress.wait_for(None);
             return Ok(guard);
         }

@@ -10,7 +10,6 @@
 
 mod attempt;
 pub(super) mod by_policy;
-pub(super) mod cloud_only;
 mod commit;
 mod disk_layout;
 mod dry_run;
@@ -22,10 +21,10 @@ pub(super) mod lock;
 mod parts;
 mod reconfiguration;
 pub(super) mod request;
-pub(super) mod running;
+mod running;
+pub(super) mod sources;
 mod stall;
 mod throttle;
-pub(super) mod torn_files;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 

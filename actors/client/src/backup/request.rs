@@ -18,9 +18,9 @@ use super::{
     RETRY_PAUSE,
     fs_snapshot::{self, FsSnapshots},
     lock::{self, Contention},
-    throttle, torn_files,
+    sources, throttle,
 };
-use crate::{Client, Configuration, JobLimits, policy};
+use crate::{Client, Configuration, JobLimits, policy, runs::torn_files, state};
 
 /// The parameters of a backup.
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ impl BackupRequest {
             self.import_origin().map(|origin| format!("import\0{}\0{}", origin.series, self.host).into());
         let as_written = |source: &PathBuf| {
             let alias = self.rules.aliases.iter().find(|(target, _)| target == source);
-            alias.map_or_else(|| source.clone(), |(_, link)| policy::link_name(link))
+            alias.map_or_else(|| source.clone(), |(_, link)| sources::link_name(link))
         };
         let names = self.rules.series.clone().unwrap_or_else(|| self.sources.iter().map(as_written).collect());
         names.into_iter().chain(import_series).collect()
@@ -134,7 +134,7 @@ impl Client {
         progress: &Arc<Progress>,
         cancel: &CancellationToken,
     ) -> Result<Box<dyn Guard>, RepoError> {
-        if let Some(lock) = lock::try_take(&self.env, &request.retry_policy.me)? {
+        if let Some(lock) = state::try_lock_backups(&self.env, &request.retry_policy.me)? {
             return Ok(self.publish_progress(lock, progress.clone()));
         }
 

@@ -13,23 +13,16 @@ use protocol::{
     wire::{ReportProgress, RunningBackup},
 };
 use repo::Progress;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::{Client, state};
+use crate::{
+    Client,
+    state::{self, formats::LocalBackup},
+};
 
 /// The delay before the first sample, so that short backups publish nothing, and the interval between later ones.
 const FIRST_AFTER: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_secs(5);
-
-/// The backup that is running on this machine.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LocalBackup {
-    /// Its progress.
-    pub progress: RunningBackup,
-    /// The error that it is retrying. Orchestrators get only the cause.
-    pub error: Option<String>,
-}
 
 impl LocalBackup {
     /// Reads the last sample, if a backup is running.

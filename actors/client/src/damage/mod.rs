@@ -19,9 +19,9 @@ use repo::CancellationToken;
 
 pub(super) use self::{
     fallback_index::FallbackIndex,
-    unconfirmed::{Unconfirmed, avoided_packs, load_unconfirmed},
+    unconfirmed::{avoided_packs, load_unconfirmed},
 };
-use super::Client;
+use crate::{Client, state::formats::Unconfirmed};
 
 /// The time that a finished job waits for the orchestrators to scrub the objects that it reported.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,9 +1,6 @@
 //! The damage that this client has found and no orchestrator has confirmed, with the backoff of its reports.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use env::Env;
 use protocol::{
@@ -14,9 +11,11 @@ use protocol::{
     time::UnixMillis,
 };
 use repo::DamagedObjects;
-use serde::{Deserialize, Serialize};
 
-use crate::state;
+use crate::state::{
+    self,
+    formats::{Finding, Unconfirmed},
+};
 
 /// The maximum number of reports per object. The interval doubles each time, for six weeks in all, because
 /// orchestrators cannot scrub while the storage refuses them.
@@ -24,21 +23,6 @@ const REPORTS_MAX: u8 = 11;
 const REPORT_INTERVAL_MS: u64 = 3600 * 1000;
 /// The time for which backups avoid an unconfirmed pack: enough for monthly backups to store its chunks again.
 const AVOIDED_MS: u64 = 40 * 24 * 3600 * 1000;
-
-/// The damaged objects of a repository that no orchestrator has confirmed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Unconfirmed {
-    repository: RepositoryId,
-    objects: BTreeMap<ObjectKey, Finding>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Finding {
-    found_at: UnixMillis,
-    /// The number of reports so far.
-    reports: u8,
-    reported_at: UnixMillis,
-}
 
 impl Finding {
     /// Whether it was reported within the last hour. Repeats in that hour count as one report, because a busy

@@ -11,23 +11,12 @@ use protocol::{
     replicated::{Clones, Presence, SnapshotRecord},
     wire,
 };
-use serde::{Deserialize, Serialize};
 
+pub use crate::state::formats::Memory;
 use crate::{Client, state};
 
 /// Leases that a machine remembers as its own: ten years of daily backups.
 const LEASES_MAX: usize = 4096;
-
-/// The local state that distinguishes a machine from earlier copies of its disk.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Memory {
-    /// The last acknowledged mark.
-    last: Option<MarkerId>,
-    /// The marker to send next. It may have been sent without an acknowledgement.
-    next: Option<MarkerId>,
-    /// The leases under which this machine has backed up, oldest first.
-    leases: Vec<LeaseId>,
-}
 
 impl Memory {
     /// Reads the state.

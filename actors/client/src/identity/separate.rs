@@ -13,14 +13,14 @@ use protocol::{
 };
 
 use super::{clone_detection::Memory, profile::MachineKeys};
-use crate::{Client, Profile, agent::run_log::RunLog, backup::lock, state};
+use crate::{Client, Profile, runs::RunLog, state};
 
 impl Client {
     /// Makes this machine a separate client called `name`. `me` names the holder of the backup lock.
     pub async fn separate(&mut self, name: &str, me: &str) -> Result<Enrollment, Failure> {
         let disk = self.env.disk.clone();
         let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");
-        let turn = lock::try_take(&self.env, me)?.ok_or_else(busy)?;
+        let turn = state::try_lock_backups(&self.env, me)?.ok_or_else(busy)?;
         let _guard = Profile::lock(&*disk)?;
         if self.profile.is_replaced(&*disk) {
             return Err(Failure::retry(

@@ -7,7 +7,7 @@ use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
     failure::Failure,
-    ids::{PublicKey, SeriesId, SnapshotId},
+    ids::{PublicKey, SnapshotId},
     path::{OsStr, OsStrExt as _, PathBuf},
     replicated::{Offer, Share, SnapshotRecord},
     share::{Excerpt, ShareToken},
@@ -15,19 +15,11 @@ use protocol::{
     wire,
 };
 use repo::{ExcerptJob, RepoError};
-use serde::{Deserialize, Serialize};
 
-use crate::{Client, Reader as _, state};
-
-/// The local record of a following share. The ledger's copy is untrusted, since a guest can encrypt an excerpt too.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Following {
-    guest: PublicKey,
-    salt: [u8; 16],
-    series: SeriesId,
-    path: Blob,
-    expires: UnixMillis,
-}
+use crate::{
+    Client, Reader as _,
+    state::{self, formats::Following},
+};
 
 /// The parameters of a new share.
 #[derive(Debug, Clone)]

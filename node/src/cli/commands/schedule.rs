@@ -3,13 +3,8 @@
 use std::time::Duration;
 
 use actors_client::{
-    LocalBackup,
-    agent::{
-        check_log, local,
-        run_log::{Finished, RunLog},
-        upgrade,
-    },
-    is_scheduled,
+    LocalBackup, is_scheduled,
+    runs::{self, Finished, RunLog, check_log},
 };
 use clap::Subcommand;
 use control::run_outcome::RunOutcome;
@@ -200,7 +195,7 @@ async fn pause(data: &DataArgs, lasts: Option<Duration>, output: Output) -> Resu
 async fn save_pause(env: &Env, lasts: Option<Duration>) -> Result<Option<UnixMillis>, CliError> {
     let until = lasts.map(|lasts| env.clock.now().plus_secs(lasts.as_secs()));
     RunLog::change(env, |log| log.paused = until).await?;
-    local::end_user_pause(env).await?;
+    runs::end_user_pause(env).await?;
     Ok(until)
 }
 
@@ -210,10 +205,10 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
     let now = env.clock.now();
     let has_agent = is_scheduled(env);
     let outlook = if has_agent { log.outlook } else { Default::default() };
-    let paused = log.paused.filter(|_| log.is_paused(now)).max(local::user_pause(env));
+    let paused = log.paused.filter(|_| log.is_paused(now)).max(runs::user_pause(env));
     let running = LocalBackup::load(env);
     let last = actors_net::link::LastRoute::load(env);
-    let upgrades = upgrade::remembered(&*env.disk);
+    let upgrades = runs::upgrades(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (CauseText(failed.cause), details));
     let checks = check_log::load(env);
     let mut passed = checks.passed();

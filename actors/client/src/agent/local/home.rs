@@ -18,8 +18,7 @@ use protocol::{
 use repo::{Progress, ProtectedDirs, Rules, resolve_parents, starts_with_ignoring_case};
 use tokio::sync::Mutex;
 
-use super::saved;
-use crate::{BackupRequest, policy::Sources};
+use crate::{BackupRequest, backup::sources::Sources, runs};
 
 /// The longest time for which a status waits for the account database and the file systems.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,7 +41,7 @@ impl Homes {
         current: Option<Layers>,
         last_complete: Option<UnixMillis>,
     ) -> Option<HomeCoverage> {
-        let followed = last_complete.and_then(|at| saved::policy_of_backup(env, at));
+        let followed = last_complete.and_then(|at| runs::policy_of_backup(env, at));
         let files = env.files.clone();
         let examine = move || {
             let home = accounts.account(&user).ok()?.home;

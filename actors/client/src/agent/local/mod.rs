@@ -33,12 +33,13 @@ use protocol::{
 use repo::LocalUser;
 use serde::Serialize;
 
-pub(crate) use self::saved::{BackupPolicy, keep_last_complete, keep_policy_of_backup, last_backup_policy};
-pub use self::saved::{end_user_pause, user_pause};
 pub(super) use self::user_backup::UserBackup;
 use self::{files::OwnFiles, inquiry::Answer};
-use super::{run_log::RunLog, scheduler::News};
-use crate::LocalBackup;
+use super::scheduler::News;
+use crate::{
+    LocalBackup,
+    runs::{self, RunLog, end_user_pause, user_pause},
+};
 
 /// The least time between two changes of the pause, because each is flushed to the disk.
 const PAUSE_CHANGE_INTERVAL: Duration = Duration::from_millis(250);
@@ -218,7 +219,7 @@ impl Server {
     async fn pause(&self, secs: u64) -> Result<UnixMillis, Failure> {
         let _turn = self.pause_turn().await;
         let until = local_users::pause_end(secs, self.env.clock.now())?;
-        saved::save_user_pause(&self.env, until).await?;
+        runs::save_user_pause(&self.env, until).await?;
         self.user_backup.iter().for_each(|backup| backup.withdraw());
         Ok(until)
     }
@@ -242,14 +243,14 @@ pub async fn machine_status(env: &Env, link: &Link) -> Status {
     let answer = inquiry::inquire(env, link).await;
     let is_connected = answer.is_some();
     let answer = answer.unwrap_or_else(|| Answer::load(env));
-    Status { is_connected, ..saved_status(env, saved::terms(env), crate::is_scheduled(env), answer) }
+    Status { is_connected, ..saved_status(env, saved::terms(env), super::is_scheduled(env), answer) }
 }
 
 /// The part of the status that does not depend on the memory of a running agent.
 fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> Status {
     let log = RunLog::load(env);
     let backup = log.backup.as_ref().map(|last| last.run);
-    let last_complete = saved::last_complete(env, backup);
+    let last_complete = runs::last_complete(env, backup);
     let outlook = if is_scheduled { log.outlook } else { Default::default() };
     let mut status = Status {
         rights: terms.rights,

@@ -27,17 +27,12 @@ use protocol::{
 use repo::{CancellationToken, RepoError};
 use tokio::sync::{Notify, watch};
 
-use super::{
-    check_log,
-    local::{self, UserBackup},
-    run_log::{Finished, Outlook, RunLog},
-    snapshot_check::Check,
-    upgrade::Upgrader,
-};
+use super::{local::UserBackup, snapshot_check::Check, upgrade::Upgrader};
 use crate::{
     BackupRequest, Client,
     backup::{by_policy::cause, hooks},
     policy::Followed,
+    runs::{self, Finished, Outlook, RunLog, check_log},
     state,
 };
 
@@ -399,7 +394,7 @@ impl Scheduler {
         let values: Values = followed.layers.resolve().values();
         let host = &self.env.host;
         let now = self.env.clock.now();
-        if RunLog::load(&self.env).is_paused(now) || local::user_pause(&self.env).is_some() {
+        if RunLog::load(&self.env).is_paused(now) || runs::user_pause(&self.env).is_some() {
             Some(Cause::PAUSED)
         } else if !values.backups(&followed.member.client, host.time_zone()).is_open(now) {
             Some(Cause::WINDOW)

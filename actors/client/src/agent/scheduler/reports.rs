@@ -15,12 +15,8 @@ use protocol::{
 
 use super::{POLL_INTERVAL, RETRY_DELAY, Scheduler, Work, open_orders, work_of};
 use crate::{
-    agent::{
-        local,
-        run_log::{Finished, RunLog},
-        upgrade,
-    },
     policy::Followed,
+    runs::{self, Finished, RunLog},
 };
 
 impl Scheduler {
@@ -31,7 +27,7 @@ impl Scheduler {
             if let Some(followed) = followed {
                 match self
                     .link
-                    .call(wire::RecordRuns { report: Box::new(RunLog::report(&self.env, Some(&followed))) })
+                    .call(wire::RecordRuns { report: Box::new(runs::report(&self.env, Some(&followed))) })
                     .await
                 {
                     Ok(()) => return,
@@ -59,7 +55,7 @@ impl Scheduler {
             if let Some(followed) = followed {
                 self.execute_instant_orders(&followed).await;
                 let state = (
-                    RunLog::report(&self.env, Some(&followed)),
+                    runs::report(&self.env, Some(&followed)),
                     self.link.report().failovers,
                     self.attempts.load(Relaxed),
                 );
@@ -87,7 +83,7 @@ impl Scheduler {
         for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
             if order.task == Task::Resume
                 && !log.may_have_lost(order)
-                && let Err(failure) = local::end_user_pause(&self.env).await
+                && let Err(failure) = runs::end_user_pause(&self.env).await
             {
                 tracing::warn!(%failure, "cannot end a user's pause");
             }
@@ -137,7 +133,7 @@ impl Scheduler {
                 run.at, run.files, run.problems
             );
         }
-        if let Some((failed, details)) = upgrade::remembered(&*self.env.disk).failure() {
+        if let Some((failed, details)) = runs::upgrades(&*self.env.disk).failure() {
             text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
         }
         encryption::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| {

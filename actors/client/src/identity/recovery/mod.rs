@@ -35,7 +35,7 @@ use super::{
     profile::MachineKeys,
     recovery_token::{OpenedRing, TokenClient},
 };
-use crate::{Client, Profile, REDEEM_TIMEOUT, REMEDY, RingOpener, backup::lock, configuration::Configuration};
+use crate::{Client, Profile, REDEEM_TIMEOUT, REMEDY, RingOpener, configuration::Configuration, state};
 
 /// The time allowed for finding an orchestrator, over all addresses and retries.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -319,7 +319,8 @@ async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, F
 }
 
 fn take_backup_lock(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> {
-    lock::try_take(env, me)?.ok_or_else(|| Failure::retry("a backup of this machine is running: wait for it to finish"))
+    state::try_lock_backups(env, me)?
+        .ok_or_else(|| Failure::retry("a backup of this machine is running: wait for it to finish"))
 }
 
 fn unreachable_error(failures: &[Failure]) -> Failure {

@@ -3,8 +3,11 @@
 use env::Env;
 use repo::Outcome;
 
-use super::torn_files::{Counts, Series};
-use crate::{Client, state};
+use super::torn_files::Series;
+use crate::{
+    Client,
+    state::{self, formats::Counts},
+};
 
 /// The cloud-only items for the status report. Backups of different paths may overlap, so their counts are not added.
 pub(crate) fn count(env: &Env) -> u64 {
@@ -18,7 +21,7 @@ pub(crate) fn lapsed(env: &Env) -> u64 {
 
 impl Client {
     /// Records the unread items of a backup, as [`Self::record_torn_files`] does its torn files.
-    pub(super) async fn record_unread(&self, series: Option<Series>, outcome: &Outcome) {
+    pub(crate) async fn record_unread(&self, series: Option<Series>, outcome: &Outcome) {
         self.record_count(&state::CLOUD_ONLY, series, outcome.not_stored.cloud_only).await;
         // The run of a plain backup by policy has its lapsed paths among its problems.
         let lapsed = if series.is_some() { outcome.shortfall.lapsed } else { 0 };

@@ -13,14 +13,14 @@ pub fn load(env: &Env) -> CheckLog {
     state::CHECKS.load(&*env.disk).unwrap_or_default()
 }
 
-pub(super) async fn save(env: &Env, log: CheckLog) {
+pub(crate) async fn save(env: &Env, log: CheckLog) {
     if let Err(failure) = state::CHECKS.save(env, log).await {
         tracing::warn!(%failure, "cannot save the result of the check");
     }
 }
 
 /// The share of the primary's data that was read by the check that started at this time, if it has passed.
-pub(super) fn share_read(env: &Env, started: UnixMillis) -> Option<ShareRead> {
+pub(crate) fn share_read(env: &Env, started: UnixMillis) -> Option<ShareRead> {
     let passed = load(env).passed().into_iter().filter(|check| check.at == started);
     passed.filter_map(|check| check.scope).find(|scope| !scope.is_copy).map(|scope| scope.share())
 }

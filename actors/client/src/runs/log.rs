@@ -3,9 +3,8 @@
 //! Invariant: each change rereads the file under a lock. After damage to the file, a backup is due at once, and no
 //! order that may have run is started. Orders to pause and resume are applied again, which restores an admin's pause.
 
-use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
+use std::fmt::Write as _;
 
-use actors_net::AGENT;
 use control::schedule::Runs;
 use env::Env;
 use protocol::{
@@ -13,30 +12,17 @@ use protocol::{
     ids::{OrderId, PublicKey},
     limits,
     record::{Order, Task},
-    replicated::{Cause, ClientReport, OrderAnswer, Run},
+    replicated::{Cause, OrderAnswer, Run},
     time::UnixMillis,
 };
 use repo::Problems;
-use serde::{Deserialize, Serialize};
 
-use super::upgrade;
-use crate::{policy::Followed, state};
+use crate::state::{
+    self,
+    formats::{Finished, LOST_ORDERS, Outlook, RunLog, UNBOUNDED},
+};
 
 const DETAILS_BYTES_MAX: usize = 1800;
-/// The id of an entry in `RunLog::begun` that stands for all orders that were given up to the entry's time. The format
-/// has no room for a new field, and older programs take the entry for some other order.
-const LOST_ORDERS: OrderId = OrderId([0; 16]);
-/// The time of that entry until the agent has seen which orders exist.
-const UNBOUNDED: UnixMillis = UnixMillis(u64::MAX);
-
-/// A finished run and its errors.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finished {
-    /// The summary that is reported to the orchestrators.
-    pub run: Run,
-    /// Error messages. They may contain file names, so orchestrators must not see them.
-    pub details: String,
-}
 
 impl Finished {
     pub(crate) fn at(at: UnixMillis) -> Self {
@@ -61,47 +47,6 @@ impl Finished {
     }
 }
 
-/// The status of the agent's next backup.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outlook {
-    /// The time at which the next backup is due.
-    pub next_run: Option<UnixMillis>,
-    /// The reason why a due backup has not started.
-    pub waits: Option<Cause>,
-}
-
-/// Pending after-backup hooks.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PendingHooks {
-    pub names: Vec<String>,
-    /// The timeout of each hook.
-    pub timeout: Duration,
-}
-
-/// The contents of the `runs` file.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunLog {
-    pub(crate) backups: Runs,
-    pub(crate) verifications: Runs,
-    /// The last backup by policy.
-    pub backup: Option<Finished>,
-    /// The last check of the primary location.
-    pub check: Option<Finished>,
-    /// The status of the next backup.
-    pub outlook: Outlook,
-    /// The time until which scheduled runs are paused.
-    pub paused: Option<UnixMillis>,
-    /// The issue time of the last pause or resume order that was applied.
-    pub(crate) pause_ordered: UnixMillis,
-    /// After-backup hooks that must run because the before-backup hooks did.
-    pub(crate) pending_hooks: PendingHooks,
-    /// Started orders, sorted by expiry.
-    begun: BTreeSet<(UnixMillis, OrderId)>,
-    /// Started orders that have not finished.
-    pub(crate) unanswered: Vec<OrderId>,
-    answers: Vec<OrderAnswer>,
-}
-
 impl RunLog {
     /// Reads the file.
     pub fn load(env: &Env) -> Self {
@@ -111,11 +56,6 @@ impl RunLog {
     /// Reads, modifies and writes the file under its lock.
     pub async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> T) -> Result<T, Failure> {
         state::RUNS.change(env, change).await
-    }
-
-    /// The log that replaces a damaged one. Any order may have run.
-    pub(crate) fn after_loss() -> Self {
-        Self { begun: BTreeSet::from([(UNBOUNDED, LOST_ORDERS)]), ..Self::default() }
     }
 
     /// Forgets all backups and checks, so that both are due as after an enrollment. Pauses, orders and hooks stay.
@@ -195,36 +135,6 @@ impl RunLog {
         }
         self.answers.push(answer);
         self.answers.drain(..self.answers.len().saturating_sub(limits::ANSWERS_MAX));
-    }
-
-    /// Builds the status report for the orchestrators from the run log and the current policy.
-    pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
-        let (policy, not_understood) = followed.map_or((0, 0), |it| (it.number, it.layers.resolve().not_understood()));
-        let log = Self::load(env);
-        let report = ClientReport {
-            agent: AGENT.into(),
-            policy,
-            not_understood: not_understood.try_into().unwrap_or(u32::MAX),
-            next_run: log.outlook.next_run,
-            waits: log.outlook.waits,
-            paused: log.paused.max(super::local::user_pause(env)),
-            backup: log.backup.as_ref().map(|last| last.run),
-            check: log.check.as_ref().map(|last| last.run),
-            answers: log.answers.clone(),
-            more: Default::default(),
-        };
-        let checks = super::check_log::load(env);
-        report
-            .with_restore_orders()
-            .with_unfinished_recovery(crate::RecoveryJob::load(env).map(|job| job.used))
-            .with_passed_checks(&checks.passed())
-            .with_damaged_copy(checks.damaged_copy())
-            .with_system(env.files.system())
-            .with_route(actors_net::link::LastRoute::load(env).route())
-            .with_torn_files(crate::backup::torn_files::totals(env))
-            .with_cloud_only(crate::backup::cloud_only::count(env))
-            .with_lapsed(crate::backup::cloud_only::lapsed(env))
-            .with_failed_upgrade(upgrade::remembered(&*env.disk).failure().map(|(failed, _)| failed))
     }
 }
 

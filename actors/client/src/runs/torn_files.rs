@@ -8,9 +8,11 @@ use actors_net::state_file::StateFile;
 use env::Env;
 use protocol::{path::PathBuf, replicated::TornFiles, time::UnixMillis};
 use repo::Outcome;
-use serde::{Deserialize, Serialize};
 
-use crate::{Client, state};
+use crate::{
+    Client,
+    state::{self, formats::Counts},
+};
 
 /// The count of a backup of named paths is dropped after this time, because that backup may never be repeated.
 const NAMED_SECS: u64 = 7 * 24 * 3600;
@@ -18,20 +20,14 @@ const NAMED_SECS: u64 = 7 * 24 * 3600;
 const NAMED_MAX: usize = 64;
 
 /// A digest of the paths that a backup has named.
-pub(super) type Series = [u8; 32];
+pub(crate) type Series = [u8; 32];
 
-pub(super) fn series(sources: &[PathBuf]) -> Series {
+pub(crate) fn series(sources: &[PathBuf]) -> Series {
     let mut hasher = blake3::Hasher::new();
     for source in sources {
         hasher.update(source.as_os_str().as_encoded_bytes()).update(&[0]);
     }
     *hasher.finalize().as_bytes()
-}
-
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts {
-    by_policy: u64,
-    named: BTreeMap<Series, (UnixMillis, u64)>,
 }
 
 impl Counts {
@@ -66,7 +62,7 @@ pub(crate) fn totals(env: &Env) -> TornFiles {
 impl Client {
     /// Records the torn files of a backup, under the backup lock. `series` is `None` for a plain backup by policy, whose
     /// caller sends the report.
-    pub(super) async fn record_torn_files(&self, series: Option<Series>, outcome: &Outcome) {
+    pub(crate) async fn record_torn_files(&self, series: Option<Series>, outcome: &Outcome) {
         let count = outcome.problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
         self.record_count(&state::TORN_FILES, series, count).await;
     }

@@ -3,6 +3,8 @@
 //! Invariant: names and formats never change, because a rolled-back program must read the files. New state gets a new
 //! file. Only damage to the keys stops backups.
 
+pub(crate) mod formats;
+
 use actors_net::{
     link::ROUTE,
     state_file::{
@@ -18,18 +20,13 @@ use control::{
     local_users::{Concern, Terms},
     upgrade::Upgrades,
 };
-use env::{Disk, client_files};
+use env::{Disk, Env, client_files, disk::Guard};
 use protocol::{failure::Failure, replicated::SnapshotRecord, time::UnixMillis};
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse};
-use crate::{
-    LocalBackup, RecoveryJob,
-    agent::{local::BackupPolicy, run_log::RunLog},
-    backup::torn_files::Counts,
-    damage::Unconfirmed,
-    identity::clone_detection::Memory,
-    read::shares::Following,
+use self::{
+    Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
+    formats::{BackupPolicy, Counts, Following, LocalBackup, Memory, RecoveryJob, RunLog, Unconfirmed},
 };
 
 /// Defines the statics and lists them in `DECLARED`, so that the list cannot miss one.
@@ -301,8 +298,17 @@ pub fn entries() -> impl Iterator<Item = Entry> {
     DECLARED.iter().map(|declared| declared.entry())
 }
 
+/// Takes the backup lock, if nobody has it, and resets any damaged state files.
+pub(crate) fn try_lock_backups(env: &Env, me: &str) -> Result<Option<Box<dyn Guard>>, Failure> {
+    let Some(guard) = BACKUP_LOCK.try_take(&*env.disk)? else { return Ok(None) };
+    repair(&*env.disk);
+    // The file is only informational, so a full disk must not fail the backup.
+    let _ = BACKUP_HOLDER.write(&*env.disk, &me.to_owned());
+    Ok(Some(guard))
+}
+
 /// Warns of each damaged state file, and resets it. Blocks.
-pub(crate) fn repair(disk: &dyn Disk) {
+fn repair(disk: &dyn Disk) {
     for declared in DECLARED {
         if let Err(failure) = declared.repair(disk) {
             tracing::warn!(%failure, "cannot reset the file {}", declared.entry().name);

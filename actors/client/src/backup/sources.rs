@@ -1,0 +1,239 @@
+//! Resolves a policy's sources on this machine: links, wildcards, devices and missing paths.
+
+use std::sync::Arc;
+
+use control::policy::{Layers, Origin, shown_value};
+use env::{
+    Env, Files,
+    files::{Kind, Metadata},
+};
+use protocol::{
+    path::{Component, OsString, Path, PathBuf},
+    record::Selector,
+    system::System,
+};
+use repo::{Progress, ProtectedDirs, RepoError, Rules, Wildcard};
+
+use super::request::BackupRequest;
+use crate::policy::{is_device_name, path_rules};
+
+/// Links that are followed from a source.
+const LINKS_MAX: usize = 8;
+
+/// A policy's sources, resolved on this machine.
+#[derive(Default)]
+pub(crate) struct Sources {
+    /// The files of the host, in which the sources lie if this process runs in a container.
+    pub outside: Option<Arc<dyn Files>>,
+    /// The existing sources. Symbolic links are resolved, because a source such as `/home` means its content.
+    found: Vec<PathBuf>,
+    /// The sources that are symbolic links: the target of each, and the link.
+    aliases: Vec<(PathBuf, PathBuf)>,
+    /// Those of `found` that are block devices, or links to them.
+    devices: Vec<PathBuf>,
+    /// A reason for each source that cannot be backed up.
+    pub missing: Vec<String>,
+    /// The paths and wildcards that those reasons are about.
+    missing_paths: Vec<PathBuf>,
+    /// The names that identify the series: each path and each wildcard. A missing source stays among them, because
+    /// retention notices a loss only within a series.
+    series: Vec<PathBuf>,
+    /// The policy's exclusions.
+    path_rules: Vec<(PathBuf, Rules)>,
+    system: System,
+}
+
+impl Sources {
+    /// Resolves the sources on this machine, or on its host if it is a container. Blocks.
+    pub fn find_on_host(env: &Env, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
+        let written: Vec<PathBuf> = layers.resolve().items("sources").iter().map(|item| (&item.text).into()).collect();
+        let outside = env.host.outside_container(&written);
+        let sources = Self::find(&**outside.as_ref().unwrap_or(&env.files), layers, protected, progress);
+        Self { outside, ..sources }
+    }
+
+    /// Resolves the sources. Blocks.
+    pub fn find(files: &dyn Files, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
+        let mut sources =
+            Self { path_rules: path_rules(layers, |resolved| resolved), system: layers.system, ..Self::default() };
+        let resolved = layers.resolve();
+        if resolved.falls_back_to_default_sources() {
+            let defaults: Vec<String> = resolved.items("sources").iter().map(|item| shown_value(&item.text)).collect();
+            progress.warn(format!(
+                "The policy's sources are for another system, so this machine backs up its defaults: {}.",
+                defaults.join(", ")
+            ));
+        }
+        for item in resolved.items("sources") {
+            let text = shown_value(&item.text);
+            let literal = Path::new(&item.text);
+            progress.access(Some(literal));
+            let wildcard = Wildcard::parse_on(&item.text, layers.system);
+            match (follow(files, literal), wildcard) {
+                // The literal path cannot be examined if a directory on the way may not be searched.
+                (_, Some(wildcard)) if files.stat(literal).is_err() => {
+                    sources.expand(files, &item.text, &wildcard, protected)
+                }
+                (Ok(Some(path)), wildcard) => {
+                    if wildcard.is_some_and(|it| it.expand(files).paths.iter().any(|other| other != literal)) {
+                        progress.warn(format!(
+                            "The source {text} exists under exactly that name, so the other paths that it matches are \
+                             not backed up."
+                        ));
+                    }
+                    sources.series.push(if path == literal { path.clone() } else { link_name(literal) });
+                    match files.stat(&path).map(|found| found.kind) {
+                        Ok(Kind::CharDevice | Kind::Fifo | Kind::Socket) => sources.miss(
+                            literal,
+                            format!("{text} is a pipe, a socket or a character device, which a backup cannot read"),
+                        ),
+                        _ => sources.add_named(files, path, literal),
+                    }
+                }
+                (Ok(None), _) if item.origin == Origin::Default => {}
+                (Ok(None), _) => {
+                    sources.series.push(literal.into());
+                    sources.miss(literal, format!("{text} does not exist"));
+                }
+                (Err(why), _) => {
+                    let is_link = files.stat(literal).is_ok_and(|found| found.kind == Kind::Symlink);
+                    sources.series.push(if is_link { link_name(literal) } else { literal.into() });
+                    sources.miss(literal, format!("{text} {why}"));
+                }
+            }
+        }
+        progress.access(None);
+        sources.found.sort();
+        sources.found.dedup();
+        sources
+    }
+
+    /// Makes them the sources of a request, with the policy's exclusions. Fails if there are none.
+    pub fn apply(self, request: &mut BackupRequest) -> Result<(), RepoError> {
+        let layers = vec![(Selector::Cluster, request.overrides.clone())];
+        let overrides = Layers { layers, system: self.system, ..Layers::default() }.resolve();
+        if let Some(source) = overrides.foreign_sources.first() {
+            return Err(RepoError::invalid(format!(
+                "the source {} is for another system: name a path of this machine",
+                shown_value(&source.text)
+            )));
+        }
+        if self.found.is_empty() {
+            let why = format!("none of the policy's sources exists on this machine: {}", self.missing.join("; "));
+            return Err(RepoError::invalid(why.trim_end_matches(": ")));
+        }
+        request.sources = self.found;
+        request.rules.path_rules = self.path_rules;
+        request.rules.aliases = self.aliases;
+        request.rules.devices = self.devices;
+        request.rules.missing_sources = self.missing_paths;
+        request.rules.series = Some(self.series);
+        Ok(())
+    }
+
+    /// Adds a source, and has it read if it is a block device.
+    fn add_named(&mut self, files: &dyn Files, mut path: PathBuf, named: &Path) {
+        if files.stat(&path).is_ok_and(|found| found.kind == Kind::BlockDevice) {
+            // The target of a link such as /dev/vg0/root can change at each boot.
+            if is_device_name(named) {
+                path = named.into();
+            }
+            self.devices.push(path.clone());
+        }
+        self.add(path, named);
+    }
+
+    fn add(&mut self, path: PathBuf, named: &Path) {
+        if path != named {
+            self.aliases.push((path.clone(), named.into()));
+        }
+        self.found.push(path);
+    }
+
+    fn miss(&mut self, path: &Path, reason: String) {
+        self.missing.push(reason);
+        self.missing_paths.push(path.into());
+    }
+
+    /// Adds the matches of a wildcard. Nobody has named them, so the policy's patterns can exclude them.
+    fn expand(&mut self, files: &dyn Files, text: &str, wildcard: &Wildcard, protected: &ProtectedDirs) {
+        let missing_before = self.missing.len();
+        let found_before = self.found.len();
+        let written = Path::new(text);
+        let mut expansion = wildcard.expand(files);
+        if expansion.paths.is_empty() && expansion.errors.is_empty() {
+            self.miss(written, format!("{} matches nothing", shown_value(text)));
+        }
+        for error in &expansion.errors {
+            self.miss(written, format!("{}: {error}", shown_value(text)));
+        }
+        let rules = Rules {
+            path_rules: self.path_rules.clone(),
+            protected: protected.clone(),
+            ignores_case: self.system.ignores_case(),
+            ..Rules::default()
+        };
+        let is_dir = |path: &Path| files.stat(path).is_ok_and(|found| found.kind == Kind::Directory);
+        // The backup reports malformed patterns.
+        let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
+        expansion.paths.retain(|path| !repo::is_unnamed_snapshot(files, written, path));
+        let is_unfit = rules.unfit_source(files);
+        for matched in expansion.paths {
+            match follow(files, &matched) {
+                Ok(Some(path)) if is_unfit(&path) => {}
+                // A wildcard elsewhere is not meant to read whole disks.
+                Ok(Some(path)) if is_device_name(written) => self.add_named(files, path, &matched),
+                Ok(Some(path)) => self.add(path, &matched),
+                Ok(None) => {}
+                Err(why) => self.miss(&matched, format!("{} {why}", matched.display())),
+            }
+        }
+        if self.found.len() > found_before || self.missing.len() > missing_before {
+            // The prefix keeps it apart from the series of the literal path.
+            self.series.push(format!("wildcard:{text}").into());
+        }
+    }
+}
+
+/// The name in a series of a source that is reached through a symbolic link, wherever that leads today. The prefix
+/// keeps it apart from backups of the link itself.
+pub(super) fn link_name(link: &Path) -> PathBuf {
+    let mut name = OsString::from("link:");
+    name.push(link);
+    name.into()
+}
+
+/// Resolves symbolic links. Returns None for a missing path, and leaves other I/O errors to the backup.
+fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
+    const NOWHERE: &str = "is a broken symbolic link";
+    // Otherwise a user could plant a link that makes root back up files that the user cannot read.
+    let is_foreign = |found: &Metadata| found.kind == Kind::Symlink && found.uid != 0 && files.may_set_owner();
+    let mut path = path.to_owned();
+    for links in 0..LINKS_MAX {
+        if path.ancestors().skip(1).any(|above| files.stat(above).is_ok_and(|found| is_foreign(&found))) {
+            return Err("is below a symbolic link that root does not own: name the link's target instead");
+        }
+        let link = match files.stat(&path) {
+            Ok(found) if found.kind == Kind::Symlink => found,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                return if links == 0 { Ok(None) } else { Err(NOWHERE) };
+            }
+            _ => return Ok(Some(path)),
+        };
+        let target =
+            files.open_parent(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| NOWHERE)?;
+        let is_same = |now: Metadata| (now.inode, now.ctime) == (link.inode, link.ctime);
+        if is_foreign(&link) || !files.stat(&path).is_ok_and(is_same) {
+            return Err("is a symbolic link that root does not own: name its target instead");
+        }
+        path.pop();
+        for part in Path::new(&target).components() {
+            match part {
+                Component::ParentDir => _ = path.pop(),
+                Component::CurDir => {}
+                part => path.push(part),
+            }
+        }
+    }
+    Err(NOWHERE)
+}

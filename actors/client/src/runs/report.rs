@@ -1,0 +1,45 @@
+//! The status report, which tells the orchestrators about this machine's runs in codes and counts.
+
+use actors_net::AGENT;
+use env::Env;
+use protocol::{failure::Failure, replicated::ClientReport, wire};
+
+use super::{RunLog, check_log, cloud_only, torn_files, upgrades, user_pause};
+use crate::{Client, policy::Followed, state};
+
+/// Builds the status report for the orchestrators from the run log and the current policy.
+pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
+    let (policy, not_understood) = followed.map_or((0, 0), |it| (it.number, it.layers.resolve().not_understood()));
+    let log = RunLog::load(env);
+    let report = ClientReport {
+        agent: AGENT.into(),
+        policy,
+        not_understood: not_understood.try_into().unwrap_or(u32::MAX),
+        next_run: log.outlook.next_run,
+        waits: log.outlook.waits,
+        paused: log.paused.max(user_pause(env)),
+        backup: log.backup.as_ref().map(|last| last.run),
+        check: log.check.as_ref().map(|last| last.run),
+        answers: log.answers.clone(),
+        more: Default::default(),
+    };
+    let checks = check_log::load(env);
+    report
+        .with_restore_orders()
+        .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|job| job.used))
+        .with_passed_checks(&checks.passed())
+        .with_damaged_copy(checks.damaged_copy())
+        .with_system(env.files.system())
+        .with_route(actors_net::link::LastRoute::load(env).route())
+        .with_torn_files(torn_files::totals(env))
+        .with_cloud_only(cloud_only::count(env))
+        .with_lapsed(cloud_only::lapsed(env))
+        .with_failed_upgrade(upgrades(&*env.disk).failure().map(|(failed, _)| failed))
+}
+
+impl Client {
+    /// Reports the run log to the orchestrators.
+    pub async fn record_runs(&self) -> Result<(), Failure> {
+        self.link.call(wire::RecordRuns { report: Box::new(report(&self.env, self.followed.as_deref())) }).await
+    }
+}

@@ -1,0 +1,154 @@
+//! The types that the state files hold. Their behaviour is in the modules that use the files.
+//!
+//! Invariant: no field is added, removed or moved, because a rolled-back program must read the files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use control::schedule::Runs;
+use protocol::{
+    codec::blob::Blob,
+    ids::{LeaseId, MarkerId, OrderId, PublicKey, RepositoryId, SeriesId, SnapshotId},
+    names::ObjectKey,
+    record::{Layer, Selector},
+    replicated::{Cause, OrderAnswer, Run},
+    time::UnixMillis,
+    wire::RunningBackup,
+};
+use serde::{Deserialize, Serialize};
+
+/// The id of an entry in `RunLog::begun` that stands for all orders that were given up to the entry's time. The format
+/// has no room for a new field, and older programs take the entry for some other order.
+pub(crate) const LOST_ORDERS: OrderId = OrderId([0; 16]);
+/// The time of that entry until the agent has seen which orders exist.
+pub(crate) const UNBOUNDED: UnixMillis = UnixMillis(u64::MAX);
+
+/// A finished run and its errors.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finished {
+    /// The summary that is reported to the orchestrators.
+    pub run: Run,
+    /// Error messages. They may contain file names, so orchestrators must not see them.
+    pub details: String,
+}
+
+/// The status of the agent's next backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outlook {
+    /// The time at which the next backup is due.
+    pub next_run: Option<UnixMillis>,
+    /// The reason why a due backup has not started.
+    pub waits: Option<Cause>,
+}
+
+/// Pending after-backup hooks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PendingHooks {
+    pub names: Vec<String>,
+    /// The timeout of each hook.
+    pub timeout: Duration,
+}
+
+/// The contents of the `runs` file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunLog {
+    pub(crate) backups: Runs,
+    pub(crate) verifications: Runs,
+    /// The last backup by policy.
+    pub backup: Option<Finished>,
+    /// The last check of the primary location.
+    pub check: Option<Finished>,
+    /// The status of the next backup.
+    pub outlook: Outlook,
+    /// The time until which scheduled runs are paused.
+    pub paused: Option<UnixMillis>,
+    /// The issue time of the last pause or resume order that was applied.
+    pub(crate) pause_ordered: UnixMillis,
+    /// After-backup hooks that must run because the before-backup hooks did.
+    pub(crate) pending_hooks: PendingHooks,
+    /// Started orders, sorted by expiry.
+    pub(crate) begun: BTreeSet<(UnixMillis, OrderId)>,
+    /// Started orders that have not finished.
+    pub(crate) unanswered: Vec<OrderId>,
+    pub(crate) answers: Vec<OrderAnswer>,
+}
+
+impl RunLog {
+    /// The log that replaces a damaged one. Any order may have run.
+    pub(crate) fn after_loss() -> Self {
+        Self { begun: BTreeSet::from([(UNBOUNDED, LOST_ORDERS)]), ..Self::default() }
+    }
+}
+
+/// The policy that the last complete backup has followed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BackupPolicy {
+    pub(crate) started: UnixMillis,
+    pub(crate) token_tags: Vec<String>,
+    pub(crate) layers: Vec<(Selector, Layer)>,
+}
+
+/// Counts of files that need attention: of the last backup by policy, and by a digest of the paths of other backups.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Counts {
+    pub(crate) by_policy: u64,
+    pub(crate) named: BTreeMap<[u8; 32], (UnixMillis, u64)>,
+}
+
+/// The backup that is running on this machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalBackup {
+    /// Its progress.
+    pub progress: RunningBackup,
+    /// The error that it is retrying. Orchestrators get only the cause.
+    pub error: Option<String>,
+}
+
+/// An unfinished recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryJob {
+    /// The start of its first run.
+    pub started: UnixMillis,
+    /// The complete snapshots that existed then. A later one may hold the half-restored machine.
+    pub candidates: Vec<SnapshotId>,
+    /// Those of them that files are restored from.
+    pub used: Vec<SnapshotId>,
+}
+
+/// The local state that distinguishes a machine from earlier copies of its disk.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Memory {
+    /// The last acknowledged mark.
+    pub(crate) last: Option<MarkerId>,
+    /// The marker to send next. It may have been sent without an acknowledgement.
+    pub(crate) next: Option<MarkerId>,
+    /// The leases under which this machine has backed up, oldest first.
+    pub(crate) leases: Vec<LeaseId>,
+}
+
+/// The damaged objects of a repository that no orchestrator has confirmed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unconfirmed {
+    pub(crate) repository: RepositoryId,
+    pub(crate) objects: BTreeMap<ObjectKey, Finding>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Finding {
+    pub(crate) found_at: UnixMillis,
+    /// The number of reports so far.
+    pub(crate) reports: u8,
+    pub(crate) reported_at: UnixMillis,
+}
+
+/// The local record of a following share. The ledger's copy is untrusted, since a guest can encrypt an excerpt too.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Following {
+    pub(crate) guest: PublicKey,
+    pub(crate) salt: [u8; 16],
+    pub(crate) series: SeriesId,
+    pub(crate) path: Blob,
+    pub(crate) expires: UnixMillis,
+}
