@@ -11,6 +11,7 @@ pub mod crypto;
 pub mod failure;
 pub mod format;
 pub mod ids;
+pub mod job;
 pub mod kit_words;
 pub mod limits;
 pub mod local;

@@ -342,6 +342,10 @@ pub const SHARE_BYTES_MAX: usize = 32 << 10;
 
 /// Changes of the policies that the ledger remembers: each may be as long as a record.
 pub const AMENDMENTS_MAX: usize = 256;
+/// Named jobs of one machine. Its report has the last run of each.
+pub const JOBS_MAX: usize = 16;
+/// Bytes of a job's name, which must fit a column of a table.
+pub const JOB_NAME_BYTES_MAX: usize = 32;
 /// Bytes of a client's report: the ledger has one of each.
 pub const REPORT_BYTES_MAX: usize = 8 << 10;
 /// Bytes of a signed release: it lists a few files, and is read before it is verified.

@@ -3,6 +3,7 @@
 use control::policy::{KeptDirectory, Layers, Member, Origin, Resolved};
 use protocol::{
     ids::PublicKey,
+    job::JobName,
     path::{OsString, Path, PathBuf},
     record::{Layer, Order, Selector},
 };
@@ -26,9 +27,9 @@ pub struct Followed {
 }
 
 impl Followed {
-    /// Its policies, with one run's overrides as the last layer.
-    pub fn with(&self, overrides: &Layer) -> Layers {
-        let mut layers = self.layers.clone();
+    /// The policies of a job, with one run's overrides as the last layer.
+    pub fn of_run(&self, job: &JobName, overrides: &Layer) -> Layers {
+        let mut layers = self.layers.of_job(job);
         layers.layers.push((Selector::Client(self.member.client), overrides.clone()));
         layers
     }

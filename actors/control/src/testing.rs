@@ -305,3 +305,18 @@ pub fn raise_to(ledger: &mut Ledger, last: u8) {
         apply(ledger, 1, Command::RaiseVersion { level, statements: statements.clone() }).unwrap();
     }
 }
+
+/// A layer with these changes, in which a field may be written as `FIELD@JOB`.
+pub fn layer_with_jobs(changes: &[&str]) -> protocol::record::Layer {
+    use crate::policy::{Change, JobKey};
+
+    let mut layer = protocol::record::Layer::default();
+    for change in changes {
+        let (key, edit) = change.split_at(change.find(['+', '=']).unwrap());
+        let JobKey { field, job } = JobKey::parse(key).unwrap();
+        let mut single = protocol::record::Layer::default();
+        Change::apply_all(&[Change::parse(&format!("{field}{edit}")).unwrap()], &mut single, None, None);
+        layer.settings.extend(single.settings.into_values().map(|setting| (JobKey::of(field, &job), setting)));
+    }
+    layer
+}

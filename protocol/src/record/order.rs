@@ -6,6 +6,7 @@ use super::Selector;
 use crate::{
     codec::{blob::Blob, extensions::Extensions},
     ids::OrderId,
+    job::JobName,
     time::UnixMillis,
 };
 
@@ -29,6 +30,20 @@ pub struct Order {
 impl Order {
     /// The extension that has the `RestoreSource` of a `Task::Restore`.
     const SOURCE: u32 = 2;
+
+    /// The extension that has the `JobName` of a `Task::BackUp`.
+    const JOB: u32 = 4;
+
+    /// The one job that an order to back up names. Without one, it runs all jobs that are ready.
+    pub fn job(&self) -> Option<JobName> {
+        self.more.read("order", Self::JOB).ok().flatten()
+    }
+
+    /// The same order, for one job.
+    pub fn with_job(mut self, job: &JobName) -> Self {
+        self.more.set(Self::JOB, job);
+        self
+    }
 
     /// The files to restore, if this is an order to restore.
     pub fn restore_source(&self) -> Option<RestoreSource> {

@@ -16,6 +16,7 @@
 //! - Level 8: `RequestCopy`, `ClaimLocation`, `Copy`. A storage can have copies, and prunes store deletion records.
 //! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, `RecordComparison`, `AlertChange::ReportSent`, `PruneStep::Drop`,
 //!   floors in `ImportItems`, larger prune batches, and the terms of recovery tokens.
+//! - Level 10: policies with jobs. Retention follows the job of each series, and a job's failure marks its day.
 
 use std::fmt;
 
@@ -49,6 +50,8 @@ pub const RECOVERY: u8 = 9;
 pub const COMPARISONS: u8 = 9;
 /// The level from which the ledger drops the records of old purged snapshots, and prune batches are larger.
 pub const FLOORS: u8 = 9;
+/// The level from which policies have jobs.
+pub const JOBS: u8 = 10;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +64,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: RECOVERY };
+    pub const OWN: Self = Self { first: FIRST, last: JOBS };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {

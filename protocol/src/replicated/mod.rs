@@ -19,6 +19,7 @@ mod custody;
 mod floor;
 mod index;
 mod issue_kind;
+mod jobs;
 mod lease;
 mod prune;
 mod recovery;
@@ -42,6 +43,7 @@ pub use self::{
     floor::{Floor, SeriesSummary},
     index::{NewSegment, Publication, Suspect},
     issue_kind::IssueKind,
+    jobs::JobReport,
     lease::{Lease, ParentSnapshot, SharedSegment, SuspectObject, View},
     ledger::LedgerBackup,
     prune::{

@@ -13,6 +13,7 @@ mod client;
 mod copies;
 mod fleet;
 mod health;
+mod jobs;
 mod joining;
 mod keys;
 mod peer;
@@ -22,7 +23,7 @@ mod retention;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    admin::*, client::*, copies::*, fleet::*, health::*, joining::*, keys::*, peer::*, report::*, retention::*,
+    admin::*, client::*, copies::*, fleet::*, health::*, jobs::*, joining::*, keys::*, peer::*, report::*, retention::*,
 };
 use crate::{
     codec,

@@ -94,7 +94,7 @@ impl Client {
         let repository = configuration.storage.repository;
         let journal = Journal::open(&self.env, repository).await;
         let (request, throttle) = self.apply_policy(&configuration, request.clone()).await?;
-        let mode = configuration.followed.with(&request.overrides).resolve().values().fs_snapshot;
+        let mode = configuration.followed.of_run(&request.job, &request.overrides).resolve().values().fs_snapshot;
         let files = Box::pin(snapshots.files(&self.env, mode, &request, progress, cancel)).await?;
         let damaged = Arc::<DamagedObjects>::default();
         damage::load_unconfirmed(&self.env, repository, &damaged);

@@ -70,13 +70,13 @@ impl Client {
         let mut configuration = match self.configure_with_retries(&request.retry_policy, &progress, &cancel).await {
             Ok(configuration) => configuration,
             Err(error) => {
-                let policy = self.followed().map(|followed| followed.with(&request.overrides));
+                let policy = self.followed().map(|followed| followed.of_run(&request.job, &request.overrides));
                 Box::pin(hooks::report_failed_start(&self.env, policy, cause(&error))).await;
                 return Err(error);
             }
         };
         let env = self.env.clone();
-        let mut values = configuration.followed.with(&request.overrides).resolve().values();
+        let mut values = configuration.followed.of_run(&request.job, &request.overrides).resolve().values();
         let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
         let mut finished = Finished::at(env.clock.now());
         env.host.set_nice(values.nice);
@@ -85,7 +85,7 @@ impl Client {
         let mut snapshots = FsSnapshots::default();
         let made = loop {
             if let Err(refusal) = self.check_preconditions(&configuration, &values, &cancel).await {
-                let policy = configuration.followed.with(&request.overrides);
+                let policy = configuration.followed.of_run(&request.job, &request.overrides);
                 Box::pin(hooks::report_failed_start(&env, Some(policy), refusal.0)).await;
                 break Err(refusal);
             }
@@ -125,7 +125,7 @@ impl Client {
                 Ok(current) => current,
                 Err(error) => break Err(failed(error)),
             };
-            values = configuration.followed.with(&request.overrides).resolve().values();
+            values = configuration.followed.of_run(&request.job, &request.overrides).resolve().values();
         };
 
         if let Ok(stored) = &made {
@@ -174,7 +174,7 @@ impl Client {
         let mut file_errors = None;
         let mut outside = None;
         if request.sources.is_empty() {
-            let layers = configuration.followed.with(&request.overrides);
+            let layers = configuration.followed.of_run(&request.job, &request.overrides);
             let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
             outside.clone_from(&sources.outside);
             failures.extend(sources.missing.iter().map(|reason| (Cause::SOURCE_MISSING, reason.clone())));
@@ -257,7 +257,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
         let env = self.env.clone();
-        let layers = configuration.followed.with(&request.overrides);
+        let layers = configuration.followed.of_run(&request.job, &request.overrides);
         let values = layers.resolve().values();
         hooks::run_before(&env, &values, &cancel).await?;
         if !values.before.is_empty() && !values.after.is_empty() {

@@ -23,8 +23,8 @@ impl Backup<'_> {
             if (is_waiting || was_waiting)
                 && let Some(current) = self.current_configuration().await
             {
-                let overrides = &self.request.overrides;
-                if !select_same_files(&before.with(overrides), &current.followed.with(overrides)) {
+                let of_run = |policy: &Followed| policy.of_run(&self.request.job, &self.request.overrides);
+                if !select_same_files(&of_run(before), &of_run(&current.followed)) {
                     return;
                 }
             }

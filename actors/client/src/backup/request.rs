@@ -8,6 +8,7 @@ use env::{disk::Guard, store::Throttle};
 use protocol::{
     failure::Code,
     ids::{AttemptId, LeaseId},
+    job::JobName,
     path::PathBuf,
     record::Layer,
     wire,
@@ -25,6 +26,8 @@ use crate::{Client, Configuration, JobLimits, policy, runs::torn_files, state};
 /// The parameters of a backup.
 #[derive(Debug, Clone)]
 pub struct BackupRequest {
+    /// The job that the snapshot belongs to.
+    pub job: JobName,
     /// Absolute paths.
     pub sources: Vec<PathBuf>,
     /// The exclusion rules.
@@ -49,7 +52,7 @@ impl BackupRequest {
     /// A request with only the host name set, for `Client::run`.
     pub fn by_policy(host: String) -> Self {
         let (sources, rules, stream, description, tags, limits, retry_policy, overrides) = Default::default();
-        Self { sources, rules, stream, host, description, tags, limits, retry_policy, overrides }
+        Self { job: JobName::main(), sources, rules, stream, host, description, tags, limits, retry_policy, overrides }
     }
 
     /// The origin of the snapshot, if this is an import.
@@ -158,7 +161,7 @@ impl Client {
         configuration: &Configuration,
         mut request: BackupRequest,
     ) -> Result<(BackupRequest, Option<Arc<dyn Throttle>>), RepoError> {
-        let layers = configuration.followed.with(&request.overrides);
+        let layers = configuration.followed.of_run(&request.job, &request.overrides);
         let resolved = layers.resolve();
         let values = resolved.values();
         if values.least_version.is_some() {
@@ -179,6 +182,7 @@ impl Client {
             request = Box::pin(env::run_blocking(&*self.env.blocking, respell)).await;
         }
 
+        request.tags.extend(request.job.tag().filter(|tag| !request.tags.contains(tag)));
         let overriding = policy::override_patterns(&request.overrides);
         request.rules.path_rules.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
         request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
@@ -221,7 +225,8 @@ impl Client {
         request: &BackupRequest,
         after: Option<LeaseId>,
     ) -> Result<wire::Grant, RepoError> {
-        let series = self.keys(configuration, &self.enrollment.client)?.series(&request.series_paths());
+        let series =
+            self.keys(configuration, &self.enrollment.client)?.series(&request.series_paths()).in_job(&request.job);
         let attempt = AttemptId(self.env.rng.array());
         Ok(wire::Grant { repository: configuration.storage.repository, series, attempt, after })
     }

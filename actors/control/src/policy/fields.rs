@@ -19,10 +19,19 @@ use crate::schedule::{self, Schedule, Window};
 pub enum Scope {
     /// In any layer, for the whole machine.
     Machine,
-    /// In any layer, for the machine or for a path.
+    /// In any layer, for the machine or for a job.
+    Job,
+    /// In any layer, for the machine, for a job or for a path.
     Path,
     /// In the layer of one client.
     Client,
+}
+
+impl Scope {
+    /// Whether a job can have a value of its own.
+    pub fn allows_jobs(self) -> bool {
+        matches!(self, Self::Job | Self::Path)
+    }
 }
 
 /// The first release whose clients read a field, or some of its values. Older clients ignore the setting.
@@ -180,7 +189,7 @@ macro_rules! fields {
 fields! {
     /// Absolute paths to back up, which may contain the wildcards *, ? and [a-z]. A path that is missing or matches
     /// nothing fails the run, unless it is one of the defaults. A machine ignores the paths of other systems.
-    Machine sources: Vec<PathBuf> = list(parse::path, ["/etc", "/home", "/opt", "/root", "/srv", "/usr/local", "/var"])
+    Job sources: Vec<PathBuf> = list(parse::path, ["/etc", "/home", "/opt", "/root", "/srv", "/usr/local", "/var"])
         from path since "0.2.0" if parse::has_wildcard;
     /// Patterns to exclude, as in gitignore: /path is absolute, others match at any depth, and ! includes again.
     Path exclude: Vec<String> = list(parse::pattern, exclusions::LINUX);
@@ -204,39 +213,42 @@ fields! {
     Machine storage: Option<String> = one(parse::storage, ["default"]);
     /// When to back up: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, or manual. Separate several with
     /// semicolons.
-    Machine schedule: Schedule = one(Schedule::parse, ["daily"]) from schedule;
+    Job schedule: Schedule = one(Schedule::parse, ["daily"]) from schedule;
+    /// A path for which a due backup waits while it is missing or an empty directory, such as the mount point of a USB
+    /// disk, or none. A backup that waits does not fail, but can become late.
+    Job wait_for: Option<PathBuf> = one(parse::path_or_none, ["none"]) from path_or_none since "0.6.0";
     /// The time zone of schedules, windows and bandwidth limits: local, or a name such as Europe/Berlin.
     Machine time_zone: Option<TimeZone> = one(schedule::time_zone, ["local"]);
     /// The longest delay after a scheduled time of day. Each machine has its own fixed delay, which spreads the load.
-    Machine jitter: Duration = one(parse::span, ["30m"]) from duration;
+    Job jitter: Duration = one(parse::span, ["30m"]) from duration;
     /// Periods in which scheduled runs are allowed, such as mon..fri 22:00-06:00. If empty, they may run at any time.
-    Machine windows: Vec<Window> = list(Window::parse, []) from window;
+    Job windows: Vec<Window> = list(Window::parse, []) from window;
     /// Upload limits in bytes per second, such as 10MB or mon..fri 08:00-18:00 1MB. The last match applies.
-    Machine bandwidth: Vec<Bandwidth> = list(Bandwidth::parse, []) from bandwidth;
+    Job bandwidth: Vec<Bandwidth> = list(Bandwidth::parse, []) from bandwidth;
     /// Scheduled runs on battery power: run, wait, or a charge such as 30% below which they wait.
-    Machine on_battery: Battery = one(Battery::parse, ["20%"]) from percent;
+    Job on_battery: Battery = one(Battery::parse, ["20%"]) from percent;
     /// Allows scheduled runs on networks that NetworkManager or Windows marks as metered.
-    Machine on_metered: bool = one(parse::switch, ["true"]) from switch;
+    Job on_metered: bool = one(parse::switch, ["true"]) from switch;
     /// The niceness of a backup, from 0 to 19. A higher value gives it a lower priority.
-    Machine nice: u8 = one(parse::nice, ["10"]);
+    Job nice: u8 = one(parse::nice, ["10"]);
     /// The most parallel uploads or downloads, from 1 to 16. Unless it is set, a job starts with 4 and adapts.
-    Machine transfers: u8 = one(parse::transfers, ["4"]);
+    Job transfers: u8 = one(parse::transfers, ["4"]);
     /// How to treat unreadable files: ignore, warn or fail. The other files are always backed up.
-    Machine file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
+    Job file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
     /// Reads the sources from Btrfs, LVM or ZFS snapshots, or from shadow copies on Windows: off, auto (wherever
     /// possible), or required (or else fail).
-    Machine fs_snapshot: FsSnapshot = one(FsSnapshot::parse, ["off"]) since "0.3.0";
+    Job fs_snapshot: FsSnapshot = one(FsSnapshot::parse, ["off"]) since "0.3.0";
     /// The delay before a failed run is retried. It doubles after each failure, up to 6h.
-    Machine retry: Duration = one(parse::positive_span, ["15m"]) from duration;
+    Job retry: Duration = one(parse::positive_span, ["15m"]) from duration;
     /// Hooks to run before a backup: names of programs in /etc/nuthatch/actions. If one fails, no backup is made.
-    Machine before: Vec<String> = list(parse::action, []);
+    Job before: Vec<String> = list(parse::action, []);
     /// Hooks to run after a backup, whether it succeeded or failed. If there are before hooks and all sources have file
     /// system snapshots, they run as soon as those are taken.
-    Machine after: Vec<String> = list(parse::action, []);
+    Job after: Vec<String> = list(parse::action, []);
     /// Hooks that always run at the very end of a backup, and get its result.
-    Machine after_upload: Vec<String> = list(parse::action, []) since "0.3.0";
+    Job after_upload: Vec<String> = list(parse::action, []) since "0.3.0";
     /// The timeout for each hook.
-    Machine action_timeout: Duration = one(parse::positive_span, ["10m"]) from duration;
+    Job action_timeout: Duration = one(parse::positive_span, ["10m"]) from duration;
     /// When to check the snapshots. It takes the same values as schedule. The first check follows the first backup.
     Machine verify: Schedule = one(Schedule::parse, ["every 30d"]) from schedule;
     /// The percentage of the machine's data that a scheduled check reads, from 0% to 100%. Each check continues where
@@ -244,24 +256,24 @@ fields! {
     Machine verify_read: u8 = one(parse::percent, ["1%"]) from percent;
     /// The age of the newest snapshot at which a client is reported as late: a duration such as 36h, never, or auto.
     /// With auto, it is the schedule's longest gap plus a margin of half that gap, or of 2h if that is more.
-    Machine overdue: Overdue = one(Overdue::parse, ["auto"]) from duration;
+    Job overdue: Overdue = one(Overdue::parse, ["auto"]) from duration;
     /// Keeps the newest N snapshots, and the newest of each of the last N days. If no keep_ field is set, all snapshots
     /// are kept.
-    Machine keep_last: u32 = one(parse::keep_count, ["0"]);
+    Job keep_last: u32 = one(parse::keep_count, ["0"]);
     /// Keeps the newest snapshot of each of the last N hours that have one: a number, or unlimited.
-    Machine keep_hourly: u32 = one(parse::keep_count, ["0"]);
+    Job keep_hourly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps the newest snapshot of each of the last N days that have one.
-    Machine keep_daily: u32 = one(parse::keep_count, ["0"]);
+    Job keep_daily: u32 = one(parse::keep_count, ["0"]);
     /// Keeps the newest snapshot of each of the last N weeks that have one.
-    Machine keep_weekly: u32 = one(parse::keep_count, ["0"]);
+    Job keep_weekly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps the newest snapshot of each of the last N months that have one.
-    Machine keep_monthly: u32 = one(parse::keep_count, ["0"]);
+    Job keep_monthly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps the newest snapshot of each of the last N years that have one.
-    Machine keep_yearly: u32 = one(parse::keep_count, ["0"]);
+    Job keep_yearly: u32 = one(parse::keep_count, ["0"]);
     /// Keeps every snapshot within this time before the newest one: 30d, or none.
-    Machine keep_within: Option<Duration> = one(parse::keep_duration, ["none"]) from keep_duration;
+    Job keep_within: Option<Duration> = one(parse::keep_duration, ["none"]) from keep_duration;
     /// Keeps earlier snapshots from expiring when backups lose most of their data, or lack a source or disk.
-    Machine retention_holds: bool = one(parse::switch, ["true"]) from switch;
+    Job retention_holds: bool = one(parse::switch, ["true"]) from switch;
     /// Refuses new backups while the client stores at least this much: a size such as 500GB, or none.
     Machine quota: Option<u64> = one(parse::size_or_none, ["none"]) from size_or_none;
     /// Refuses new backups while the client's whole domain stores at least this much: a size such as 4TB, or none.

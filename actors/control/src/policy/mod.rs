@@ -1,13 +1,14 @@
 //! Policies: selects the layers that apply to a client, and resolves them to values.
 //!
 //! A policy is stored as a `protocol::record::Layer`, edited by a [`Change`], and merged into [`Resolved`] (typed as
-//! [`Values`]). Layers apply in this order: cluster, domain, tags by name, client, paths.
+//! [`Values`]). Layers apply in this order: cluster, domain, tags by name, client, the same for a job, paths.
 //!
 //! Invariant: resolution fails unless every policy that the index lists for the client is present (I1).
 
 mod change;
 mod exclusions;
 mod fields;
+mod jobs;
 pub mod preview;
 mod resolved;
 mod review;
@@ -34,6 +35,7 @@ pub use self::{
     change::{Change, apply_preset},
     exclusions::KeptDirectory,
     fields::{FIELDS, Field, Scope, Values},
+    jobs::{Job, JobKey},
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
     review::{abbreviate, normalize, normalize_path, unexpanded_variable},
     rollout::Rollout,

@@ -17,6 +17,7 @@ use protocol::{
 use super::{
     exclusions::{self, KeptDirectory},
     fields::{FIELDS, Field, Scope, Values},
+    jobs::JobKey,
     systems,
 };
 
@@ -211,7 +212,13 @@ impl Resolved {
     }
 
     fn merge_all(&mut self, settings: &BTreeMap<String, Setting>, origin: &Origin) {
-        settings.iter().for_each(|(name, setting)| self.merge(name, setting, origin));
+        for (name, setting) in settings {
+            if !JobKey::is_one(name) {
+                self.merge(name, setting, origin);
+            } else if check(name, setting, origin).is_err() {
+                self.unheeded.push(Unheeded { field: name.clone(), origin: origin.clone(), fixed_by: None });
+            }
+        }
     }
 
     /// Applies a setting from a more specific layer.
@@ -275,11 +282,19 @@ fn key(text: &str, ignores_case: bool) -> Cow<'_, str> {
     if ignores_case { text.to_lowercase().into() } else { text.into() }
 }
 
-/// Validates a setting's scope and value, and returns its field.
+/// Validates a setting's scope and value, and returns its field. The name may be the key of a job's setting.
 pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static Field, String> {
+    let of_job = JobKey::is_one(name).then(|| JobKey::parse(name)).transpose()?;
+    let name = of_job.as_ref().map_or(name, |key| key.field);
     let field = super::field(name)?;
     match (field.scope, origin) {
-        (Scope::Machine | Scope::Client, Origin::Policy(_, Some(_))) => {
+        (Scope::Machine | Scope::Client, _) if of_job.is_some() => {
+            return Err(format!("{name} applies to the whole machine and cannot be set for a job"));
+        }
+        (_, Origin::Policy(_, Some(_))) if of_job.is_some() => {
+            return Err("the settings of a path apply to all jobs, and cannot be set for one".into());
+        }
+        (Scope::Machine | Scope::Job | Scope::Client, Origin::Policy(_, Some(_))) => {
             return Err(format!("{name} applies to the whole machine and cannot be set for a path"));
         }
         (Scope::Client, Origin::Policy(Selector::Cluster | Selector::Domain(_) | Selector::Tag(_), _)) => {

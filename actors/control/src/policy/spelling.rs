@@ -69,6 +69,10 @@ pub fn path(text: &str) -> Result<String, String> {
     }
 }
 
+pub fn path_or_none(text: &str) -> Result<String, String> {
+    if is_none(text) { Ok("none".into()) } else { path(text) }
+}
+
 /// Converts `30 %`, or a keyword.
 pub fn percent(text: &str) -> Result<String, String> {
     keyword(&text.strip_suffix('%').map_or_else(|| text.into(), |number| format!("{}%", number.trim_end())))

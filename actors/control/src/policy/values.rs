@@ -141,6 +141,10 @@ pub fn path(text: &str) -> Result<PathBuf, String> {
     }
 }
 
+pub fn path_or_none(text: &str) -> Result<Option<PathBuf>, String> {
+    (text != "none").then(|| path(text)).transpose()
+}
+
 /// Whether a source is expanded on machines that do not have it as a literal path.
 pub fn has_wildcard(text: &str) -> bool {
     text.contains(['*', '?', '['])

@@ -160,7 +160,7 @@ impl Subject {
     fn allows(&self, field: &Field) -> bool {
         match field.scope {
             Scope::Path => true,
-            Scope::Machine => self.path.is_none(),
+            Scope::Machine | Scope::Job => self.path.is_none(),
             Scope::Client => self.path.is_none() && matches!(self.selector, Selector::Client(_)),
         }
     }

@@ -117,6 +117,7 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, retry_policy: Retry
     let what = |outcome, snapshot| What::Backup { client: who.clone(), outcome, snapshot, digest: digest.clone() };
     let asking = me.info.recorder.ask(what(Done::Unclear, None));
     let request = BackupRequest {
+        job: Default::default(),
         sources: vec![PathBuf::from(tree::SOURCE)],
         rules: Rules::default(),
         stream: None,

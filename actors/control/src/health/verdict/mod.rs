@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
     time::UnixMillis,
-    wire::{ClientStatus, Health, MachineReport},
+    wire::{ClientStatus, Health, JobHealth, MachineReport},
 };
 
 pub use self::local::{Assessment, Headline, HomeCoverage, Knowledge, LocalVerdict, without_texts};
@@ -171,6 +171,12 @@ impl MachineVerdict {
             None => Self::unjudged(Grade::Unknown, client.newest),
             Some(health) => Self::of(&health),
         }
+    }
+
+    /// The verdict on one job of a machine.
+    pub fn of_job(job: &JobHealth) -> Self {
+        let health = Health { newest: job.newest, issues: job.issues.clone(), ..Health::default() };
+        Self::of(&health)
     }
 
     /// The verdict on a machine in a report.

@@ -283,6 +283,7 @@ impl Player {
 
 fn request(sources: &[PathBuf], description: &str) -> BackupRequest {
     BackupRequest {
+        job: Default::default(),
         sources: sources.to_vec(),
         rules: repo::Rules::default(),
         stream: None,

@@ -198,6 +198,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         Err(error) => return session.close(Err(error)).await,
     };
     let request = BackupRequest {
+        job: Default::default(),
         sources: source.paths,
         rules: source.rules,
         stream: source.stream,
@@ -356,7 +357,7 @@ fn overrides(args: &Args) -> Result<Layer, CliError> {
 fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_rules: bool, output: Output) {
     let note = |line: String| output.note(&text::safe(&line));
     let own = followed.layers.resolve();
-    let resolved = followed.with(overrides).resolve();
+    let resolved = followed.of_run(&Default::default(), overrides).resolve();
     for field in overrides.settings.keys() {
         note(match (own.texts(field).join(" "), resolved.texts(field).join(" ")) {
             _ if resolved.unheeded.iter().skip(own.unheeded.len()).any(|it| it.field == *field) => {

@@ -1,0 +1,169 @@
+//! Jobs: the parts of a machine's backups that have their own sources, schedule, retention and lateness.
+//!
+//! A job's setting is stored in an ordinary layer under the key `FIELD@JOB`, which older programs preserve and ignore.
+//! The plain settings are the job `main`.
+//!
+//! Invariant: a machine has a named job only if the job has sources there, or a manual schedule of its own. The settings
+//! of any other job have no effect, so what remains of a removed job expires nothing.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    job::JobName,
+    limits,
+    record::{Layer, Selector, Setting, Value},
+};
+
+use super::{Layers, Values};
+
+const SEPARATOR: char = '@';
+/// The fields that describe the machine's own sources. A job never inherits them.
+const OF_MAIN: [&str; 5] = ["sources", "wait_for", "before", "after", "after_upload"];
+
+/// The key under which a layer stores a setting of a named job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobKey<'a> {
+    /// The field's name.
+    pub field: &'a str,
+    /// The job.
+    pub job: JobName,
+}
+
+impl<'a> JobKey<'a> {
+    /// The key of a field in a job. For `main`, it is the field's name.
+    pub fn of(field: &str, job: &JobName) -> String {
+        if job.is_main() { field.into() } else { format!("{field}{SEPARATOR}{job}") }
+    }
+
+    /// Whether a key is meant for a named job.
+    pub fn is_one(key: &str) -> bool {
+        key.contains(SEPARATOR)
+    }
+
+    /// Splits a key. A plain field's name is a key of `main`.
+    pub fn parse(key: &'a str) -> Result<Self, String> {
+        let Some((field, job)) = key.split_once(SEPARATOR) else {
+            return Ok(Self { field: key, job: JobName::main() });
+        };
+        let job: JobName = job.parse()?;
+        if job.is_main() {
+            return Err("the job main has the machine's plain settings: set them without a job".into());
+        }
+        Ok(Self { field, job })
+    }
+
+    /// The field in a key, whichever job it is of.
+    pub fn field_of(key: &str) -> &str {
+        key.split_once(SEPARATOR).map_or(key, |(field, _)| field)
+    }
+
+    /// The named jobs for which a layer has settings.
+    pub fn jobs_in(layer: &Layer) -> BTreeSet<JobName> {
+        let keys = layer.settings.keys().filter(|key| Self::is_one(key));
+        keys.filter_map(|key| Some(JobKey::parse(key).ok()?.job)).collect()
+    }
+}
+
+/// One job of one machine.
+#[derive(Debug, Clone)]
+pub struct Job {
+    /// Its name.
+    pub name: JobName,
+    /// Its layers, which resolve like those of a machine.
+    pub layers: Layers,
+    /// Its effective values.
+    pub values: Values,
+}
+
+impl Job {
+    /// Whether only `backup --job` with paths or a stream can run it.
+    pub fn needs_sources(&self) -> bool {
+        !self.name.is_main() && self.values.sources.is_empty()
+    }
+}
+
+impl Layers {
+    /// The machine's jobs. `main` comes first, unless it has no sources and another job exists. If layers add up to too
+    /// many jobs, those with the last names are left out.
+    pub fn jobs(&self) -> Vec<Job> {
+        let mut jobs = self.named_jobs();
+        jobs.truncate(limits::JOBS_MAX);
+        let main = self.resolve_job(JobName::main());
+        if jobs.is_empty() || !main.values.sources.is_empty() {
+            jobs.insert(0, main);
+        }
+        jobs
+    }
+
+    /// The machine's job of this name.
+    pub fn job(&self, name: &JobName) -> Option<Job> {
+        self.jobs().into_iter().find(|job| job.name == *name)
+    }
+
+    /// The machine's named jobs, also those beyond the limit.
+    pub fn named_jobs(&self) -> Vec<Job> {
+        let names: BTreeSet<JobName> = self.layers.iter().flat_map(|(_, layer)| JobKey::jobs_in(layer)).collect();
+        let has_schedule = |job: &Job| self.keys().any(|key| *key == JobKey::of("schedule", &job.name));
+        let exists = |job: &Job| !job.needs_sources() || (job.values.schedule.is_manual() && has_schedule(job));
+        names.into_iter().map(|name| self.resolve_job(name)).filter(exists).collect()
+    }
+
+    /// The layers of a job: what it inherits from the machine, and then its own settings. The job need not exist.
+    pub fn of_job(&self, job: &JobName) -> Self {
+        if job.is_main() {
+            return self.clone();
+        }
+        let own: Vec<(Selector, Layer)> =
+            self.layers.iter().map(|(selector, layer)| (selector.clone(), own_settings(layer, job))).collect();
+        // Otherwise a job that is to keep two days would also keep the machine's three years.
+        let has_retention = own.iter().flat_map(|(_, layer)| layer.settings.keys()).any(|name| is_keep(name));
+        let is_inherited = |name: &str, setting: &Setting| {
+            let is_replaced = name == "overdue" || (has_retention && is_keep(name));
+            !JobKey::is_one(name) && !OF_MAIN.contains(&name) && (setting.fixed || !is_replaced)
+        };
+
+        let mut layers = vec![(Selector::Cluster, without_default_sources())];
+        for (selector, layer) in &self.layers {
+            let mut inherited = layer.clone();
+            inherited.settings.retain(|name, setting| is_inherited(name, setting));
+            layers.push((selector.clone(), inherited));
+        }
+        layers.extend(own);
+        Self { layers, token_tags: self.token_tags.clone(), system: self.system }
+    }
+
+    fn resolve_job(&self, name: JobName) -> Job {
+        let layers = self.of_job(&name);
+        Job { name, values: layers.resolve().values(), layers }
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &String> {
+        self.layers.iter().flat_map(|(_, layer)| layer.settings.keys())
+    }
+}
+
+fn is_keep(name: &str) -> bool {
+    name.starts_with("keep_")
+}
+
+/// A layer's settings of one job, under the names of their fields. Fields of the whole machine are left out.
+fn own_settings(layer: &Layer, job: &JobName) -> Layer {
+    let mut own = Layer::default();
+    for (key, setting) in &layer.settings {
+        let Some(key) = JobKey::parse(key).ok().filter(|key| key.job == *job) else { continue };
+        if super::Field::named(key.field).is_none_or(|field| field.scope.allows_jobs()) {
+            own.settings.insert(key.field.into(), setting.clone());
+        }
+    }
+    own
+}
+
+fn without_default_sources() -> Layer {
+    let nothing = Value::List { replace: true, remove: Vec::new(), add: Vec::new() };
+    let mut layer = Layer::default();
+    layer.settings.insert("sources".into(), Setting { value: nothing, fixed: false });
+    layer
+}
