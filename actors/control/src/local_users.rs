@@ -14,7 +14,7 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    policy::{Resolved, shown_value},
+    policy::{Layers, shown_value},
     snapshots::DataState,
 };
 
@@ -26,7 +26,7 @@ const NOTIFY_INTERVAL_SECS: u64 = 23 * 3600 + 1800;
 pub struct Terms {
     /// The field `local_users`.
     pub rights: Rights,
-    /// The field `sources`.
+    /// The field `sources` of all jobs.
     pub folders: Vec<String>,
     late_after: Option<Duration>,
     /// The time of the machine's first policy, from which lateness counts until a backup is complete.
@@ -42,12 +42,19 @@ impl Default for Terms {
 
 impl Terms {
     /// The terms after a policy has arrived.
-    pub fn updated(&self, policy: &Resolved, now: UnixMillis) -> Self {
-        let values = policy.values();
+    pub fn updated(&self, policy: &Layers, now: UnixMillis) -> Self {
+        let jobs = policy.jobs();
+        let mut folders = Vec::new();
+        for source in jobs.iter().flat_map(|job| job.layers.resolve().texts("sources")) {
+            let folder = shown_value(&source);
+            if !folders.contains(&folder) {
+                folders.push(folder);
+            }
+        }
         Self {
-            rights: values.local_users.iter().copied().collect(),
-            folders: policy.items("sources").iter().map(|item| shown_value(&item.text)).collect(),
-            late_after: values.overdue_after(),
+            rights: policy.resolve().values().local_users.iter().copied().collect(),
+            folders,
+            late_after: jobs.iter().find(|job| job.name.is_main()).and_then(|main| main.values.overdue_after()),
             since: self.since.or(Some(now)),
         }
     }
@@ -172,14 +179,13 @@ mod tests {
     use protocol::wire::RunningBackup;
 
     use super::*;
-    use crate::policy::Layers;
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
     const HOUR: u64 = 3600;
 
     #[test]
     fn default_policy_grants_only_the_status() {
-        for terms in [Terms::default(), Terms::default().updated(&Layers::default().resolve(), NOW)] {
+        for terms in [Terms::default(), Terms::default().updated(&Layers::default(), NOW)] {
             assert_eq!(Right::ALL.map(|right| terms.check(right).is_ok()), [true, false, false, false]);
         }
     }
@@ -197,7 +203,7 @@ mod tests {
 
     #[test]
     fn lateness_counts_from_the_last_complete_backup_or_the_first_policy() {
-        let daily = Layers::default().resolve();
+        let daily = Layers::default();
         let terms = Terms::default().updated(&daily, NOW).updated(&daily, NOW.plus_secs(HOUR));
         assert_eq!(terms.late_from(None), Some(NOW.plus_secs(36 * HOUR)));
         assert_eq!(terms.late_from(Some(NOW.plus_secs(2 * HOUR))), Some(NOW.plus_secs(38 * HOUR)));

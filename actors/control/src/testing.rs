@@ -320,3 +320,19 @@ pub fn layer_with_jobs(changes: &[&str]) -> protocol::record::Layer {
     }
     layer
 }
+
+/// A series of a named job.
+pub fn series_of_job(job: &str) -> SeriesId {
+    series_id(0).in_job(&job.parse().unwrap())
+}
+
+/// Commits a complete snapshot of client 0 to a series.
+pub fn back_up_in(ledger: &mut Ledger, series: SeriesId, millis: u64) -> protocol::ids::SnapshotId {
+    let Command::GrantLease { client, repository, attempt, after, .. } = fresh_grant(ledger, 0, 1) else {
+        unreachable!()
+    };
+    let grant = Command::GrantLease { client, repository, series, attempt, after };
+    let Ok(Applied::Granted(lease)) = apply(ledger, millis, grant) else { panic!("no lease") };
+    apply(ledger, millis, Command::Commit { client, commit: commit_of(&lease, true) }).unwrap();
+    ledger.snapshot_newest(&client).unwrap().id
+}

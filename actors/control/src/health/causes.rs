@@ -119,6 +119,12 @@ pub fn words(cause: Cause) -> (&'static str, Adviser) {
         Cause::STORAGE_FULL => {
             ("the storage is full", |_| "Enlarge the storage, or run `nuthatch storage free` on the server.".into())
         }
+        Cause::WAITS_FOR_PATH => {
+            ("the path in `wait_for` is missing or empty", |_| "Connect the disk to the machine, and mount it.".into())
+        }
+        Cause::NO_SUCH_JOB => ("the machine has no such job with sources", |client| {
+            format!("{} lists its jobs.", Cure::ShowClient(client))
+        }),
         Cause::FS_SNAPSHOT => ("a file system snapshot could not be taken or became invalid", diagnose),
         _ => ("an error occurred on the machine", diagnose),
     }

@@ -44,7 +44,7 @@ impl Case<'_> {
         let client = &self.enrollment.client;
         let limit = self.terms.check_overdue?;
         // Without a snapshot there is nothing to check, and a machine that is off needs only one alert.
-        if self.protection.newest.is_none() || self.late().is_some() {
+        if self.protection.newest.is_none() || self.is_late {
             return None;
         }
         let passed = ledger.last_passed_check(client).map(|check| check.at);
@@ -58,7 +58,7 @@ impl Case<'_> {
             Some(at) => format!("The last passed check was at {}; the age limit is {limit}.", at.utc()),
             None => format!("No check has passed within {limit} of the first backup."),
         };
-        if self.report.is_some_and(|report| report.next_run.is_some()) {
+        if self.has_next_run {
             let advice = format!(
                 "Run {}. Scheduled checks wait while the machine is paused or outside the policy's \
                  windows, and as `on_battery` and `on_metered` say.",

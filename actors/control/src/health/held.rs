@@ -30,6 +30,10 @@ impl Case<'_> {
             text += &format!(" Also held: {}.", named.join(", "));
         }
 
+        if let Some(job) = self.terms.jobs.iter().find(|job| job.name.id() == first.job) {
+            text = self.about_job(&job.name, &text);
+        }
+
         let is_replaced = first.reason == Reason::BeforeChange;
         let severity = if is_replaced { Severity::Critical } else { Severity::Warning };
         let check = if is_replaced {

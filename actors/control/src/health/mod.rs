@@ -8,6 +8,7 @@ mod checks;
 mod from_ledger;
 mod held;
 pub mod issues;
+mod jobs;
 mod observed;
 mod recovery;
 mod reported;
@@ -15,11 +16,16 @@ pub mod sighting;
 pub mod storage_access;
 mod summaries;
 pub mod table;
+mod terms;
 #[cfg(test)]
 mod tests;
 pub mod verdict;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use protocol::{
     failure::Failure,
@@ -31,40 +37,29 @@ use protocol::{
     wire::{Health, RunningBackup},
 };
 
-use self::table::new_issue;
 pub use self::{
     causes::words,
     observed::{Observed, StorageState, is_of_storage},
     summaries::{Summaries, Totals},
+    terms::Terms,
 };
+use self::{table::new_issue, terms::JobTerms};
 use crate::{
     Ledger, RecordSet,
     advice::{Cure, client_word},
     damage::Rescue,
-    ledger::Protection,
-    policy::{self, FsSnapshot, Layers, Selection, Values},
-    quota, retention,
-    units::duration_text,
+    ledger::{Protection, Reported},
+    policy::{self, Layers, Selection},
+    retention,
 };
 
 /// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
-/// A client's effective policy.
-#[derive(Debug)]
-pub struct Terms {
-    /// All fields.
-    pub values: Values,
-    overdue: Option<Duration>,
-    check_overdue: Option<Duration>,
-    /// For each setting that a client may ignore, the first version that does not report it as not understood.
-    central: Vec<semver::Version>,
-}
-
 /// Evaluates client health. Effective policies are cached, because most clients share theirs.
 #[derive(Debug, Default)]
 pub struct Judge {
-    cache: BTreeMap<Vec<Hash>, Arc<Terms>>,
+    cache: BTreeMap<(System, Vec<Hash>), Arc<Terms>>,
     observed: Observed,
     summaries: Summaries,
 }
@@ -80,16 +75,13 @@ struct Case<'a> {
     report: Option<&'a ClientReport>,
     /// The time of that report.
     reported_at: Option<UnixMillis>,
-    /// The time of its last snapshot by policy, if several followed it. A single one may not be reported yet.
-    by_policy: Option<UnixMillis>,
-    /// Whether a snapshot made after the last reported backup shows that the reported failure is over.
-    has_recovered: bool,
-    /// The time since which its backups by policy have failed.
-    failing: Option<UnixMillis>,
+    /// Whether one of its jobs is late. It is set once the jobs are judged.
+    is_late: bool,
+    /// Whether its agent has announced a run of any job.
+    has_next_run: bool,
     joined: UnixMillis,
     /// Whether its keys are revoked, so that it cannot back up until it is recovered.
     is_locked_out: bool,
-    is_at_work: bool,
     /// The progress that its running backup has reported.
     running: Option<RunningBackup>,
     now: UnixMillis,
@@ -124,17 +116,21 @@ impl Judge {
             return None;
         }
         let selection = Selection::of(records, enrollment);
-        let terms = self.terms(selection.as_ref().ok());
-        let case = self.case(records, ledger, enrollment, &terms, now);
+        let system = ledger.reported(client).and_then(|reported| reported.report.system());
+        let terms = self.terms(selection.as_ref().ok(), system.unwrap_or_default());
+        let mut case = self.case(records, ledger, enrollment, &terms, now);
+        let mut jobs = case.judge_jobs((records, ledger));
+        case.is_late = jobs.issues.iter().any(|issue| issue.kind == IssueKind::Late);
+        case.protection.is_behind |= jobs.is_behind;
 
-        let mut issues = Vec::new();
-        issues.extend(case.late().or_else(|| case.unscheduled()));
+        let mut issues = std::mem::take(&mut jobs.issues);
         issues.extend(case.damaged(records));
         issues.extend(case.outdated());
         issues.extend(case.manual());
         issues.extend(case.reported());
         issues.extend(case.checks(ledger));
-        let held = retention::wants_holds(&terms.values).then(|| self.summaries.held((records, ledger), client));
+        let with_holds = &terms.jobs_with_holds;
+        let held = (!with_holds.is_empty()).then(|| self.summaries.held((records, ledger), client, with_holds));
         let held = held.as_deref().unwrap_or_default();
         issues.extend(case.held(ledger, held));
         issues.extend(case.without_kit(records, ledger));
@@ -151,14 +147,17 @@ impl Judge {
         let silence = records.silence(client, now);
         issues.extend(silence.map(|silence| case.silenced(silence)));
         issues.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
+        // A job and the whole machine can have the same kind of issue, and each kind has one alert.
+        let mut kinds = BTreeSet::new();
+        issues.retain(|issue| kinds.insert(issue.kind.clone()));
 
         let report = case.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() });
         let mut health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
-            newest: case.protection.newest,
-            is_present: case.protection.is_present,
+            newest: jobs.leading.newest,
+            is_present: jobs.leading.is_present,
             lacking: case.protection.lacking,
-            overdue_secs: terms.overdue.map(|overdue| overdue.as_secs()),
+            overdue_secs: jobs.overdue.map(|overdue| overdue.as_secs()),
             issues,
             report: case.reported_at.zip(report),
             more: Default::default(),
@@ -171,7 +170,7 @@ impl Judge {
         let copied = (!locations.is_empty())
             .then(|| self.summaries.newest_copied(locations, ledger, client).map(|at| ledger.corrected(at)));
         let health = health.with_silence(silence).with_running(case.running).with_newest_copied(copied);
-        Some((health, terms))
+        Some((health.with_jobs(&jobs.named), terms))
     }
 
     /// Gathers the inputs of a client's health checks.
@@ -186,11 +185,9 @@ impl Judge {
         let client = &enrollment.client;
         let reported = ledger.reported(client);
         let is_at_work = ledger.leases(client).next().is_some();
-        let has_recovered = reported.is_some_and(|reported| {
-            let has_later_snapshot = ledger.snapshot_newest(client).map(|newest| newest.id) != reported.newest;
-            has_later_snapshot && !is_of_policy(&reported.report)
+        let has_next_run = reported.is_some_and(|Reported { report, .. }| {
+            report.next_run.is_some() || report.jobs().iter().any(|job| job.next_run.is_some())
         });
-        let totals = self.summaries.totals(ledger, client);
         Case {
             name: records.client_name(enrollment),
             enrollment,
@@ -198,13 +195,11 @@ impl Judge {
             protection: ledger.protection(client),
             report: reported.map(|reported| &reported.report),
             reported_at: reported.map(|it| ledger.corrected(it.at)),
-            by_policy: totals.overtaken.map(|at| ledger.corrected(at)),
-            totals,
-            has_recovered,
-            failing: reported.and_then(|it| it.failing).map(|since| ledger.corrected(since)),
+            totals: self.summaries.totals(ledger, client),
+            is_late: false,
+            has_next_run,
             joined: ledger.corrected(enrollment.at),
             is_locked_out: records.keys_revoked(client, enrollment.certificate_number),
-            is_at_work,
             running: self.observed.running.get(client).copied().filter(|_| is_at_work),
             now,
         }
@@ -224,24 +219,11 @@ impl Judge {
         }
     }
 
-    fn terms(&mut self, selection: Option<&Selection<'_>>) -> Arc<Terms> {
+    fn terms(&mut self, selection: Option<&Selection<'_>>, system: System) -> Arc<Terms> {
         let policies = selection.iter().flat_map(|selection| &selection.policies);
-        let terms = self.cache.entry(policies.map(|(_, record, _)| *record.hash()).collect()).or_insert_with(|| {
-            let values = selection.map_or_else(Layers::default, Selection::layers).resolve().values();
-            let layers = selection.iter().flat_map(|selection| &selection.policies);
-            let fields = layers.flat_map(|(_, _, layer)| layer.settings.keys());
-            let is_snapshot_optional = values.fs_snapshot != FsSnapshot::Required;
-            let central = fields.filter_map(|name| match name.as_str() {
-                retention::HOLDS_FIELD => Some(semver::Version::new(0, 3, 0)),
-                // An older client serves no local user, and its backups are the same.
-                "local_users" => Some(semver::Version::new(0, 4, 0)),
-                "fs_snapshot" => is_snapshot_optional.then(|| semver::Version::new(0, 3, 0)),
-                _ => (retention::is_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
-            });
-            let check_overdue = values.check_overdue_after();
-            Arc::new(Terms { overdue: values.overdue_after(), check_overdue, values, central: central.collect() })
-        });
-        terms.clone()
+        let key = (system, policies.map(|(_, record, _)| *record.hash()).collect());
+        let layers = || Layers { system, ..selection.map_or_else(Layers::default, Selection::layers) };
+        self.cache.entry(key).or_insert_with(|| Arc::new(Terms::of(&layers()))).clone()
     }
 
     /// Clears the policy cache if it has grown too large.
@@ -250,19 +232,6 @@ impl Judge {
             self.cache.clear();
         }
     }
-}
-
-/// Whether a client that goes on trying has failed for something that a snapshot of other paths says nothing of.
-fn is_of_policy(report: &ClientReport) -> bool {
-    let own =
-        [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED, Cause::FS_SNAPSHOT];
-    let has_failed = |run: protocol::replicated::Run| {
-        run.failed.map_or_else(
-            || crate::run_outcome::is_mostly_unread(&run, report.torn_files().by_policy),
-            |cause| own.contains(&cause),
-        )
-    };
-    report.next_run.is_some() && report.backup.is_some_and(has_failed)
 }
 
 impl Case<'_> {
@@ -301,87 +270,23 @@ impl Case<'_> {
         HealthIssue { severity: Severity::Critical, ..new_issue(IssueKind::Policy, text, advice) }
     }
 
-    fn late(&self) -> Option<HealthIssue> {
-        let overdue = self.terms.overdue?;
-        // An import does not show that the machine backs up, so it can make it late but cannot end that.
-        let Protection { newest, newest_own, .. } = self.protection;
-        let since = newest.unwrap_or(self.joined).min(newest_own.unwrap_or(self.joined));
-        if self.now <= since.plus_secs(overdue.as_secs()) {
-            return None;
-        }
-        let allowed = duration_text(overdue);
-        let mut text = match newest_own.or(newest.filter(|imported| *imported == since)) {
-            Some(newest) => format!("The last backup was at {}; the age limit is {allowed}.", newest.utc()),
-            None => format!("The client enrolled at {} and has made no backup within {allowed}.", self.joined.utc()),
-        };
-        if newest > Some(since) {
-            text += " Later snapshots were imported, and do not count.";
-        }
-        let failed = self.report.and_then(|report| report.backup?.failed).filter(|_| !self.has_recovered);
-        let is_scheduled = self.report.is_some_and(|report| report.next_run.is_some());
-        let silent =
-            self.reported_at.filter(|at| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < self.now);
-        let (reason, advice) = match (silent, self.report.and_then(|report| report.waits), failed) {
-            _ if self.is_locked_out => (" Its keys are revoked.".to_owned(), self.start_advice()),
-            _ if self.is_at_work => match self.waits_for().map(|cause| self.explain(cause)) {
-                Some((why, advice)) => (format!(" The running backup is waiting because {why}."), advice),
-                None => (" A backup is running now.".into(), "Wait for it to finish.".into()),
-            },
-            (Some(at), ..) => (
-                format!(" The client last reported at {}.", at.utc()),
-                format!(
-                    "Check whether the machine is off or offline. If it is gone for good, run {}.",
-                    Cure::RevokeClient(&self.word())
-                ),
-            ),
-            (_, Some(cause), _) => {
-                let (why, advice) = self.explain(cause);
-                (format!(" The next backup is waiting because {why}."), advice)
-            }
-            (.., Some(cause)) => {
-                let (why, advice) = self.explain(cause);
-                (format!(" The last attempt failed: {why}."), advice)
-            }
-            _ if !is_scheduled => (" No backup is scheduled on the machine.".into(), self.start_advice()),
-            _ => (
-                String::new(),
-                format!(
-                    "Check whether the machine is off or offline, or its agent has stopped. Once the agent is \
-                     connected, {} shows why it does not back up.",
-                    Cure::Diagnose(&self.word())
-                ),
-            ),
-        };
-        Some(new_issue(IssueKind::Late, text + &reason, advice))
-    }
-
-    /// Detects overdue scheduled backups, which manual snapshots of any path would hide from the lateness check.
-    fn unscheduled(&self) -> Option<HealthIssue> {
-        let overdue = self.terms.overdue.filter(|_| !self.terms.values.schedule.is_manual())?;
-        let at = self.by_policy.filter(|at| at.plus_secs(overdue.as_secs()) < self.now)?;
-        let text = format!(
-            "No backup has followed the policy since {}. Later snapshots were made by hand, and may cover other paths.",
-            at.utc()
-        );
-        let advice = format!(
-            "Check that the agent is running on the machine. If the machine should back up only by hand, \
-             run {}.",
-            Cure::SetForClient(&self.word(), "schedule=manual")
-        );
-        Some(new_issue(IssueKind::Unscheduled, text, advice))
-    }
-
     /// A machine without a snapshot is shown as new instead.
     fn manual(&self) -> Option<HealthIssue> {
         self.protection.newest?;
-        let advice = if self.terms.values.schedule.is_manual() {
+        let jobs = &self.terms.jobs;
+        let is_manual = jobs.iter().all(JobTerms::is_manual);
+        let advice = if is_manual && !self.terms.has_named_jobs() {
             format!("If that is not intended, run {}.", Cure::SetForClient(&self.word(), "schedule=daily"))
-        } else if self.report.is_none_or(|report| report.next_run.is_none()) {
+        } else if !is_manual && !self.has_next_run {
             self.start_advice()
         } else {
             return None;
         };
-        let text = "Nothing is scheduled on the machine. It is backed up only when somebody starts a backup.";
+        let mut text =
+            "Nothing is scheduled on the machine. It is backed up only when somebody starts a backup.".to_owned();
+        if is_manual && jobs.iter().all(|job| job.overdue.is_none()) {
+            text += " It is never reported as late, because its policy has no `overdue` limit.";
+        }
         Some(new_issue(IssueKind::Manual, text, advice))
     }
 

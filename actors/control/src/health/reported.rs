@@ -1,4 +1,4 @@
-//! The health issues that follow from a client's report about its runs.
+//! The health issues that follow from a client's report about the whole machine.
 
 use protocol::{
     replicated::{Cause, ClientReport, HealthIssue, IssueKind, Severity},
@@ -9,7 +9,6 @@ use super::{Case, table::new_issue};
 use crate::{
     advice::Cure,
     policy::{self, FileErrors, FsSnapshot},
-    run_outcome::{RunOutcome, is_mostly_unread},
 };
 
 const MOVE_OR_DUMP: &str = "Otherwise move the files to Btrfs, LVM or ZFS, or dump them with a hook and exclude them. The \
@@ -39,7 +38,7 @@ fn cloud_only_text(items: u64) -> Option<String> {
     }
 }
 
-fn torn_text(files: u64) -> Option<String> {
+pub(super) fn torn_text(files: u64) -> Option<String> {
     match files {
         0 => None,
         1 => Some("1 file changed while it was backed up, and may be unusable after a restore.".into()),
@@ -55,8 +54,10 @@ impl Case<'_> {
         let torn = report.torn_files();
         let ignores_errors = self.terms.values.file_errors == FileErrors::Ignore;
         if let Some(text) = torn_text(torn.by_policy.saturating_add(torn.named)) {
+            let named = if torn.named > 0 { TORN_IN_NAMED } else { "" };
+            let advice = self.torn_advice(report) + named;
             let severity = if ignores_errors { Severity::Info } else { Severity::Warning };
-            issues.push(HealthIssue { severity, ..new_issue(IssueKind::Inconsistent, text, self.torn_advice(report)) });
+            issues.push(HealthIssue { severity, ..new_issue(IssueKind::Inconsistent, text, advice) });
         }
         if let Some(text) = cloud_only_text(report.cloud_only()) {
             // Most Windows machines have some cloud-only files, so a warning for each would hide the real problems.
@@ -69,57 +70,7 @@ impl Case<'_> {
             );
             issues.push(HealthIssue { severity, ..new_issue(IssueKind::CloudOnly, text, advice) });
         }
-        if let Some(run) = report.backup.filter(|_| !self.has_recovered) {
-            let unread = run.problems.saturating_sub(torn.by_policy);
-            match run.failed.map(|cause| self.explain(cause)) {
-                Some((why, advice)) => {
-                    // Snapshots of the rest keep it from being late.
-                    let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
-                    let is_overdue = limit.is_some_and(|limit| limit < self.now);
-                    let severity = match run.failed {
-                        _ if is_overdue => Severity::Critical,
-                        // A laptop loses its network every day, and an outage of the cluster has its own alert.
-                        Some(Cause::UNREACHABLE) if self.terms.overdue.is_some() => Severity::Info,
-                        _ => Severity::Warning,
-                    };
-                    let text = format!("The last backup failed: {why}.");
-                    issues.push(HealthIssue { severity, ..new_issue(IssueKind::Failing, text, advice) })
-                }
-                None if RunOutcome::of(&run) == RunOutcome::Empty => {
-                    let advice = format!(
-                        "Check that the disk is mounted. {} shows why a file is excluded.",
-                        Cure::TestPolicy(&self.word())
-                    );
-                    let text = match unread {
-                        0 => "The last backup contains no files.",
-                        _ => "The last backup contains no current files, because it could not read any.",
-                    };
-                    issues.push(new_issue(IssueKind::Empty, text, advice));
-                }
-                // A policy that tolerates some unreadable files does not accept a backup of next to nothing.
-                None if is_mostly_unread(&run, torn.by_policy) => {
-                    let text = format!(
-                        "The last backup could not read {unread} files or directories, and read only {}.",
-                        run.files
-                    );
-                    issues.push(HealthIssue { severity: Severity::Critical, ..self.file_errors(text) });
-                }
-                None if unread > 0 && !ignores_errors => issues.push(self.file_errors(match unread {
-                    1 => "The last backup could not read a file, a directory or a disk.".to_owned(),
-                    _ => format!("The last backup could not read {unread} files, directories or disks."),
-                })),
-                None => {}
-            }
-            if run.missed > 0 {
-                issues.push(new_issue(
-                    IssueKind::Missed,
-                    format!("The client missed {} of its scheduled backups; the last backup caught up.", run.missed),
-                    "",
-                ));
-            }
-        }
-        let has_file_errors = issues.iter().any(|issue| issue.kind == IssueKind::FileErrors);
-        if let Some(text) = lapsed_text(report.lapsed()).filter(|_| !has_file_errors && !ignores_errors) {
+        if let Some(text) = lapsed_text(report.lapsed()).filter(|_| !ignores_errors) {
             let advice =
                 format!("{} on the machine lists them, each with the reason.{LAPSED_IN_NAMED}", Cure::ShowLatest);
             issues.push(new_issue(IssueKind::FileErrors, text, advice));
@@ -147,11 +98,6 @@ impl Case<'_> {
         issues
     }
 
-    fn file_errors(&self, text: String) -> HealthIssue {
-        let advice = format!("For the paths and the reason for each, run {}.", Cure::Diagnose(&self.word()));
-        new_issue(IssueKind::FileErrors, text, advice)
-    }
-
     /// A report has only the number of torn files, so the advice must fit every reason.
     fn torn_advice(&self, report: &ClientReport) -> String {
         let reasons = format!(
@@ -168,7 +114,6 @@ impl Case<'_> {
             ),
             _ => MOVE_OR_DUMP.into(),
         };
-        let named = if report.torn_files().named > 0 { TORN_IN_NAMED } else { "" };
-        format!("{reasons} {remedy}{named}")
+        format!("{reasons} {remedy}")
     }
 }

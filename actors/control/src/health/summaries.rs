@@ -11,6 +11,7 @@ use std::{
 
 use protocol::{
     ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    job::JobId,
     replicated::{CopyRound, ForgottenBy},
     time::UnixMillis,
     wire::{Activity, StorageCopies},
@@ -49,13 +50,15 @@ pub struct Totals {
 pub(crate) struct Held {
     pub id: SnapshotId,
     pub at: UnixMillis,
+    pub job: Option<JobId>,
     pub reason: Reason,
     pub is_damaged: bool,
 }
 
-/// The inputs of `Holds::of` that a stamp does not cover.
+/// The inputs of `Holds::of_jobs` that a stamp does not cover.
 #[derive(Debug, Clone, PartialEq)]
 struct HoldInputs {
+    jobs: Vec<Option<JobId>>,
     cluster_version: u8,
     released: Option<LeaseId>,
     lacking: BTreeSet<SnapshotId>,
@@ -98,21 +101,28 @@ impl Summaries {
         self.activity.get(ledger, client, inputs, || ledger.activity(client, now))
     }
 
-    /// A client's held snapshots, oldest first. The caller checks that the policy asks for holds.
-    pub(crate) fn held(&self, (records, ledger): (&RecordSet, &Ledger), client: &ClientId) -> Arc<[Held]> {
+    /// A client's held snapshots in these jobs, oldest first.
+    pub(crate) fn held(
+        &self,
+        (records, ledger): (&RecordSet, &Ledger),
+        client: &ClientId,
+        jobs: &[Option<JobId>],
+    ) -> Arc<[Held]> {
         let inputs = HoldInputs {
+            jobs: jobs.to_vec(),
             cluster_version: ledger.cluster_version(),
             released: records.released_holds(client),
             lacking: ledger.lacking_snapshots(client),
             removed_storages: ledger.repositories_of(client).filter(|it| records.is_storage_removed(it)).collect(),
         };
         self.held.get(ledger, client, inputs, || {
-            let reasons = Holds::of((records, ledger), client).held;
+            let reasons = Holds::of_jobs((records, ledger), client, jobs).held;
             let history = if reasons.is_empty() { Vec::new() } else { ledger.history(client) };
             let damaged = ledger.lacking_snapshots(client);
             let held = history.into_iter().filter_map(|snapshot| {
                 let reason = *reasons.get(&snapshot.id)?;
-                Some(Held { id: snapshot.id, at: snapshot.at, reason, is_damaged: damaged.contains(&snapshot.id) })
+                let job = snapshot.commit.series.job();
+                Some(Held { id: snapshot.id, at: snapshot.at, job, reason, is_damaged: damaged.contains(&snapshot.id) })
             });
             held.collect()
         })
@@ -138,12 +148,12 @@ impl Summaries {
     }
 }
 
-/// The time of the snapshot that a client's report is about, if several complete ones followed it.
+/// The time of the snapshot that a client's report is about, if several complete ones of `main` followed it.
 fn overtaken(ledger: &Ledger, client: &ClientId) -> Option<UnixMillis> {
     let id = ledger.reported(client)?.newest?;
-    ledger.snapshot_newest(client).filter(|newest| newest.id != id)?;
-    let complete =
-        ledger.snapshots(client).into_iter().rev().filter(|it| it.commit.complete && it.imported().is_none());
+    ledger.newest_of_main(client).filter(|newest| newest.id != id)?;
+    let of_main = ledger.snapshots(client).into_iter().rev().filter(|it| it.commit.series.job().is_none());
+    let complete = of_main.filter(|it| it.commit.complete && it.imported().is_none());
     complete.skip(2).find(|snapshot| snapshot.id == id).map(|snapshot| snapshot.at)
 }
 

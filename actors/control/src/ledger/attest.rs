@@ -12,7 +12,7 @@ use std::{
 use protocol::{
     failure::Failure,
     format::keys::KeeperKey,
-    ids::{ClientId, DomainId, RepositoryId, SnapshotId},
+    ids::{ClientId, DomainId, RepositoryId, SeriesId, SnapshotId},
     limits,
     names::ObjectPrefix,
     replicated::{Attest, ClientAttest, IncompleteSnapshot, SnapshotRecord, Suspect, cluster_version},
@@ -266,6 +266,11 @@ impl Ledger {
 
     /// Summarizes the snapshots that a client could restore.
     pub fn protection(&self, client: &ClientId) -> Protection {
+        self.protection_by(client, |_| true)
+    }
+
+    /// The same for some of its series. `lacking` still counts all snapshots.
+    pub fn protection_by(&self, client: &ClientId, counts: impl Fn(&SeriesId) -> bool) -> Protection {
         let mut protection = Protection::default();
         let mut newest_lacking = None;
         let Some(holder) = self.clients.get(client) else { return protection };
@@ -274,7 +279,7 @@ impl Ledger {
             let lacking = self.lacking(holder, repository);
             protection.lacking += lacking.len() as u64;
 
-            for snapshot in chain.visible().rev().filter(|snapshot| snapshot.commit.complete) {
+            for snapshot in chain.visible().rev().filter(|it| it.commit.complete && counts(&it.commit.series)) {
                 let at = Some(self.time.corrected(snapshot.at).min(snapshot.taken_at()));
                 if lacking.iter().any(|lacking| lacking.snapshot == snapshot.id) {
                     newest_lacking = newest_lacking.max(at);

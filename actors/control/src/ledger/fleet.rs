@@ -11,7 +11,7 @@ use protocol::{
     ids::{ClientId, Hash, OrderId, SnapshotId},
     limits,
     record::{Order, Payload, Record, Selector, SignedRecord, Task, Version},
-    replicated::{Alert, AlertChange, ClientReport, cluster_version},
+    replicated::{Alert, AlertChange, ClientReport, JobReport, SnapshotRecord, cluster_version},
     time::UnixMillis,
     wire::Amendment,
 };
@@ -56,7 +56,7 @@ pub struct KeptOrder {
 pub struct Reported {
     /// The cluster time at which it was recorded.
     pub at: UnixMillis,
-    /// The client's newest complete snapshot when it first reported its last backup.
+    /// The client's newest complete snapshot of the job `main` when it first reported its last backup.
     pub newest: Option<SnapshotId>,
     /// The cluster time since which its policy backups have been failing.
     pub failing: Option<UnixMillis>,
@@ -107,11 +107,14 @@ impl Ledger {
         check_report(report)?;
         self.keep_results(client, report);
         let at = self.cluster_time();
-        let newest = self.snapshot_newest(client).map(|newest| newest.id);
+        let newest = self.newest_of_main(client).map(|newest| newest.id);
         let today = (self.cluster_version() >= cluster_version::HISTORY).then(|| self.time.clock().day());
+        let has_job_failed =
+            self.cluster_version() >= cluster_version::JOBS && self.has_new_job_failure(client, report);
         let holder = self.holder(client)?;
         let is_news = holder.reported.as_ref().is_none_or(|known| known.report.backup != report.backup);
-        if let Some(today) = today.filter(|_| is_news && report.backup.is_some_and(|run| run.failed.is_some())) {
+        let has_main_failed = is_news && report.backup.is_some_and(|run| run.failed.is_some());
+        if let Some(today) = today.filter(|_| has_main_failed || has_job_failed) {
             holder.failed_days.add(today);
         }
         let reported = &mut holder.reported;
@@ -123,6 +126,26 @@ impl Ledger {
         *reported =
             Some(Reported { at, newest: same.map_or(newest, |known| known.newest), failing, report: report.clone() });
         Ok(())
+    }
+
+    /// Whether a report has a failed run of a named job that the last report did not have.
+    fn has_new_job_failure(&self, client: &ClientId, report: &ClientReport) -> bool {
+        let known = self.reported(client).map(|known| known.report.jobs()).unwrap_or_default();
+        let is_known = |job: &JobReport| known.iter().any(|it| it.job == job.job && it.backup == job.backup);
+        let has_failed = |job: &JobReport| job.job.is_some() && job.backup.is_some_and(|run| run.failed.is_some());
+        report.jobs().iter().any(|job| has_failed(job) && !is_known(job))
+    }
+
+    /// The newest complete snapshot of a client that is neither an import nor of a named job.
+    pub fn newest_of_main(&self, client: &ClientId) -> Option<&SnapshotRecord> {
+        // Older programs in the same cluster do not know the mark of a job, and must reach the same state.
+        let has_jobs = self.cluster_version() >= cluster_version::JOBS;
+        let is_of_main = |snapshot: &&SnapshotRecord| {
+            let is_of_job = has_jobs && snapshot.commit.series.job().is_some();
+            snapshot.commit.complete && snapshot.imported().is_none() && !is_of_job
+        };
+        let newest = self.chains(client).filter_map(|chain| chain.visible().rev().find(is_of_main));
+        newest.max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
     }
 
     /// A client's latest report.

@@ -297,6 +297,9 @@ impl Values {
     }
 }
 
+/// The first release whose clients run named jobs.
+pub const JOBS_SINCE: semver::Version = semver::Version::new(0, 6, 0);
+
 /// Whether the version in an agent string is unknown or older than `than`.
 pub fn is_older(agent: Option<&str>, than: &semver::Version) -> bool {
     agent.and_then(version_of).is_none_or(|version| version < *than)

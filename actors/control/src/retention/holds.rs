@@ -12,6 +12,7 @@ use std::{
 
 use protocol::{
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
+    job::JobId,
     limits,
     record::{Payload, Subject},
     replicated::{
@@ -166,13 +167,19 @@ impl Changes {
 }
 
 impl Holds {
-    /// Derives the holds that an admin has not released. The caller checks that the policy asks for holds.
-    pub fn of((records, ledger): (&RecordSet, &Ledger), client: &ClientId) -> Self {
+    /// Derives the holds of these jobs that an admin has not released.
+    pub fn of_jobs((records, ledger): (&RecordSet, &Ledger), client: &ClientId, jobs: &[Option<JobId>]) -> Self {
         let mut holds = Self::default();
-        if ledger.cluster_version() < cluster_version::HOLDS {
+        if jobs.is_empty() || ledger.cluster_version() < cluster_version::HOLDS {
             return holds;
         }
-        let all = holds.measured_series(ledger, client);
+        let mut all = holds.measured_series(ledger, client);
+        all.retain(|(_, series), _| jobs.contains(&series.job()));
+        if !holds.pending.is_empty() {
+            for other in ledger.history(client).into_iter().filter(|it| !jobs.contains(&it.commit.series.job())) {
+                holds.pending.remove(&other.id);
+            }
+        }
         let released = records.released_holds(client);
         for (_, series) in all.into_iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
             let mut found = Self::of_series(ledger, &series, released);

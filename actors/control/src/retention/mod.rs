@@ -9,6 +9,7 @@
 mod changes;
 mod evidence;
 mod holds;
+mod jobs;
 mod partial;
 mod rules;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use protocol::{
 pub use self::{
     changes::{Changes, Step},
     holds::Holds,
+    jobs::JobRules,
     partial::PartialChange,
     rules::{Dated, Keep, Reason},
 };
@@ -40,7 +42,7 @@ pub(crate) use self::{
 };
 use crate::{
     Ledger, RecordSet,
-    policy::{self, Selection, Values},
+    policy::{JobKey, Selection, Values},
 };
 
 /// The prefix of the policy fields for retention.
@@ -70,13 +72,13 @@ pub fn is_field(name: &str) -> bool {
     name.starts_with(FIELD_PREFIX)
 }
 
-/// Whether a field has an effect on which snapshots expire.
+/// Whether a field, which may be that of a job, has an effect on which snapshots expire.
 pub fn depends_on(name: &str) -> bool {
-    is_field(name) || name == "time_zone" || name == HOLDS_FIELD
+    is_field(name) || name == "time_zone" || JobKey::field_of(name) == HOLDS_FIELD
 }
 
 /// Whether a policy asks for holds. Without rules nothing expires, so nothing needs one.
-pub fn wants_holds(values: &Values) -> bool {
+fn wants_holds(values: &Values) -> bool {
     values.retention_holds && !Keep::of(values).is_off()
 }
 
@@ -95,8 +97,8 @@ impl RecordSet {
 pub struct History {
     /// The client.
     pub client: ClientId,
-    /// The rules.
-    pub keep: Keep,
+    /// The rules of each job.
+    pub keep: JobRules,
     /// The entry number of the policy amendment that the rules come from.
     pub policy: u64,
     /// The reason why nothing expires at present, for a person.
@@ -125,27 +127,26 @@ impl History {
         let enrollment =
             enrollment.ok_or_else(|| Failure::not_found(format!("there is no client {}", client.short())))?;
         check_policies_are_current(records, ledger)?;
-        let resolved = Selection::of(records, enrollment)?.layers().resolve();
+        let layers = Selection::of(records, enrollment)?.layers();
+        let resolved = layers.resolve();
         if let Some(unread) = resolved.unheeded.iter().find(|it| it.fixed_by.is_none() && depends_on(&it.field)) {
             let field = &unread.field;
             return Err(Failure::invalid(format!(
                 "this orchestrator cannot read the policy field {field}: upgrade it"
             )));
         }
-        let mut values = resolved.values();
-        let mut accepted = records.accepted_imports(client);
-        for (name, text) in overrides {
-            if name == ACCEPT_IMPORTS {
-                accepted = Some(LeaseId { incarnation: u32::MAX, index: u64::MAX });
-                continue;
-            }
-            if !depends_on(name) {
-                return Err(Failure::invalid(format!(
-                    "{name} has no effect on retention: give keep_*, time_zone or {HOLDS_FIELD}"
-                )));
-            }
-            policy::override_value(&mut values, name, text).map_err(Failure::invalid)?;
+        let (accepting, overrides): (Vec<_>, Vec<_>) = overrides.iter().partition(|(name, _)| name == ACCEPT_IMPORTS);
+        let accepted = if accepting.is_empty() {
+            records.accepted_imports(client)
+        } else {
+            Some(LeaseId { incarnation: u32::MAX, index: u64::MAX })
+        };
+        if let Some((name, _)) = overrides.iter().find(|(name, _)| !depends_on(name)) {
+            return Err(Failure::invalid(format!(
+                "{name} has no effect on retention: give keep_*, time_zone or {HOLDS_FIELD}"
+            )));
         }
+        let keep = JobRules::overridden(&layers, &overrides).map_err(Failure::invalid)?;
         let dated =
             |snapshot: &SnapshotRecord| SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
         let lacking = ledger.lacking_snapshots(client);
@@ -153,10 +154,10 @@ impl History {
         let present = ledger.history(client).into_iter().filter(|it| !records.is_storage_removed(&it.repository));
         Ok(Self {
             client: *client,
-            keep: Keep::of(&values),
             policy: ledger.policy_entry(),
             pause: pause(ledger, client, now),
-            holds: if wants_holds(&values) { Holds::of((records, ledger), client) } else { Holds::default() },
+            holds: Holds::of_jobs((records, ledger), client, &keep.with_holds()),
+            keep,
             snapshots: present.map(|it| (dated(it), ledger.disposition_of(it))).collect(),
             missing_data: lacking,
             shared: ledger.shared_snapshots(client, now),
@@ -285,8 +286,9 @@ impl History {
             ids.push(snapshot.id);
             dated.push(Dated { sequence, at, is_complete, is_missing_data: lacking.contains(&snapshot.id) });
         }
-        let judged = by_series.into_iter().flat_map(|((.., is_import), (ids, dated))| {
-            let mut all = self.keep.reasons(&dated);
+        let judged = by_series.into_iter().flat_map(|((_, series, is_import), (ids, dated))| {
+            let of_removed_job = || vec![BTreeSet::from([Reason::RemovedJob]); dated.len()];
+            let mut all = self.keep.keep(&series).map_or_else(of_removed_job, |keep| keep.reasons(&dated));
             for reasons in all.iter_mut().filter(|_| is_import) {
                 if reasons.remove(&Reason::Newest) {
                     reasons.insert(Reason::ImportedLast);

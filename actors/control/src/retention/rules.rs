@@ -44,6 +44,8 @@ pub enum Reason {
     Recovering,
     /// No rule is set.
     NoRules,
+    /// The policy no longer has its job.
+    RemovedJob,
     /// It is the newest complete snapshot of its series.
     Newest,
     /// `keep_last`.
@@ -104,6 +106,7 @@ impl fmt::Display for Reason {
             Self::Shared => "shared",
             Self::Recovering => "needed by an unfinished recovery",
             Self::NoRules => "no retention is set",
+            Self::RemovedJob => "its job is not in the policy",
             Self::Newest => "newest",
             Self::Last => "last",
             Self::LastDay => "last of its day",

@@ -8,7 +8,7 @@ use protocol::{
 use crate::{
     Ledger, RecordSet,
     policy::Selection,
-    retention::{Holds, wants_holds},
+    retention::{Holds, JobRules},
 };
 
 /// The holds of one client, and their last release.
@@ -23,8 +23,8 @@ impl HoldFlags {
     /// Derives the holds from the ledger alone. There are none unless the client's policy asks for them.
     pub fn of(records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Self {
         let selection = ledger.enrollment(client).and_then(|enrollment| Selection::of(records, enrollment).ok());
-        let has_holds = selection.is_some_and(|selection| wants_holds(&selection.layers().resolve().values()));
-        let holds = if has_holds { Holds::of((records, ledger), client) } else { Holds::default() };
+        let jobs = selection.map(|selection| JobRules::of(&selection.layers()).with_holds()).unwrap_or_default();
+        let holds = Holds::of_jobs((records, ledger), client, &jobs);
         Self { client: *client, holds, released: records.released_holds(client) }
     }
 

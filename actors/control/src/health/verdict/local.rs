@@ -7,7 +7,7 @@ use protocol::{
     local::Status,
     replicated::{HealthIssue, IssueKind, Run, Severity},
     time::UnixMillis,
-    wire::Health,
+    wire::{Health, JobHealth},
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +27,9 @@ const OLD_AFTER_SECS: u64 = 30 * 86_400;
 pub fn without_texts(health: Health) -> Health {
     let last_good = LastGood::of(&health);
     let bare = |issue| HealthIssue { text: String::new(), advice: String::new(), ..issue };
+    let jobs = health.jobs();
     let issues = health.issues.into_iter().map(bare).collect();
-    let mut health = Health { issues, tags: Vec::new(), more: Default::default(), ..health };
+    let mut health = Health { issues, tags: Vec::new(), more: Default::default(), ..health }.with_jobs(&jobs);
     if let LastGood::BeforeChange(Some(at)) = last_good {
         health.more.set(BEFORE_CHANGE, &at);
     }
@@ -176,6 +177,7 @@ impl LocalVerdict {
         if knowledge != Knowledge::Current {
             add_own_findings(&mut health, status, now);
         }
+        add_issues_of_jobs(&mut health, status);
         let machine = MachineVerdict::of(&health);
 
         let has_limit = health.overdue_secs.is_some() || status.late_from.is_some();
@@ -221,6 +223,34 @@ fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: 
 
     let unreported = status.backup.filter(|run| Some(run.at) != reported_backup);
     add(health, unreported.and_then(issue_of_run));
+}
+
+/// Adds the issues of the named jobs, which a backup of `main` does not end.
+fn add_issues_of_jobs(health: &mut Health, status: &Status) {
+    for issue in status.jobs().into_iter().filter(|job| !job.name.is_main()).flat_map(|job| job.issues) {
+        if health.issues.iter().all(|known| known.kind != issue.kind) {
+            health.issues.push(issue);
+        }
+    }
+}
+
+/// Applies the machine's own record of a job to the orchestrators' last answer about it, which was given at `answered`.
+/// `own` has the start of the last complete run as its `newest`.
+pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered: UnixMillis, now: UnixMillis) -> JobHealth {
+    let mut health = Health { issues: std::mem::take(&mut job.issues), ..Health::default() };
+    if own.backup != job.backup && own.backup.is_some() {
+        if own.newest > job.backup.map(|run| run.at) && own.newest <= Some(now) {
+            job.newest = job.newest.max(own.newest);
+            remove_issues_that_a_backup_ends(&mut health);
+        }
+        health.issues.retain(|issue| issue.kind != IssueKind::Failing);
+        add(&mut health, own.backup.and_then(issue_of_run));
+        job.backup = own.backup;
+    }
+    // Lateness that began before the answer is in the answer.
+    let late_from = job.newest.zip(job.overdue_secs).map(|(newest, limit)| newest.plus_secs(limit));
+    add(&mut health, late_from.is_some_and(|from| answered < from && from < now).then_some(IssueKind::Late));
+    JobHealth { next_run: own.next_run, waits: own.waits, issues: health.issues, ..job }
 }
 
 /// Adds what the machine can find out without the orchestrators.

@@ -15,7 +15,7 @@ use protocol::{
     wire::{ClientStatus, Health, JobHealth, MachineReport},
 };
 
-pub use self::local::{Assessment, Headline, HomeCoverage, Knowledge, LocalVerdict, without_texts};
+pub use self::local::{Assessment, Headline, HomeCoverage, Knowledge, LocalVerdict, with_later_runs, without_texts};
 use super::table::describe;
 
 /// The extension of a `Health` that has the time of the held snapshot from before a loss of data.

@@ -67,7 +67,7 @@ impl Series {
             self.machine.retain();
         }
         let Machine { ledger, records } = &self.machine;
-        let holds = Holds::of((records, ledger), &client(0));
+        let holds = Holds::of_jobs((records, ledger), &client(0), &[None]);
         let held = ledger.snapshots(&client(0)).into_iter().filter(|it| holds.held.contains_key(&it.id));
         held.map(|it| it.commit.sequence).collect()
     }

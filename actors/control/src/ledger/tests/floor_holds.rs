@@ -15,7 +15,7 @@ use crate::{
 };
 
 fn held(machine: &Machine) -> BTreeMap<u64, Reason> {
-    let holds = Holds::of((&machine.records, &machine.ledger), &client(0));
+    let holds = Holds::of_jobs((&machine.records, &machine.ledger), &client(0), &[None]);
     let history = machine.ledger.history(&client(0));
     let sequence = |id: &SnapshotId| history.iter().find(|it| it.id == *id).unwrap().commit.sequence;
     holds.held.iter().map(|(id, reason)| (sequence(id), *reason)).collect()

@@ -11,6 +11,7 @@ mod floor_holds;
 mod history;
 mod holds;
 mod imports;
+mod jobs;
 mod keys;
 mod pack_sources;
 mod readers;

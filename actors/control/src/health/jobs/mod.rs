@@ -1,0 +1,170 @@
+//! The health of each job of a machine.
+//!
+//! Invariant: a job is judged by its own snapshots and runs. No other backup refreshes it, or ends its failure.
+
+mod last_run;
+mod lateness;
+#[cfg(test)]
+mod tests;
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use protocol::{
+    job::JobName,
+    replicated::{Cause, HealthIssue, IssueKind, JobReport},
+    time::UnixMillis,
+    wire::JobHealth,
+};
+
+use super::{Case, terms::JobTerms};
+use crate::{Ledger, RecordSet, ledger::Protection, run_outcome::is_mostly_unread};
+
+/// The causes of failure about which a backup of named paths says nothing.
+const OF_POLICY: [Cause; 6] =
+    [Cause::SOURCE_MISSING, Cause::FILE_ERRORS, Cause::BEFORE, Cause::AFTER, Cause::STALLED, Cause::FS_SNAPSHOT];
+
+/// The result of judging all jobs of a machine.
+#[derive(Default)]
+pub(super) struct Judged {
+    /// Their issues, one of each kind.
+    pub issues: Vec<HealthIssue>,
+    /// The state of each, if the machine has named jobs.
+    pub named: Vec<JobHealth>,
+    /// The snapshot that stands for the machine: that of `main` if `main` is expected to run, or else the newest.
+    pub leading: Protection,
+    /// The age at which that snapshot is overdue.
+    pub overdue: Option<Duration>,
+    /// Whether the newest snapshot of any job has missing chunks.
+    pub is_behind: bool,
+}
+
+/// The inputs of one job's health checks.
+struct JobCase<'a> {
+    machine: &'a Case<'a>,
+    terms: &'a JobTerms,
+    /// The client's report about it.
+    runs: JobReport,
+    /// Its snapshots, including those that were made by hand.
+    protection: Protection,
+    /// The snapshots in the series of its scheduled runs, if the client has named that series.
+    scheduled: Option<Protection>,
+    /// Whether a snapshot made after the last reported run shows that the reported failure is over.
+    has_recovered: bool,
+    /// The time since which its runs have failed.
+    failing: Option<UnixMillis>,
+    /// Whether it holds a lease.
+    is_at_work: bool,
+}
+
+impl Case<'_> {
+    /// Judges each job, and sums them up.
+    pub(super) fn judge_jobs(&self, (records, ledger): (&RecordSet, &Ledger)) -> Judged {
+        let reports = self.report.map(|report| report.jobs()).unwrap_or_default();
+        let mut judged = Judged::default();
+        let mut by_kind = BTreeMap::<IssueKind, Vec<(&JobName, HealthIssue)>>::new();
+        let mut is_led_by_main = false;
+        for terms in &self.terms.jobs {
+            let job = JobCase::new(self, terms, &reports, ledger);
+            let lateness = job.lateness((records, ledger));
+            let is_overdue = lateness.is_some();
+            let protection = job.scheduled.filter(|_| is_overdue || !terms.name.is_main()).unwrap_or(job.protection);
+            let issues: Vec<HealthIssue> = lateness.into_iter().chain(job.last_run()).chain(job.torn_files()).collect();
+
+            judged.is_behind |= job.protection.is_behind;
+            if terms.name.is_main() && (terms.overdue.is_some() || !terms.is_manual()) {
+                is_led_by_main = true;
+                judged.leading = protection;
+                judged.overdue = terms.overdue;
+            } else if !is_led_by_main {
+                judged.leading = std::cmp::max_by_key(judged.leading, protection, |it| it.newest);
+                judged.overdue = judged.overdue.max(terms.overdue);
+            }
+            if self.terms.has_named_jobs() {
+                judged.named.push(job.health(protection.newest, &issues));
+            }
+            for issue in issues {
+                by_kind.entry(issue.kind.clone()).or_default().push((&terms.name, issue));
+            }
+        }
+        judged.issues = by_kind.into_values().filter_map(|of_kind| self.merge(of_kind)).collect();
+        judged
+    }
+
+    /// A text about a job, with the job's name if the machine has more than `main`.
+    pub(super) fn about_job(&self, job: &JobName, text: &str) -> String {
+        if self.terms.has_named_jobs() { format!("Job {job}: {text}") } else { text.into() }
+    }
+
+    /// Makes one issue of those of one kind. It describes the worst, and names the other jobs.
+    fn merge(&self, mut of_kind: Vec<(&JobName, HealthIssue)>) -> Option<HealthIssue> {
+        of_kind.sort_by_key(|(_, issue)| Reverse(issue.severity));
+        let ((job, worst), others) = of_kind.split_first()?;
+        let mut text = self.about_job(job, &worst.text);
+        if !others.is_empty() {
+            let names: Vec<&str> = others.iter().map(|(job, _)| job.as_str()).collect();
+            text += &format!(" Also affected: {}.", names.join(", "));
+        }
+        Some(HealthIssue { text, ..worst.clone() })
+    }
+}
+
+impl<'a> JobCase<'a> {
+    fn new(machine: &'a Case<'a>, terms: &'a JobTerms, reports: &[JobReport], ledger: &Ledger) -> Self {
+        let client = &machine.enrollment.client;
+        let id = terms.name.id();
+        let reported = reports.iter().find(|report| report.job == id).copied();
+        let runs = reported.unwrap_or_default();
+        // Under a manual schedule, backups of any paths are the job's runs.
+        let series = runs.series.filter(|series| series.job() == id && !terms.is_manual());
+        let mut job = Self {
+            machine,
+            terms,
+            runs,
+            protection: ledger.protection_by(client, |series| series.job() == id),
+            scheduled: series.map(|scheduled| ledger.protection_by(client, |series| *series == scheduled)),
+            has_recovered: false,
+            failing: runs.failing_since,
+            is_at_work: ledger.leases(client).any(|lease| lease.series.job() == id),
+        };
+
+        // All releases report `main` in the report's own fields.
+        if let Some(known) = ledger.reported(client).filter(|_| terms.name.is_main()) {
+            let report = &known.report;
+            job.runs.backup = report.backup;
+            job.runs.next_run = report.next_run;
+            job.runs.waits = report.waits;
+            job.runs.torn_files = report.torn_files().by_policy;
+            job.failing = known.failing.map(|since| ledger.corrected(since));
+
+            let newest = ledger.newest_of_main(client);
+            let has_later_snapshot = newest.map(|newest| newest.id) != known.newest;
+            let has_agent = reported.is_some() && report.next_run.is_some();
+            let is_own = match series {
+                Some(series) => newest.is_some_and(|newest| newest.commit.series == series),
+                None => !has_agent,
+            };
+            job.has_recovered = has_later_snapshot && is_own && !job.has_failed_by_policy();
+        }
+        job
+    }
+
+    /// Whether a job that goes on trying has failed for something that a backup of named paths says nothing of.
+    fn has_failed_by_policy(&self) -> bool {
+        let Some(run) = self.runs.backup.filter(|_| self.runs.next_run.is_some()) else { return false };
+        run.failed.map_or_else(|| is_mostly_unread(&run, self.runs.torn_files), |cause| OF_POLICY.contains(&cause))
+    }
+
+    fn health(&self, newest: Option<UnixMillis>, issues: &[HealthIssue]) -> JobHealth {
+        let bare = |issue: &HealthIssue| HealthIssue { text: String::new(), advice: String::new(), ..issue.clone() };
+        JobHealth {
+            name: self.terms.name.clone(),
+            newest,
+            overdue_secs: self.terms.overdue.map(|overdue| overdue.as_secs()),
+            is_manual: self.terms.is_manual(),
+            backup: self.runs.backup,
+            next_run: self.runs.next_run,
+            waits: self.runs.waits,
+            issues: issues.iter().map(bare).collect(),
+        }
+    }
+}

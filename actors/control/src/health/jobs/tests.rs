@@ -1,0 +1,151 @@
+use protocol::{
+    ids::SeriesId,
+    record::Selector,
+    replicated::{ClientReport, Command, Run},
+    wire::Health,
+};
+
+use super::*;
+use crate::{
+    health::{Judge, verdict::MachineVerdict},
+    testing::{self, ROOT, apply, back_up_in, client, enrolled, layer_with_jobs, series_id, series_of_job},
+};
+
+const HOUR: u64 = 3_600_000;
+const JOBS: [&str; 4] = ["sources@db=/dumps", "schedule@db=every 1h", "sources@usb=/mnt/usb", "overdue@usb=100h"];
+
+struct Machine {
+    records: RecordSet,
+    ledger: Ledger,
+    revision: u64,
+}
+
+impl Machine {
+    fn new(settings: &[&str]) -> Self {
+        let mut ledger = enrolled(1);
+        testing::raise(&mut ledger);
+        let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
+        records.insert(testing::keyset(1));
+        let mut machine = Self { records, ledger, revision: 0 };
+        machine.set_policy(0, settings);
+        machine
+    }
+
+    fn set_policy(&mut self, hour: u64, settings: &[&str]) {
+        self.revision += 1;
+        let records = testing::policy_records(self.revision, &[(Selector::Cluster, layer_with_jobs(settings))].into());
+        let index = records.last().unwrap();
+        let after = self.ledger.amendments(0).next_back().map(|last| last.index.hash());
+        apply(&mut self.ledger, hour * HOUR + 1, Command::AmendPolicies { after, index: index.signed().clone() })
+            .unwrap();
+        self.records.insert_all(records);
+    }
+
+    fn back_up(&mut self, hour: u64, series: SeriesId) {
+        back_up_in(&mut self.ledger, series, hour * HOUR);
+    }
+
+    fn report(&mut self, hour: u64, main: Option<Run>, jobs: &[JobReport]) {
+        let report = ClientReport {
+            agent: "nuthatch/0.6.0".into(),
+            backup: main,
+            next_run: Some(UnixMillis(1)),
+            ..ClientReport::default()
+        };
+        let report = Box::new(report.with_jobs(jobs));
+        apply(&mut self.ledger, hour * HOUR, Command::RecordRuns { client: client(0), report }).unwrap();
+    }
+
+    fn health(&self, hour: u64) -> Health {
+        let enrollment = self.ledger.enrollment(&client(0)).unwrap();
+        let now = UnixMillis(hour * HOUR);
+        let mut health = Judge::default().health(&self.records, &self.ledger, enrollment, now).unwrap().0;
+        // The fixture has no kit and no storage.
+        health.issues.retain(|issue| !matches!(issue.kind, IssueKind::NoKit | IssueKind::Policy));
+        health
+    }
+
+    fn states(&self, hour: u64) -> String {
+        let state = |job: &JobHealth| format!("{}:{}", job.name, MachineVerdict::of_job(job).word());
+        self.health(hour).jobs().iter().map(state).collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn run(hour: u64, failed: Option<Cause>) -> Option<Run> {
+    Some(Run { at: UnixMillis(hour * HOUR), failed, files: 1, ..Run::default() })
+}
+
+#[test]
+fn frequent_job_hides_the_lateness_of_no_other() {
+    let mut machine = Machine::new(&JOBS);
+    machine.back_up(1, series_id(0));
+    machine.back_up(1, series_of_job("usb"));
+    for (hour, expected) in
+        [(30, "main:good db:good usb:good"), (50, "main:late db:good usb:good"), (110, "main:late db:good usb:late")]
+    {
+        machine.back_up(hour, series_of_job("db"));
+        assert_eq!(machine.states(hour), expected);
+    }
+
+    let health = machine.health(110);
+    let text = &health.issues[0].text;
+    assert!(text.starts_with("Job main: ") && text.ends_with("Also affected: usb."), "{text}");
+    assert_eq!(health.newest, Some(UnixMillis(HOUR)));
+    assert!(!MachineVerdict::of(&health).is_protected);
+}
+
+#[test]
+fn failure_of_a_job_ends_only_with_its_own_run() {
+    let mut machine = Machine::new(&JOBS);
+    let usb =
+        JobReport { job: series_of_job("usb").job(), backup: run(1, Some(Cause::BEFORE)), ..JobReport::default() };
+    machine.report(1, run(1, Some(Cause::REFUSED)), &[usb]);
+    machine.back_up(2, series_of_job("db"));
+    assert_eq!(machine.states(2), "main:failing db:good usb:failing");
+    assert_eq!(machine.health(2).issues.iter().filter(|issue| issue.kind == IssueKind::Failing).count(), 1);
+
+    machine.back_up(3, series_id(0));
+    machine.report(3, run(3, None), &[usb]);
+    assert_eq!(machine.states(3), "main:good db:good usb:failing");
+    machine.back_up(4, series_of_job("usb"));
+    machine.report(4, run(3, None), &[JobReport { backup: run(4, None), ..usb }]);
+    assert_eq!(machine.states(4), "main:good db:good usb:good");
+}
+
+#[test]
+fn lateness_of_a_new_job_counts_from_its_revision() {
+    let mut machine = Machine::new(&["overdue=never"]);
+    machine.back_up(1, series_id(0));
+    assert_eq!(machine.health(500).jobs(), []);
+
+    machine.set_policy(500, &["overdue=never", "schedule@dump=manual", "overdue@dump=10h"]);
+    assert_eq!([machine.states(509), machine.states(511)], ["main:good dump:new", "main:good dump:late"]);
+    assert!(machine.health(511).issues[0].advice.contains("cron job"));
+}
+
+#[test]
+fn machine_without_main_is_judged_by_its_jobs() {
+    let mut machine = Machine::new(&["sources=", "sources@usb=/mnt/usb", "overdue@usb=100h"]);
+    machine.back_up(1, series_of_job("usb"));
+    assert_eq!(machine.states(90), "usb:good");
+    assert!(MachineVerdict::of(&machine.health(90)).is_protected);
+}
+
+#[test]
+fn backups_of_other_paths_neither_protect_the_sources_nor_end_their_failure() {
+    let mut machine = Machine::new(&[]);
+    let main = JobReport { series: Some(series_id(0)), ..JobReport::default() };
+    machine.back_up(1, series_id(0));
+    machine.report(2, run(2, Some(Cause::REFUSED)), &[main]);
+    machine.back_up(3, series_id(1));
+    assert_eq!(MachineVerdict::of(&machine.health(3)).word(), "failing");
+
+    machine.report(4, run(4, None), &[main]);
+    machine.back_up(700, series_id(1));
+    let verdict = MachineVerdict::of(&machine.health(700));
+    assert_eq!((verdict.word(), verdict.is_protected), ("unscheduled", false));
+    assert_eq!(verdict.last_good.time(), Some(UnixMillis(HOUR)));
+
+    machine.back_up(701, series_id(0));
+    assert_eq!(MachineVerdict::of(&machine.health(701)).word(), "good");
+}

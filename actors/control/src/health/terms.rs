@@ -1,0 +1,67 @@
+//! A client's effective policy, with the limits that health checks derive from it.
+
+use std::time::Duration;
+
+use protocol::job::{JobId, JobName};
+
+use crate::{
+    policy::{FsSnapshot, Job, Layers, Values},
+    quota,
+    retention::{self, JobRules},
+};
+
+/// A client's effective policy.
+#[derive(Debug)]
+pub struct Terms {
+    /// The machine's plain settings.
+    pub values: Values,
+    /// Its jobs, in the order of `Layers::jobs`.
+    pub(super) jobs: Vec<JobTerms>,
+    pub(super) jobs_with_holds: Vec<Option<JobId>>,
+    pub(super) check_overdue: Option<Duration>,
+    /// For each setting that a client may ignore, the first version that does not report it as not understood.
+    pub(super) central: Vec<semver::Version>,
+}
+
+/// The effective policy of one job.
+#[derive(Debug)]
+pub(super) struct JobTerms {
+    pub name: JobName,
+    pub values: Values,
+    pub overdue: Option<Duration>,
+}
+
+impl Terms {
+    pub(super) fn of(layers: &Layers) -> Self {
+        let values = layers.resolve().values();
+        let fields = layers.layers.iter().flat_map(|(_, layer)| layer.settings.keys());
+        let is_snapshot_optional = values.fs_snapshot != FsSnapshot::Required;
+        let central = fields.filter_map(|name| match name.as_str() {
+            retention::HOLDS_FIELD => Some(semver::Version::new(0, 3, 0)),
+            // An older client serves no local user, and its backups are the same.
+            "local_users" => Some(semver::Version::new(0, 4, 0)),
+            "fs_snapshot" => is_snapshot_optional.then(|| semver::Version::new(0, 3, 0)),
+            _ => (retention::is_field(name) || quota::is_field(name)).then(|| semver::Version::new(0, 2, 0)),
+        });
+        let job = |Job { name, values, .. }| JobTerms { name, overdue: values.overdue_after(), values };
+        Self {
+            jobs: layers.jobs().into_iter().map(job).collect(),
+            jobs_with_holds: JobRules::of(layers).with_holds(),
+            check_overdue: values.check_overdue_after(),
+            central: central.collect(),
+            values,
+        }
+    }
+
+    /// Whether the machine has a job besides `main`.
+    pub(super) fn has_named_jobs(&self) -> bool {
+        self.jobs.iter().any(|job| !job.name.is_main())
+    }
+}
+
+impl JobTerms {
+    /// Whether the agent never starts the job by itself.
+    pub fn is_manual(&self) -> bool {
+        self.values.schedule.is_manual()
+    }
+}
