@@ -7,6 +7,7 @@ use protocol::{
     crypto::encryption::EncryptedBox,
     failure::Failure,
     ids::{ClientId, OrderId},
+    job::JobName,
     record::{Orchestrator, Order, Payload, Person, Record, RestoreSource, Selector, Silence, Target, Task, Version},
     replicated::{Alert, DETAILS, cluster_version},
     time::UnixMillis,
@@ -19,6 +20,11 @@ impl Operator {
     /// Issues an order, which stays valid for `waits` for offline clients.
     pub async fn order(&self, to: Selector, task: Task, waits: Duration) -> Result<Order, Failure> {
         self.give(self.new_order(to, task, waits)).await
+    }
+
+    /// Orders clients to run one of their jobs.
+    pub async fn order_job(&self, to: Selector, job: &JobName, waits: Duration) -> Result<Order, Failure> {
+        self.give(self.new_order(to, Task::BackUp, waits).with_job(job)).await
     }
 
     /// Orders a client to restore files into the directory that its configuration names.

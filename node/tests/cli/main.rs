@@ -46,6 +46,7 @@ mod host;
 mod hostile;
 mod imports;
 mod interrupted;
+mod jobs;
 mod json_keys;
 mod kits;
 mod last_state;

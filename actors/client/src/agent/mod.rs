@@ -23,6 +23,7 @@ use env::{Env, local::LocalListener};
 use protocol::{
     failure::{Code, Failure},
     ids::ClientId,
+    job::JobName,
     path::PathBuf,
     record::{Subject, Version},
 };
@@ -31,7 +32,12 @@ use repo::CancellationToken;
 use tokio::sync::watch;
 
 use self::{scheduler::Scheduler, upgrade::Upgrader};
-use super::{Client, Profile, policy::Followed, runs::RunLog, state};
+use super::{
+    Client, Profile,
+    policy::Followed,
+    runs::{JobRuns, RunLog},
+    state,
+};
 
 /// Time allowed for the after-backup hooks at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,7 +79,10 @@ pub fn is_scheduled(env: &Env) -> bool {
 pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Failure> {
     let (_, enrollment, _) = Profile::enrolled(&*env.disk)?;
     let (env, measured) = (env.clone(), env.clone());
-    settings.metrics.set("client", move |page| measure(&RunLog::load(&measured), page));
+    settings.metrics.set("client", move |page| {
+        measure(&RunLog::load(&measured), page);
+        measure_jobs(&JobRuns::load_all(&measured), page);
+    });
     let start: StartRole = Arc::new(move |supervisor| {
         let arguments = (env.clone(), settings.clone());
         Box::pin(async move {
@@ -262,5 +271,16 @@ fn measure(log: &RunLog, page: &mut Page) {
             &labels,
             run.map(|run| run.problems),
         );
+    }
+}
+
+fn measure_jobs(all_runs: &[(JobName, JobRuns)], page: &mut Page) {
+    for (job, runs) in all_runs.iter().filter(|(job, _)| !job.is_main()) {
+        let run = runs.backup.as_ref().map(|last| last.run);
+        // Prometheus gives the label `job` to every target.
+        let labels = [("backup_job", job.as_str())];
+        page.time("job_run_timestamp_seconds", "Start time of a job's last run.", &labels, run.map(|run| run.at));
+        let failed = run.map(|run| run.failed.is_some().into());
+        page.gauge("job_run_failed", "1 if a job's last run failed, otherwise 0.", &labels, failed);
     }
 }

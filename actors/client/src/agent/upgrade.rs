@@ -27,7 +27,7 @@ use semver::Version;
 use crate::{
     Profile,
     policy::Followed,
-    runs::{self, RunLog},
+    runs::{self, JobRuns},
     state,
 };
 
@@ -81,7 +81,8 @@ impl Upgrader {
         let key = followed.release_key;
         let terms = Hash::of(&codec::encode(&(is_allowed, key, &values.upgrade_from, values.upgrade_timeout)));
         let delay = values.backups(&followed.member.client, env.host.time_zone()).delay();
-        let backed_up = RunLog::load(env).backup.filter(|last| last.run.failed.is_none()).map(|last| last.run.at);
+        let last_runs = JobRuns::load_all(env).into_iter().filter_map(|(_, runs)| runs.backup);
+        let backed_up = last_runs.filter(|last| last.run.failed.is_none()).map(|last| last.run.at).max();
         let goal = UpgradeGoal { own: &own, wanted, terms, delay, backed_up };
         let is_due = note(env, |upgrades| upgrades.plan(goal, env.clock.now())).await?;
         let wanted = wanted.filter(|_| is_due)?;

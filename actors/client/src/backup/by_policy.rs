@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use control::{
-    policy::{Layers, Values},
+    policy::{Job, Layers, Values},
     run_outcome::{RunOutcome, is_mostly_unread},
 };
 use env::{Env, run_blocking};
@@ -19,7 +19,7 @@ use repo::{
 use super::{fs_snapshot::FsSnapshots, hooks, sources::Sources, stall};
 use crate::{
     BackupRequest, Client, Configuration,
-    runs::{Finished, RunLog, keep_last_complete, keep_policy_of_backup, torn_files},
+    runs::{Finished, RunLog, keep_policy_of_backup, torn_files},
 };
 
 const FILE_ERRORS: &str =
@@ -34,6 +34,8 @@ pub struct PolicyRun {
     pub made: Result<Outcome, RepoError>,
     /// Whether the run was saved in the run log.
     pub is_saved: bool,
+    /// Whether it has stopped after a part for another job, and is to be resumed.
+    pub has_yielded: bool,
 }
 
 /// An error, with the cause that is reported to the orchestrators.
@@ -57,9 +59,11 @@ pub(crate) fn cause(error: &RepoError) -> Cause {
 }
 
 impl Client {
-    /// Backs up the policy's sources instead of the request's. Returns an error only if the run did not start.
+    /// Runs the request's job, with the job's hooks. The policy's sources apply unless the request has its own. Returns
+    /// an error only if the run did not start.
     ///
-    /// It counts as the run that is due, unless it was stopped, or a person has overridden anything.
+    /// It counts as the run that is due, unless it was stopped, or a person has overridden anything. Every run counts
+    /// for a job that has no sources in the policy.
     pub async fn run(
         &mut self,
         request: BackupRequest,
@@ -71,27 +75,31 @@ impl Client {
             Ok(configuration) => configuration,
             Err(error) => {
                 let policy = self.followed().map(|followed| followed.of_run(&request.job, &request.overrides));
-                Box::pin(hooks::report_failed_start(&self.env, policy, cause(&error))).await;
+                Box::pin(hooks::report_failed_start(&self.env, &request.job, policy, cause(&error))).await;
                 return Err(error);
             }
         };
         let env = self.env.clone();
-        let mut values = configuration.followed.of_run(&request.job, &request.overrides).resolve().values();
-        let is_plain = request.overrides.is_empty() && request.rules == repo::Rules::default();
+        let is_unchanged =
+            request.sources.is_empty() && request.overrides.is_empty() && request.rules == repo::Rules::default();
+        let is_plain = configuration.followed.find_job(&request)?.needs_sources() || is_unchanged;
+        let mut job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
+        Box::pin(self.check_awaited_path(&job)).await?;
         let mut finished = Finished::at(env.clock.now());
-        env.host.set_nice(values.nice);
+        env.host.set_nice(job.values.nice);
         hooks::clean_up_after_crash(&env).await;
 
         let mut snapshots = FsSnapshots::default();
+        let mut has_yielded = false;
         let made = loop {
-            if let Err(refusal) = self.check_preconditions(&configuration, &values, &cancel).await {
-                let policy = configuration.followed.of_run(&request.job, &request.overrides);
-                Box::pin(hooks::report_failed_start(&env, Some(policy), refusal.0)).await;
+            if let Err(refusal) = self.check_preconditions(&configuration, &job.values, &cancel).await {
+                Box::pin(hooks::report_failed_start(&env, &job.name, Some(job.layers.clone()), refusal.0)).await;
                 break Err(refusal);
             }
             let before_attempt = finished.clone();
             let made = Box::pin(self.attempt_with_hooks(
                 &configuration,
+                &job,
                 request.clone(),
                 &mut snapshots,
                 &mut finished,
@@ -100,7 +108,13 @@ impl Client {
             ))
             .await;
 
-            let pending = snapshots.pending_hooks.take().unwrap_or_else(|| hooks::after_hooks(&values));
+            let is_stopped = matches!(made, Err((Cause::INTERRUPTED, _)));
+            has_yielded = is_stopped && request.retry_policy.yields_after.is_some() && !cancel.is_cancelled();
+            let mut pending = snapshots.pending_hooks.take().unwrap_or_else(|| hooks::after_hooks(&job.values));
+            if has_yielded {
+                // The backup has not ended, so a monitor must not get a result.
+                pending.names.truncate(pending.names.len().saturating_sub(job.values.after_upload.len()));
+            }
             // The snapshots go first, because a hook may unmount or detach their volume.
             let must_restart = snapshots.end_attempt(&env, &progress).await;
             if must_restart {
@@ -111,10 +125,10 @@ impl Client {
             let outcome = if must_restart {
                 RunOutcome::Interrupted
             } else {
-                RunOutcome::of(&with_result(finished.clone(), &made, &values).run)
+                RunOutcome::of(&with_result(finished.clone(), &made, &job.values).run)
             };
             let snapshot = made.as_ref().ok().map(|stored| stored.snapshot);
-            for reason in hooks::run_after(&env, &pending, snapshot, outcome).await {
+            for reason in hooks::run_after(&env, &job.name, &pending, snapshot, outcome).await {
                 finished.fail(Cause::AFTER, &reason);
             }
             if !must_restart {
@@ -125,39 +139,29 @@ impl Client {
                 Ok(current) => current,
                 Err(error) => break Err(failed(error)),
             };
-            values = configuration.followed.of_run(&request.job, &request.overrides).resolve().values();
+            *job = configuration.followed.job_of_run(&request.job, &request.overrides);
         };
 
-        if let Ok(stored) = &made {
-            let series = (!is_plain).then(|| torn_files::series(&[]));
-            Box::pin(self.record_torn_files(series, stored)).await;
-            Box::pin(self.record_unread(series, stored)).await;
+        match &made {
+            Ok(stored) if is_plain && !job.name.is_main() => Box::pin(self.record_cloud_only(&job.name, stored)).await,
+            Ok(stored) => {
+                let series = (!is_plain).then(|| torn_files::series(&request.sources));
+                Box::pin(self.record_torn_files(series, stored)).await;
+                Box::pin(self.record_unread(series, stored)).await;
+            }
+            Err(_) => {}
         }
-        let mut finished = with_result(finished, &made, &values);
+        let mut finished = with_result(finished, &made, &job.values);
         progress.warnings().iter().for_each(|warning| finished.say(warning));
 
+        let followed = &configuration.followed;
         let counts_as_due_run = is_plain && RunOutcome::of(&finished.run) != RunOutcome::Interrupted;
-        if counts_as_due_run {
-            Box::pin(keep_policy_of_backup(&self.env, &finished.run, &configuration.followed.layers)).await;
+        if counts_as_due_run && job.name.is_main() {
+            Box::pin(keep_policy_of_backup(&env, &finished.run, &followed.layers)).await;
         }
-        let is_saved = counts_as_due_run && self.save_run(&mut finished, &values).await;
-        Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_saved })
-    }
-
-    /// Saves a run in the run log, which schedules the next one. Returns whether it was saved.
-    async fn save_run(&self, finished: &mut Finished, values: &Values) -> bool {
-        let env = &self.env;
-        let timetable = values.backups(&self.enrollment.client, env.host.time_zone());
-        let span = (finished.run.at, env.clock.now());
-        let retry = finished.run.failed.map(|_| values.retry);
-        keep_last_complete(env, RunLog::load(env).backup.map(|last| last.run), &finished.run).await;
-
-        let record = |log: &mut RunLog| {
-            finished.run.missed = timetable.note(&mut log.backups, span, retry);
-            log.backup = Some(finished.clone());
-        };
-        let saved = RunLog::change(env, record).await;
-        saved.inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run")).is_ok()
+        let is_saved =
+            counts_as_due_run && Box::pin(self.save_run(followed, &job, &mut finished, made.as_ref().ok())).await;
+        Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_saved, has_yielded })
     }
 
     /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
@@ -170,6 +174,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<(DryRunOutcome, Run, Vec<String>), RepoError> {
         let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
+        configuration.followed.find_job(&request)?;
         let mut failures = Vec::new();
         let mut file_errors = None;
         let mut outside = None;
@@ -250,6 +255,7 @@ impl Client {
     async fn attempt_with_hooks(
         &mut self,
         configuration: &Configuration,
+        job: &Job,
         request: BackupRequest,
         snapshots: &mut FsSnapshots,
         finished: &mut Finished,
@@ -257,18 +263,16 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
         let env = self.env.clone();
-        let layers = configuration.followed.of_run(&request.job, &request.overrides);
-        let values = layers.resolve().values();
-        hooks::run_before(&env, &values, &cancel).await?;
-        if !values.before.is_empty() && !values.after.is_empty() {
-            snapshots.paused_by = Some(Box::new(values));
+        hooks::run_before(&env, job, &configuration.followed.layers, &cancel).await?;
+        if !job.values.before.is_empty() && !job.values.after.is_empty() {
+            snapshots.paused_by = Some(Box::new(job.clone()));
         }
 
         let cancel = cancel.child_token();
         let _cancel_on_return = cancel.clone().drop_guard();
         let backup = Box::pin(self.back_up_sources(
             configuration,
-            &layers,
+            &job.layers,
             request,
             snapshots,
             finished,
@@ -291,11 +295,13 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
-        let sources = find_sources(&self.env, configuration, layers, &progress, &cancel).await.map_err(failed)?;
-        snapshots.outside.clone_from(&sources.outside);
-        let missing = sources.missing.clone();
-        sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
-        missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
+        if request.sources.is_empty() {
+            let sources = find_sources(&self.env, configuration, layers, &progress, &cancel).await.map_err(failed)?;
+            snapshots.outside.clone_from(&sources.outside);
+            let missing = sources.missing.clone();
+            sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
+            missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
+        }
         let made = self.attempt_backup(request, snapshots, progress, cancel).await;
         made.map_err(|error| if snapshots.has_failed() { (Cause::FS_SNAPSHOT, error) } else { failed(error) })
     }

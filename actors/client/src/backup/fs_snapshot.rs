@@ -9,7 +9,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control::policy::{FsSnapshot, Values};
+use control::policy::{FsSnapshot, Job};
 use env::{Env, Files, run_blocking};
 use repo::{CancellationToken, Kind, Progress, RepoError, SnapshotFiles, SnapshotPlan};
 
@@ -34,8 +34,8 @@ pub(super) struct FsSnapshots {
     pub is_outdated: bool,
     /// The files of the host, if this is a backup by policy in a container.
     pub outside: Option<Arc<dyn Files>>,
-    /// The policy whose `before` hooks have run, and may have paused a database.
-    pub paused_by: Option<Box<Values>>,
+    /// The job whose `before` hooks have run, and may have paused a database.
+    pub paused_by: Option<Box<Job>>,
     /// The hooks that are still pending, if the `after` hooks ran as soon as the snapshots were taken.
     pub pending_hooks: Option<PendingHooks>,
 }
@@ -99,7 +99,7 @@ impl FsSnapshots {
 
     /// Resumes what the `before` hooks have paused, unless a source is read live.
     async fn run_after_hooks_if_safe(&mut self, env: &Env, files: &SnapshotFiles, progress: &Progress) {
-        let Some(values) = &self.paused_by else { return };
+        let Some(job) = &self.paused_by else { return };
         // On a machine that cannot take any snapshot, the long pause is no surprise.
         let obstacle = if files.has_snapshots() { files.live_path() } else { files.declined_path() };
         if let Some(path) = obstacle {
@@ -108,7 +108,7 @@ impl FsSnapshots {
                 path.display()
             ));
         } else if files.has_snapshots() {
-            self.pending_hooks = Some(hooks::run_after_early(env, values).await);
+            self.pending_hooks = Some(hooks::run_after_early(env, job).await);
         }
     }
 

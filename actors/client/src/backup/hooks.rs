@@ -4,12 +4,13 @@
 //! the agent runs them, or the next backup does so first. The `after_upload` hooks also run if a backup cannot start.
 
 use control::{
-    policy::{Layers, Values},
+    policy::{Job, Layers, Values},
     run_outcome::RunOutcome,
 };
 use env::{Env, host::Hook};
 use protocol::{
     ids::SnapshotId,
+    job::JobName,
     replicated::{Cause, Run},
 };
 use repo::{CancellationToken, Progress, RepoError};
@@ -19,9 +20,12 @@ use super::{
     fs_snapshot,
 };
 use crate::{
-    runs::{PendingHooks, RunLog, last_backup_policy},
+    runs::{JobLog, PendingHooks, RunLog, last_backup_policy},
     state,
 };
+
+/// The longest value of `NUTHATCH_SOURCES`. A longer one is left out, because it could keep a hook from starting.
+const SOURCES_BYTES_MAX: usize = 30_000;
 
 /// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
 /// cannot be updated.
@@ -38,7 +42,8 @@ pub(crate) async fn run_pending(env: &Env) -> bool {
 pub(super) async fn clean_up_after_crash(env: &Env) {
     // The next removal repeats any warning of this one.
     fs_snapshot::remove(env, &Progress::default()).await;
-    run_after(env, &RunLog::load(env).pending_hooks, None, RunOutcome::Interrupted).await;
+    let job = JobLog::load(env).of_hooks;
+    run_after(env, &job, &RunLog::load(env).pending_hooks, None, RunOutcome::Interrupted).await;
 }
 
 pub(super) fn after_hooks(values: &Values) -> PendingHooks {
@@ -47,21 +52,43 @@ pub(super) fn after_hooks(values: &Values) -> PendingHooks {
 
 /// Runs the `after_upload` hooks of a backup that could not start, so that a monitor learns of it. The `after` hooks
 /// have nothing to undo. If the orchestrators have not answered, the policy of the last complete backup stands in.
-pub(super) async fn report_failed_start(env: &Env, policy: Option<Layers>, cause: Cause) {
+pub(super) async fn report_failed_start(env: &Env, job: &JobName, policy: Option<Layers>, cause: Cause) {
     clean_up_after_crash(env).await;
-    let Some(policy) = policy.or_else(|| last_backup_policy(env)) else { return };
+    let Some(policy) = policy.or_else(|| Some(last_backup_policy(env)?.of_job(job))) else { return };
     let values = policy.resolve().values();
     let hooks = PendingHooks { names: values.after_upload, timeout: values.action_timeout };
     let outcome = RunOutcome::of(&Run { failed: Some(cause), ..Run::default() });
-    run_after(env, &hooks, None, outcome).await;
+    run_after(env, job, &hooks, None, outcome).await;
 }
 
-/// Runs the `before` hooks, and records that the `after` hooks are pending.
-pub(super) async fn run_before(env: &Env, values: &Values, cancel: &CancellationToken) -> Result<(), Failed> {
+/// Runs the `before` hooks, and records that the `after` hooks are pending. `policy` is that of the machine.
+pub(super) async fn run_before(
+    env: &Env,
+    job: &Job,
+    policy: &Layers,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let values = &job.values;
+    let pending = after_hooks(values);
     // A full disk must not keep a machine from being backed up.
-    let _ = RunLog::change(env, |log| log.pending_hooks = after_hooks(values)).await;
+    if !pending.names.is_empty() {
+        let _ = state::JOBS.change(env, |log| log.of_hooks = job.name.clone()).await;
+    }
+    let _ = RunLog::change(env, |log| log.pending_hooks = pending).await;
+    if values.before.is_empty() {
+        return Ok(());
+    }
+
+    let others = policy.jobs().into_iter().filter(|other| other.name != job.name);
+    let mut sources = job.layers.resolve().texts("sources");
+    sources.extend(others.flat_map(|other| other.layers.resolve().texts("sources")));
+    let sources = sources.join("\n");
+    let mut variables = vec![job_variable(&job.name)];
+    if sources.len() <= SOURCES_BYTES_MAX {
+        variables.push(("NUTHATCH_SOURCES", sources));
+    }
     for name in &values.before {
-        let hook = Hook { name, variables: &[], input: &[], timeout: values.action_timeout };
+        let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
         let done = cancel.run_until_cancelled(env.host.run(hook)).await;
         done.ok_or_else(|| failed(RepoError::cancelled()))?.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
     }
@@ -70,8 +97,10 @@ pub(super) async fn run_before(env: &Env, values: &Values, cancel: &Cancellation
 
 /// Runs the `after` hooks ahead of the upload, once all sources are in file system snapshots. Returns the hooks that
 /// are still pending. They include each one that has failed, because it may need the snapshots gone, as `umount` does.
-pub(super) async fn run_after_early(env: &Env, values: &Values) -> PendingHooks {
-    let variables = ["NUTHATCH_RESULT", "NUTHATCH_OUTCOME"].map(|variable| (variable, "pending".to_owned()));
+pub(super) async fn run_after_early(env: &Env, job: &Job) -> PendingHooks {
+    let values = &job.values;
+    let variables =
+        [job_variable(&job.name), ("NUTHATCH_RESULT", "pending".into()), ("NUTHATCH_OUTCOME", "pending".into())];
     let mut rest = PendingHooks { names: Vec::new(), timeout: values.action_timeout };
     for name in &values.after {
         let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
@@ -89,6 +118,7 @@ pub(super) async fn run_after_early(env: &Env, values: &Values) -> PendingHooks 
 /// Runs every pending hook at the end of a backup, even if some fail. Returns the reasons of those that failed.
 pub(super) async fn run_after(
     env: &Env,
+    job: &JobName,
     pending_hooks: &PendingHooks,
     snapshot: Option<SnapshotId>,
     mut outcome: RunOutcome,
@@ -97,6 +127,7 @@ pub(super) async fn run_after(
     let mut failures = Vec::new();
     for name in &pending_hooks.names {
         let mut variables = vec![("NUTHATCH_RESULT", result.to_owned()), ("NUTHATCH_OUTCOME", outcome.name().into())];
+        variables.push(job_variable(job));
         variables.extend(snapshot.map(|id| ("NUTHATCH_SNAPSHOT", id.to_string())));
         let hook = Hook { name, variables: &variables, input: &[], timeout: pending_hooks.timeout };
         if let Err(reason) = env.host.run(hook).await {
@@ -112,4 +143,8 @@ pub(super) async fn run_after(
     // If this is lost, they run once more.
     let _ = RunLog::change(env, |log| log.pending_hooks = PendingHooks::default()).await;
     failures
+}
+
+fn job_variable(job: &JobName) -> (&'static str, String) {
+    ("NUTHATCH_JOB", job.to_string())
 }

@@ -21,6 +21,8 @@ pub enum Contention {
     Refuse,
     /// Wait until it has ended.
     Wait,
+    /// Wait for at most the timeout, and ask a long backup of the agent to make way.
+    Queue,
     /// Stop the other backup, and reuse its uploads.
     TakeOver,
 }
@@ -42,6 +44,29 @@ pub async fn take(
             () = env.clock.sleep(PAUSE) => {}
             () = cancel.cancelled() => return Err(RepoError::cancelled()),
         }
+    }
+}
+
+/// Waits for the lock as a job, for which a long backup makes way after its next part.
+pub async fn queue(
+    env: &Env,
+    me: &str,
+    progress: &Progress,
+    cancel: &CancellationToken,
+) -> Result<Box<dyn Guard>, RepoError> {
+    let announce = async {
+        // Another job may hold the lock, and a running backup holds it briefly to test it.
+        let _waiting = loop {
+            match state::JOB_WAITING.take(&*env.disk) {
+                Ok(guard) => break guard,
+                Err(_) => env.clock.sleep(PAUSE).await,
+            }
+        };
+        std::future::pending().await
+    };
+    tokio::select! {
+        taken = take(env, me, progress, cancel) => taken,
+        never = announce => never,
     }
 }
 

@@ -15,6 +15,7 @@ mod disk_layout;
 mod dry_run;
 pub(super) mod fs_snapshot;
 pub(super) mod hooks;
+mod job;
 mod journal;
 mod lease;
 pub(super) mod lock;
@@ -25,6 +26,7 @@ mod running;
 pub(super) mod sources;
 mod stall;
 mod throttle;
+pub(super) mod wait_for;
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -42,7 +44,7 @@ use self::{
     journal::Journal,
     parts::{Parts, Standstill},
 };
-use super::{BackupRequest, Client, Configuration, damage};
+use super::{BackupRequest, Client, Configuration, damage, state};
 
 /// The interval between lease checks, by which a superseded backup stops even if it has nothing to upload.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -114,6 +116,9 @@ impl Backup<'_> {
                     chain.parts.add(&part);
                     if part.facts.complete {
                         return Ok(chain.parts.total(part));
+                    }
+                    if self.must_yield(&part) {
+                        return Err(RepoError::cancelled());
                     }
                 }
                 Err(error) => {
@@ -189,6 +194,15 @@ impl Backup<'_> {
                 Err(error)
             }
         }
+    }
+
+    /// Whether to stop after this part for another job. The next attempt resumes from the part, but would read a device
+    /// from its start.
+    fn must_yield(&self, part: &Outcome) -> bool {
+        let has_advanced =
+            self.request.retry_policy.yields_after.is_some_and(|bytes| self.progress.bytes.get() > bytes);
+        let can_resume = self.can_reread_sources() && self.request.rules.devices.is_empty();
+        has_advanced && can_resume && part.stats.bytes_new > 0 && state::JOB_WAITING.is_held(&*self.client.env.disk)
     }
 
     /// A stream cannot be read a second time.

@@ -86,6 +86,9 @@ pub struct RetryPolicy {
     pub part_after: Duration,
     /// The same, by bytes read.
     pub part_bytes: u64,
+    /// If set, the backup stops after a part for a job that waits, once it has walked more than so many bytes. Each
+    /// attempt must get further than the last, so that it ends even if its data is new every time.
+    pub yields_after: Option<u64>,
 }
 
 impl Default for RetryPolicy {
@@ -97,6 +100,7 @@ impl Default for RetryPolicy {
             // A lease lasts two hours, which leaves time for uploads in flight.
             part_after: Duration::from_secs(45 * 60),
             part_bytes: u64::MAX,
+            yields_after: None,
         }
     }
 }
@@ -143,7 +147,17 @@ impl Client {
 
         match request.retry_policy.contention {
             Contention::Refuse => return Err(lock::busy_error(&self.env)),
-            Contention::Wait => {}
+            Contention::Wait if request.job.is_main() => {}
+            Contention::Wait | Contention::Queue => {
+                let RetryPolicy { me, contention, timeout, .. } = &request.retry_policy;
+                let lock = tokio::select! {
+                    lock = lock::queue(&self.env, me, progress, cancel) => lock?,
+                    () = self.env.clock.sleep(*timeout), if *contention == Contention::Queue => {
+                        return Err(lock::busy_error(&self.env));
+                    }
+                };
+                return Ok(self.publish_progress(lock, progress.clone()));
+            }
             Contention::TakeOver => {
                 // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
                 // because a pending request of the other backup may supersede it in turn.

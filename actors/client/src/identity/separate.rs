@@ -13,7 +13,7 @@ use protocol::{
 };
 
 use super::{clone_detection::Memory, profile::MachineKeys};
-use crate::{Client, Profile, runs::RunLog, state};
+use crate::{Client, Profile, runs, state};
 
 impl Client {
     /// Makes this machine a separate client called `name`. `me` names the holder of the backup lock.
@@ -61,7 +61,7 @@ impl Client {
 
         // The first backup becomes due, so the agent must be able to take the lock.
         drop(turn);
-        if let Err(failure) = RunLog::change(&self.env, RunLog::forget_runs).await {
+        if let Err(failure) = runs::forget_runs(&self.env).await {
             tracing::warn!(%failure, "the status shows the former client's runs until the next backup and check");
         }
         Ok(enrollment)

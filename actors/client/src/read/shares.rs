@@ -7,7 +7,7 @@ use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
     failure::Failure,
-    ids::{PublicKey, SnapshotId},
+    ids::SnapshotId,
     path::{OsStr, OsStrExt as _, PathBuf},
     replicated::{Offer, Share, SnapshotRecord},
     share::{Excerpt, ShareToken},

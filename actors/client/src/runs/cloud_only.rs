@@ -1,9 +1,10 @@
 //! The `cloud-only` and `lapsed` files, which count for the status report the items that recent backups have not read.
 
 use env::Env;
+use protocol::job::JobName;
 use repo::Outcome;
 
-use super::torn_files::Series;
+use super::torn_files::{self, Series};
 use crate::{
     Client,
     state::{self, formats::Counts},
@@ -20,6 +21,12 @@ pub(crate) fn lapsed(env: &Env) -> u64 {
 }
 
 impl Client {
+    /// Records the cloud-only items of a named job's run. The run itself has its other unread items.
+    pub(crate) async fn record_cloud_only(&self, job: &JobName, outcome: &Outcome) {
+        let series = torn_files::series(&[job.as_str().into()]);
+        self.record_count(&state::CLOUD_ONLY, Some(series), outcome.not_stored.cloud_only).await;
+    }
+
     /// Records the unread items of a backup, as [`Self::record_torn_files`] does its torn files.
     pub(crate) async fn record_unread(&self, series: Option<Series>, outcome: &Outcome) {
         self.record_count(&state::CLOUD_ONLY, series, outcome.not_stored.cloud_only).await;

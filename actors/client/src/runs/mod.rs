@@ -4,6 +4,7 @@
 
 pub mod check_log;
 mod cloud_only;
+mod jobs;
 mod last_complete;
 mod log;
 mod pause;
@@ -15,13 +16,14 @@ use env::Disk;
 
 pub use self::pause::{end_user_pause, user_pause};
 pub(crate) use self::{
+    jobs::{follow_jobs, forget_runs, save_outlook, save_run},
     last_complete::{keep_last_complete, keep_policy_of_backup, last_backup_policy, last_complete, policy_of_backup},
     pause::save_user_pause,
     report::report,
 };
 use crate::state;
-pub(crate) use crate::state::formats::PendingHooks;
-pub use crate::state::formats::{Finished, Outlook, RunLog};
+pub use crate::state::formats::{Finished, JobRuns, Outlook, RunLog};
+pub(crate) use crate::state::formats::{JobLog, PendingHooks};
 
 /// Reads the upgrade state.
 pub fn upgrades(disk: &dyn Disk) -> Upgrades {

@@ -4,7 +4,7 @@ use actors_net::AGENT;
 use env::Env;
 use protocol::{failure::Failure, replicated::ClientReport, wire};
 
-use super::{RunLog, check_log, cloud_only, torn_files, upgrades, user_pause};
+use super::{JobLog, RunLog, check_log, cloud_only, torn_files, upgrades, user_pause};
 use crate::{Client, policy::Followed, state};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
@@ -25,6 +25,7 @@ pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
     };
     let checks = check_log::load(env);
     report
+        .with_jobs(&JobLog::load(env).reports())
         .with_restore_orders()
         .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|job| job.used))
         .with_passed_checks(&checks.passed())

@@ -54,6 +54,11 @@ impl Counts {
     }
 }
 
+/// The number of files that changed while a backup read them.
+pub(super) fn count(outcome: &Outcome) -> u64 {
+    outcome.problems.named.iter().filter(|problem| problem.is_torn()).count() as u64
+}
+
 /// The counts for the status report.
 pub(crate) fn totals(env: &Env) -> TornFiles {
     Counts::load(env, &state::TORN_FILES).totals()
@@ -63,8 +68,7 @@ impl Client {
     /// Records the torn files of a backup, under the backup lock. `series` is `None` for a plain backup by policy, whose
     /// caller sends the report.
     pub(crate) async fn record_torn_files(&self, series: Option<Series>, outcome: &Outcome) {
-        let count = outcome.problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
-        self.record_count(&state::TORN_FILES, series, count).await;
+        self.record_count(&state::TORN_FILES, series, count(outcome)).await;
     }
 
     /// Records a count of a backup in a file of [`Counts`].

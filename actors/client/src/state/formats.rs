@@ -11,6 +11,7 @@ use control::schedule::Runs;
 use protocol::{
     codec::blob::Blob,
     ids::{LeaseId, MarkerId, OrderId, PublicKey, RepositoryId, SeriesId, SnapshotId},
+    job::JobName,
     names::ObjectKey,
     record::{Layer, Selector},
     replicated::{Cause, OrderAnswer, Run},
@@ -80,6 +81,37 @@ impl RunLog {
     pub(crate) fn after_loss() -> Self {
         Self { begun: BTreeSet::from([(UNBOUNDED, LOST_ORDERS)]), ..Self::default() }
     }
+}
+
+/// The record of one job's runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRuns {
+    pub(crate) schedule: Runs,
+    /// Its last run.
+    pub backup: Option<Finished>,
+    /// The status of its next run.
+    pub outlook: Outlook,
+    /// The start of its last complete run.
+    pub last_complete: Option<UnixMillis>,
+    /// The start of the first of its runs that have failed in a row.
+    pub(crate) failing_since: Option<UnixMillis>,
+    /// The series of the last snapshot that one of its runs has stored.
+    pub(crate) series: Option<SeriesId>,
+    /// The number of files that changed while its last run read them.
+    pub(crate) torn_files: u64,
+}
+
+/// The contents of the `jobs` file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobLog {
+    /// The named jobs of the last known policy.
+    pub(crate) named: BTreeMap<JobName, JobRuns>,
+    /// Whether that policy has turned `main` off.
+    pub(crate) is_main_off: bool,
+    /// The `series` of `main`, for which the `runs` file has no room.
+    pub(crate) main_series: Option<SeriesId>,
+    /// The job to which the pending hooks belong.
+    pub(crate) of_hooks: JobName,
 }
 
 /// The policy that the last complete backup has followed.

@@ -26,7 +26,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
     Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
-    formats::{BackupPolicy, Counts, Following, LocalBackup, Memory, RecoveryJob, RunLog, Unconfirmed},
+    formats::{BackupPolicy, Counts, Following, JobLog, LocalBackup, Memory, RecoveryJob, RunLog, Unconfirmed},
 };
 
 /// Defines the statics and lists them in `DECLARED`, so that the list cannot miss one.
@@ -44,6 +44,14 @@ declare! {
         PerChange(RUNS_LOCK),
         Substitute(RunLog::after_loss),
         "the last results and a local pause are lost, and earlier orders will not be started",
+    );
+
+    /// The runs of the named jobs.
+    pub(crate) static JOBS: StateFile<JobLog> = StateFile::new(
+        "jobs",
+        PerChange(RUNS_LOCK),
+        Discard,
+        "the last results of the jobs are lost, and each scheduled job runs at once",
     );
 
     /// Passed checks, and the positions at which the next ones continue.
@@ -242,6 +250,8 @@ declare! {
     pub static SCHEDULER_LOCK: Lock = Lock { name: "scheduler" };
     /// A running backup holds this lock.
     pub static BACKUP_LOCK: Lock = Lock { name: client_files::BACKUP_LOCK };
+    /// A job that waits for the backup lock holds this one, so that a long backup can make way for it.
+    pub static JOB_WAITING: Lock = Lock { name: "job-waiting" };
     /// A running enrollment holds this lock.
     pub static ENROLL_LOCK: Lock = Lock { name: client_files::ENROLL_LOCK };
     /// A running import of a history holds this lock.
@@ -250,7 +260,7 @@ declare! {
     pub static PROGRESS_LOCK: Lock = Lock { name: "progress-lock" };
     /// The lock of the keys and the shares.
     pub static PROFILE_LOCK: Lock = Lock { name: client_files::PROFILE_LOCK };
-    /// The lock of the run log.
+    /// The lock of the run log and of the jobs.
     pub static RUNS_LOCK: Lock = Lock { name: "runs-lock" };
     /// The lock of the state of clone detection.
     pub static PRESENCE_LOCK: Lock = Lock { name: "presence-lock" };

@@ -1,5 +1,6 @@
 //! `nuthatch order`: one-time instructions to clients, and their results.
 
+mod job;
 mod progress;
 mod restore;
 
@@ -18,6 +19,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
+    job::JobName,
     record::{Order, Selector, Task},
     replicated::{OrderAnswer, Run, ShareRead},
     wire::OrderStatus,
@@ -38,11 +40,14 @@ const POLL_MAX: Duration = Duration::from_secs(3);
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Back up clients now, regardless of their schedule.
+    ///
+    /// A machine with jobs runs all that have sources, except those that wait for a disk.
     #[command(visible_alias = "backup", after_long_help = json_help::with_keys::<ResultReport>("\
 Examples:
   nuthatch order backup client:ada --wait 1h
+  nuthatch order backup client:nas --job db
   nuthatch order backup tag:web"))]
-    BackUp(OrderArgs),
+    BackUp(BackUpArgs),
     /// Pause scheduled runs on clients, and stop any run in progress.
     ///
     /// A paused client is still reported as late when its backups are overdue.
@@ -129,6 +134,16 @@ struct Timing {
     /// answered yet does not cause a failing exit code.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     wait: Duration,
+}
+
+/// The arguments of `order back-up`.
+#[derive(Debug, clap::Args)]
+pub struct BackUpArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+    /// Run only this job.
+    #[arg(long, value_name = "NAME")]
+    job: Option<JobName>,
 }
 
 /// The arguments of `order pause`.
@@ -240,7 +255,10 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
             return OperatorSession::with(&args.home, async |it| show(it, args, output).await).await;
         }
         Command::Restore(args) => return restore::run(args, output).await,
-        Command::BackUp(args) => (args, Task::BackUp, None),
+        Command::BackUp(BackUpArgs { order, job: Some(job) }) => {
+            return OperatorSession::with(&order.home, async |it| job::give(it, order, job, output).await).await;
+        }
+        Command::BackUp(args) => (&args.order, Task::BackUp, None),
         Command::Resume(args) => (args, Task::Resume, None),
         Command::TestRestore(args) => (args, Task::TestRestore, None),
         Command::Diagnose(args) => (args, Task::Diagnose, None),

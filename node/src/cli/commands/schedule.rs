@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actors_client::{
     LocalBackup, is_scheduled,
-    runs::{self, Finished, RunLog, check_log},
+    runs::{self, Finished, JobRuns, Outlook, RunLog, check_log},
 };
 use clap::Subcommand;
 use control::run_outcome::RunOutcome;
@@ -23,7 +23,7 @@ use node_session::{
     settings::units::lifetime,
     terminal::{json_help, output::Output},
 };
-use protocol::{replicated::PassedCheck, time::UnixMillis};
+use protocol::{job::JobName, replicated::PassedCheck, time::UnixMillis};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -95,6 +95,16 @@ pub(super) struct StatusReport {
     route: RouteJson,
     /// The reason why the agent cannot reach the cluster.
     unreachable: Option<String>,
+    /// The named jobs. The keys above describe the job `main`.
+    jobs: Vec<JobReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct JobReport {
+    name: String,
+    next_run_ms: Option<u64>,
+    waits: Option<CauseText>,
+    backup: Option<RunReport>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -217,7 +227,18 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
         let earlier = log.check.as_ref().map(|last| last.run).filter(|run| run.failed.is_none());
         passed.extend(earlier.map(|run| PassedCheck { at: run.at, scope: None }));
     }
+    let mut jobs = JobRuns::load_all(env);
+    if !has_agent {
+        jobs.iter_mut().for_each(|(_, runs)| runs.outlook = Outlook::default());
+    }
+    let job_report = |(name, runs): &(JobName, JobRuns)| JobReport {
+        name: name.to_string(),
+        next_run_ms: runs.outlook.next_run.map(|at| at.0),
+        waits: runs.outlook.waits.map(CauseText),
+        backup: runs.backup.as_ref().map(RunReport::of_backup),
+    };
     let report = StatusReport {
+        jobs: jobs.iter().filter(|(name, _)| !name.is_main()).map(job_report).collect(),
         resident: has_agent,
         route: last.route().into(),
         unreachable: last.problem.clone().filter(|_| has_agent),
@@ -237,12 +258,13 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
         }),
     };
 
-    let next = match (outlook.next_run, outlook.waits) {
+    let next = |outlook: Outlook| match (outlook.next_run, outlook.waits) {
         _ if !has_agent => format!("none: the agent is not running ({})", advice::start_agent(data_dir)),
         (Some(at), _) if at <= now && running.is_some() => "scheduled when this one has ended".into(),
         (Some(at), Some(cause)) => activity::waiting(cause, Some(at), now),
         (Some(at), None) if at <= now => "due now".into(),
         (Some(at), None) => format!("{}, in {}", human::time(at), human::roughly(at.since(now))),
+        (None, _) if !report.jobs.is_empty() => "none: its schedule is manual".into(),
         (None, _) => "none: the policy has no schedule, or has not been received yet".into(),
     };
     let mut rows: Vec<Vec<String>> = Vec::new();
@@ -250,10 +272,24 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
         rows.push(vec!["Current backup".into(), activity::of_backup(progress, now)]);
         rows.extend(error.iter().map(|error| vec![String::new(), error.clone()]));
     }
-    rows.push(vec!["Next backup".into(), next]);
+    let has_jobs = !report.jobs.is_empty();
+    if !has_jobs || !has_agent {
+        rows.push(vec!["Next backup".into(), next(outlook)]);
+    }
     rows.extend(paused.map(|until| vec!["Paused until".into(), human::time(until)]));
+    for (name, runs) in jobs.iter().filter(|_| has_jobs) {
+        let last = runs.backup.as_ref().map(RunReport::of_backup);
+        let summary = last.as_ref().map_or_else(|| "none yet".into(), RunReport::summary);
+        rows.push(vec![format!("Job {name}"), format!("last: {summary}")]);
+        let details = last.iter().flat_map(|last| last.details.lines());
+        rows.extend(details.map(|line| vec![String::new(), text::safe(line).into()]));
+        if has_agent {
+            rows.push(vec![String::new(), format!("next: {}", next(runs.outlook))]);
+        }
+    }
+    let last_backup = report.backup.as_ref().filter(|_| !has_jobs);
     let failed_check = report.check.as_ref().filter(|run| run.failed.is_some());
-    for (label, run) in [("Last backup", report.backup.as_ref()), ("Last check", failed_check)] {
+    for (label, run) in [("Last backup", last_backup), ("Last check", failed_check)] {
         let Some(run) = run else { continue };
         rows.push(vec![label.into(), run.summary()]);
         rows.extend(run.details.lines().map(|line| vec![String::new(), text::safe(line).into()]));

@@ -12,13 +12,18 @@ use env::{
     run_blocking,
 };
 use protocol::{
+    job::JobName,
     path::{Path, PathBuf},
     time::UnixMillis,
 };
 use repo::{Progress, ProtectedDirs, Rules, resolve_parents, starts_with_ignoring_case};
 use tokio::sync::Mutex;
 
-use crate::{BackupRequest, backup::sources::Sources, runs};
+use crate::{
+    BackupRequest,
+    backup::sources::Sources,
+    runs::{self, JobRuns},
+};
 
 /// The longest time for which a status waits for the account database and the file systems.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,12 +47,24 @@ impl Homes {
         last_complete: Option<UnixMillis>,
     ) -> Option<HomeCoverage> {
         let followed = last_complete.and_then(|at| runs::policy_of_backup(env, at));
+        let mut all_runs = JobRuns::load_all(env);
+        all_runs.retain(|(_, runs)| runs.last_complete.is_some());
         let files = env.files.clone();
         let examine = move || {
             let home = accounts.account(&user).ok()?.home;
-            let under = |layers: Layers| under_policy(&*files, &layers, &home);
-            let backed_up = if last_complete.is_some() { followed.map(under) } else { Some(HomeCoverage::Outside) };
-            HomeCoverage::of(backed_up, current.map(under))
+            let under = |layers: &Layers| under_policy(&*files, layers, &home);
+            let jobs = current.map(|layers| layers.jobs()).unwrap_or_default();
+            let planned: Vec<(JobName, HomeCoverage)> =
+                jobs.into_iter().map(|job| (job.name, under(&job.layers))).collect();
+
+            // Only `main` saves the policy of its last backup. For a named job, the current one stands in.
+            let has_run = |name: &JobName| all_runs.iter().any(|(job, _)| job == name);
+            let by_main =
+                if has_run(&JobName::main()) { followed.as_ref().map(under) } else { Some(HomeCoverage::Outside) };
+            let by_others = planned.iter().filter(|(name, _)| !name.is_main() && has_run(name)).map(|(_, it)| *it);
+            let is_known = !planned.is_empty() || all_runs.iter().all(|(job, _)| job.is_main());
+            let backed_up = by_main.filter(|_| is_known).map(|by_main| by_others.fold(by_main, Ord::max));
+            HomeCoverage::of(backed_up, planned.iter().map(|(_, coverage)| *coverage).max())
         };
 
         let in_turn = async {

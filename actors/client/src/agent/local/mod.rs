@@ -7,6 +7,7 @@ mod connections;
 mod files;
 mod home;
 mod inquiry;
+mod jobs;
 mod saved;
 mod user_backup;
 
@@ -38,7 +39,7 @@ use self::{files::OwnFiles, inquiry::Answer};
 use super::scheduler::News;
 use crate::{
     LocalBackup,
-    runs::{self, RunLog, end_user_pause, user_pause},
+    runs::{self, JobRuns, RunLog, end_user_pause, user_pause},
 };
 
 /// The least time between two changes of the pause, because each is flushed to the disk.
@@ -120,7 +121,7 @@ impl Server {
         loop {
             let followed = news.borrow_and_update().clone();
             if let Some(followed) = followed {
-                let terms = self.terms().updated(&followed.layers.resolve(), self.env.clock.now());
+                let terms = self.terms().updated(&followed.layers, self.env.clock.now());
                 self.terms().clone_from(&terms);
                 if let Err(failure) = self.save(terms).await {
                     tracing::warn!(%failure, "cannot save what the policy lets this machine's users do");
@@ -249,8 +250,11 @@ pub async fn machine_status(env: &Env, link: &Link) -> Status {
 /// The part of the status that does not depend on the memory of a running agent.
 fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> Status {
     let log = RunLog::load(env);
-    let backup = log.backup.as_ref().map(|last| last.run);
-    let last_complete = runs::last_complete(env, backup);
+    let all_runs = JobRuns::load_all(env);
+    // While `main` is off, the job that has last been complete stands for the machine.
+    let leading = all_runs.iter().max_by_key(|(job, runs)| (job.is_main(), runs.last_complete)).map(|(_, runs)| runs);
+    let backup = leading.and_then(|runs| runs.backup.as_ref()).map(|last| last.run);
+    let last_complete = leading.and_then(|runs| runs.last_complete);
     let outlook = if is_scheduled { log.outlook } else { Default::default() };
     let mut status = Status {
         rights: terms.rights,
@@ -267,6 +271,7 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
         ..Status::default()
     };
 
+    status = status.with_jobs(&jobs::health(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
     if let Some(assessment) = &answer.assessment {
         status.more.set(Assessment::EXTENSION, assessment);
     }

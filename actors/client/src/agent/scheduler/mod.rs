@@ -3,19 +3,23 @@
 //! Invariant: the wall clock is polled every few seconds, so suspend and clock steps need no special handling. An order
 //! is recorded on disk before it starts, so it is executed at most once.
 
+mod jobs;
+mod perform;
 mod reports;
 
 use std::{
-    pin::pin,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use actors_net::{Link, Pace};
-use control::{checks::has_default_share, health, policy::Values, run_outcome::RunOutcome};
+use actors_net::Link;
+use control::{
+    checks::has_default_share,
+    policy::{Job, Values},
+};
 use env::Env;
 use protocol::{
     ids::PublicKey,
@@ -24,15 +28,18 @@ use protocol::{
     replicated::{Cause, OrderAnswer, Run},
     time::UnixMillis,
 };
-use repo::{CancellationToken, RepoError};
+use repo::CancellationToken;
 use tokio::sync::{Notify, watch};
 
+use self::{
+    jobs::{Plan, Turns},
+    perform::Work,
+};
 use super::{local::UserBackup, snapshot_check::Check, upgrade::Upgrader};
 use crate::{
-    BackupRequest, Client,
-    backup::{by_policy::cause, hooks},
+    backup::{hooks, wait_for::PathTests},
     policy::Followed,
-    runs::{self, Finished, Outlook, RunLog, check_log},
+    runs::{self, RunLog, check_log},
     state,
 };
 
@@ -62,27 +69,10 @@ pub struct Scheduler {
     attempts: AtomicU32,
     /// The directory below which orders may restore files.
     restore_dir: Option<PathBuf>,
+    turns: Mutex<Turns>,
+    awaited_paths: PathTests,
     /// Shared with the local socket.
     pub(super) user_backup: Arc<UserBackup>,
-}
-
-/// A long-running job.
-#[derive(Clone, Copy)]
-enum Work<'a> {
-    Backup,
-    Check(Check),
-    Restore(&'a Order),
-}
-
-/// The form used in log messages.
-impl std::fmt::Debug for Work<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Backup => f.write_str("Backup"),
-            Self::Check(check) => write!(f, "Check({check:?})"),
-            Self::Restore(order) => write!(f, "Restore({})", order.id.short()),
-        }
-    }
 }
 
 impl Scheduler {
@@ -95,6 +85,8 @@ impl Scheduler {
             changed: Notify::new(),
             attempts: AtomicU32::new(0),
             restore_dir,
+            turns: Mutex::default(),
+            awaited_paths: PathTests::default(),
             user_backup: Arc::default(),
         }
     }
@@ -128,8 +120,10 @@ impl Scheduler {
         let mut can_run_hooks = true;
         let mut is_starting = true;
         let mut scheduled_from = Duration::ZERO;
+        let mut plan = None;
         while !self.stop.is_cancelled() {
             let followed = news.borrow_and_update().clone();
+            plan = followed.map(|followed| Plan::reuse_or_resolve(plan.take(), followed));
             // Pending after-backup hooks must not be delayed: they may have to restart a database.
             can_run_hooks = if can_run_hooks {
                 hooks::run_pending(&self.env).await
@@ -139,10 +133,10 @@ impl Scheduler {
             if std::mem::take(&mut is_starting) {
                 crate::backup::fs_snapshot::remove_leftovers(&self.env).await;
             }
-            let mut pause = match followed {
+            let mut pause = match &plan {
                 // Upgrade first, in case this version crashes during backups.
-                Some(followed) if self.upgrade(upgrader, &followed).await => Duration::ZERO,
-                Some(followed) => self.run_next(&followed, scheduled_from).await,
+                Some(plan) if self.upgrade(upgrader, &plan.followed).await => Duration::ZERO,
+                Some(plan) => Box::pin(self.run_next(plan, scheduled_from)).await,
                 None => POLL_INTERVAL,
             };
             if pause >= SAVE_FAILED_DELAY {
@@ -165,7 +159,7 @@ impl Scheduler {
         // A newer keyset may change the release key. A downgrade is never held back, because the agent may have been
         // paused precisely because this version is bad.
         let is_current = self.is_connected() && followed.keyset >= self.link.trust().keyset_floor;
-        if !is_current || !attempt.is_downgrade() && self.blocked_by(followed).await.is_some() {
+        if !is_current || !attempt.is_downgrade() && self.blocked_by(followed, &values).await.is_some() {
             return false;
         }
         let mut news = self.policy.clone();
@@ -193,95 +187,100 @@ impl Scheduler {
 
     /// Runs the next order, or from the monotonic time `scheduled_from` on the next due job. Returns the delay before
     /// the next call.
-    async fn run_next(&self, followed: &Followed, scheduled_from: Duration) -> Duration {
+    async fn run_next(&self, plan: &Plan, scheduled_from: Duration) -> Duration {
+        let followed = &*plan.followed;
         if RunLog::load(&self.env).is_newly_lost() {
             // An admin's pause must be in force again before the backup that is now due can start.
             self.execute_instant_orders(followed).await;
         }
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
-        let values = followed.layers.resolve().values();
-        let client = &followed.member.client;
-        let zone = self.env.host.time_zone();
-        let backups = values.backups(client, zone.clone());
-        let verifications = values.verifications(client, zone);
-        let ordered = open_orders(followed, &log, now).find_map(|(order, _)| Some((order, work_of(order)?)));
+        let ordered = open_orders(followed, &log, now).map(|(order, _)| order).find(|order| !is_instant(order));
         // An order that cannot be recorded, as on a full disk, must not block scheduled runs.
-        if let Some((order, work)) = ordered.filter(|_| self.is_connected())
+        if let Some(order) = ordered.filter(|_| self.is_connected())
             && self.begin_order(followed, order).await
         {
-            return self.execute_order(order, work).await;
+            return self.execute_order(plan, order).await;
         }
         if self.user_backup.begin() {
-            return self.back_up_for_user(&log).await;
+            return self.back_up_for_user(plan, &log).await;
         }
-        let due = backups.due(&log.backups, now);
-        let is_due = due.is_some_and(|due| due <= now);
-        let waits = if is_due {
-            self.blocked_by(followed).await.or((!self.is_connected()).then_some(Cause::UNREACHABLE))
-        } else {
-            None
-        };
-        // A due time of 0 means "immediately". Keep the first timestamp, so that not every poll causes a report.
-        let since =
-            |due: UnixMillis| if due.0 > 0 { due } else { log.outlook.next_run.filter(|at| *at <= now).unwrap_or(now) };
-        let next_run = match waits {
-            _ if !is_due => due.map(|due| backups.open_from(due)),
-            Some(Cause::WINDOW) => Some(backups.open_from(now)),
-            _ => due.map(since),
-        };
-        let outlook = Outlook { next_run, waits };
-        if log.outlook != outlook {
-            waits.iter().for_each(|cause| {
-                tracing::info!("a backup is due but is waiting, because {}", health::words(*cause).0)
-            });
-            self.update_run_log(|log| log.outlook = outlook).await;
-        }
+
+        let survey = self.survey(plan, None).await;
         if self.env.clock.monotonic() < scheduled_from {
             return POLL_INTERVAL;
         }
-        if is_due && waits.is_none() {
-            return self.perform(Work::Backup, true).await.map_or(RETRY_DELAY, |(_, pause)| pause);
+        let next = survey.ready.first().copied();
+        if let Some(pause) = self.check_if_due(plan, &log, next, survey.is_held_back).await {
+            return pause;
         }
-        if !is_due && verifications.due(&log.verifications, now).is_some_and(|due| due <= now) {
-            // The first time, the check is only scheduled.
-            let mut retry = Some(FIRST_CHECK_DELAY);
-            if !log.verifications.is_new() {
-                if !self.is_connected() || self.blocked_by(followed).await.is_some() {
-                    return POLL_INTERVAL;
-                }
-                let has_floor = has_default_share(&followed.layers.resolve());
-                let check = Check::Scheduled { percent: values.verify_read, has_floor };
-                let Some((checked, _)) = self.perform(Work::Check(check), true).await else {
-                    return RETRY_DELAY;
-                };
-                match checked.run.failed {
-                    Some(Cause::INTERRUPTED) => return RETRY_DELAY,
-                    Some(Cause::NO_SNAPSHOT) => {}
-                    None | Some(Cause::DAMAGED | Cause::ORIGINAL_DIFFERS) => retry = None,
-                    // Only the sample has failed, as on a full disk. Each retry would download another share.
-                    Some(Cause::OTHER) if checked.run.files > 0 => retry = None,
-                    Some(_) => retry = Some(values.retry),
-                }
+        match next {
+            Some(job) => self.back_up(job, true).await.map_or(RETRY_DELAY, |performed| performed.pause),
+            None => survey
+                .next_due
+                .map_or(POLL_INTERVAL, |due| POLL_INTERVAL.min(Duration::from_millis(due.since(self.env.clock.now())))),
+        }
+    }
+
+    /// Runs or schedules the check if it is due and has its turn, and then returns the delay before the next job. It
+    /// follows the backups that are ready, but each of them goes ahead only once.
+    async fn check_if_due(
+        &self,
+        plan: &Plan,
+        log: &RunLog,
+        next: Option<&Job>,
+        is_held_back: bool,
+    ) -> Option<Duration> {
+        let now = self.env.clock.now();
+        let values = &plan.values;
+        let verifications = values.verifications(&plan.followed.member.client, self.env.host.time_zone());
+        if verifications.due(&log.verifications, now).is_none_or(|due| due > now) {
+            self.turns().ahead_of_check.clear();
+            return None;
+        }
+        match next {
+            Some(job) if self.turns().ahead_of_check.insert(job.name.clone()) => return None,
+            // The first check is not scheduled before the first backup can run.
+            None if is_held_back && log.verifications.is_new() => return None,
+            _ => {}
+        }
+
+        // The first time, the check is only scheduled.
+        let mut retry = Some(FIRST_CHECK_DELAY);
+        if !log.verifications.is_new() {
+            if !self.is_connected() || self.blocked_by(&plan.followed, values).await.is_some() {
+                return None;
             }
-            let span = (now, self.env.clock.now());
-            // Scheduling the first check costs nothing to repeat.
-            let unsaved_delay = if log.verifications.is_new() { RETRY_DELAY } else { SAVE_FAILED_DELAY };
-            return self
-                .update_run_log(|log| verifications.note(&mut log.verifications, span, retry))
-                .await
-                .map_or(unsaved_delay, |_| POLL_INTERVAL);
+            self.turns().ahead_of_check.clear();
+            let has_floor = has_default_share(&plan.followed.layers.resolve());
+            let check = Check::Scheduled { percent: values.verify_read, has_floor };
+            let Some(checked) = self.perform(Work::Check(check), true).await else { return Some(RETRY_DELAY) };
+            let run = checked.finished.run;
+            match run.failed {
+                Some(Cause::INTERRUPTED) => return Some(RETRY_DELAY),
+                Some(Cause::NO_SNAPSHOT) => {}
+                None | Some(Cause::DAMAGED | Cause::ORIGINAL_DIFFERS) => retry = None,
+                // Only the sample has failed, as on a full disk. Each retry would download another share.
+                Some(Cause::OTHER) if run.files > 0 => retry = None,
+                Some(_) => retry = Some(values.retry),
+            }
         }
-        due.filter(|_| !is_due).map_or(POLL_INTERVAL, |due| POLL_INTERVAL.min(Duration::from_millis(due.since(now))))
+        self.turns().ahead_of_check.clear();
+        let span = (now, self.env.clock.now());
+        // Scheduling the first check costs nothing to repeat.
+        let unsaved_delay = if log.verifications.is_new() { RETRY_DELAY } else { SAVE_FAILED_DELAY };
+        let saved = self.update_run_log(|log| verifications.note(&mut log.verifications, span, retry)).await;
+        let pause = if next.is_some() { Duration::ZERO } else { POLL_INTERVAL };
+        Some(saved.map_or(unsaved_delay, |_| pause))
     }
 
     /// Like an order, a user's backup does not wait for a window, mains power or an unmetered network.
-    async fn back_up_for_user(&self, log: &RunLog) -> Duration {
+    async fn back_up_for_user(&self, plan: &Plan, log: &RunLog) -> Duration {
         // An admin may have paused while the request waited for another job.
         let is_paused = log.is_paused(self.env.clock.now());
-        let performed = if is_paused { None } else { self.perform(Work::Backup, false).await };
+        let performed = if is_paused { None } else { self.back_up_now(plan, None).await };
         self.user_backup.end();
-        performed.map_or(POLL_INTERVAL, |(_, pause)| pause)
+        performed.map_or(POLL_INTERVAL, |performed| performed.pause)
     }
 
     /// Records the start of an order. Returns false if it may have run before, or cannot be recorded.
@@ -293,11 +292,18 @@ impl Scheduler {
         self.update_run_log(begin).await == Some(true)
     }
 
-    async fn execute_order(&self, order: &Order, work: Work<'_>) -> Duration {
+    async fn execute_order(&self, plan: &Plan, order: &Order) -> Duration {
         tracing::info!(order = order.id.short(), "executing an order");
-        let performed = self.perform(work, false).await;
+        let performed = match order.task {
+            Task::BackUp => self.back_up_now(plan, order.job()).await,
+            Task::Verify(percent) => self.perform(Work::Check(Check::Verify(percent)), false).await,
+            Task::TestRestore => self.perform(Work::Check(Check::Restore), false).await,
+            Task::Restore => self.perform(Work::Restore(order), false).await,
+            Task::Pause(_) | Task::Resume | Task::Diagnose => None,
+        };
         let pause = if performed.is_some() { Duration::ZERO } else { RETRY_DELAY };
-        let answer = performed.map(|(Finished { run, .. }, _)| {
+        let answer = performed.map(|performed| {
+            let run = performed.finished.run;
             let is_verified = matches!(order.task, Task::Verify(_)) && run.failed.is_none();
             let share = is_verified.then(|| check_log::share_read(&self.env, run.at)).flatten();
             OrderAnswer { order: order.id, run, details: None }.with_share_read(share)
@@ -310,88 +316,8 @@ impl Scheduler {
         pause
     }
 
-    /// Runs a job, and cancels it on a pause or, if it is scheduled, when the policy no longer allows it. Returns the
-    /// result and the delay before the next job, or `None` if it could not start.
-    async fn perform(&self, work: Work<'_>, is_scheduled: bool) -> Option<(Finished, Duration)> {
-        let cancel = self.stop.child_token();
-        let paused = RunLog::load(&self.env).paused;
-        let mut performed = pin!(self.perform_until(work, cancel.clone()));
-        let hindered = async {
-            loop {
-                self.env.clock.sleep(POLL_INTERVAL).await;
-                let log = RunLog::load(&self.env);
-                let followed = self.policy.borrow().clone();
-                let is_due = log.outlook.next_run.is_some_and(|due| due <= self.env.clock.now());
-                if is_due && matches!(work, Work::Check(_)) && log.outlook.waits.is_none() {
-                    self.update_run_log(|log| log.outlook.waits = Some(Cause::CHECKING)).await;
-                }
-                let cause = match followed.filter(|_| is_scheduled) {
-                    Some(followed) => self.blocked_by(&followed).await,
-                    None if self.user_backup.is_withdrawn() => Some(Cause::PAUSED),
-                    None => (log.paused != paused && log.is_paused(self.env.clock.now())).then_some(Cause::PAUSED),
-                };
-                if let Some(cause) = cause {
-                    return cause;
-                }
-            }
-        };
-        let performed = tokio::select! {
-            performed = &mut performed => performed,
-            cause = hindered => {
-                tracing::info!(
-                    "stopping the run, because {}; data already uploaded will be reused",
-                    health::words(cause).0
-                );
-                cancel.cancel();
-                performed.await
-            }
-        };
-        self.changed.notify_one();
-        match performed {
-            Ok(performed) => Some(performed),
-            Err(error) => {
-                tracing::warn!(error = error.full_message(), "cannot start a run; will retry");
-                self.update_run_log(|log| log.outlook.waits = Some(cause(&error))).await;
-                None
-            }
-        }
-    }
-
-    async fn perform_until(
-        &self,
-        work: Work<'_>,
-        cancel: CancellationToken,
-    ) -> Result<(Finished, Duration), RepoError> {
-        let mut client = Client::open(&self.env, Pace::Busy)?;
-        let performed = match work {
-            Work::Backup => {
-                let mut request = BackupRequest::by_policy(self.env.host.name());
-                request.retry_policy.me = "the agent".into();
-                client.record_presence(&request.host).await;
-                Box::pin(client.run(request, Arc::default(), cancel)).await.map(|ran| {
-                    let is_stopped = RunOutcome::of(&ran.finished.run) == RunOutcome::Interrupted;
-                    let pause = if ran.is_saved {
-                        Duration::ZERO
-                    } else if is_stopped {
-                        POLL_INTERVAL
-                    } else {
-                        SAVE_FAILED_DELAY
-                    };
-                    (ran.finished, pause)
-                })
-            }
-            Work::Check(check) => Ok((client.check(check, &cancel).await, Duration::ZERO)),
-            Work::Restore(order) => {
-                Ok((client.restore_ordered(order, self.restore_dir.as_deref(), &cancel).await, Duration::ZERO))
-            }
-        };
-        client.close().await?;
-        performed.inspect(|(finished, _)| reports::log_result(work, finished))
-    }
-
-    /// The reason, if any, why scheduled runs are not allowed now.
-    async fn blocked_by(&self, followed: &Followed) -> Option<Cause> {
-        let values: Values = followed.layers.resolve().values();
+    /// The reason, if any, why scheduled runs with these values are not allowed now.
+    async fn blocked_by(&self, followed: &Followed, values: &Values) -> Option<Cause> {
         let host = &self.env.host;
         let now = self.env.clock.now();
         if RunLog::load(&self.env).is_paused(now) || runs::user_pause(&self.env).is_some() {
@@ -427,12 +353,7 @@ fn open_orders<'a>(
     followed.orders.iter().filter(move |(order, _)| now < order.expires && !log.has_begun(&order.id))
 }
 
-fn work_of(order: &Order) -> Option<Work<'_>> {
-    match order.task {
-        Task::BackUp => Some(Work::Backup),
-        Task::Verify(percent) => Some(Work::Check(Check::Verify(percent))),
-        Task::TestRestore => Some(Work::Check(Check::Restore)),
-        Task::Restore => Some(Work::Restore(order)),
-        Task::Pause(_) | Task::Resume | Task::Diagnose => None,
-    }
+/// Whether an order is answered at once, also while a long job runs.
+fn is_instant(order: &Order) -> bool {
+    matches!(order.task, Task::Pause(_) | Task::Resume | Task::Diagnose)
 }

@@ -7,17 +7,24 @@ use control::{health, run_outcome::RunOutcome};
 use protocol::{
     crypto::{encryption, sign},
     ids::PublicKey,
+    job::JobName,
     limits,
     record::Task,
     replicated::{Cause, DETAILS, OrderAnswer, Run},
     wire,
 };
 
-use super::{POLL_INTERVAL, RETRY_DELAY, Scheduler, Work, open_orders, work_of};
+use super::{
+    POLL_INTERVAL, RETRY_DELAY, Scheduler, is_instant, open_orders,
+    perform::{Performed, Work},
+};
 use crate::{
     policy::Followed,
-    runs::{self, Finished, RunLog},
+    runs::{self, Finished, JobRuns, RunLog},
 };
+
+/// The space that the errors of all jobs share in the answer to an order, which must fit into a report.
+const DETAILS_BYTES_MAX: usize = 2000;
 
 impl Scheduler {
     /// Waits for the policy, then sends a status report, retrying until it is accepted.
@@ -80,7 +87,7 @@ impl Scheduler {
     pub(super) async fn execute_instant_orders(&self, followed: &Followed) {
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
-        for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| work_of(order).is_none()) {
+        for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| is_instant(order)) {
             if order.task == Task::Resume
                 && !log.may_have_lost(order)
                 && let Err(failure) = runs::end_user_pause(&self.env).await
@@ -121,8 +128,23 @@ impl Scheduler {
                 .ok()
                 .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.location())),
         );
-        for (what, last, is_backup) in [("backup", &log.backup, true), ("check", &log.check, false)] {
-            let Some(Finished { run, details }) = last else { continue };
+        let of_job = |(job, runs): (JobName, JobRuns)| {
+            let what = if job.is_main() { "backup".into() } else { format!("backup of the job {job}") };
+            (what, runs.backup, true)
+        };
+        let mut last_runs: Vec<_> = JobRuns::load_all(&self.env).into_iter().map(of_job).collect();
+        last_runs.push(("check".into(), log.check.clone(), false));
+        let with_details =
+            last_runs.iter().filter(|(_, last, _)| last.as_ref().is_some_and(|it| !it.details.is_empty()));
+        let bytes_each = DETAILS_BYTES_MAX / with_details.count().max(1);
+        let has_jobs = last_runs.len() > 2;
+        for (what, last, is_backup) in last_runs {
+            let Some(Finished { run, mut details }) = last else { continue };
+            let run = &run;
+            if has_jobs && details.len() > bytes_each {
+                details.truncate(details.floor_char_boundary(bytes_each));
+                details.push('\n');
+            }
             let how = match RunOutcome::of(run) {
                 RunOutcome::Empty if is_backup => "it was empty",
                 RunOutcome::Incomplete if is_backup => "it was incomplete",
@@ -144,9 +166,13 @@ impl Scheduler {
 }
 
 /// Logs the end of a job. Any backup that is not complete is a warning.
-pub(super) fn log_result(work: Work<'_>, Finished { run, details }: &Finished) {
+pub(super) fn log_result(work: Work<'_>, performed: &Performed) {
+    if performed.has_yielded {
+        return tracing::info!(?work, "the backup makes way for another job, and resumes afterwards");
+    }
+    let Finished { run, details } = &performed.finished;
     let Run { failed, files, problems, missed, .. } = *run;
-    let outcome = matches!(work, Work::Backup).then(|| RunOutcome::of(run));
+    let outcome = work.job().is_some().then(|| RunOutcome::of(run));
     let is_complete = outcome.is_none_or(|outcome| outcome == RunOutcome::Complete);
     let outcome = outcome.map(RunOutcome::name);
     match failed {

@@ -35,6 +35,7 @@ use node_session::{
     },
 };
 use protocol::{
+    job::JobName,
     record::{Layer, Selector},
     replicated::Run,
 };
@@ -42,7 +43,10 @@ use repo::{CancellationToken, Outcome, Progress, Rules};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::sources::{SourceArgs, sources};
+use self::{
+    sources::{SourceArgs, sources},
+    stream::Start,
+};
 use super::{
     describe::{DetailedStats, contents_text},
     readings::{self, ReadingInfo},
@@ -62,6 +66,10 @@ use super::{
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = help())]
 pub struct Args {
+    /// Run this job of the policy, with its hooks, and keep the snapshot by its retention. It can be combined with a
+    /// PATH or a stream. The job waits for a running backup, for as long as --retry-for says.
+    #[arg(long, value_name = "NAME")]
+    job: Option<JobName>,
     /// A description to store with the snapshot.
     #[arg(long, default_value = "", hide_default_value = true)]
     description: String,
@@ -100,6 +108,7 @@ fn help() -> String {
 Examples:
   nuthatch snapshot create
   nuthatch snapshot create --set bandwidth=none --set before=
+  nuthatch snapshot create --job photos
   nuthatch snapshot create /home /etc
   nuthatch snapshot create /var/lib/postgresql --fs-snapshot required
   nuthatch snapshot create /home --iexclude '*.iso' --dry-run
@@ -193,12 +202,23 @@ pub async fn by_policy(data: DataArgs, output: Output) -> Result<Exit, CliError>
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let overrides = overrides(&args)?;
     let mut session = args.data.open().await?;
-    let source = match sources(args.source, &*session.env().clock, output) {
+    let job = args.job.unwrap_or_default();
+    // The command of a job must start after the job's hooks, and only once the job has its turn.
+    let start = if job.is_main() { Start::Now } else { Start::AtFirstRead };
+    let source = match sources(args.source, start, &*session.env().clock, output) {
         Ok(source) => source,
-        Err(error) => return session.close(Err(error)).await,
+        Err(error) => {
+            if !job.is_main()
+                && !args.dry_run
+                && let Err(failure) = Box::pin(session.client.report_missing_paths(&job, &error.message)).await
+            {
+                tracing::warn!(%failure, "the failure of the job could not be reported to the orchestrators");
+            }
+            return session.close(Err(error)).await;
+        }
     };
     let request = BackupRequest {
-        job: Default::default(),
+        job: job.clone(),
         sources: source.paths,
         rules: source.rules,
         stream: source.stream,
@@ -206,10 +226,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         description: args.description,
         tags: args.tags,
         limits: JobLimits::default(),
-        retry_policy: retry_policy(&args.retry),
+        retry_policy: retry_policy(&args.retry, &job),
         overrides,
     };
-    let is_by_policy = request.sources.is_empty();
+    let has_paths = !request.sources.is_empty();
+    let is_by_policy = !has_paths || !job.is_main();
     let overridden = policy_text::lines(&request.overrides);
     let is_stream = request.stream.is_some();
     let has_rules = request.rules != Rules::default();
@@ -243,7 +264,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         done.map_err(stopped("backup", "Existing snapshots are unchanged. Run the backup again to resume it."))
     });
     if let Some(followed) = session.client.followed().filter(|_| !args.quiet) {
-        note_policy(&followed, &overrides, is_by_policy, has_rules, output);
+        note_policy(&followed, &job, &overrides, has_paths, has_rules, output);
     }
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
     let done = done.map(|stored| {
@@ -354,10 +375,17 @@ fn overrides(args: &Args) -> Result<Layer, CliError> {
 }
 
 /// Reports where the command line overrode the policy, and which parts of the policy applied to explicit paths.
-fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_rules: bool, output: Output) {
+fn note_policy(
+    followed: &Followed,
+    job: &JobName,
+    overrides: &Layer,
+    has_paths: bool,
+    has_rules: bool,
+    output: Output,
+) {
     let note = |line: String| output.note(&text::safe(&line));
-    let own = followed.layers.resolve();
-    let resolved = followed.of_run(&Default::default(), overrides).resolve();
+    let own = followed.layers.of_job(job).resolve();
+    let resolved = followed.of_run(job, overrides).resolve();
     for field in overrides.settings.keys() {
         note(match (own.texts(field).join(" "), resolved.texts(field).join(" ")) {
             _ if resolved.unheeded.iter().skip(own.unheeded.len()).any(|it| it.field == *field) => {
@@ -367,8 +395,12 @@ fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_r
         });
     }
     let has_path_rules = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
-    match is_by_policy {
-        true if has_rules || !overrides.is_empty() => {
+    // Every run counts for a job that has no sources in the policy.
+    if !job.is_main() && followed.layers.job(job).is_none_or(|job| job.needs_sources()) {
+        return;
+    }
+    match !has_paths || !job.is_main() {
+        true if has_paths || has_rules || !overrides.is_empty() => {
             output.note("The options override the policy for this run, so it does not count as a scheduled backup.")
         }
         false if has_path_rules => output.note(
@@ -379,10 +411,11 @@ fn note_policy(followed: &Followed, overrides: &Layer, is_by_policy: bool, has_r
     }
 }
 
-fn retry_policy(args: &RetryArgs) -> RetryPolicy {
+fn retry_policy(args: &RetryArgs, job: &JobName) -> RetryPolicy {
     let contention = match (args.wait, args.take_over) {
         (true, _) => Contention::Wait,
         (_, true) => Contention::TakeOver,
+        _ if !job.is_main() => Contention::Queue,
         _ => Contention::Refuse,
     };
     RetryPolicy {
@@ -391,6 +424,7 @@ fn retry_policy(args: &RetryArgs) -> RetryPolicy {
         timeout: args.retry_for,
         part_after: args.part_after,
         part_bytes: args.part_size.unwrap_or(u64::MAX),
+        yields_after: None,
     }
 }
 

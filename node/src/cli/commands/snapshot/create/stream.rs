@@ -41,6 +41,40 @@ struct Running {
     output: ChildStdout,
 }
 
+impl Running {
+    fn start(process: &mut Command) -> io::Result<Self> {
+        let name = process.get_program().to_owned();
+        let cannot_run = |why: String| io::Error::other(format!("cannot run {}: {why}", text::safe_path(&name)));
+        let mut child = process.spawn().map_err(|error| cannot_run(error.to_string()))?;
+        let output = child.stdout.take().ok_or_else(|| cannot_run("it has no output".into()))?;
+        Ok(Self { name, child, output })
+    }
+}
+
+/// The moment at which the command of a stream starts.
+#[derive(Clone, Copy)]
+pub enum Start {
+    /// At once, so that a wrong command is reported before anything else happens.
+    Now,
+    /// When the backup first reads its output.
+    AtFirstRead,
+}
+
+/// A command that starts at the first read.
+struct Deferred {
+    process: Command,
+    running: Option<Running>,
+}
+
+impl Origin for Deferred {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut self.running {
+            Some(running) => running.read(buffer),
+            None => self.running.insert(Running::start(&mut self.process)?).read(buffer),
+        }
+    }
+}
+
 impl Origin for Running {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.output.read(buffer)? {
@@ -79,14 +113,17 @@ pub fn stdin(clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
 pub fn output_of(
     command: &OsStr,
     args: &[&OsStr],
+    start: Start,
     clock: &dyn Clock,
     allow_empty: bool,
 ) -> Result<Box<dyn SourceFile>, CliError> {
-    let name = text::safe_path(command);
-    let started = Command::new(command).args(args).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-    let mut child = started.map_err(|error| CliError::invalid(format!("cannot run {name}: {error}")))?;
-    let output = child.stdout.take().ok_or_else(|| CliError::new("internal", format!("{name} has no output")))?;
-    Ok(stream(Box::new(Running { name: command.to_owned(), child, output }), clock, allow_empty))
+    let mut process = Command::new(command);
+    process.args(args).stdin(Stdio::null()).stdout(Stdio::piped());
+    let origin: Box<dyn Origin> = match start {
+        Start::Now => Box::new(Running::start(&mut process).map_err(|error| CliError::invalid(error.to_string()))?),
+        Start::AtFirstRead => Box::new(Deferred { process, running: None }),
+    };
+    Ok(stream(origin, clock, allow_empty))
 }
 
 fn stream(origin: Box<dyn Origin>, clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {

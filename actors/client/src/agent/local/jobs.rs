@@ -1,0 +1,32 @@
+//! The state of each job, as the machine shows it to its users.
+
+use control::health::verdict::{Assessment, with_later_runs};
+use protocol::{job::JobName, time::UnixMillis, wire::JobHealth};
+
+use crate::runs::{JobRuns, Outlook};
+
+/// Combines the orchestrators' last answer with the machine's own record. It is empty without named jobs.
+pub(super) fn health(
+    all_runs: &[(JobName, JobRuns)],
+    assessment: Option<&Assessment>,
+    is_scheduled: bool,
+    now: UnixMillis,
+) -> Vec<JobHealth> {
+    let own = |(name, runs): &(JobName, JobRuns)| {
+        let Outlook { next_run, waits } = if is_scheduled { runs.outlook } else { Outlook::default() };
+        let backup = runs.backup.as_ref().map(|last| last.run);
+        JobHealth { name: name.clone(), newest: runs.last_complete, backup, next_run, waits, ..JobHealth::default() }
+    };
+    let own: Vec<JobHealth> = all_runs.iter().map(own).collect();
+
+    let mut jobs = assessment.and_then(|it| it.health.as_ref()).map(|health| health.jobs()).unwrap_or_default();
+    if jobs.is_empty() && own.iter().any(|job| !job.name.is_main()) {
+        jobs = own.iter().map(|job| JobHealth { name: job.name.clone(), ..JobHealth::default() }).collect();
+    }
+    let answered = assessment.map_or(now, |assessment| assessment.at);
+    let updated = |job: JobHealth| match own.iter().find(|own| own.name == job.name) {
+        Some(own) => with_later_runs(job, own, answered, now),
+        None => job,
+    };
+    jobs.into_iter().map(updated).collect()
+}

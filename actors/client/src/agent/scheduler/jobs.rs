@@ -1,0 +1,203 @@
+//! Chooses the job that backs up next. Jobs run one at a time, because a client has one lease in a storage.
+//!
+//! Invariant: the job that has waited longest goes first. A job that has made way for another waits from that moment.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use control::{
+    health,
+    policy::{Job, Values},
+    run_outcome::RunOutcome,
+};
+use protocol::{job::JobName, replicated::Cause, time::UnixMillis};
+use repo::Progress;
+
+use super::{
+    Scheduler,
+    perform::{Performed, Work},
+};
+use crate::{
+    policy::Followed,
+    runs::{self, Finished, JobLog, Outlook, RunLog},
+};
+
+/// A policy with its resolved values, which the scheduler needs at every poll.
+pub(super) struct Plan {
+    pub followed: Arc<Followed>,
+    /// The machine's plain settings.
+    pub values: Box<Values>,
+    pub jobs: Vec<Job>,
+}
+
+impl Plan {
+    /// Resolves a policy, unless `last` is already its plan.
+    pub fn reuse_or_resolve(last: Option<Self>, followed: Arc<Followed>) -> Self {
+        last.filter(|last| Arc::ptr_eq(&last.followed, &followed)).unwrap_or_else(|| Self {
+            values: Box::new(followed.layers.resolve().values()),
+            jobs: followed.layers.jobs(),
+            followed,
+        })
+    }
+}
+
+/// The turns that jobs have had. A restart of the agent forgets them.
+#[derive(Default)]
+pub(super) struct Turns {
+    /// The jobs that have gone ahead of the check that is due.
+    pub ahead_of_check: BTreeSet<JobName>,
+    /// The jobs that have made way for another, with the time and the bytes that they had walked.
+    yielded: BTreeMap<JobName, (UnixMillis, u64)>,
+}
+
+/// The state of all jobs at one moment.
+#[derive(Default)]
+pub(super) struct Survey<'a> {
+    /// The jobs that are due and may run, in the order of their turns.
+    pub ready: Vec<&'a Job>,
+    /// Whether a job is due, and waits for something other than its path.
+    pub is_held_back: bool,
+    /// The earliest time at which a further job becomes due.
+    pub next_due: Option<UnixMillis>,
+}
+
+impl Scheduler {
+    pub(super) fn turns(&self) -> MutexGuard<'_, Turns> {
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Finds the jobs that are ready, and records the outlook of each. A `running` backup or check makes them wait.
+    pub(super) async fn survey<'a>(&self, plan: &'a Plan, running: Option<Work<'_>>) -> Survey<'a> {
+        if let Err(failure) = runs::follow_jobs(&self.env, &plan.jobs).await {
+            tracing::debug!(%failure, "cannot save the list of this machine's jobs");
+        }
+        let log = RunLog::load(&self.env);
+        let job_log = JobLog::load(&self.env);
+        if job_log.is_main_off && log.outlook != Outlook::default() {
+            self.update_outlook(&JobName::main(), |outlook| *outlook = Outlook::default()).await;
+        }
+
+        let now = self.env.clock.now();
+        let mut survey = Survey::default();
+        let mut ready = Vec::new();
+        for job in plan.jobs.iter().filter(|job| running.and_then(Work::job) != Some(&job.name)) {
+            let runs = job_log.runs_of(&self.env, &log, &job.name);
+            let timetable = job.values.backups(&plan.followed.member.client, self.env.host.time_zone());
+            let due = timetable.due(&runs.schedule, now);
+            let mut outlook = Outlook { next_run: due.map(|due| timetable.open_from(due)), waits: None };
+            if let Some(due) = due.filter(|due| *due <= now) {
+                // A due time of 0 means "immediately". Keep the first timestamp, so that not every poll causes a report.
+                let since = if due.0 > 0 { due } else { runs.outlook.next_run.filter(|at| *at <= now).unwrap_or(now) };
+                let obstacle = self.obstacle(&plan.followed, job).await;
+                outlook.next_run = Some(if obstacle == Some(Cause::WINDOW) { timetable.open_from(now) } else { since });
+                outlook.waits = obstacle.or(running.map(Work::cause_of_waiting));
+                match obstacle {
+                    None => ready.push((self.waiting_since(&job.name, since), job)),
+                    Some(cause) => survey.is_held_back |= cause != Cause::WAITS_FOR_PATH,
+                }
+            } else {
+                survey.next_due = survey.next_due.into_iter().chain(due).min();
+            }
+
+            if runs.outlook != outlook {
+                if let Some(cause) = outlook.waits {
+                    let job = (!job.name.is_main()).then_some(job.name.as_str());
+                    tracing::info!(job, "a backup is due but is waiting, because {}", health::words(cause).0);
+                }
+                self.update_outlook(&job.name, |saved| *saved = outlook).await;
+            }
+        }
+        ready.sort_by_key(|(since, _)| *since);
+        survey.ready = ready.into_iter().map(|(_, job)| job).collect();
+        survey
+    }
+
+    fn waiting_since(&self, job: &JobName, due: UnixMillis) -> UnixMillis {
+        self.turns().yielded.get(job).map_or(due, |(at, _)| due.max(*at))
+    }
+
+    /// The reason, if any, why a job that is due cannot start.
+    async fn obstacle(&self, followed: &Followed, job: &Job) -> Option<Cause> {
+        if let Some(cause) = self.blocked_by(followed, &job.values).await {
+            Some(cause)
+        } else if !self.has_awaited_path(job).await {
+            Some(Cause::WAITS_FOR_PATH)
+        } else {
+            (!self.is_connected()).then_some(Cause::UNREACHABLE)
+        }
+    }
+
+    async fn has_awaited_path(&self, job: &Job) -> bool {
+        let Some(path) = &job.values.wait_for else { return true };
+        self.awaited_paths.is_there(&self.env, path).await
+    }
+
+    /// Runs one turn of a job. Returns `None` if it could not start.
+    pub(super) async fn back_up(&self, job: &Job, is_scheduled: bool) -> Option<Performed> {
+        let progress = Arc::<Progress>::default();
+        let yields_after = self.turns().yielded.get(&job.name).map_or(0, |(_, bytes)| *bytes);
+        let work = Work::Backup { job: &job.name, yields_after, progress: &progress };
+        let performed = Box::pin(self.perform(work, is_scheduled)).await?;
+        if performed.has_yielded {
+            self.turns().yielded.insert(job.name.clone(), (self.env.clock.now(), progress.bytes.get()));
+        } else {
+            self.turns().yielded.remove(&job.name);
+        }
+        Some(performed)
+    }
+
+    /// Runs one job, or all that have sources and whose paths are there, whatever their schedules say. Returns their
+    /// results as one, or `None` if one could not start.
+    pub(super) async fn back_up_now(&self, plan: &Plan, only: Option<JobName>) -> Option<Performed> {
+        let is_wanted = |job: &&Job| !job.needs_sources() && only.as_ref().is_none_or(|only| *only == job.name);
+        let mut total = None::<Performed>;
+        let mut cause_of_none = Cause::NO_SUCH_JOB;
+        for job in plan.jobs.iter().filter(is_wanted) {
+            if !self.has_awaited_path(job).await {
+                cause_of_none = Cause::WAITS_FOR_PATH;
+                continue;
+            }
+            let performed = self.back_up_to_the_end(plan, job).await?;
+            let is_stopped = RunOutcome::of(&performed.finished.run) == RunOutcome::Interrupted;
+            match &mut total {
+                Some(total) => total.add(&performed),
+                None => total = Some(performed),
+            }
+            if is_stopped {
+                break;
+            }
+        }
+
+        let mut nothing = Finished::at(self.env.clock.now());
+        nothing.run.failed = Some(cause_of_none);
+        Some(total.unwrap_or(Performed { finished: nothing, pause: Duration::ZERO, has_yielded: false }))
+    }
+
+    /// Runs a job that somebody has asked for. Scheduled jobs get their turns between its parts.
+    async fn back_up_to_the_end(&self, plan: &Plan, job: &Job) -> Option<Performed> {
+        loop {
+            let performed = self.back_up(job, false).await?;
+            if !performed.has_yielded {
+                return Some(performed);
+            }
+            self.env.clock.sleep(performed.pause).await;
+            for other in self.survey(plan, None).await.ready.into_iter().filter(|other| other.name != job.name) {
+                self.back_up(other, true).await;
+            }
+            if RunLog::load(&self.env).is_paused(self.env.clock.now()) || self.user_backup.is_withdrawn() {
+                return Some(performed);
+            }
+        }
+    }
+
+    /// Updates the outlook of a job, and triggers a report.
+    pub(super) async fn update_outlook(&self, job: &JobName, change: impl FnOnce(&mut Outlook)) {
+        match runs::save_outlook(&self.env, job, change).await {
+            Ok(()) => self.changed.notify_one(),
+            Err(failure) => tracing::warn!(%failure, "cannot save this machine's run history"),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Finds the job of a run in the policy, and records how the run ended.
+
+use control::policy::Job;
+use protocol::{job::JobName, record::Layer, replicated::Cause};
+use repo::{Outcome, RepoError};
+
+use super::wait_for::PathTests;
+use crate::{
+    BackupRequest, Client,
+    policy::Followed,
+    runs::{self, Finished},
+};
+
+impl Followed {
+    /// The job of a run, with the run's overrides. The job need not exist.
+    pub(super) fn job_of_run(&self, name: &JobName, overrides: &Layer) -> Job {
+        let layers = self.of_run(name, overrides);
+        Job { name: name.clone(), values: layers.resolve().values(), layers }
+    }
+
+    /// The policy's job that a request names. Fails if there is none, or if the request would have nothing to back up.
+    pub(super) fn find_job(&self, request: &BackupRequest) -> Result<Job, RepoError> {
+        let jobs = self.layers.jobs();
+        let names = jobs.iter().map(|job| job.name.as_str()).collect::<Vec<_>>().join(", ");
+        let name = &request.job;
+        let has_sources =
+            !request.sources.is_empty() || !self.job_of_run(name, &request.overrides).values.sources.is_empty();
+        let refusal = match jobs.iter().find(|job| job.name == *name) {
+            Some(job) if job.needs_sources() && !has_sources => {
+                format!("the job {name} has no sources in the policy: add the paths or the stream to back up")
+            }
+            Some(job) => return Ok(job.clone()),
+            None if name.is_main() && has_sources => return Ok(self.job_of_run(name, &Layer::default())),
+            None if name.is_main() => format!("only this machine's jobs have sources: add --job with one of {names}"),
+            None => format!("this machine's policy has no job {name}; its jobs are: {names}"),
+        };
+        Err(RepoError::invalid(refusal))
+    }
+}
+
+impl Client {
+    /// Records and reports that the caller could not find the paths of a job that has no sources in the policy.
+    pub async fn report_missing_paths(&mut self, name: &JobName, why: &str) -> Result<(), RepoError> {
+        let followed = self.configure().await?.followed;
+        let Some(job) = followed.layers.job(name).filter(Job::needs_sources) else { return Ok(()) };
+        if self.check_awaited_path(&job).await.is_err() {
+            return Ok(());
+        }
+        let mut finished = Finished::at(self.env.clock.now());
+        finished.fail(Cause::OTHER, why);
+        self.save_run(&followed, &job, &mut finished, None).await;
+        Ok(self.record_runs().await?)
+    }
+
+    /// Fails while the path that a job waits for is not there.
+    pub(super) async fn check_awaited_path(&self, job: &Job) -> Result<(), RepoError> {
+        let Some(path) = &job.values.wait_for else { return Ok(()) };
+        if PathTests::default().is_there(&self.env, path).await {
+            return Ok(());
+        }
+        Err(RepoError::invalid(format!(
+            "this backup waits for {}, which is missing or empty: connect and mount the disk",
+            path.display()
+        )))
+    }
+
+    /// Saves a job's run, which schedules the next one. Returns whether it was saved.
+    pub(super) async fn save_run(
+        &self,
+        followed: &Followed,
+        job: &Job,
+        finished: &mut Finished,
+        stored: Option<&Outcome>,
+    ) -> bool {
+        let saved = runs::save_run(&self.env, &self.enrollment.client, job, finished, stored).await;
+        if let Err(failure) = runs::follow_jobs(&self.env, &followed.layers.jobs()).await {
+            tracing::warn!(%failure, "cannot save the list of this machine's jobs");
+        }
+        saved.inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run")).is_ok()
+    }
+}

@@ -1,0 +1,149 @@
+//! The record of each job's runs. That of `main` is in the `runs` file, which older releases read, and that of a named
+//! job is in the `jobs` file.
+
+use control::{policy::Job, run_outcome::RunOutcome};
+use env::Env;
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, SeriesId},
+    job::JobName,
+    replicated::JobReport,
+};
+use repo::Outcome;
+
+use super::{Finished, Outlook, RunLog, keep_last_complete, last_complete, torn_files};
+use crate::state::{
+    self,
+    formats::{JobLog, JobRuns},
+};
+
+impl JobRuns {
+    /// The jobs of the last known policy with their runs, beginning with `main` unless that is off.
+    pub fn load_all(env: &Env) -> Vec<(JobName, Self)> {
+        let jobs = JobLog::load(env);
+        let main = (!jobs.is_main_off).then(|| (JobName::main(), jobs.main(env, &RunLog::load(env))));
+        main.into_iter().chain(jobs.named).collect()
+    }
+
+    fn report(&self, job: &JobName) -> JobReport {
+        JobReport {
+            job: job.id(),
+            backup: self.backup.as_ref().map(|last| last.run),
+            next_run: self.outlook.next_run,
+            waits: self.outlook.waits,
+            failing_since: self.failing_since,
+            series: self.series,
+            torn_files: self.torn_files,
+        }
+    }
+}
+
+impl JobLog {
+    pub(crate) fn load(env: &Env) -> Self {
+        state::JOBS.load(&*env.disk).unwrap_or_default()
+    }
+
+    /// The runs of a job.
+    pub(crate) fn runs_of(&self, env: &Env, log: &RunLog, job: &JobName) -> JobRuns {
+        if job.is_main() { self.main(env, log) } else { self.named.get(job).cloned().unwrap_or_default() }
+    }
+
+    fn main(&self, env: &Env, log: &RunLog) -> JobRuns {
+        JobRuns {
+            schedule: log.backups.clone(),
+            backup: log.backup.clone(),
+            outlook: log.outlook,
+            last_complete: last_complete(env, log.backup.as_ref().map(|last| last.run)),
+            series: self.main_series,
+            ..JobRuns::default()
+        }
+    }
+
+    /// The jobs for the status report. The report's own fields have the rest of `main`.
+    pub(super) fn reports(&self) -> Vec<JobReport> {
+        let main = JobReport { series: self.main_series, ..JobReport::default() };
+        std::iter::once(main).chain(self.named.iter().map(|(job, runs)| runs.report(job))).collect()
+    }
+
+    /// Gives the log the jobs of a policy, and drops the others.
+    fn follow(&mut self, jobs: &[Job]) {
+        self.is_main_off = jobs.iter().all(|job| !job.name.is_main());
+        self.named.retain(|name, _| jobs.iter().any(|job| job.name == *name));
+        for job in jobs.iter().filter(|job| !job.name.is_main()) {
+            self.named.entry(job.name.clone()).or_default();
+        }
+    }
+}
+
+/// Records which jobs the policy has.
+pub(crate) async fn follow_jobs(env: &Env, jobs: &[Job]) -> Result<(), Failure> {
+    let known = JobLog::load(env);
+    let mut current = known.clone();
+    current.follow(jobs);
+    if current == known { Ok(()) } else { state::JOBS.change(env, |log| log.follow(jobs)).await }
+}
+
+/// Records the status of a job's next run.
+pub(crate) async fn save_outlook(env: &Env, job: &JobName, change: impl FnOnce(&mut Outlook)) -> Result<(), Failure> {
+    if job.is_main() {
+        return RunLog::change(env, |log| change(&mut log.outlook)).await;
+    }
+    let change_job = |log: &mut JobLog| {
+        if let Some(runs) = log.named.get_mut(job) {
+            change(&mut runs.outlook);
+        }
+    };
+    state::JOBS.change(env, change_job).await
+}
+
+/// Records a job's run, which schedules the next one, and sets the number of runs that it has caught up on.
+pub(crate) async fn save_run(
+    env: &Env,
+    client: &ClientId,
+    job: &Job,
+    finished: &mut Finished,
+    stored: Option<&Outcome>,
+) -> Result<(), Failure> {
+    let timetable = job.values.backups(client, env.host.time_zone());
+    let span = (finished.run.at, env.clock.now());
+    let retry = finished.run.failed.map(|_| job.values.retry);
+    let series = stored.map(|stored| stored.facts.series);
+    if job.name.is_main() {
+        keep_last_complete(env, RunLog::load(env).backup.map(|last| last.run), &finished.run).await;
+        save_main_series(env, series).await;
+        let record = |log: &mut RunLog| {
+            finished.run.missed = timetable.note(&mut log.backups, span, retry);
+            log.backup = Some(finished.clone());
+        };
+        return RunLog::change(env, record).await;
+    }
+
+    let record = |log: &mut JobLog| {
+        let runs = log.named.entry(job.name.clone()).or_default();
+        finished.run.missed = timetable.note(&mut runs.schedule, span, retry);
+        let run = finished.run;
+        runs.backup = Some(finished.clone());
+        runs.failing_since = run.failed.map(|_| runs.failing_since.unwrap_or(run.at));
+        runs.series = series.or(runs.series);
+        runs.torn_files = stored.map_or(runs.torn_files, torn_files::count);
+        if RunOutcome::of(&run).protects() {
+            runs.last_complete = Some(run.at);
+        }
+    };
+    state::JOBS.change(env, record).await
+}
+
+async fn save_main_series(env: &Env, series: Option<SeriesId>) {
+    if series.is_some()
+        && series != JobLog::load(env).main_series
+        && let Err(failure) = state::JOBS.change(env, |log| log.main_series = series).await
+    {
+        tracing::warn!(%failure, "cannot save the series of this backup");
+    }
+}
+
+/// Forgets all backups and checks, so that they are due as after an enrollment. Pauses, orders and hooks stay.
+pub(crate) async fn forget_runs(env: &Env) -> Result<(), Failure> {
+    state::JOBS.change(env, |log| *log = JobLog { of_hooks: log.of_hooks.clone(), ..JobLog::default() }).await?;
+    RunLog::change(env, RunLog::forget_runs).await
+}

@@ -1,0 +1,51 @@
+//! `nuthatch order back-up --job`: an order to run one job.
+
+use control::policy::{Member, is_older};
+use node_host::text;
+use node_session::{
+    error::{CliError, Exit},
+    lookup::selectors::Names,
+    session::OperatorSession,
+    terminal::output::Output,
+};
+use protocol::{job::JobName, wire::ClientStatus};
+
+use super::{OrderArgs, await_results};
+
+/// Gives the order, unless no selected machine has the job, or one would misread the order.
+pub(super) async fn give(
+    session: &OperatorSession,
+    args: &OrderArgs,
+    job: &JobName,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let to = Names::new(session).parse(&args.who).await?;
+    let is_selected = |client: &&ClientStatus| {
+        let tags = client.health().map(|health| health.tags).unwrap_or_default();
+        let member = Member { client: client.enrollment.client, domain: client.enrollment.domain, tags };
+        !client.is_ended() && member.is_selected(&to)
+    };
+    let clients = session.operator.clients().await?;
+    let selected: Vec<&ClientStatus> = clients.iter().filter(is_selected).collect();
+
+    if !job.is_main() && !selected.is_empty() {
+        let has_job =
+            |client: &&ClientStatus| client.health().is_some_and(|it| it.jobs().iter().any(|it| it.name == *job));
+        if !selected.iter().any(has_job) {
+            return Err(CliError::not_found(format!("no machine in {:?} has a job {job}", args.who))
+                .hint("`nuthatch client show NAME` lists the jobs of a machine."));
+        }
+        // An older client would run its plain backup, and answer that the order is done.
+        if let Some(old) = selected.iter().find(|client| is_too_old(client)) {
+            return Err(CliError::invalid(format!("{} runs a version without jobs", text::safe(&old.enrollment.name)))
+                .hint("Upgrade nuthatch there, or give the order to the other machines only."));
+        }
+    }
+    let order = session.operator.order_job(to, job, args.timing.expires).await?;
+    await_results(session, &order, &args.who, args.timing.wait, output).await
+}
+
+fn is_too_old(client: &ClientStatus) -> bool {
+    let report = client.health().and_then(|health| health.report);
+    report.is_some_and(|(_, report)| is_older(Some(&report.agent), &control::policy::JOBS_SINCE))
+}
