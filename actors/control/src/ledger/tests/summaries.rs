@@ -47,7 +47,7 @@ fn only_a_client_that_has_changed_is_summarized_again() {
     for (number, is_reused) in [(0, true), (1, false)] {
         let id = client(number as u8);
         assert_eq!(Arc::ptr_eq(&totals[number], &summaries.totals(&ledger, &id)), is_reused);
-        assert_eq!(Arc::ptr_eq(&held[number], &summaries.held((&records, &ledger), &id)), is_reused);
+        assert_eq!(Arc::ptr_eq(&held[number], &summaries.held((&records, &ledger), &id, &[None])), is_reused);
     }
 
     drop(clone);
@@ -70,7 +70,7 @@ fn a_cached_hold_follows_suspect_commits_and_releases() {
     let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(held), is_missing: true }];
     machine.apply(Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects });
     assert!(has(&mut judge, &machine, &IssueKind::Held, 1));
-    assert!(judge.summaries().held((&machine.records, &machine.ledger), &client(0))[0].is_damaged);
+    assert!(judge.summaries().held((&machine.records, &machine.ledger), &client(0), &[None])[0].is_damaged);
     machine.release();
     assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
 }
