@@ -308,7 +308,7 @@ pub fn raise_to(ledger: &mut Ledger, last: u8) {
 
 /// A layer with these changes, in which a field may be written as `FIELD@JOB`.
 pub fn layer_with_jobs(changes: &[&str]) -> protocol::record::Layer {
-    use crate::policy::{Change, JobKey};
+    use super::policy::{Change, JobKey};
 
     let mut layer = protocol::record::Layer::default();
     for change in changes {

@@ -2,6 +2,7 @@
 
 pub mod advice;
 mod at_a_terminal;
+mod jobs;
 mod links;
 mod recipes;
 mod reference;

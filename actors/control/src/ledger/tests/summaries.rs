@@ -39,7 +39,7 @@ fn only_a_client_that_has_changed_is_summarized_again() {
     raise(&mut ledger);
     let summaries = Summaries::default();
     let totals = [0, 1].map(|number| summaries.totals(&ledger, &client(number)));
-    let held = [0, 1].map(|number| summaries.held((&records, &ledger), &client(number)));
+    let held = [0, 1].map(|number| summaries.held((&records, &ledger), &client(number), &[None]));
 
     // A clone, as for a ledger backup, shares the clients that do not change.
     let clone = ledger.clone();

@@ -194,7 +194,9 @@ mod tests {
     }
 
     fn shell(script: &str) -> Box<dyn SourceFile> {
-        output_of("sh".as_ref(), &["-c", script].map(OsStr::new), &SystemClock::default(), false).ok().unwrap()
+        output_of("sh".as_ref(), &["-c", script].map(OsStr::new), Start::Now, &SystemClock::default(), false)
+            .ok()
+            .unwrap()
     }
 
     #[test]
@@ -204,6 +206,6 @@ mod tests {
         assert_eq!(well.metadata().unwrap().len, 9);
         let error = read(&mut *shell("printf half; exit 3")).unwrap_err();
         assert!(error.to_string().contains("sh failed: exit status: 3"), "{error}");
-        assert!(output_of("/no/such/command".as_ref(), &[], &SystemClock::default(), false).is_err());
+        assert!(output_of("/no/such/command".as_ref(), &[], Start::Now, &SystemClock::default(), false).is_err());
     }
 }
