@@ -1,7 +1,7 @@
 //! Conversion of Kopia's policies to one layer for the cluster and one for each host.
 //!
-//! Kopia schedules and retains each source separately, while Nuthatch does so for a whole machine. A host therefore gets
-//! the union of its sources' schedules and the highest of their retention counts.
+//! Kopia schedules and retains each source separately, while Nuthatch does so for each job. A host gets either a job for
+//! each group of sources with the same rules, or the union of their schedules and the highest of their retention counts.
 //!
 //! Invariant: every setting is either converted or reported, and no retention count becomes lower.
 
@@ -14,14 +14,14 @@ use protocol::{
 };
 
 use super::{
-    export::{Effective, Export, Files, Scheduling, Target},
+    export::{Export, Files, Scheduling, Target},
     patterns::{self, Base},
     review_notes::ReviewNotes,
+    runs::{HostPaths, retention, run_settings},
 };
 
-type Settings = BTreeMap<String, Setting>;
+pub(super) type Settings = BTreeMap<String, Setting>;
 
-const FIELDS: [&str; 6] = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
 /// The one default exclusion that a source keeps, because it covers the data of Nuthatch's own services.
 const OWN_DATA: &str = "/var/lib/nuthatch*";
 
@@ -35,11 +35,21 @@ pub struct Converted {
     pub findings: ReviewNotes,
 }
 
+/// What becomes of a host's sources if they differ in schedule or retention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sources {
+    /// One run backs up all of them.
+    Combined,
+    /// Those with the same rules become one job.
+    AsJobs,
+}
+
 /// Converts all policies. The cluster's comes first.
-pub fn convert(export: &Export) -> Vec<Converted> {
+pub fn convert(export: &Export, mode: Sources) -> Vec<Converted> {
     let cluster = convert_cluster(export);
     let hosts: BTreeSet<&str> = export.0.keys().map(|target| &*target.host).filter(|host| !host.is_empty()).collect();
-    let hosts: Vec<_> = hosts.into_iter().map(|host| convert_host(export, host, &cluster.layer.settings)).collect();
+    let hosts: Vec<_> =
+        hosts.into_iter().map(|host| convert_host(export, host, &cluster.layer.settings, mode)).collect();
     [cluster].into_iter().chain(hosts).collect()
 }
 
@@ -66,7 +76,7 @@ fn convert_cluster(export: &Export) -> Converted {
     Converted { host: None, layer: Layer { settings, paths: BTreeMap::new() }, findings }
 }
 
-fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
+fn convert_host(export: &Export, host: &str, cluster: &Settings, mode: Sources) -> Converted {
     let machine = Target::host(host);
     let mut findings = ReviewNotes::default();
     let mut accounts = vec![&machine];
@@ -88,27 +98,9 @@ fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
     let files = export.effective(&machine).files;
     let mut settings = file_settings(&files, &machine, &mut findings);
     let inherited = settings.clone();
-    settings.extend(retention(&resolve(export, &[&accounts[..], &sources[..]].concat()), &mut findings));
-    let mut scheduled = resolve(export, if sources.is_empty() { &accounts } else { &sources });
-    if scheduled.iter().any(|(_, source)| !source.scheduling.manual) {
-        for (target, _) in scheduled.extract_if(.., |(_, source)| source.scheduling.manual) {
-            let message =
-                "Manual sources are left out of `sources`. Back them up with `nuthatch snapshot create PATH`.";
-            findings.add(target, "scheduling.manual", message);
-        }
-    }
-    settings.extend(run_settings(&scheduled, &mut findings));
-    if !sources.is_empty() {
-        let mut paths: BTreeSet<String> = scheduled.iter().map(|(target, _)| target.path.clone()).collect();
-        // Kopia may have backed up a subdirectory separately, for example because it is another file system.
-        let inner = subdirectories.iter().map(|target| target.path.clone());
-        let inner: Vec<_> = inner.filter(|path| paths.iter().any(|outer| Path::new(path).starts_with(outer))).collect();
-        paths.extend(inner);
-        let message = "Only the paths in `sources` are backed up, and the export lacks those that have no policy of \
-                       their own. Add any others that `kopia snapshot list --all` shows for this host.";
-        findings.add(&machine, "sources", message);
-        settings.extend([list("sources", true, paths.into_iter().collect())]);
-    }
+    let host_paths =
+        HostPaths { machine: &machine, accounts: &accounts, sources: &sources, subdirectories: &subdirectories };
+    settings.extend(host_paths.backup_settings(export, mode, &mut findings));
     settings.retain(|name, setting| cluster.get(name) != Some(setting));
     let global = added_exclusions(cluster);
     let mut remove = Vec::<String>::new();
@@ -133,10 +125,6 @@ fn convert_host(export: &Export, host: &str, cluster: &Settings) -> Converted {
     keep_other_exclusions(&mut paths, &in_force);
     findings.0.sort_by(|one, other| one.target.cmp(&other.target));
     Converted { host: Some(host.into()), layer: Layer { settings, paths }, findings }
-}
-
-fn resolve<'a>(export: &Export, targets: &[&'a Target]) -> Vec<(&'a Target, Effective)> {
-    targets.iter().map(|target| (*target, export.effective(target))).collect()
 }
 
 /// The export does not say whether a path inside another is backed up separately. It is taken to be if it has a
@@ -236,72 +224,16 @@ fn file_settings(files: &Files, target: &Target, findings: &mut ReviewNotes) -> 
     ])
 }
 
-fn retention(targets: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
-    let highest: [u64; 6] =
-        std::array::from_fn(|rule| targets.iter().map(|(_, target)| target.keep[rule]).max().unwrap_or(u64::MAX));
-    for (target, _) in targets.iter().filter(|(target, policy)| policy.keep != highest && !target.user.is_empty()) {
-        let message = "Retention applies to the whole machine, so the highest counts of all its policies are used.";
-        findings.add(target, "retention", message);
-    }
-    let count = |count: u64| if count >= u64::from(u32::MAX) { "unlimited".into() } else { count.to_string() };
-    FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
-}
-
-/// The fields `schedule` and `file_errors` for sources that are backed up in one run.
-fn run_settings(sources: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
-    let schedules: Vec<_> =
-        sources.iter().map(|(target, source)| schedule(&source.scheduling, target, findings)).collect();
-    let union: BTreeSet<&str> = schedules.iter().flatten().map(String::as_str).collect();
-    let is_strict = sources.iter().any(|(_, source)| source.ignores_errors != [true; 2]);
-    for ((target, source), own) in sources.iter().zip(&schedules) {
-        if own.len() != union.len() {
-            let message = "A machine backs up all its sources in one run, so this one follows their combined \
-                           schedules. keep_last then covers a shorter time.";
-            findings.add(target, "scheduling", message);
-        } else if own.is_empty() {
-            let message = "There is no schedule, so the agent backs up daily. Set schedule = \"manual\" if cron or a \
-                           timer starts the backups.";
-            findings.add(target, "scheduling", message);
-        }
-        if is_strict && source.ignores_errors != [false; 2] {
-            let message = "file_errors applies to all files and directories of a machine, so any error fails the run.";
-            findings.add(target, "errorHandling", message);
-        }
-    }
-    let schedule = if union.is_empty() { "daily".into() } else { Vec::from_iter(union).join("; ") };
-    Settings::from([one("schedule", schedule), one("file_errors", if is_strict { "fail" } else { "warn" })])
-}
-
-/// The parts of a schedule.
-fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut ReviewNotes) -> BTreeSet<String> {
-    if scheduling.manual {
-        return BTreeSet::from(["manual".into()]);
-    }
-    let interval = Some(scheduling.interval_seconds).filter(|seconds| *seconds > 0).map(|seconds| {
-        let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
-        let (length, unit) = units.into_iter().find(|(length, _)| seconds % length == 0).unwrap_or((1, 's'));
-        format!("every {}{unit}", seconds / length)
-    });
-    let times = scheduling.time_of_day.iter().map(|time| format!("{:02}:{:02}", time.hour, time.min));
-    let lines = scheduling.cron.iter().filter_map(|line| line.split('#').next()).map(str::trim);
-    let cron = lines
-        .filter(|line| !line.is_empty())
-        .map(|line| if line.starts_with('@') { line.to_owned() } else { format!("cron {line}") });
-    let parts = interval.into_iter().chain(times).chain(cron);
-    let normalized = parts.map(|part| policy::field("schedule").map(|field| field.normalize(&part)).unwrap_or(part));
-    normalized.filter(|part| is_valid("schedule", part, (target, "scheduling"), findings)).collect()
-}
-
 /// Whether a field accepts a value. If not, that is reported for the target and the setting of `origin`.
-fn is_valid(field: &str, value: &str, origin: (&Target, &str), findings: &mut ReviewNotes) -> bool {
+pub(super) fn is_valid(field: &str, value: &str, origin: (&Target, &str), findings: &mut ReviewNotes) -> bool {
     let checked = policy::field(field).and_then(|field| field.check(value));
     checked.map_err(|why| findings.add(origin.0, origin.1, format!("{value:?} was left out: {why}."))).is_ok()
 }
 
-fn one(field: &str, value: impl ToString) -> (String, Setting) {
+pub(super) fn one(field: &str, value: impl ToString) -> (String, Setting) {
     (field.into(), Setting { value: Value::One(value.to_string()), fixed: false })
 }
 
-fn list(field: &str, replace: bool, add: Vec<String>) -> (String, Setting) {
+pub(super) fn list(field: &str, replace: bool, add: Vec<String>) -> (String, Setting) {
     (field.into(), Setting { value: Value::List { replace, remove: Vec::new(), add }, fixed: false })
 }

@@ -2,11 +2,13 @@
 
 mod convert;
 mod export;
+mod jobs;
 mod patterns;
 mod review_notes;
+mod runs;
 
 pub use self::{
-    convert::{Converted, convert},
+    convert::{Converted, Sources, convert},
     export::Export,
     review_notes::ReviewNote,
 };

@@ -6,7 +6,7 @@ mod tests;
 use std::{fs, path::PathBuf};
 
 use control::policy;
-use node_formats::kopia_policy::{Converted, Export, ReviewNote, convert};
+use node_formats::kopia_policy::{Converted, Export, ReviewNote, Sources, convert};
 use node_host::{human, text};
 use node_session::{
     error::CliError,
@@ -42,6 +42,10 @@ pub struct Args {
     /// Write each host's policy as tag/HOST.toml, which can be applied before the machine has enrolled.
     #[arg(long)]
     as_tags: bool,
+    /// Make a job of the paths that share a schedule and retention. Otherwise all paths of a host are backed up together,
+    /// on all their schedules and with the highest of their retention counts.
+    #[arg(long)]
+    jobs: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -59,7 +63,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     })?;
     let mut files = Vec::new();
     let mut findings = Vec::new();
-    for converted in convert(&export) {
+    let mode = if args.jobs { Sources::AsJobs } else { Sources::Combined };
+    for converted in convert(&export, mode) {
         let kind = if args.as_tags { "tag" } else { "client" };
         let who = converted.host.as_ref().map_or_else(|| "cluster".into(), |host| format!("{kind}:{host}"));
         let path = args.output.join(file_of(&who));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use control::policy::{Layers, Resolved};
-use node_formats::kopia_policy::{Export, convert};
+use node_formats::kopia_policy::{Export, Sources, convert};
 use node_session::render::policy_text;
 use protocol::record::Selector;
 use repo::Rules;
@@ -19,9 +19,13 @@ struct Outcome {
 
 impl Outcome {
     fn of(export: &Value) -> Self {
+        Self::with(export, Sources::Combined)
+    }
+
+    fn with(export: &Value, mode: Sources) -> Self {
         let mut layers = Layers::default();
         let mut findings = Vec::new();
-        for converted in convert(&Export::parse(&export.to_string()).unwrap()) {
+        for converted in convert(&Export::parse(&export.to_string()).unwrap(), mode) {
             let layer = policy_text::read(&render(&converted).unwrap()).unwrap();
             match converted.host.as_deref() {
                 None => layers.layers.push((Selector::Cluster, layer)),
@@ -122,6 +126,50 @@ fn the_schedules_of_a_host_are_combined() {
     outcome.reports("@web sources: Only the paths");
     let manual = Outcome::of(&json!({ "root@web:/etc": { "scheduling": { "manual": true } } }));
     assert_eq!([manual.field("schedule"), manual.field("sources")], ["manual", "/etc"]);
+    manual.reports("root@web:/etc scheduling.manual: Manual backups are never reported as late");
+}
+
+#[test]
+fn paths_with_the_same_schedule_and_retention_become_one_job() {
+    let hourly = json!({ "scheduling": { "intervalSeconds": 3600 }, "retention": { "keepAnnual": 0 } });
+    let export = json!({
+        "(global)": { "scheduling": { "timeOfDay": [{ "hour": 2, "min": 0 }] } },
+        "root@web:/a/Main": { "retention": { "keepAnnual": 10 } },
+        "root@web:/a/My Dumps": hourly,
+        "root@web:/b/dumps": hourly,
+        "root@web:/etc": {},
+        "root@web:/etc/ssh": { "files": { "maxFileSize": 1000 } },
+        "root@web:/mnt/etc": { "scheduling": { "manual": true } },
+    });
+    let outcome = Outcome::with(&export, Sources::AsJobs);
+    let describe = |job: control::policy::Job| {
+        let fields = ["sources", "schedule", "keep_daily", "keep_yearly"];
+        format!("{} {}", job.name, fields.map(|name| job.layers.resolve().texts(name).join(",")).join(" "))
+    };
+    assert_eq!(
+        Vec::from_iter(outcome.layers.jobs().into_iter().map(describe)),
+        [
+            "etc /etc,/etc/ssh 02:00 7 3",
+            "etc-2 /mnt/etc manual 7 3",
+            "main-2 /a/Main 02:00 7 10",
+            "my-dumps /a/My Dumps,/b/dumps 02:00; every 1h 7 0"
+        ]
+    );
+    assert_eq!(outcome.field("keep_yearly"), "10");
+    outcome.reports("root@web:/mnt/etc scheduling.manual: Manual backups are never reported as late");
+    assert!(!outcome.findings.concat().contains("combined"), "{:#?}", outcome.findings);
+    Outcome::of(&export).reports("@web jobs: The sources have 4 combinations of schedule and retention. With --jobs");
+}
+
+#[test]
+fn a_host_gets_no_jobs_if_it_needs_one_or_too_many() {
+    for count in [1, 17] {
+        let policy = |days| (format!("root@web:/{days}"), json!({ "retention": { "keepDaily": days } }));
+        let outcome = Outcome::with(&Value::Object((1..=count).map(policy).collect()), Sources::AsJobs);
+        assert!(outcome.layers.named_jobs().is_empty());
+        assert_eq!(outcome.layers.resolve().items("sources").len(), count);
+        assert_eq!(outcome.findings.concat().contains("the limit is 16 jobs"), count == 17);
+    }
 }
 
 #[test]

@@ -1,0 +1,52 @@
+//! Groups the sources of a Kopia host into jobs, and names them.
+
+use std::collections::BTreeSet;
+
+use protocol::{job::JobName, limits::JOB_NAME_BYTES_MAX};
+
+use super::{
+    export::{Export, Target},
+    review_notes::ReviewNotes,
+    runs::schedule,
+};
+
+/// Room for the number that tells two equal names apart.
+const SUFFIX_BYTES: usize = 4;
+
+/// Returns the sources that share a schedule and retention, in the order of their first paths.
+pub(super) fn groups<'a>(export: &Export, sources: &[&'a Target]) -> Vec<Vec<&'a Target>> {
+    let mut groups: Vec<(_, Vec<&Target>)> = Vec::new();
+    for &target in sources {
+        let source = export.effective(target);
+        // The conversion reports the invalid parts of a schedule later.
+        let rules = (schedule(&source.scheduling, target, &mut ReviewNotes::default()), source.keep);
+        match groups.iter_mut().find(|(known, _)| *known == rules) {
+            Some((_, group)) => group.push(target),
+            None => groups.push((rules, vec![target])),
+        }
+    }
+    groups.into_iter().map(|(_, group)| group).collect()
+}
+
+/// Names each group after the last directory in its first path.
+pub(super) fn named(groups: Vec<Vec<&Target>>) -> Vec<(JobName, Vec<&Target>)> {
+    let mut taken = BTreeSet::from([JobName::main()]);
+    let mut jobs = Vec::new();
+    for group in groups {
+        let stem = stem(group.first().map_or("", |target| &target.path));
+        let numbered = (2..=taken.len() + 1).map(|number| format!("{stem}-{number}"));
+        let mut candidates = [stem.clone()].into_iter().chain(numbered).filter_map(|name| name.parse().ok());
+        let name: JobName = candidates.find(|name| !taken.contains(name)).unwrap_or_default();
+        taken.insert(name.clone());
+        jobs.push((name, group));
+    }
+    jobs
+}
+
+fn stem(path: &str) -> String {
+    let directory = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or("root").to_lowercase();
+    let words = directory.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let mut stem = Vec::from_iter(words).join("-");
+    stem.truncate(JOB_NAME_BYTES_MAX - SUFFIX_BYTES);
+    if stem.is_empty() { "files".into() } else { stem }
+}

@@ -1,0 +1,164 @@
+//! Conversion of the sources, schedules and retention of Kopia's policies.
+
+use std::collections::BTreeSet;
+
+use control::policy::{self, JobKey};
+use protocol::{limits::JOBS_MAX, path::Path, record::Setting};
+
+use super::{
+    convert::{Settings, Sources, is_valid, list, one},
+    export::{Effective, Export, Scheduling, Target},
+    jobs,
+    review_notes::ReviewNotes,
+};
+
+const FIELDS: [&str; 6] = ["keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
+
+/// The targets of one host's policies.
+pub(super) struct HostPaths<'a> {
+    pub machine: &'a Target,
+    /// The host and its users.
+    pub accounts: &'a [&'a Target],
+    pub sources: &'a [&'a Target],
+    pub subdirectories: &'a [&'a Target],
+}
+
+impl HostPaths<'_> {
+    /// The sources, the schedule and the retention of the host, or of each of its jobs.
+    pub(super) fn backup_settings(&self, export: &Export, mode: Sources, findings: &mut ReviewNotes) -> Settings {
+        let groups = jobs::groups(export, self.sources);
+        let count = groups.len();
+        let is_divisible = (2..=JOBS_MAX).contains(&count);
+        if !self.sources.is_empty() {
+            let message = "Only the paths in `sources` are backed up, and the export lacks those that have no policy of \
+                           their own. Add any others that `kopia snapshot list --all` shows for this host.";
+            findings.add(self.machine, "sources", message);
+        }
+        if is_divisible && mode == Sources::AsJobs {
+            return self.as_jobs(export, groups, findings);
+        }
+
+        let differ = format!("The sources have {count} combinations of schedule and retention");
+        if is_divisible {
+            findings.add(self.machine, "jobs", format!("{differ}. With --jobs, each combination becomes a job."));
+        } else if count > JOBS_MAX && mode == Sources::AsJobs {
+            let message = format!("{differ}, and the limit is {JOBS_MAX} jobs, so all sources are backed up together.");
+            findings.add(self.machine, "jobs", message);
+        }
+        self.combined(export, findings)
+    }
+
+    fn combined(&self, export: &Export, findings: &mut ReviewNotes) -> Settings {
+        let mut settings = retention(&resolve(export, &[self.accounts, self.sources].concat()), findings);
+        let mut scheduled = resolve(export, if self.sources.is_empty() { self.accounts } else { self.sources });
+        if scheduled.iter().any(|(_, source)| !source.scheduling.manual) {
+            for (target, _) in scheduled.extract_if(.., |(_, source)| source.scheduling.manual) {
+                let message =
+                    "Manual sources are left out of `sources`. Back them up with `nuthatch snapshot create PATH`.";
+                findings.add(target, "scheduling.manual", message);
+            }
+        }
+        settings.extend(run_settings(&scheduled, findings));
+        if !self.sources.is_empty() {
+            settings.extend([self.source_list(&scheduled)]);
+        }
+        settings
+    }
+
+    fn as_jobs(&self, export: &Export, groups: Vec<Vec<&Target>>, findings: &mut ReviewNotes) -> Settings {
+        // Snapshots outside of the jobs, such as imported ones, can be of any source.
+        let all = resolve(export, &[self.accounts, self.sources].concat());
+        let mut settings = retention(&all, &mut ReviewNotes::default());
+        settings.extend([list("sources", true, Vec::new())]);
+
+        let mut names = Vec::new();
+        for (job, group) in jobs::named(groups) {
+            let sources = resolve(export, &group);
+            let mut own = retention(&sources, findings);
+            own.extend(run_settings(&sources, findings));
+            own.extend([self.source_list(&sources)]);
+            settings.extend(own.into_iter().map(|(field, setting)| (JobKey::of(&field, &job), setting)));
+            names.push(job.to_string());
+        }
+        let message = format!(
+            "The sources became the jobs {}, which need Nuthatch 0.6.0 on the machine. The job main has no sources. Its \
+             keep_ fields have the highest counts, for snapshots that belong to no other job.",
+            names.join(", ")
+        );
+        findings.add(self.machine, "jobs", message);
+        settings
+    }
+
+    fn source_list(&self, sources: &[(&Target, Effective)]) -> (String, Setting) {
+        let mut paths: BTreeSet<String> = sources.iter().map(|(target, _)| target.path.clone()).collect();
+        // Kopia may have backed up a subdirectory separately, for example because it is another file system.
+        let inner = self.subdirectories.iter().map(|target| target.path.clone());
+        let inner: Vec<_> = inner.filter(|path| paths.iter().any(|outer| Path::new(path).starts_with(outer))).collect();
+        paths.extend(inner);
+        list("sources", true, paths.into_iter().collect())
+    }
+}
+
+fn resolve<'a>(export: &Export, targets: &[&'a Target]) -> Vec<(&'a Target, Effective)> {
+    targets.iter().map(|target| (*target, export.effective(target))).collect()
+}
+
+pub(super) fn retention(targets: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
+    let highest: [u64; 6] =
+        std::array::from_fn(|rule| targets.iter().map(|(_, target)| target.keep[rule]).max().unwrap_or(u64::MAX));
+    for (target, _) in targets.iter().filter(|(target, policy)| policy.keep != highest && !target.user.is_empty()) {
+        let message = "Retention applies to the whole machine, so the highest counts of all its policies are used.";
+        findings.add(target, "retention", message);
+    }
+    let count = |count: u64| if count >= u64::from(u32::MAX) { "unlimited".into() } else { count.to_string() };
+    FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
+}
+
+/// The fields `schedule` and `file_errors` for sources that are backed up in one run.
+pub(super) fn run_settings(sources: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
+    let schedules: Vec<_> =
+        sources.iter().map(|(target, source)| schedule(&source.scheduling, target, findings)).collect();
+    let union: BTreeSet<&str> = schedules.iter().flatten().map(String::as_str).collect();
+    let is_strict = sources.iter().any(|(_, source)| source.ignores_errors != [true; 2]);
+    for ((target, source), own) in sources.iter().zip(&schedules) {
+        if own.len() != union.len() {
+            let message = "A machine backs up all its sources in one run, so this one follows their combined \
+                           schedules. keep_last then covers a shorter time.";
+            findings.add(target, "scheduling", message);
+        } else if own.is_empty() {
+            let message = "There is no schedule, so the agent backs up daily. If cron or a timer starts the backups, \
+                           set schedule = \"manual\" and a limit such as overdue = \"36h\".";
+            findings.add(target, "scheduling", message);
+        } else if source.scheduling.manual {
+            let message = "Manual backups are never reported as late, even if they stop. If cron or a timer starts \
+                           them, add a limit such as overdue = \"36h\" beside the schedule.";
+            findings.add(target, "scheduling.manual", message);
+        }
+        if is_strict && source.ignores_errors != [false; 2] {
+            let message = "file_errors applies to all files and directories of a backup, so any error fails the run.";
+            findings.add(target, "errorHandling", message);
+        }
+    }
+    let schedule = if union.is_empty() { "daily".into() } else { Vec::from_iter(union).join("; ") };
+    Settings::from([one("schedule", schedule), one("file_errors", if is_strict { "fail" } else { "warn" })])
+}
+
+/// The parts of a schedule.
+pub(super) fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut ReviewNotes) -> BTreeSet<String> {
+    if scheduling.manual {
+        return BTreeSet::from(["manual".into()]);
+    }
+    let interval = Some(scheduling.interval_seconds).filter(|seconds| *seconds > 0).map(|seconds| {
+        let units = [(86_400, 'd'), (3600, 'h'), (60, 'm')];
+        let (length, unit) = units.into_iter().find(|(length, _)| seconds % length == 0).unwrap_or((1, 's'));
+        format!("every {}{unit}", seconds / length)
+    });
+    let times = scheduling.time_of_day.iter().map(|time| format!("{:02}:{:02}", time.hour, time.min));
+    let lines = scheduling.cron.iter().filter_map(|line| line.split('#').next()).map(str::trim);
+    let cron = lines
+        .filter(|line| !line.is_empty())
+        .map(|line| if line.starts_with('@') { line.to_owned() } else { format!("cron {line}") });
+    let parts = interval.into_iter().chain(times).chain(cron);
+    let normalized = parts.map(|part| policy::field("schedule").map(|field| field.normalize(&part)).unwrap_or(part));
+    normalized.filter(|part| is_valid("schedule", part, (target, "scheduling"), findings)).collect()
+}
