@@ -18,6 +18,7 @@ use protocol::{
     failure::{Code, Failure},
     limits,
     record::{Payload, Policy, PolicyIndex, Record, Subject, Version},
+    replicated::cluster_version,
     wire,
 };
 
@@ -104,6 +105,14 @@ impl Operator {
         }
     }
 
+    /// Refuses new settings of jobs until all orchestrators agree on which of their snapshots expire.
+    pub async fn require_jobs_for(&self, before: &Policies, after: &Policies) -> Result<(), Failure> {
+        if !control::policy::adds_job_settings(before, after) {
+            return Ok(());
+        }
+        self.link.require_cluster_version(&*self.env.clock, cluster_version::JOBS, "a policy with jobs").await
+    }
+
     /// None if another change has come first.
     async fn amend_once(
         &self,
@@ -142,6 +151,8 @@ impl Operator {
         if is_unchanged {
             return Ok(Some(Amended { number: last.number, before, after, preview }));
         }
+
+        self.require_jobs_for(&before, &after).await?;
 
         let keyset = roster.record.version().keyset;
         let mut index = PolicyIndex { number: last.number.saturating_add(1), message: message.into(), ..last.clone() };

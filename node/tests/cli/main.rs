@@ -66,6 +66,7 @@ mod output;
 mod own_files;
 mod people;
 mod policies;
+mod policy_jobs;
 mod policy_preview;
 mod providers;
 mod prune_accidents;

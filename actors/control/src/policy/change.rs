@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::record::{Layer, Setting, Value};
 
-use super::{Field, exclusions};
+use super::{Field, JobKey, exclusions};
 
 /// One change of one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub fn apply_preset(preset: &Layer, layer: &mut Layer) {
             own.fixed |= new.fixed;
             match (&mut own.value, &new.value) {
                 (Value::List { replace, remove, add }, Value::List { replace: only, remove: less, add: more }) => {
-                    if name == "exclude" {
+                    if JobKey::field_of(name) == "exclude" {
                         *add = exclusions::correct_copies(add).into_owned();
                     }
                     let is_new = |item: &&String| !add.contains(item) && !remove.contains(item);

@@ -212,7 +212,7 @@ fields! {
     /// The name of the storage to back up to. With default, the domain's storage is used.
     Machine storage: Option<String> = one(parse::storage, ["default"]);
     /// When to back up: daily, 02:00, every 4h, mon..fri 12:30, cron 0 2 * * *, or manual. Separate several with
-    /// semicolons.
+    /// semicolons. With manual, also set overdue if cron or a timer starts the backups.
     Job schedule: Schedule = one(Schedule::parse, ["daily"]) from schedule;
     /// A path for which a due backup waits while it is missing or an empty directory, such as the mount point of a USB
     /// disk, or none. A backup that waits does not fail, but can become late.
@@ -231,7 +231,7 @@ fields! {
     Job on_metered: bool = one(parse::switch, ["true"]) from switch;
     /// The niceness of a backup, from 0 to 19. A higher value gives it a lower priority.
     Job nice: u8 = one(parse::nice, ["10"]);
-    /// The most parallel uploads or downloads, from 1 to 16. Unless it is set, a job starts with 4 and adapts.
+    /// The most parallel uploads or downloads, from 1 to 16. Unless it is set, a run starts with 4 and adapts.
     Job transfers: u8 = one(parse::transfers, ["4"]);
     /// How to treat unreadable files: ignore, warn or fail. The other files are always backed up.
     Job file_errors: FileErrors = one(FileErrors::parse, ["warn"]);
@@ -255,7 +255,8 @@ fields! {
     /// the last one ended. Unless a policy sets it, the checks read at least about 4 GB in 30 days.
     Machine verify_read: u8 = one(parse::percent, ["1%"]) from percent;
     /// The age of the newest snapshot at which a client is reported as late: a duration such as 36h, never, or auto.
-    /// With auto, it is the schedule's longest gap plus a margin of half that gap, or of 2h if that is more.
+    /// With auto, it is the schedule's longest gap plus a margin of half that gap, or of 2h if that is more. For a manual
+    /// schedule, auto means never.
     Job overdue: Overdue = one(Overdue::parse, ["auto"]) from duration;
     /// Keeps the newest N snapshots, and the newest of each of the last N days. If no keep_ field is set, all snapshots
     /// are kept.

@@ -19,7 +19,10 @@ mod systems;
 mod tests;
 mod values;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::tz::TimeZone;
 use protocol::{
@@ -35,7 +38,9 @@ pub use self::{
     change::{Change, apply_preset},
     exclusions::KeptDirectory,
     fields::{FIELDS, Field, Scope, Values},
-    jobs::{Job, JobKey},
+    jobs::{
+        Job, JobKey, adds_job_settings, check_job_limits, check_job_names, divide_for_job, job_section, set_job_section,
+    },
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
     review::{abbreviate, normalize, normalize_path, unexpanded_variable},
     rollout::Rollout,
@@ -171,7 +176,14 @@ impl Layers {
         Self { token_tags: enrollment.tags.clone(), layers: layers.collect(), system: System::Linux }
     }
 
-    /// The same layers, as read on the system that the client has reported, or else on Linux.
+    /// Those of these policies that apply to every machine of a selector, whichever tags it has.
+    pub fn shared_by(policies: &Policies, selector: &Selector) -> Self {
+        let selectors = BTreeSet::from([&Selector::Cluster, selector]);
+        let layers = selectors.into_iter().filter_map(|it| Some((it.clone(), policies.get(it)?.clone())));
+        Self { layers: layers.collect(), ..Self::default() }
+    }
+
+    /// The layers that select a client, as read on the system that it has reported, or else on Linux.
     pub fn as_read_by(policies: &Policies, client: &ClientStatus) -> Self {
         Self { system: reported_system(client).unwrap_or(System::Linux), ..Self::of(policies, &client.enrollment) }
     }
@@ -340,14 +352,17 @@ pub fn override_value(values: &mut Values, name: &str, text: &str) -> Result<(),
 /// Validates a layer. Settings unchanged from `before` are accepted, because a newer release may have written them.
 pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
     review::check_size(layer)?;
+    jobs::check_job_count(layer, before)?;
     let machine = [(None, &layer.settings, before.map(|before| &before.settings))];
     let paths =
         layer.paths.iter().map(|(path, settings)| (Some(path), settings, before.and_then(|it| it.paths.get(path))));
     for (path, settings, before) in machine.into_iter().chain(paths) {
         path.map(|path| values::path(path).map_err(|why| abbreviate(format!("{path:?}: {why}")))).transpose()?;
         let origin = Origin::Policy(selector.clone(), path.cloned());
-        let mut new = settings.iter().filter(|(name, setting)| before.and_then(|it| it.get(*name)) != Some(setting));
-        new.try_for_each(|(name, setting)| resolved::check(name, setting, &origin).map(drop))?;
+        let new = settings.iter().filter(|(name, setting)| before.and_then(|it| it.get(*name)) != Some(setting));
+        for (name, setting) in new {
+            resolved::check(name, setting, &origin).map_err(|why| abbreviate(JobKey::label(name)) + &why)?;
+        }
     }
     Ok(())
 }

@@ -289,7 +289,9 @@ pub fn check(name: &str, setting: &Setting, origin: &Origin) -> Result<&'static 
     let field = super::field(name)?;
     match (field.scope, origin) {
         (Scope::Machine | Scope::Client, _) if of_job.is_some() => {
-            return Err(format!("{name} applies to the whole machine and cannot be set for a job"));
+            return Err(format!(
+                "{name} applies to the whole machine and cannot be set for a job: set it outside the job"
+            ));
         }
         (_, Origin::Policy(_, Some(_))) if of_job.is_some() => {
             return Err("the settings of a path apply to all jobs, and cannot be set for one".into());

@@ -7,7 +7,7 @@ use actors_operator::{Amended, Revision};
 use control::{
     RecordSet,
     policy::{
-        self, Layers, Policies,
+        self, JobKey, Layers, Policies,
         preview::{Fleet, Preview},
     },
 };
@@ -23,7 +23,9 @@ use node_session::{
 };
 use protocol::{
     failure::{Code, Failure},
+    job::JobName,
     record::{Layer, Selector, Value as Given},
+    wire::ClientStatus,
 };
 use repo::Rules;
 use schemars::JsonSchema;
@@ -146,14 +148,22 @@ impl<'a> Amendment<'a> {
         change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync),
     ) -> Result<Outcome, Failure> {
         let known = &self.known;
-        let mut checked =
-            |before: &Policies| change(before).and_then(|after| check(before, &after, known).map(|()| after));
+        let clients = self.names.clients().await.unwrap_or_default();
+        let mut checked = |before: &Policies| {
+            let after = change(before)?;
+            check(before, &after, known, clients)?;
+            policy::check_job_names(before, &after).map_err(Failure::invalid)?;
+            Ok(after)
+        };
         Box::pin(self.make(Revision::Of(&mut checked))).await
     }
 
     /// Replaces all policies, even if the current ones cannot be read. Returns whether the new ones differ.
+    ///
+    /// The names of jobs are not checked, because an earlier revision may have leftover settings of a removed job.
     pub async fn replace(&self, policies: Policies, output: Output) -> Result<bool, CliError> {
-        check(&self.session.operator.policies().await.unwrap_or_default().1, &policies, &self.known)?;
+        let before = self.session.operator.policies().await.unwrap_or_default().1;
+        check(&before, &policies, &self.known, self.names.clients().await.unwrap_or_default())?;
         self.print(Box::pin(self.make(Revision::All(policies))).await, output)
     }
 
@@ -179,6 +189,7 @@ impl<'a> Amendment<'a> {
         }
         let (number, before) = self.session.operator.policies().await?;
         let after = revised(&before, &mut revision)?;
+        self.session.operator.require_jobs_for(&before, &after).await?;
         let consequences = self.preview(&before, &after).await;
         Ok(Outcome { number, changes: differences(&self.names, &before, &after).await, consequences })
     }
@@ -240,12 +251,14 @@ fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, F
 }
 
 /// Rejects settings that clients could not apply.
-fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failure> {
+fn check(before: &Policies, after: &Policies, known: &Known, clients: &[ClientStatus]) -> Result<(), Failure> {
     for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
         node_session::options::patterns::check_policy(layer, before.get(selector)).map_err(Failure::invalid)?;
         let layers = Layers { layers: vec![(selector.clone(), layer.clone())], ..Layers::default() };
-        Rules { path_rules: path_rules(&layers, |resolved| resolved), ..Rules::default() }.check()?;
+        for job in [JobName::main()].into_iter().chain(JobKey::jobs_in(layer)) {
+            Rules { path_rules: path_rules(&layers.of_job(&job), |resolved| resolved), ..Rules::default() }.check()?;
+        }
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
         {
@@ -259,7 +272,7 @@ fn check(before: &Policies, after: &Policies, known: &Known) -> Result<(), Failu
             )));
         }
     }
-    Ok(())
+    policy::check_job_limits(before, after, clients).map_err(Failure::invalid)
 }
 
 /// The targets that a policy names.

@@ -237,6 +237,7 @@ async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output
     Unapplied { not_enrolled, kept }.print(&args.dir, output);
 
     if args.yes || args.amend.dry_run {
+        policy::check_job_names(&before, &policies).map_err(CliError::invalid)?;
         let differs = amendment.replace(policies, output).await?;
         return Ok(if differs && args.exit_code { Exit::Failed } else { Exit::Success });
     }

@@ -14,7 +14,7 @@ use super::amendment::{AmendArgs, AmendReport, Amendment};
 
 /// The comment at the top of the file that is edited.
 const HEADER: &str = "# `nuthatch policy fields` lists the fields. For a list, write FIELD.add, FIELD.remove or \
-                      FIELD.only = [..].\n";
+                      FIELD.only = [..].\n# A job has a section such as [job.db].\n";
 
 /// Edit a policy in a text editor.
 ///

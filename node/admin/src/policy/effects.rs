@@ -1,7 +1,14 @@
 //! Words the effects of a policy change for the terminal, for JSON and for the pages.
 
-use control::policy::preview::{Effect, Obstacle, Preview};
+use std::collections::BTreeSet;
+
+use control::{
+    advice::client_word,
+    policy::preview::{Effect, Finding, Machine, Obstacle, Overlap, Preview},
+};
 use node_host::{human, text};
+use node_session::advice;
+use protocol::{job::JobName, replicated::Severity};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -18,11 +25,13 @@ pub struct EffectReport {
     kind: &'static str,
     /// The obstacle of `stops` and `may_stop`.
     cause: Option<&'static str>,
+    /// The job, unless the effect concerns the whole machine.
+    job: Option<String>,
     text: String,
-    advice: Option<&'static str>,
+    advice: Option<String>,
     machines: Vec<MachineReport>,
     #[serde(skip)]
-    is_critical: bool,
+    severity: Severity,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -33,20 +42,21 @@ struct MachineReport {
 
 /// An effect as a person reads it. Its length does not grow with the fleet.
 pub struct Paragraph {
-    /// Whether backups stop for certain.
-    pub is_critical: bool,
+    /// It is critical if backups stop for certain.
+    pub severity: Severity,
     /// The sentences that state the effect.
     pub text: String,
     /// The names of the first machines, and the number of the others.
     pub machines: String,
     /// The step that the admin should take.
-    pub advice: Option<&'static str>,
+    pub advice: Option<String>,
 }
 
 /// Describes each effect of a change that was saved, or of a dry run.
 pub fn reports(preview: &Preview, is_dry: bool) -> Vec<EffectReport> {
     let mut reports = Vec::new();
-    for (effect, machines) in &preview.effects {
+    for (finding, machines) in &preview.effects {
+        let effect = &finding.effect;
         let (kind, cause) = match effect {
             Effect::Stops(obstacle) => ("stops", Some(obstacle.name())),
             Effect::MayStop(obstacle) => ("may_stop", Some(obstacle.name())),
@@ -54,9 +64,18 @@ pub fn reports(preview: &Preview, is_dry: bool) -> Vec<EffectReport> {
             Effect::Moves { .. } => ("moves", None),
             Effect::LosesCopy { .. } => ("loses_copy", None),
             Effect::NeedsNewKit => ("needs_new_kit", None),
+            Effect::RemovesJob => ("removes_job", None),
+            Effect::Overlaps(_) => ("overlaps", None),
+            Effect::AddsJob { .. } => ("adds_job", None),
+            Effect::ChangesJob(_) => ("changes_job", None),
         };
-        let text = format!("{} {}", human::counted(machines.len() as u64, "machine"), predicate(effect, is_dry));
-        let advice = (*effect == Effect::NeedsNewKit).then_some(NEW_KIT);
+        let severity = match effect {
+            Effect::Stops(_) => Severity::Critical,
+            Effect::AddsJob { .. } | Effect::ChangesJob(_) => Severity::Info,
+            _ => Severity::Warning,
+        };
+        let text = format!("{} {}", human::counted(machines.len() as u64, "machine"), predicate(finding, is_dry));
+        let advice = next_step(finding, machines);
         let machines = machines
             .iter()
             .map(|machine| MachineReport { client: machine.client.to_string(), name: machine.name.clone() })
@@ -64,18 +83,23 @@ pub fn reports(preview: &Preview, is_dry: bool) -> Vec<EffectReport> {
         reports.push(EffectReport {
             kind,
             cause,
+            job: finding.job.as_ref().map(JobName::to_string),
             text,
             advice,
             machines,
-            is_critical: matches!(effect, Effect::Stops(_)),
+            severity,
         });
     }
     reports
 }
 
-fn predicate(effect: &Effect, is_dry: bool) -> String {
+fn predicate(finding: &Finding, is_dry: bool) -> String {
     let will = if is_dry { "would" } else { "will" };
-    match effect {
+    let job = finding.job.clone().unwrap_or_default();
+    let is_of_job = finding.job.is_some();
+    match &finding.effect {
+        Effect::Stops(obstacle) if is_of_job => format!("{will} not run the job {job}, because {}.", clause(obstacle)),
+        Effect::MayStop(obstacle) if is_of_job => format!("may not run the job {job}, if {}.", clause(obstacle)),
         Effect::Stops(obstacle) => format!("{will} stop backing up, because {}.", clause(obstacle)),
         Effect::MayStop(obstacle) => format!("may stop backing up, if {}.", clause(obstacle)),
         Effect::DropsSources(paths) => format!("{will} no longer back up all of {}.", listed(paths)),
@@ -95,6 +119,43 @@ fn predicate(effect: &Effect, is_dry: bool) -> String {
                 "{will} need a newly printed recovery kit. If the server is lost, the old page restores outdated files."
             )
         }
+        Effect::RemovesJob if job.is_main() => format!("{will} no longer run the job main, because it has no sources."),
+        Effect::RemovesJob => format!("{will} no longer have the job {job}. Its snapshots stay, and never expire."),
+        Effect::Overlaps(Overlap { outer, paths, .. }) => {
+            format!("{will} back up {} in both of the jobs {job} and {outer}.", listed(paths))
+        }
+        Effect::AddsJob { schedule, keep } => {
+            let kept =
+                if keep.is_empty() { "all snapshots".into() } else { format!("snapshots by {}", keep.join(" ")) };
+            format!("{will} get the job {job}, which has the schedule \"{schedule}\" and keeps {kept}.")
+        }
+        Effect::ChangesJob(settings) => format!("{will} run the job {job} with other settings: {}.", listed(settings)),
+    }
+}
+
+fn next_step(finding: &Finding, machines: &BTreeSet<Machine>) -> Option<String> {
+    match (&finding.effect, &finding.job) {
+        (Effect::NeedsNewKit, _) => Some(NEW_KIT.into()),
+        (Effect::Stops(Obstacle::JobsNeedUpgrade(_)) | Effect::MayStop(Obstacle::JobsNeedUpgrade(_)), job) => {
+            let until_then = if job.is_some() {
+                "the job will become late"
+            } else {
+                "nothing is backed up, because main has no sources"
+            };
+            Some(format!("Upgrade Nuthatch on each machine that is too old. Otherwise {until_then}."))
+        }
+        (Effect::RemovesJob, Some(job)) if !job.is_main() => {
+            let only = machines.first().filter(|_| machines.len() == 1);
+            let client = only.map_or_else(|| "NAME".into(), |machine| client_word(&machine.name, &machine.client));
+            Some(format!(
+                "When you no longer need them, `nuthatch snapshot forget --client {client} --job {job}` removes them."
+            ))
+        }
+        (Effect::Overlaps(Overlap { outer, cure: Some(cure), .. }), _) => {
+            Some(format!("To leave that out of the job {outer}, run {cure}."))
+        }
+        (Effect::Overlaps(_), _) => Some("If that is not intended, remove it from the sources of one job.".into()),
+        _ => None,
     }
 }
 
@@ -102,6 +163,9 @@ fn predicate(effect: &Effect, is_dry: bool) -> String {
 fn clause(obstacle: &Obstacle) -> String {
     match obstacle {
         Obstacle::MinVersion(least) => format!("the installed Nuthatch is older than {least}"),
+        Obstacle::JobsNeedUpgrade(since) => {
+            format!("the installed Nuthatch is older than {since} and knows only the job main")
+        }
         Obstacle::NoSources => "the policy has no sources".into(),
         Obstacle::AllExcluded => "the policy excludes everything inside its sources".into(),
         Obstacle::NoSchedule => "no further run is scheduled".into(),
@@ -139,13 +203,15 @@ pub fn paragraphs(reports: &[EffectReport]) -> Vec<Paragraph> {
 
 fn paragraph(sentences: &str, reports: &[EffectReport]) -> Paragraph {
     let machines = reports.iter().flat_map(|report| &report.machines);
-    let distinct: std::collections::BTreeSet<_> = machines.map(|machine| (&machine.name, &machine.client)).collect();
+    let distinct: BTreeSet<_> = machines.map(|machine| (&machine.name, &machine.client)).collect();
     let names: Vec<String> = distinct.into_iter().map(|(name, _)| name.clone()).collect();
+    let advice = reports.first().and_then(|report| report.advice.as_ref());
+    let advice = advice.filter(|advice| reports.iter().all(|report| report.advice.as_ref() == Some(advice)));
     Paragraph {
-        is_critical: reports.iter().any(|report| report.is_critical),
+        severity: reports.first().map_or(Severity::Warning, |report| report.severity),
         text: text::safe(sentences).into(),
         machines: text::safe(&listed(&names)).into(),
-        advice: reports.iter().find_map(|report| report.advice),
+        advice: advice.map(|advice| text::safe(advice).into()),
     }
 }
 
@@ -154,14 +220,13 @@ pub fn terminal_text(reports: &[EffectReport]) -> String {
     let mut shown = String::new();
     for Paragraph { text, machines, advice, .. } in paragraphs(reports) {
         shown += &format!("\n\n{text}\n  Machines: {machines}");
-        shown.extend(advice.map(|advice| format!("\n  {advice}")));
+        shown.extend(advice.map(|step| format!("\n  {}", advice::render_for_fleet(&step))));
     }
     shown
 }
 
 #[cfg(test)]
 mod tests {
-    use control::policy::preview::Machine;
     use protocol::ids::ClientId;
 
     use super::*;
@@ -172,7 +237,7 @@ mod tests {
         for number in 0..1000_u128 {
             let machine = Machine { name: format!("pc\n{number:03}"), client: ClientId(number.to_le_bytes()) };
             for effect in [Effect::DropsSources(vec![format!("/home/{number}")]), Effect::NeedsNewKit] {
-                preview.effects.entry(effect).or_default().insert(machine.clone());
+                preview.effects.entry(Finding { effect, job: None }).or_default().insert(machine.clone());
             }
         }
         let reports = reports(&preview, true);

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use control::policy::{FIELDS, Item, Layers, Origin, Resolved, shown_value};
+use control::{
+    policy::{FIELDS, Item, JobKey, Layers, Origin, Resolved, shown_value},
+    retention::Keep,
+};
 use node_host::{human, text};
 use node_session::{
     error::CliError,
@@ -12,17 +15,23 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
+    job::JobName,
+    limits::JOBS_MAX,
     path::{Component, PathBuf, from_typed},
+    record::Value,
     system::System,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Show a client's effective settings and where each comes from.
+///
+/// Without --job, this shows the plain settings, which are the job main, and lists the client's jobs.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch policy explain ada
+  nuthatch policy explain nas --job db
   nuthatch policy explain ada:/home/ada/Videos
   nuthatch policy explain 'bob:C:\\Users\\bob\\Videos'
 
@@ -31,6 +40,9 @@ pub struct Args {
     /// The client's name or the first digits of its id, optionally followed by an absolute path on that client.
     #[arg(value_name = "CLIENT[:PATH]")]
     client: String,
+    /// Show the settings of this job.
+    #[arg(long, value_name = "NAME")]
+    job: Option<JobName>,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -41,6 +53,10 @@ struct Report {
     number: u64,
     /// The system whose defaults and sources are shown. It is Linux until the client has reported another.
     system: String,
+    /// The job whose settings are shown.
+    job: String,
+    /// All jobs of the client.
+    jobs: Vec<String>,
     layers: Vec<String>,
     paths: Vec<String>,
     fields: BTreeMap<&'static str, Vec<ValueReport>>,
@@ -103,6 +119,44 @@ impl ClientPolicies {
             self.layers.layers.iter().zip(&self.who).find(|((of, _), _)| of == selector).map_or("", |(_, who)| who);
         path.as_ref().map_or_else(|| who.into(), |path| format!("{who} at {}", shown_value(path)))
     }
+
+    /// Names the source of an item of a job's field, or without an item, the layer that has emptied its list.
+    pub fn origin_in(&self, job: &JobName, field: &str, origin: &Origin, item: Option<&str>) -> String {
+        if self.is_set_for(job, field, origin, item) && !job.is_main() {
+            format!("{}, job {job}", self.origin(origin))
+        } else if field == "sources" && !job.is_main() {
+            self.origin(&Origin::Default)
+        } else {
+            self.origin(origin)
+        }
+    }
+
+    /// Whether the layer `origin` has set this for the job. Otherwise the job inherits it from the plain settings.
+    pub fn is_set_for(&self, job: &JobName, field: &str, origin: &Origin, item: Option<&str>) -> bool {
+        let Origin::Policy(selector, None) = origin else { return false };
+        let layer = self.layers.layers.iter().find(|(of, _)| of == selector);
+        let setting = layer.and_then(|(_, layer)| layer.settings.get(&JobKey::of(field, job)));
+        setting.is_some_and(|setting| match &setting.value {
+            Value::One(text) => item == Some(text.as_str()),
+            Value::List { add, .. } => item.is_none_or(|item| add.iter().any(|added| added == item)),
+        })
+    }
+
+    /// The names of the client's jobs.
+    pub(super) fn jobs(&self) -> Vec<JobName> {
+        self.layers.jobs().into_iter().map(|job| job.name).collect()
+    }
+
+    /// The layers of one job. Those of `main` exist even if that job is off, because other jobs inherit from them.
+    pub(super) fn layers_of(&self, job: &JobName) -> Result<Layers, CliError> {
+        let jobs = self.jobs();
+        if job.is_main() || jobs.contains(job) {
+            return Ok(self.layers.of_job(job));
+        }
+        let names = Vec::from_iter(jobs.iter().map(JobName::as_str)).join(", ");
+        let error = CliError::not_found(format!("{} has no job {job}", text::safe(&self.name)));
+        Err(error.hint(format!("Its jobs are: {names}.")))
+    }
 }
 
 /// Normalizes a path on a client, which must be absolute.
@@ -126,9 +180,12 @@ fn split_path(text: &str) -> (&str, Option<&str>) {
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (wanted, path) = split_path(&args.client);
     let client = ClientPolicies::load(&args.home, wanted).await?;
-    let resolved = client.layers.resolve_at(&absolute(path.unwrap_or("/"))?);
-    let value =
-        |item: &Item| ValueReport { value: item.text.clone(), from: client.origin(&item.origin), fixed: item.fixed };
+    let job = args.job.clone().unwrap_or_default();
+    let resolved = client.layers_of(&job)?.resolve_at(&absolute(path.unwrap_or("/"))?);
+    let values = |field: &str, items: &[Item]| -> Vec<ValueReport> {
+        let from = |item: &Item| client.origin_in(&job, field, &item.origin, Some(&item.text));
+        items.iter().map(|item| ValueReport { value: item.text.clone(), from: from(item), fixed: item.fixed }).collect()
+    };
     let ignored = resolved.unheeded.iter().map(|setting| IgnoredSetting {
         field: setting.field.clone(),
         from: client.origin(&setting.origin),
@@ -138,13 +195,18 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         name: client.name.clone(),
         number: client.number,
         system: client.layers.system.name().to_lowercase(),
+        job: job.to_string(),
+        jobs: client.jobs().iter().map(JobName::to_string).collect(),
         layers: client.who.clone(),
         paths: client.layers.paths().iter().map(|path| text::safe(&path.to_string_lossy()).into_owned()).collect(),
-        fields: FIELDS.iter().map(|it| (it.name, resolved.items(it.name).iter().map(value).collect())).collect(),
+        fields: FIELDS.iter().map(|it| (it.name, values(it.name, resolved.items(it.name)))).collect(),
         unheeded: ignored.collect(),
-        foreign_sources: resolved.foreign_sources.iter().map(value).collect(),
+        foreign_sources: values("sources", &resolved.foreign_sources),
     };
-    output.result(&report, || table(&client, &resolved));
+    output.result(&report, || {
+        let jobs = if args.job.is_none() { jobs_table(&client) } else { String::new() };
+        table(&client, &job, &resolved).trim_end().to_owned() + &jobs
+    });
     for IgnoredSetting { field, from, fixed_by } in &report.unheeded {
         let why = match fixed_by {
             Some(by) => format!("{by} has fixed that field"),
@@ -166,26 +228,61 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
             text::word(wanted)
         ));
     }
+    if args.job.is_none() && report.jobs != [job.as_str()] {
+        output.note(&format!(
+            "To see the settings of a job, run: nuthatch policy explain {} --job NAME",
+            text::word(wanted)
+        ));
+    }
+    let beyond_limit = client.layers.named_jobs().into_iter().skip(JOBS_MAX);
+    for job in beyond_limit {
+        output
+            .note(&format!("Warning: the job {} does not run, because the limit is {JOBS_MAX} named jobs.", job.name));
+    }
     Ok(())
 }
 
-fn table(client: &ClientPolicies, resolved: &Resolved) -> String {
+/// Lists the jobs of a client that has named ones.
+fn jobs_table(client: &ClientPolicies) -> String {
+    let jobs = client.layers.jobs();
+    if jobs.iter().all(|job| job.name.is_main()) {
+        return String::new();
+    }
+    let mut rows = vec![["JOB", "SCHEDULE", "KEEPS", "SOURCES"].map(String::from).to_vec()];
+    for job in &jobs {
+        let keep = Keep::of(&job.values).texts();
+        let keep = if keep.is_empty() { "all".into() } else { keep.join(" ") };
+        let sources = Vec::from_iter(job.layers.resolve().texts("sources").iter().map(|path| shown_value(path)));
+        let sources = if sources.is_empty() { "-".into() } else { sources.join(" ") };
+        let cells = [job.name.as_str(), job.values.schedule.text(), &keep, &sources];
+        rows.push(cells.map(|cell| text::safe(cell).into_owned()).to_vec());
+    }
+    let is_main_off = jobs.iter().all(|job| !job.name.is_main());
+    let main = if is_main_off { "\nThe job main is off, because it has no sources." } else { "" };
+    format!("\n\n{}{main}", human::columns(&rows, &[]).trim_end())
+}
+
+fn table(client: &ClientPolicies, job: &JobName, resolved: &Resolved) -> String {
     let mut rows = vec![["FIELD", "VALUE", "FROM"].map(String::from).to_vec()];
     for field in FIELDS {
         let items = resolved.items(field.name);
         if items.is_empty() {
-            rows.push(vec![field.name.into(), "-".into(), client.origin(resolved.emptied_by(field.name))]);
+            let from = client.origin_in(job, field.name, resolved.emptied_by(field.name), None);
+            rows.push(vec![field.name.into(), "-".into(), from]);
         }
         for (index, item) in items.iter().enumerate() {
             let name = if index == 0 { field.name } else { "" };
-            let from = client.origin(&item.origin) + if item.fixed { ", fixed" } else { "" };
+            let from = client.origin_in(job, field.name, &item.origin, Some(&item.text));
+            let from = from + if item.fixed { ", fixed" } else { "" };
             rows.push(vec![name.into(), text::safe(&shown_value(&item.text)).into(), text::safe(&from).into()]);
         }
     }
     let layers = ["default"].into_iter().chain(client.who.iter().map(String::as_str)).collect::<Vec<_>>().join(", ");
     let system = Some(client.layers.system).filter(|system| *system != System::Linux);
     let system = system.map(|system| format!(" ({})", system.name())).unwrap_or_default();
-    let heading = format!("Settings of {}{system} at policy revision {}, from: {layers}", client.name, client.number);
+    let of_job = if job.is_main() { String::new() } else { format!("the job {job} of ") };
+    let heading =
+        format!("Settings of {of_job}{}{system} at policy revision {}, from: {layers}", client.name, client.number);
     format!("{}\n\n{}", text::safe(&heading), human::columns(&rows, &[]))
 }
 

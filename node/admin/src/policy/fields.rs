@@ -23,6 +23,7 @@ struct FieldReport {
     name: &'static str,
     list: bool,
     for_paths: bool,
+    for_jobs: bool,
     default: &'static [&'static str],
     default_windows: &'static [&'static str],
     default_macos: &'static [&'static str],
@@ -34,6 +35,7 @@ pub fn run(output: Output) {
         name: field.name,
         list: field.is_list,
         for_paths: field.scope == Scope::Path,
+        for_jobs: field.scope.allows_jobs(),
         default: field.default,
         default_windows: field.default_on(System::Windows),
         default_macos: field.default_on(System::MacOs),
@@ -43,12 +45,13 @@ pub fn run(output: Output) {
 }
 
 fn describe(field: &Field) -> String {
-    let traits = match (field.is_list, field.scope == Scope::Path) {
-        (true, true) => " (list; can be set per path)",
-        (true, false) => " (list)",
-        (false, true) => " (can be set per path)",
-        (false, false) => "",
+    let scope = match field.scope {
+        Scope::Path => Some("can be set per path or per job"),
+        Scope::Job => Some("can be set per job"),
+        Scope::Machine | Scope::Client => None,
     };
+    let traits = Vec::from_iter(field.is_list.then_some("list").into_iter().chain(scope)).join("; ");
+    let traits = if traits.is_empty() { traits } else { format!(" ({traits})") };
     let mut text = format!("{}{traits}\n    {}\n", field.name, field.about());
     let aliases = field.aliases();
     if !aliases.is_empty() {

@@ -1,6 +1,6 @@
 //! `policy set`, which changes the fields of one policy.
 
-use control::policy::{self, Change, Field};
+use control::policy::{self, Change, Field, JobKey};
 use node_session::{
     error::CliError,
     options::value_parsers::keyword,
@@ -9,7 +9,7 @@ use node_session::{
     settings::units::switch,
     terminal::{json_help, output::Output},
 };
-use protocol::{failure::Failure, record::Layer};
+use protocol::{failure::Failure, job::JobName, record::Layer};
 
 use super::amendment::{AmendArgs, AmendReport, Amendment};
 
@@ -17,6 +17,10 @@ use super::amendment::{AmendArgs, AmendReport, Amendment};
 ///
 /// Policies apply from the least to the most specific: cluster, domain, tags in alphabetical order, client, and then
 /// the settings for individual paths. The most specific value wins, and lists are merged.
+///
+/// With --job, the settings belong to a job, which has its own sources, schedule, retention and lateness. A new job needs
+/// sources, or schedule=manual if cron gives it paths or a stream. If cron or a timer starts the backups, also set
+/// overdue, or they are never reported as late.
 ///
 /// A change needs a quorum of the orchestrators. Connected clients receive it within seconds.
 #[derive(Debug, clap::Args)]
@@ -28,6 +32,9 @@ Examples:
   nuthatch policy set client:ada --path /home/ada/Videos max_file_size=1GB
   nuthatch policy set cluster min_version=0.1.0 --fixed
   nuthatch policy set tag:web --unset before
+  nuthatch policy set client:nas --job db sources=/var/backups/db schedule='every 1h' keep_within=2d
+  nuthatch policy set client:nas --job dump schedule=manual overdue=36h
+  nuthatch policy set client:nas --job db --clear
 
 For a list, FIELD+=ITEM adds an item, FIELD-=ITEM removes one, and FIELD=ITEM
 replaces the items inherited from less specific policies.
@@ -40,16 +47,19 @@ pub struct Args {
     #[arg(value_name = "FIELD=VALUE", value_parser = Change::parse)]
     #[arg(required_unless_present_any = ["unset", "preset", "clear"])]
     changes: Vec<Change>,
+    /// Apply the settings only to this job. The job main has the plain settings.
+    #[arg(long, value_name = "NAME")]
+    job: Option<JobName>,
     /// Apply the settings only to this path and everything below it.
     #[arg(long, value_name = "PATH", conflicts_with = "preset")]
     path: Option<String>,
     /// Remove a field from this policy, so that the inherited value applies. Can be repeated.
     #[arg(long, value_name = "FIELD")]
     unset: Vec<String>,
-    /// Remove all existing settings first. With --path, remove only the settings for that path.
+    /// Remove all existing settings first. With --job or --path, remove only the settings for that job or path.
     #[arg(long)]
     clear: bool,
-    /// Apply the settings of a built-in preset first. It adds to the lists of this policy.
+    /// Apply the settings of a built-in preset first. It adds to the lists of this policy or job.
     #[arg(long, value_parser = keyword(["laptop", "server", "database", "retention", "system"]), ignore_case = true)]
     preset: Option<String>,
     /// Prevent more specific policies from overriding these settings. --fixed=false allows it again.
@@ -65,26 +75,67 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let job = args.job.clone().unwrap_or_default();
+    if !job.is_main() && args.path.is_some() {
+        return Err(CliError::usage("the settings of a path apply to all jobs").hint("Leave out --job or --path."));
+    }
     let amendment = Amendment::begin(session, &args.amend).await?;
-    let preset = policy_text::PRESETS.iter().find(|(name, _)| args.preset.as_deref() == Some(name));
-    let preset =
-        preset.map(|(_, text)| policy_text::read(text)).transpose().map_err(CliError::invalid)?.unwrap_or_default();
+    let (preset, left_out) = preset_for(args.preset.as_deref(), &job)?;
     let changes: Vec<Change> =
         args.unset.iter().map(|field| Change::unset(field)).chain(args.changes.iter().cloned()).collect();
     let path = args.path.as_deref().map(policy::normalize_path);
+    let only_removes = args.changes.is_empty() && args.preset.is_none();
+
     let change = |layer: &mut Layer| {
-        let settings = path.as_ref().map_or(Some(&layer.settings), |path| layer.paths.get(path));
+        let mut section = policy::job_section(layer, &job);
+        if !job.is_main() && only_removes && section.is_empty() {
+            return Err(no_such_job(layer, &job));
+        }
+        let settings = path.as_ref().map_or(Some(&section.settings), |path| section.paths.get(path));
         let unknown = args.unset.iter().filter(|field| Field::spelled(field).is_none());
         let mut absent = unknown.filter(|field| settings.is_none_or(|settings| !settings.contains_key(*field)));
         absent.try_for_each(|field| policy::field(field).map(drop)).map_err(Failure::invalid)?;
-        match (&path, args.clear) {
-            (Some(path), true) => _ = layer.paths.remove(path),
-            (None, true) => *layer = Layer::default(),
-            (_, false) => {}
+
+        match &path {
+            _ if !args.clear => {}
+            Some(path) => _ = section.paths.remove(path),
+            // The section of main is the whole layer, in which the other jobs and the paths stay.
+            None if args.job == Some(JobName::main()) => section.settings.retain(|key, _| JobKey::is_one(key)),
+            None => section = Layer::default(),
         }
-        policy::apply_preset(&preset, layer);
-        Change::apply_all(&changes, layer, path.as_deref(), args.fixed);
+        policy::apply_preset(&preset, &mut section);
+        Change::apply_all(&changes, &mut section, path.as_deref(), args.fixed);
+        policy::set_job_section(layer, &job, section);
         Ok(())
     };
-    amendment.of_one(&amendment.names.parse(&args.who).await?, change, output).await
+    amendment.of_one(&amendment.names.parse(&args.who).await?, change, output).await?;
+
+    if !left_out.is_empty() {
+        let settings = policy_text::lines(&left_out).join(", ");
+        output.note(&format!("Note: a job cannot have these settings of the preset, so they are left out: {settings}"));
+    }
+    Ok(())
+}
+
+/// Returns the settings that a preset gives to a job, and those that the job cannot have.
+fn preset_for(name: Option<&str>, job: &JobName) -> Result<(Layer, Layer), CliError> {
+    let Some((name, text)) = policy_text::PRESETS.iter().find(|(known, _)| name == Some(known)) else {
+        return Ok(Default::default());
+    };
+    let preset = policy_text::read(text).map_err(CliError::invalid)?;
+    if job.is_main() {
+        return Ok((preset, Layer::default()));
+    }
+    if let Some(own) = JobKey::jobs_in(&preset).first() {
+        return Err(CliError::usage(format!("the preset {name} defines its own job, {own}")).hint("Leave out --job."));
+    }
+    Ok(policy::divide_for_job(preset))
+}
+
+fn no_such_job(layer: &Layer, job: &JobName) -> Failure {
+    let jobs = Vec::from_iter(JobKey::jobs_in(layer).iter().map(JobName::to_string)).join(", ");
+    let others = if jobs.is_empty() { String::new() } else { format!(", only for {jobs}") };
+    Failure::not_found(format!(
+        "this policy has no settings for the job {job}{others}: `nuthatch policy list` shows the jobs of all policies"
+    ))
 }

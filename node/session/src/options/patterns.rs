@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use control::policy::{Field, JobKey};
 use node_host::os;
 use protocol::{
     path::{Path, PathBuf, from_host, to_host},
@@ -45,19 +46,21 @@ pub fn check_policy(layer: &Layer, before: Option<&Layer>) -> Result<(), String>
     };
     match policy_patterns(layer).difference(&existing).find(is_shell_path) {
         None => Ok(()),
-        Some((field, text)) => Err(format!(
-            "{field} cannot be {text:?}: a policy has no working directory or home directory. Write an absolute \
-             path, such as /home/*/Downloads"
+        Some((key, text)) => Err(format!(
+            "{}{} cannot be {text:?}: a policy has no working directory or home directory. Write an absolute \
+             path, such as /home/*/Downloads",
+            JobKey::label(key),
+            JobKey::field_of(key)
         )),
     }
 }
 
-/// The patterns that a layer adds, each after the name of its field.
+/// The patterns that a layer adds, each after the key of its setting.
 fn policy_patterns(layer: &Layer) -> BTreeSet<(&str, &str)> {
     let mut patterns = BTreeSet::new();
     for (field, setting) in [&layer.settings].into_iter().chain(layer.paths.values()).flatten() {
         if let Value::List { add, .. } = &setting.value
-            && control::policy::Field::has_patterns(field)
+            && Field::has_patterns(JobKey::field_of(field))
         {
             patterns.extend(add.iter().map(|text| (field.as_str(), text.as_str())));
         }

@@ -8,9 +8,12 @@ use std::{
     fmt::Write as _,
 };
 
-use control::policy;
+use control::policy::{self, JobKey};
 use node_host::text_file::parse_toml;
-use protocol::record::{Layer, Setting, Value};
+use protocol::{
+    job::JobName,
+    record::{Layer, Setting, Value},
+};
 use toml::{Table, Value as Toml};
 
 type Settings = BTreeMap<String, Setting>;
@@ -35,7 +38,32 @@ fn read_layer(mut table: Table) -> Result<Layer, String> {
         paths.insert(path.clone(), read_settings(section(&path, settings)?)?);
     }
     paths.retain(|_, settings: &mut Settings| !settings.is_empty());
-    policy::normalize(Layer { settings: read_settings(table)?, paths })
+
+    let jobs = table.remove("job");
+    let mut settings = read_settings(table)?;
+    for (key, setting) in jobs.map(read_jobs).transpose()?.unwrap_or_default() {
+        if settings.insert(key.clone(), setting).is_some() {
+            return Err(format!("{}{} is set twice", JobKey::label(&key), JobKey::field_of(&key)));
+        }
+    }
+    policy::normalize(Layer { settings, paths })
+}
+
+/// Reads the `[job.NAME]` sections, and returns their settings under the keys that a layer has for them.
+fn read_jobs(jobs: Toml) -> Result<Settings, String> {
+    const FORM: &str = "each job needs a section with its name, such as [job.db]";
+    let Toml::Table(jobs) = jobs else { return Err(FORM.into()) };
+    let mut settings = Settings::new();
+    for (name, section) in jobs {
+        let Toml::Table(section) = section else { return Err(FORM.into()) };
+        let job: JobName = name.parse().map_err(|why| format!("{name:?} cannot be a job: {why}"))?;
+        if section.contains_key("path") {
+            return Err(format!("job {job}: the settings of a path apply to all jobs: write [path.\"/srv\"]"));
+        }
+        let own = read_settings(section).map_err(|why| format!("job {job}: {why}"))?;
+        settings.extend(own.into_iter().map(|(field, setting)| (JobKey::of(&field, &job), setting)));
+    }
+    Ok(settings)
 }
 
 fn section(name: &str, value: Toml) -> Result<Table, String> {
@@ -65,6 +93,7 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
             Toml::Array(_) | Toml::Table(_) if policy::Field::spelled(&name).is_some_and(|field| !field.is_list) => {
                 return Err(format!("{name} takes one value, not a list or a section: write {name} = \"VALUE\""));
             }
+            Toml::Table(_) if name == "jobs" => return Err("write the section of a job as [job.NAME]".into()),
             Toml::Table(parts) if is_unknown_section(&name, &parts) => {
                 return Err(format!(
                     "a policy has no [{name}] section: write its fields at the top of the file, as in keep_daily = 14. \
@@ -96,12 +125,27 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
 
 /// Writes TOML.
 pub fn write(layer: &Layer) -> String {
-    let mut text = write_settings(&layer.settings);
-    for (path, settings) in &layer.paths {
+    let (plain, jobs) = divide(layer);
+    let mut text = write_settings(&plain);
+    for (job, settings) in &jobs {
         // Writing into a string does not fail.
+        let _ = write!(text, "\n[job.{job}]\n{}", write_settings(settings));
+    }
+    for (path, settings) in &layer.paths {
         let _ = write!(text, "\n[path.{}]\n{}", quoted(path), write_settings(settings));
     }
     text.trim_start().into()
+}
+
+/// Returns the plain settings of a layer, and those of each named job.
+fn divide(layer: &Layer) -> (Settings, BTreeMap<JobName, Settings>) {
+    let mut jobs = BTreeMap::<JobName, Settings>::new();
+    for (key, setting) in &layer.settings {
+        // A key that this release cannot read stays as it is.
+        let JobKey { field, job } = JobKey::parse(key).unwrap_or(JobKey { field: key, job: JobName::main() });
+        jobs.entry(job).or_default().insert(field.into(), setting.clone());
+    }
+    (jobs.remove(&JobName::main()).unwrap_or_default(), jobs)
 }
 
 fn quoted(text: &str) -> String {
@@ -146,10 +190,10 @@ fn write_settings(settings: &Settings) -> String {
 /// A line for each value and item, as `policy set` would take it.
 pub fn lines(layer: &Layer) -> Vec<String> {
     let mut lines = Vec::new();
-    for (path, settings) in
-        [(None, &layer.settings)].into_iter().chain(layer.paths.iter().map(|(path, all)| (Some(path), all)))
-    {
-        let at = path.map(|path| format!("{path}: ")).unwrap_or_default();
+    let (plain, jobs) = divide(layer);
+    let jobs = jobs.iter().map(|(job, settings)| (format!("job {job}: "), settings));
+    let paths = layer.paths.iter().map(|(path, settings)| (format!("{path}: "), settings));
+    for (at, settings) in [(String::new(), &plain)].into_iter().chain(jobs).chain(paths) {
         for (name, Setting { value, fixed }) in settings {
             let mut say = |sign: &str, text: &str| {
                 lines.push(format!("{at}{name}{sign}={text}{}", if *fixed { " (fixed)" } else { "" }))
@@ -181,6 +225,37 @@ mod tests {
         assert_eq!(lines(&read(written).unwrap()), stored);
         assert!(read("nice = 1\nNice = 2").unwrap_err().contains("set twice"));
         assert!(read("path.'/a'.nice = 1\npath.'/a/'.nice = 2").unwrap_err().contains("two sections"));
+    }
+
+    #[test]
+    fn jobs_have_sections_and_everyday_spellings() {
+        let written = "nice = 1\n[job.db]\nLate-After = '2 days'\nsources.only = ['/dumps/']\nfixed = ['late_after']\n\
+                       [job.main]\ntransfers = 2\n[path.'/srv']\nlargest_file = '1GB'";
+        let layer = read(written).unwrap();
+        let stored = ["job db: overdue=2d (fixed)", "job db: sources=/dumps"];
+        assert_eq!(lines(&layer), ["nice=1", "transfers=2", stored[0], stored[1], "/srv: largest_file=1GB"]);
+        assert!(write(&layer).contains("\n[job.db]\noverdue = "), "{}", write(&layer));
+        assert_eq!(read(&write(&layer)), Ok(layer));
+
+        // Release 0.5.0 exports the keys as they are stored.
+        let exported = "'overdue@db' = '2d'\n'sources@db'.only = ['/dumps']\nfixed = ['overdue@db']";
+        assert_eq!(lines(&read(exported).unwrap()), stored);
+        let unreadable = read("'nice@A B' = 1").unwrap();
+        assert_eq!(read(&write(&unreadable)), Ok(unreadable));
+
+        for (text, cause) in [
+            ("[job.DB]\nnice = 1", "lower-case letters"),
+            ("[job]\nname = 'db'", "such as [job.db]"),
+            ("[[job]]\nname = 'db'", "such as [job.db]"),
+            ("[jobs.db]\nnice = 1", "as [job.NAME]"),
+            ("[job.db]\nsources = ['/a']", "job db: write sources.add"),
+            ("[job.db.path.'/a']\nnice = 1", "apply to all jobs"),
+            ("nice = 1\n[job.main]\nnice = 2", "nice is set twice"),
+            ("[job.db]\nnice = 1\nNice = 2", "job db: nice is set twice"),
+        ] {
+            let error = read(text).unwrap_err();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use axum::{
 };
 use control::policy::{Change, Layers, Origin, Policies, Resolved};
 use node_admin::policy::amendment::Amendment;
-use protocol::{failure::Failure, record::Selector};
+use protocol::{failure::Failure, job::JobName, record::Selector};
 
 use super::{
     Fleet, Shared,
@@ -31,6 +31,8 @@ struct SettingsPage {
     typed: Settings,
     /// The settings from which the edit started.
     was: Settings,
+    /// The machine's named jobs. The form has only the settings of `main`.
+    jobs: Vec<JobName>,
     error: Option<PageError>,
 }
 
@@ -38,11 +40,16 @@ fn resolve(policies: &Policies, machine: &Chosen) -> Resolved {
     Layers::as_read_by(policies, &machine.client).resolve()
 }
 
+fn named_jobs(policies: &Policies, machine: &Chosen) -> Vec<JobName> {
+    Layers::as_read_by(policies, &machine.client).named_jobs().into_iter().map(|job| job.name).collect()
+}
+
 pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
     let machine = Chosen::find(&fleet, &wanted).await?;
     let (_, policies) = read(fleet.session.operator.policies()).await?;
     let was = Settings::of(&resolve(&policies, &machine));
-    render(&SettingsPage { page, machine, typed: was.clone(), was, error: None })
+    let jobs = named_jobs(&policies, &machine);
+    render(&SettingsPage { page, machine, typed: was.clone(), was, jobs, error: None })
 }
 
 /// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed.
@@ -59,20 +66,27 @@ pub(super) async fn submit(
     let machine = Chosen::find(&fleet, &wanted).await?;
     let inputs = Settings::submitted(&form, "").zip(Settings::submitted(&form, "was."));
     let (typed, was) = inputs.ok_or_else(|| PageError::invalid("the form is incomplete"))?;
-    let edited = SettingsPage { page, machine, typed, was, error: None };
+    let (_, policies) = read(fleet.session.operator.policies()).await?;
+    let jobs = named_jobs(&policies, &machine);
+    let edited = SettingsPage { page, machine, typed, was, jobs, error: None };
     if action == "edit" {
         return render(&edited);
     }
-    match Box::pin(change(&fleet, &edited, &form, action == "save")).await {
+    match Box::pin(change(&fleet, &edited, &policies, &form, action == "save")).await {
         Ok(response) => Ok(response),
         Err(error) => Ok((error.status, render(&SettingsPage { error: Some(error), ..edited })?).into_response()),
     }
 }
 
-async fn change(fleet: &Fleet, edited: &SettingsPage, form: &Submitted, saves: bool) -> Result<Response, PageError> {
+async fn change(
+    fleet: &Fleet,
+    edited: &SettingsPage,
+    policies: &Policies,
+    form: &Submitted,
+    saves: bool,
+) -> Result<Response, PageError> {
     let SettingsPage { page, machine, typed, was, .. } = edited;
-    let (_, policies) = read(fleet.session.operator.policies()).await?;
-    let present = resolve(&policies, machine);
+    let present = resolve(policies, machine);
     let arguments = typed.arguments(was, &present).map_err(PageError::invalid)?;
     if arguments.is_empty() {
         return Err(PageError::invalid("the form has the present settings, so there is nothing to save"));
@@ -85,7 +99,7 @@ async fn change(fleet: &Fleet, edited: &SettingsPage, form: &Submitted, saves: b
         Change::apply_all(&changes, after.entry(selector.clone()).or_default(), None, None);
         Ok(after)
     };
-    refuse_fixed(&present, &resolve(&apply(&policies)?, machine), &selector, &arguments)?;
+    refuse_fixed(&present, &resolve(&apply(policies)?, machine), &selector, &arguments)?;
 
     let message = message(form)?;
     let who = format!("client:{}", machine.word);

@@ -1,5 +1,7 @@
 //! The policy editor. It shows each field with its effective value, then a preview, and then saves the change.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
 use axum::{
     Form,
@@ -7,7 +9,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use control::policy::{self, FIELDS, Field, Layers, Origin, Policies, Resolved, Scope};
+use control::policy::{self, FIELDS, Field, JobKey, Layers, Origin, Policies, Resolved, Scope};
 use node_admin::policy::{
     amendment::Amendment,
     explain::{ClientPolicies, absolute},
@@ -19,6 +21,7 @@ use node_session::{
 };
 use protocol::{
     failure::{Code, Failure},
+    job::JobName,
     record::{Layer, Selector},
 };
 
@@ -56,8 +59,11 @@ struct Subject {
     selector: Selector,
     /// The selector as commands write it.
     who: String,
+    job: JobName,
     path: Option<String>,
     stored: Layer,
+    /// The part of `stored` that belongs to the job.
+    section: Layer,
     /// The layers that give the effective values.
     layers: ClientPolicies,
 }
@@ -68,6 +74,10 @@ struct Editor {
     page: Page,
     who: String,
     title: String,
+    /// The name of the job, unless it is `main`.
+    job: String,
+    /// Whether the policy has settings for that job.
+    has_job: bool,
     path: String,
     href: String,
     is_admin: bool,
@@ -76,6 +86,8 @@ struct Editor {
     groups: Vec<Group>,
     /// The address and the name of each path with its own settings.
     paths: Vec<(String, String)>,
+    /// The address and the name of each job of this policy, or of one that applies together with it.
+    jobs: Vec<(String, JobName)>,
     whole_href: String,
     command: CommandLine,
 }
@@ -129,11 +141,18 @@ impl Subject {
         let selector = names.parse(form.get("who").map_or("cluster", |who| who.trim())).await?;
         let path = form.get("path").filter(|path| !path.is_empty()).map(|path| policy::normalize_path(path));
         path.as_deref().map(absolute).transpose()?;
+        let job = form.get("job").map(|job| job.trim()).filter(|job| !job.is_empty());
+        let job: JobName = job.map(str::parse).transpose().map_err(CliError::usage)?.unwrap_or_default();
+        if path.is_some() && !job.is_main() {
+            return Err(CliError::usage("the settings of a path apply to all jobs, and cannot be set for one"));
+        }
+
         let (number, policies) = fleet.session.operator.policies().await?;
         let layers = Self::layers(fleet, &names, &selector, &policies).await?;
         let who = names.show(&selector).await;
         let layers = ClientPolicies::new(&names, who.clone(), number, layers).await;
-        Ok(Self { stored: policies.get(&selector).cloned().unwrap_or_default(), selector, who, path, layers })
+        let stored = policies.get(&selector).cloned().unwrap_or_default();
+        Ok(Self { section: policy::job_section(&stored, &job), stored, selector, who, job, path, layers })
     }
 
     /// All layers of a machine. For other selectors, the layers that all their machines share.
@@ -160,29 +179,39 @@ impl Subject {
     fn allows(&self, field: &Field) -> bool {
         match field.scope {
             Scope::Path => true,
-            Scope::Machine | Scope::Job => self.path.is_none(),
+            Scope::Job => self.path.is_none(),
+            Scope::Machine | Scope::Client if !self.job.is_main() => false,
+            Scope::Machine => self.path.is_none(),
             Scope::Client => self.path.is_none() && matches!(self.selector, Selector::Client(_)),
         }
     }
 
     fn row(&self, field: &'static Field, resolved: &Resolved, form: &Submitted) -> Row {
         let own = Origin::Policy(self.selector.clone(), self.path.clone());
-        let from = |origin: &Origin, values: Vec<String>, fixed: bool| Effective {
-            values,
-            origin: shown(&self.layers.origin(origin)) + if fixed { ", fixed" } else { "" },
-            is_own: *origin == own,
+        let from = |origin: &Origin, item: Option<&str>, fixed: bool| {
+            let is_of_section = self.job.is_main() || self.layers.is_set_for(&self.job, field.name, origin, item);
+            let name = self.layers.origin_in(&self.job, field.name, origin, item);
+            Effective {
+                values: Vec::from_iter(item.map(|text| shown(&policy::shown_value(text)))),
+                origin: shown(&name) + if fixed { ", fixed" } else { "" },
+                is_own: *origin == own && is_of_section,
+            }
         };
-        let runs = resolved.items(field.name).chunk_by(|one, other| one.origin == other.origin);
-        let mut effective: Vec<Effective> = runs
-            .map(|run| {
-                from(&run[0].origin, run.iter().map(|it| shown(&policy::shown_value(&it.text))).collect(), run[0].fixed)
-            })
-            .collect();
-        if effective.is_empty() {
-            effective.push(from(resolved.emptied_by(field.name), Vec::new(), false));
+        let mut effective: Vec<Effective> = Vec::new();
+        for item in resolved.items(field.name) {
+            let next = from(&item.origin, Some(&item.text), item.fixed);
+            match effective.last_mut() {
+                Some(last) if last.origin == next.origin => last.values.extend(next.values),
+                _ => effective.push(next),
+            }
         }
-        let ignored = resolved.unheeded.iter().find(|it| it.field == field.name && it.origin == own);
-        let stored = || Inputs::of(setting(&self.stored, self.path.as_deref(), field));
+        if effective.is_empty() {
+            effective.push(from(resolved.emptied_by(field.name), None, false));
+        }
+
+        let setting = setting(&self.section, self.path.as_deref(), field);
+        let ignored = setting.and(resolved.unheeded.iter().find(|it| it.field == field.name && it.origin == own));
+        let stored = || Inputs::of(setting);
         let inputs = Inputs::submitted(form, field).unwrap_or_else(stored);
         Row {
             name: field.name,
@@ -201,7 +230,7 @@ impl Subject {
 
     fn editor(&self, page: Page, is_admin: bool, form: &Submitted, error: Option<PageError>) -> Editor {
         let path = self.path.clone().unwrap_or_default();
-        let resolved = self.layers.layers.resolve_at(protocol::path::Path::new(&path));
+        let resolved = self.layers.layers.of_job(&self.job).resolve_at(protocol::path::Path::new(&path));
         let mut groups: Vec<Group> = Vec::new();
         for field in FIELDS {
             if let Some((anchor, title, _)) = GROUPS.into_iter().find(|group| group.2 == field.name) {
@@ -212,18 +241,26 @@ impl Subject {
             }
         }
         groups.retain(|group| !group.rows.is_empty());
-        let href =
-            |path: &str| with_query(&format!("{}/policies/edit", page.base), &[("who", &self.who), ("path", path)]);
+
+        let href = |job: &str, path: &str| {
+            with_query(&format!("{}/policies/edit", page.base), &[("who", &self.who), ("job", job), ("path", path)])
+        };
+        let job = if self.job.is_main() { String::new() } else { self.job.to_string() };
+        let layers = &self.layers.layers.layers;
+        let jobs: BTreeSet<JobName> = layers.iter().flat_map(|(_, layer)| JobKey::jobs_in(layer)).collect();
         Editor {
             who: self.who.clone(),
             title: shown(&self.who),
-            href: href(&path),
+            href: href(&job, &path),
             is_admin,
             is_machine: matches!(self.selector, Selector::Client(_)),
             error,
             groups,
-            paths: self.stored.paths.keys().map(|path| (href(path), shown(&policy::shown_value(path)))).collect(),
-            whole_href: href(""),
+            paths: self.stored.paths.keys().map(|path| (href("", path), shown(&policy::shown_value(path)))).collect(),
+            jobs: jobs.into_iter().map(|job| (href(job.as_str(), ""), job)).collect(),
+            whole_href: href("", ""),
+            has_job: !job.is_empty() && !self.section.is_empty(),
+            job,
             command: page.operator_command("policy edit").arg(&self.who),
             path: policy::shown_value(&path),
             page,
@@ -237,13 +274,14 @@ pub(super) async fn show(
     Query(mut query): Query<Submitted>,
 ) -> Result<Response, PageError> {
     // A link must not fill in values that the user did not type.
-    query.retain(|name, _| name == "who" || name == "path");
+    query.retain(|name, _| ["who", "job", "path"].contains(&name.as_str()));
     let subject = read(Subject::load(&fleet, &query)).await?;
     let is_admin = fleet.is_admin().await?;
     render(&subject.editor(page, is_admin, &query, None))
 }
 
-/// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed.
+/// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed. With the input
+/// `clear`, the change removes a job from the policy.
 pub(super) async fn submit(
     State(fleet): Shared,
     page: Page,
@@ -251,7 +289,7 @@ pub(super) async fn submit(
 ) -> Result<Response, PageError> {
     let subject = read(Subject::load(&fleet, &form)).await?;
     let is_admin = fleet.is_admin().await?;
-    let conflicts = merge(&mut form, &subject.stored, subject.path.as_deref());
+    let conflicts = merge(&mut form, &subject.section, subject.path.as_deref());
     if !conflicts.is_empty() {
         let error =
             PageError::invalid(format!("someone else changed a field that you edited: {}", conflicts.join(", ")))
@@ -280,27 +318,33 @@ async fn change(
     saves: bool,
     is_admin: bool,
 ) -> Result<Response, PageError> {
-    let edit = Edit::new(&subject.stored, subject.path.as_deref(), form).map_err(PageError::invalid)?;
-    if edit.layer == subject.stored {
+    let edit = Edit::new(&subject.section, subject.path.as_deref(), form).map_err(PageError::invalid)?;
+    let clears = form.contains_key("clear") && !subject.job.is_main();
+    let mut layer = subject.stored.clone();
+    policy::set_job_section(&mut layer, &subject.job, if clears { Layer::default() } else { edit.layer.clone() });
+    if layer == subject.stored {
         return Err(PageError::invalid(
             "the form has the same settings as the stored policy, so there is nothing to save",
         ));
     }
     let message = message(form)?;
     let mut start = page.operator_command("policy set").arg(&subject.who);
+    if !subject.job.is_main() {
+        start = start.option("--job", subject.job.as_str());
+    }
     if let Some(path) = &subject.path {
         start = start.option("--path", path);
     }
     if !message.is_empty() {
         start = start.option("--message", &message);
     }
-    let command = edit.command(&start);
+    let command = if clears { start.flag("--clear") } else { edit.command(&start) };
 
     let amendment = read(Amendment::new(&fleet.session, &message, !saves)).await?;
     let replace = |before: &Policies| -> Result<Policies, Failure> {
         let mut after = before.clone();
-        match after.insert(subject.selector.clone(), edit.layer.clone()).unwrap_or_default() {
-            now if now == subject.stored || now == edit.layer => Ok(after),
+        match after.insert(subject.selector.clone(), layer.clone()).unwrap_or_default() {
+            now if now == subject.stored || now == layer => Ok(after),
             _ => Err(Failure::new(Code::Invalid, CONFLICT)),
         }
     };

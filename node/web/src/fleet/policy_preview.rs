@@ -19,7 +19,7 @@ use protocol::{
 use super::{
     policies::Diff,
     policy_form::Submitted,
-    widgets::{Issue, shown},
+    widgets::{Issue, shown, tone},
 };
 use crate::{
     command::CommandLine,
@@ -54,16 +54,17 @@ pub(super) struct Preview {
 #[derive(Template)]
 #[template(path = "fleet/effects.html")]
 pub(crate) struct Effects {
-    /// Each effect with its advice.
-    effects: Vec<(Paragraph, Option<Prose>)>,
+    /// Each effect with its class in the stylesheet and its advice.
+    effects: Vec<(Paragraph, &'static str, Option<Prose>)>,
     warnings: Vec<Issue>,
 }
 
 impl Effects {
     fn new(consequences: &Consequences) -> Self {
         let effects = effects::paragraphs(&consequences.effects()).into_iter().map(|paragraph| {
-            let advice = paragraph.advice.map(Prose::new);
-            (paragraph, advice)
+            let advice = paragraph.advice.as_deref().map(Prose::new);
+            let tone = tone(paragraph.severity);
+            (paragraph, tone, advice)
         });
         let warnings = consequences.preview.warnings.iter().map(|text| Issue::new(Severity::Warning, text, ""));
         Self { effects: effects.collect(), warnings: warnings.collect() }

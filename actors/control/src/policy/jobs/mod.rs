@@ -6,6 +6,8 @@
 //! Invariant: a machine has a named job only if the job has sources there, or a manual schedule of its own. The settings
 //! of any other job have no effect, so what remains of a removed job expires nothing.
 
+mod refusals;
+mod section;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +19,11 @@ use protocol::{
     record::{Layer, Selector, Setting, Value},
 };
 
+pub(super) use self::refusals::{changed_jobs, check_job_count};
+pub use self::{
+    refusals::{adds_job_settings, check_job_limits, check_job_names},
+    section::{divide_for_job, job_section, set_job_section},
+};
 use super::{Layers, Values};
 
 const SEPARATOR: char = '@';
@@ -58,6 +65,11 @@ impl<'a> JobKey<'a> {
     /// The field in a key, whichever job it is of.
     pub fn field_of(key: &str) -> &str {
         key.split_once(SEPARATOR).map_or(key, |(field, _)| field)
+    }
+
+    /// The words that precede a setting of this key for a person. A plain setting has none.
+    pub fn label(key: &str) -> String {
+        key.split_once(SEPARATOR).map(|(_, job)| format!("job {job}: ")).unwrap_or_default()
     }
 
     /// The named jobs for which a layer has settings.
@@ -151,13 +163,8 @@ fn is_keep(name: &str) -> bool {
 
 /// A layer's settings of one job, under the names of their fields. Fields of the whole machine are left out.
 fn own_settings(layer: &Layer, job: &JobName) -> Layer {
-    let mut own = Layer::default();
-    for (key, setting) in &layer.settings {
-        let Some(key) = JobKey::parse(key).ok().filter(|key| key.job == *job) else { continue };
-        if super::Field::named(key.field).is_none_or(|field| field.scope.allows_jobs()) {
-            own.settings.insert(key.field.into(), setting.clone());
-        }
-    }
+    let mut own = job_section(layer, job);
+    own.settings.retain(|name, _| super::Field::named(name).is_none_or(|field| field.scope.allows_jobs()));
     own
 }
 

@@ -4,7 +4,7 @@ use protocol::system::System;
 
 use super::*;
 use crate::{
-    policy::check,
+    policy::{Policies, check},
     retention::Keep,
     testing::{client, layer_with_jobs as layer},
 };
@@ -71,4 +71,51 @@ fn field_of_the_machine_is_refused_and_ignored_in_a_job() {
     let layers = layers(Layer::default(), own);
     assert_eq!(values(&layers, "db").storage, None);
     assert_eq!(layers.resolve().not_understood(), 1);
+}
+
+fn policies(layers: &[(Selector, &[&str])]) -> Policies {
+    layers.iter().map(|(selector, changes)| (selector.clone(), layer(changes))).collect()
+}
+
+#[test]
+fn settings_of_a_job_that_no_layer_defines_are_refused() {
+    let [own, other] = [1, 2].map(|number| Selector::Client(client(number)));
+    let defined = [(Selector::Tag("db".into()), &["sources@db=/dumps"][..]), (other, &["schedule@cron=manual"])];
+    let before = policies(&defined);
+    let with_own = |changes: &[&str]| {
+        let mut after = before.clone();
+        after.insert(own.clone(), layer(changes));
+        after
+    };
+    for changes in [&["keep_last@db=1"][..], &["sources@db="], &["sources@new+=/a"], &["schedule@new=manual"]] {
+        assert_eq!(check_job_names(&before, &with_own(changes)), Ok(()), "{changes:?}");
+        assert!(adds_job_settings(&before, &with_own(changes)));
+    }
+    for change in ["keep_last@dbb=1", "schedule@new=daily", "sources@new=", "keep_last@cron=1"] {
+        let refusal = check_job_names(&before, &with_own(&[change])).unwrap_err();
+        assert!(refusal.starts_with("there is no job") && refusal.ends_with("The jobs are: db"), "{refusal}");
+    }
+
+    let refusal = check_job_names(&with_own(&["schedule@a=manual"]), &with_own(&["schedule@a=daily"])).unwrap_err();
+    assert!(refusal.contains("--job a --clear"), "{refusal}");
+
+    // What remains of a removed job blocks no other change.
+    let leftover = with_own(&["keep_last@gone=1"]);
+    let changed = with_own(&["keep_last@gone=1", "nice=1"]);
+    assert_eq!(check_job_names(&leftover, &changed), Ok(()));
+    assert!(!adds_job_settings(&leftover, &changed));
+}
+
+#[test]
+fn names_with_the_same_hash_are_refused_also_in_a_rename() {
+    let mut seen = std::collections::BTreeMap::new();
+    let mut names = (0..).map(|number| format!("j{number}").parse::<JobName>().unwrap());
+    let (first, second) = names.find_map(|name| Some((seen.insert(name.id(), name.clone())?, name))).unwrap();
+    let [first, second] = [first, second].map(|name| format!("sources@{name}=/a"));
+    let of = |changes: &[&str]| policies(&[(Selector::Cluster, changes)]);
+
+    for (before, after) in [(of(&[]), of(&[&first, &second])), (of(&[&first]), of(&[&second]))] {
+        assert!(check_job_limits(&before, &after, &[]).unwrap_err().contains("the same hash"));
+    }
+    assert_eq!(check_job_limits(&of(&[&first]), &of(&[&first, "sources@db=/b"]), &[]), Ok(()));
 }

@@ -2,6 +2,10 @@
 //!
 //! Invariant: a preview never refuses a change, and reports only what the change itself causes.
 
+mod coverage;
+#[cfg(test)]
+mod job_tests;
+mod jobs;
 mod obstacles;
 #[cfg(test)]
 mod tests;
@@ -11,14 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     ids::{ClientId, DomainId},
+    job::JobName,
     record::Storage,
-    system::System,
     time::UnixMillis,
     wire::ClientStatus,
 };
 
-pub use self::obstacles::Obstacle;
-use super::{FIELDS, Layers, Policies, Resolved, Values, shown_value, values::has_wildcard};
+pub use self::{jobs::Overlap, obstacles::Obstacle};
+use super::{FIELDS, Item, Job, Layers, Policies, Resolved, Values, shown_value};
 use crate::{RecordSet, retention};
 
 /// The facts about a cluster on which the effects of a change depend.
@@ -79,6 +83,28 @@ pub enum Effect {
     },
     /// Its printed recovery kit names a storage that receives no more of its backups.
     NeedsNewKit,
+    /// It no longer has the job, whose snapshots stay.
+    RemovesJob,
+    /// Another job backs up sources of the job too.
+    Overlaps(Overlap),
+    /// It gets the job.
+    AddsJob {
+        /// The job's schedule.
+        schedule: String,
+        /// The job's retention rules. Without any, all its snapshots are kept.
+        keep: Vec<String>,
+    },
+    /// These effective settings of the job change.
+    ChangesJob(Vec<String>),
+}
+
+/// An effect, and the part of a machine that it concerns.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Finding {
+    /// The effect.
+    pub effect: Effect,
+    /// The job, or `None` for the whole machine.
+    pub job: Option<JobName>,
 }
 
 /// The retention settings that change for one machine.
@@ -86,7 +112,7 @@ pub enum Effect {
 pub struct RetentionChange {
     /// The machine. It may be revoked, because retention still applies then.
     pub machine: Machine,
-    /// The name and the new value of each setting.
+    /// The key and the new value of each setting.
     pub rules: Vec<(String, String)>,
 }
 
@@ -96,7 +122,7 @@ pub struct Preview {
     /// The machines whose policies differ, or `None` if the fleet is unknown. A mistyped tag affects none.
     pub affected: Option<BTreeSet<Machine>>,
     /// Each effect, with the machines that it applies to.
-    pub effects: BTreeMap<Effect, BTreeSet<Machine>>,
+    pub effects: BTreeMap<Finding, BTreeSet<Machine>>,
     /// The machines whose snapshots are kept by other rules.
     pub retention: Vec<RetentionChange>,
     /// Probable mistakes, and settings that some clients are too old for.
@@ -106,7 +132,7 @@ pub struct Preview {
 impl Preview {
     /// Compares two sets of policies. `fleet` is `None` if the cluster could not list its machines.
     pub fn new(before: &Policies, after: &Policies, fleet: Option<&Fleet<'_>>) -> Self {
-        let warnings = warnings::about_change(before, after, fleet.map(|fleet| fleet.clients));
+        let warnings = warnings::about_change(before, after, fleet);
         let mut preview = Self { warnings, ..Self::default() };
         let Some(fleet) = fleet else { return preview };
 
@@ -121,7 +147,8 @@ impl Preview {
             let new = Effective::new(after, client, fleet);
             let machine = Machine { name: client.enrollment.name.clone(), client: client.enrollment.client };
 
-            let rules = changed_retention(&old.resolved, &new.resolved);
+            let mut rules = changed_retention(&old.resolved, &new.resolved);
+            rules.extend(jobs::changed_retention(&old, &new));
             if !rules.is_empty() {
                 preview.retention.push(RetentionChange { machine: machine.clone(), rules });
             }
@@ -129,8 +156,8 @@ impl Preview {
                 continue;
             }
 
-            for effect in effects(&old, &new) {
-                preview.effects.entry(effect).or_default().insert(machine.clone());
+            for finding in findings(&old, &new) {
+                preview.effects.entry(finding).or_default().insert(machine.clone());
             }
             affected.insert(machine);
         }
@@ -139,7 +166,7 @@ impl Preview {
 
     /// Whether any machine gets another storage. Only then does [`Fleet::unusable`] matter.
     pub fn has_moves(&self) -> bool {
-        self.effects.keys().any(|effect| matches!(effect, Effect::Moves { .. }))
+        self.effects.keys().any(|finding| matches!(finding.effect, Effect::Moves { .. }))
     }
 }
 
@@ -147,10 +174,28 @@ impl Preview {
 struct Effective<'a> {
     client: &'a ClientStatus,
     fleet: &'a Fleet<'a>,
-    layers: Layers,
     resolved: Resolved,
     values: Values,
     storage: Option<&'a Storage>,
+    jobs: Vec<EffectiveJob>,
+}
+
+/// One job of that machine.
+struct EffectiveJob {
+    name: JobName,
+    layers: Layers,
+    resolved: Resolved,
+    values: Values,
+}
+
+impl EffectiveJob {
+    fn new(Job { name, layers, values }: Job) -> Self {
+        Self { name, resolved: layers.resolve(), layers, values }
+    }
+
+    fn sources(&self) -> &[Item] {
+        self.resolved.items("sources")
+    }
 }
 
 impl<'a> Effective<'a> {
@@ -159,45 +204,46 @@ impl<'a> Effective<'a> {
         let resolved = layers.resolve();
         let values = resolved.values();
         let storage = fleet.records.storage_for(values.storage.as_deref(), &client.enrollment.domain).ok();
-        Self { client, fleet, layers, resolved, values, storage }
+        let jobs = layers.jobs().into_iter().map(EffectiveJob::new).collect();
+        Self { client, fleet, resolved, values, storage, jobs }
+    }
+
+    fn job(&self, name: &JobName) -> Option<&EffectiveJob> {
+        self.jobs.iter().find(|job| job.name == *name)
+    }
+
+    fn has_named_jobs(&self) -> bool {
+        self.jobs.iter().any(|job| !job.name.is_main())
     }
 }
 
-fn effects(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Effect> {
+fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
     let existing = old.obstacles();
     let mut effects = new.obstacles();
     effects.retain(|effect| !existing.contains(effect));
     effects.extend(dropped_sources(old, new));
     effects.extend(new.storage.into_iter().flat_map(|to| storage_effects(old.storage, to)));
-    effects
+
+    let mut findings = jobs::findings(old, new);
+    findings.extend(effects.into_iter().map(|effect| Finding { effect, job: None }));
+    findings
 }
 
+/// A source that moves to another job is not dropped, unless that job excludes it.
 fn dropped_sources(old: &Effective<'_>, new: &Effective<'_>) -> Option<Effect> {
-    let remaining = new.resolved.items("sources");
-    let is_covered = |path: &str| remaining.iter().any(|source| covers(&source.text, path, new.layers.system));
-    let dropped = old.resolved.items("sources").iter().filter(|source| !is_covered(&source.text));
-    let dropped: Vec<String> = dropped.map(|source| shown_value(&source.text)).collect();
-    // A machine without any source has an obstacle instead.
-    (!dropped.is_empty() && !remaining.is_empty()).then_some(Effect::DropsSources(dropped))
-}
-
-/// Whether a source is certain to contain all of `path`, which may have wildcards too.
-fn covers(source: &str, path: &str, system: System) -> bool {
-    let [source, path] =
-        [source, path].map(|text| if system.ignores_case() { text.to_lowercase() } else { text.into() });
-    let mut names = path.split_terminator('/');
-    source.split_terminator('/').all(|wanted| names.next().is_some_and(|name| covers_name(wanted, name)))
-}
-
-/// Only `*` is evaluated, so another wildcard can cause a needless warning, but cannot hide a dropped source.
-fn covers_name(pattern: &str, name: &str) -> bool {
-    if pattern == name || pattern == "*" {
-        return true;
+    let mut dropped = Vec::new();
+    for earlier in &old.jobs {
+        for Item { text, .. } in earlier.sources() {
+            let keeps =
+                |job: &EffectiveJob| if job.name == earlier.name { job.covers(text) } else { job.reaches(text) };
+            if !new.jobs.iter().any(keeps) && !dropped.contains(&shown_value(text)) {
+                dropped.push(shown_value(text));
+            }
+        }
     }
-    let Some((prefix, later)) = pattern.split_once('*').filter(|_| !has_wildcard(name)) else { return false };
-    let (middle, suffix) = later.rsplit_once('*').unwrap_or(("", later));
-    let Some(inner) = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix)) else { return false };
-    middle.split('*').try_fold(inner, |rest, part| rest.split_once(part).map(|(_, after)| after)).is_some()
+    // A machine without any source or job has an obstacle instead.
+    let backs_up = new.has_named_jobs() || !new.resolved.items("sources").is_empty();
+    (!dropped.is_empty() && backs_up).then_some(Effect::DropsSources(dropped))
 }
 
 fn storage_effects(from: Option<&Storage>, to: &Storage) -> Vec<Effect> {

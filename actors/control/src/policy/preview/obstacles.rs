@@ -1,17 +1,22 @@
 //! Finds the settings of an effective policy that keep a machine from backing up.
 
 use jiff::tz::TimeZone;
-use protocol::{path::Path, system::System};
+use protocol::{job::JobName, path::Path, system::System};
 use semver::Version;
 
-use super::{Effect, Effective, reported_agent};
-use crate::policy::{FsSnapshot, Origin, check_version_for};
+use super::{Effect, Effective, EffectiveJob, reported_agent};
+use crate::policy::{FsSnapshot, Origin, check_version_for, is_older};
 
-/// A reason why a machine makes no backups.
+/// The first release whose clients run named jobs.
+const JOBS_SINCE: Version = Version::new(0, 6, 0);
+
+/// A reason why a machine or one of its jobs makes no backups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
     /// Its program is older than this minimum.
     MinVersion(Version),
+    /// Its program runs only the job `main`, because it is older than this release.
+    JobsNeedUpgrade(Version),
     /// Its list of sources is empty.
     NoSources,
     /// A pattern excludes the whole content of each source.
@@ -41,6 +46,7 @@ impl Obstacle {
     pub fn name(&self) -> &'static str {
         match self {
             Self::MinVersion(_) => "min_version",
+            Self::JobsNeedUpgrade(_) => "jobs_need_upgrade",
             Self::NoSources => "no_sources",
             Self::AllExcluded => "all_excluded",
             Self::NoSchedule => "no_schedule",
@@ -65,35 +71,7 @@ impl Obstacle {
     }
 }
 
-impl Effective<'_> {
-    /// Every obstacle that stops the machine's backups, or may stop them.
-    pub(super) fn obstacles(&self) -> Vec<Effect> {
-        [self.run_obstacles(), self.version_obstacles(), self.storage_obstacles(), self.quota_obstacles()].concat()
-    }
-
-    fn run_obstacles(&self) -> Vec<Effect> {
-        let mut found = Vec::new();
-        let sources = self.resolved.items("sources");
-        if sources.is_empty() {
-            found.push(Effect::Stops(Obstacle::NoSources));
-        } else if sources.iter().all(|source| self.excludes_all_of(&source.text)) {
-            found.push(Effect::Stops(Obstacle::AllExcluded));
-        }
-
-        let timetable = self.values.backups(&self.client.enrollment.client, TimeZone::UTC);
-        if timetable.slot_after(self.fleet.now).is_none() {
-            found.push(Effect::Stops(Obstacle::NoSchedule));
-        }
-
-        if self.values.fs_snapshot == FsSnapshot::Required {
-            // On the other systems it depends on the disks, which machines do not report.
-            let is_impossible = (self.layers.system == System::MacOs).then_some(true);
-            found.extend(Obstacle::NoFsSnapshots.effect(is_impossible));
-        }
-        found.extend(self.values.before.iter().map(|hook| Effect::MayStop(Obstacle::HookMissing(hook.clone()))));
-        found
-    }
-
+impl EffectiveJob {
     /// Whether a pattern matches every name in a source, and no later pattern includes anything again.
     fn excludes_all_of(&self, source: &str) -> bool {
         let matches_all = |pattern: &str| {
@@ -103,6 +81,45 @@ impl Effective<'_> {
         let resolved = self.layers.resolve_at(Path::new(source));
         let written = resolved.items("exclude").iter().filter(|item| item.origin != Origin::Default);
         written.rev().take_while(|item| !item.text.starts_with('!')).any(|item| matches_all(&item.text))
+    }
+}
+
+impl Effective<'_> {
+    /// Every obstacle that stops all of the machine's backups, or may stop them.
+    pub(super) fn obstacles(&self) -> Vec<Effect> {
+        [self.version_obstacles(), self.storage_obstacles(), self.quota_obstacles()].concat()
+    }
+
+    /// The same for one job.
+    pub(super) fn job_obstacles(&self, job: &EffectiveJob) -> Vec<Effect> {
+        let mut found = Vec::new();
+        if !job.name.is_main() {
+            found.extend(self.too_old_for_jobs());
+        }
+
+        if job.sources().is_empty() {
+            found.push(Effect::Stops(Obstacle::NoSources));
+        } else if job.sources().iter().all(|source| job.excludes_all_of(&source.text)) {
+            found.push(Effect::Stops(Obstacle::AllExcluded));
+        }
+
+        let timetable = job.values.backups(&self.client.enrollment.client, TimeZone::UTC);
+        if timetable.slot_after(self.fleet.now).is_none() {
+            found.push(Effect::Stops(Obstacle::NoSchedule));
+        }
+
+        if job.values.fs_snapshot == FsSnapshot::Required {
+            // On the other systems it depends on the disks, which machines do not report.
+            let is_impossible = (job.layers.system == System::MacOs).then_some(true);
+            found.extend(Obstacle::NoFsSnapshots.effect(is_impossible));
+        }
+        found.extend(job.values.before.iter().map(|hook| Effect::MayStop(Obstacle::HookMissing(hook.clone()))));
+        found
+    }
+
+    fn too_old_for_jobs(&self) -> Option<Effect> {
+        let is_too_old = reported_agent(self.client).map(|agent| is_older(Some(&agent), &JOBS_SINCE));
+        Obstacle::JobsNeedUpgrade(JOBS_SINCE).effect(is_too_old)
     }
 
     fn version_obstacles(&self) -> Vec<Effect> {
@@ -121,6 +138,9 @@ impl Effective<'_> {
             && check_version_for(storage, agent).is_err()
         {
             found.push(effect(Obstacle::StorageNeedsUpgrade(storage.name.clone())));
+        }
+        if self.job(&JobName::main()).is_none() {
+            found.extend(self.too_old_for_jobs());
         }
         found
     }

@@ -1,17 +1,19 @@
 use protocol::{
     record::{Location, LocationSettings, Payload, Selector, StorageFlag},
     replicated::ClientReport,
+    system::System,
     wire::{Activity, Health},
 };
 
 use super::{
     Effect::{DropsSources, LosesCopy, MayStop, Moves, NeedsNewKit, Stops},
+    coverage::covers,
     *,
 };
 use crate::{policy::Change, testing};
 
 /// A machine that stores 1,000 bytes, and has reported this version.
-fn machine(version: Option<&str>, system: System) -> ClientStatus {
+pub(super) fn machine(version: Option<&str>, system: System) -> ClientStatus {
     let mut client = ClientStatus {
         enrollment: testing::enrolled(1).enrollment(&testing::client(0)).unwrap().clone(),
         revoked: false,
@@ -29,7 +31,7 @@ fn machine(version: Option<&str>, system: System) -> ClientStatus {
     client
 }
 
-fn records() -> RecordSet {
+pub(super) fn records() -> RecordSet {
     let mut records = RecordSet::new(testing::cluster(), testing::key(testing::ROOT));
     records.insert_all([testing::keyset(1)]);
     for (name, number) in ["main", "copied", "full", "down", "plain"].into_iter().zip(1..) {
@@ -46,7 +48,7 @@ fn records() -> RecordSet {
     records
 }
 
-fn fleet<'a>(clients: &'a [ClientStatus], records: &'a RecordSet) -> Fleet<'a> {
+pub(super) fn fleet<'a>(clients: &'a [ClientStatus], records: &'a RecordSet) -> Fleet<'a> {
     Fleet {
         clients,
         records,
@@ -69,7 +71,7 @@ fn policies(settings: &str) -> Policies {
 fn effects_on(client: &ClientStatus, before: &str, after: &str) -> Vec<Effect> {
     let records = records();
     let fleet = fleet(std::slice::from_ref(client), &records);
-    Preview::new(&policies(before), &policies(after), Some(&fleet)).effects.into_keys().collect()
+    Preview::new(&policies(before), &policies(after), Some(&fleet)).effects.into_keys().map(|it| it.effect).collect()
 }
 
 #[test]
@@ -157,7 +159,7 @@ fn unknown_facts_are_not_taken_for_good_ones() {
     let fleet = Fleet { domain_bytes: None, unusable: None, ..fleet(&clients, &records) };
     for setting in ["min_version=0.1.0", "domain_quota=1TB", "storage=copied"] {
         let preview = Preview::new(&policies(""), &policies(setting), Some(&fleet));
-        assert!(matches!(preview.effects.keys().next(), Some(MayStop(_))), "{setting}");
+        assert!(matches!(preview.effects.keys().next(), Some(Finding { effect: MayStop(_), .. })), "{setting}");
     }
 
     let preview = Preview::new(&policies(""), &policies("nice=1"), None);

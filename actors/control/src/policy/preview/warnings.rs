@@ -1,11 +1,15 @@
-//! Warnings about a policy change: probable mistakes, and clients that are too old for a setting.
+//! Warnings about a policy change: probable mistakes, backups that nothing watches, and clients that are too old.
 
-use protocol::{record::Selector, wire::ClientStatus};
+use std::collections::BTreeSet;
 
-use super::reported_agent;
+use protocol::{job::JobName, record::Selector, wire::ClientStatus};
+
+use super::{Fleet, reported_agent};
 use crate::{
+    advice,
     policy::{
-        self, Layers, Policies,
+        self, Job, Layers, Origin, Overdue, Policies,
+        jobs::changed_jobs,
         review::{self, Requirement},
     },
     text,
@@ -14,8 +18,9 @@ use crate::{
 /// Client names in one warning, and warnings of one kind about one policy. The rest is counted.
 const LISTED_MAX: usize = 20;
 
-/// Returns the warnings about a change. `clients` is `None` if the cluster could not list them.
-pub fn about_change(before: &Policies, after: &Policies, clients: Option<&[ClientStatus]>) -> Vec<String> {
+/// Returns the warnings about a change. `fleet` is `None` if the cluster could not list its machines.
+pub fn about_change(before: &Policies, after: &Policies, fleet: Option<&Fleet<'_>>) -> Vec<String> {
+    let clients = fleet.map(|fleet| fleet.clients);
     let mut warnings = Vec::new();
     if clients.is_none() && before != after {
         warnings.push("The machines could not be listed, so the effects of this change on them are unknown.".into());
@@ -30,7 +35,133 @@ pub fn about_change(before: &Policies, after: &Policies, clients: Option<&[Clien
             warnings.extend(ignored_by(&requirement, programs.as_deref()));
         }
     }
+
+    let machines = clients.unwrap_or_default().iter().filter(|client| !client.is_ended());
+    let machines: Vec<[Layers; 2]> =
+        machines.map(|client| [before, after].map(|policies| Layers::as_read_by(policies, client))).collect();
+    warnings.extend(unused_jobs(before, after, &machines, fleet));
+    warnings.extend(never_late(before, after, &machines, fleet));
     warnings
+}
+
+/// The machines that a policy applies to. Each is given by its layers before and after the change.
+fn selected<'a>(machines: &'a [[Layers; 2]], selector: &Selector) -> Vec<&'a [Layers; 2]> {
+    machines.iter().filter(|[_, new]| new.layers.iter().any(|(of, _)| of == selector)).collect()
+}
+
+/// Finds new settings of a job that only other machines have.
+fn unused_jobs(
+    before: &Policies,
+    after: &Policies,
+    machines: &[[Layers; 2]],
+    fleet: Option<&Fleet<'_>>,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (selector, layer) in after {
+        for job in changed_jobs(layer, before.get(selector)) {
+            let selected = selected(machines, selector);
+            // A change that turns a job off has its own effect.
+            let has_job = |layers: &Layers| layers.job(&job).is_some();
+            if selected.is_empty() || selected.into_iter().flatten().any(has_job) {
+                continue;
+            }
+            warnings.push(format!(
+                "No machine of {} has the job {job}, because it has no sources there. These settings have no effect.",
+                who(fleet, selector)
+            ));
+        }
+    }
+    warnings
+}
+
+/// Finds the jobs that the change leaves with a manual schedule and without a lateness.
+fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fleet: Option<&Fleet<'_>>) -> Vec<String> {
+    // A policy is often written before its first machine enrolls.
+    let changed = after.keys().filter(|selector| before.get(selector) != after.get(selector));
+    let unused = changed.filter(|selector| selected(machines, selector).is_empty());
+    let future: Vec<[Layers; 2]> =
+        unused.map(|selector| [before, after].map(|policies| Layers::shared_by(policies, selector))).collect();
+
+    let mut found = BTreeSet::new();
+    for [old, new] in machines.iter().chain(&future).filter(|[old, new]| old != new) {
+        let jobs = new.jobs();
+        for job in jobs.iter().filter(|job| lacks_lateness(job)) {
+            if !old.job(&job.name).is_some_and(|earlier| lacks_lateness(&earlier)) {
+                let is_alone = jobs.len() == 1 && job.name.is_main();
+                found.insert((layer_for_lateness(job), job.name.clone(), is_alone));
+            }
+        }
+    }
+
+    let mut warnings = Vec::new();
+    for (selector, job, is_alone) in found.iter().take(LISTED_MAX) {
+        let policy = who(fleet, selector);
+        let subject = match selector {
+            _ if !is_alone => format!("the job {job} of {policy}"),
+            Selector::Client(_) => policy,
+            _ => format!("a machine of {policy}"),
+        };
+        warnings.push(format!(
+            "With schedule=manual, {subject} is never reported as late, even if its backups stop. If cron or a timer \
+             starts them, set a limit. For daily backups, run {}.",
+            set_command(fleet, selector, job, &["overdue=36h".into()])
+        ));
+    }
+    let more = found.len().saturating_sub(LISTED_MAX);
+    warnings.extend((more > 0).then(|| format!("{more} more manual schedules have no `overdue` either.")));
+    warnings
+}
+
+/// An admin who writes `overdue=never` has decided, and needs no warning.
+fn lacks_lateness(job: &Job) -> bool {
+    job.values.schedule.is_manual() && job.values.overdue == Overdue::Auto
+}
+
+/// The layer in which `overdue` takes effect for a job, without reaching machines that lack the job or its schedule.
+fn layer_for_lateness(job: &Job) -> Selector {
+    let resolved = job.layers.resolve();
+    let mut items = [resolved.items("schedule"), resolved.items("overdue")].concat();
+    if !job.name.is_main() {
+        items.extend(resolved.items("sources").first().cloned());
+    }
+    let selectors = items.into_iter().filter_map(|item| match item.origin {
+        Origin::Policy(selector, _) => Some(selector),
+        Origin::Default | Origin::Token => None,
+    });
+    selectors.max().unwrap_or(Selector::Cluster)
+}
+
+/// The command that gives a job these settings in one policy, in backticks.
+pub(super) fn set_command(
+    fleet: Option<&Fleet<'_>>,
+    selector: &Selector,
+    job: &JobName,
+    settings: &[String],
+) -> String {
+    let mut words = vec![who(fleet, selector)];
+    if !job.is_main() {
+        words.extend(["--job".into(), job.to_string()]);
+    }
+    let arguments: Vec<String> = words.iter().chain(settings).map(|text| advice::word(text)).collect();
+    format!("`nuthatch policy set {}`", arguments.join(" "))
+}
+
+/// A selector as commands take it, with an id if the name is unknown or ambiguous.
+fn who(fleet: Option<&Fleet<'_>>, selector: &Selector) -> String {
+    match selector {
+        Selector::Cluster => "cluster".into(),
+        Selector::Tag(tag) => format!("tag:{tag}"),
+        Selector::Domain(id) => {
+            let domain = fleet.and_then(|fleet| fleet.records.domain(id));
+            format!("domain:{}", domain.map_or_else(|| id.to_string(), |domain| domain.name.clone()))
+        }
+        Selector::Client(id) => {
+            let enrollments = || fleet.iter().flat_map(|fleet| fleet.clients).map(|client| &client.enrollment);
+            let name = enrollments().find(|it| it.client == *id).map(|it| it.name.as_str());
+            let name = name.filter(|name| enrollments().filter(|it| it.name == *name).count() == 1);
+            format!("client:{}", name.map_or_else(|| id.short(), |name| advice::client_word(name, id)))
+        }
+    }
 }
 
 /// Lists the name and the reported program of each client that a policy applies to.

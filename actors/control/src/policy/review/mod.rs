@@ -12,7 +12,7 @@ use protocol::{
 };
 use semver::Version;
 
-use super::{FIELDS, Field, spelling, systems, values};
+use super::{FIELDS, Field, JobKey, spelling, systems, values};
 
 type Settings = BTreeMap<String, Setting>;
 
@@ -50,7 +50,8 @@ pub fn normalize_path(text: &str) -> String {
 fn normalize_settings(settings: Settings) -> Result<Settings, String> {
     let mut normalized = Settings::new();
     for (name, mut setting) in settings {
-        let Some(field) = Field::spelled(&name) else {
+        let known = JobKey::parse(&name).ok().and_then(|key| Some((Field::spelled(key.field)?, key.job)));
+        let Some((field, job)) = known else {
             normalized.insert(name, setting);
             continue;
         };
@@ -60,8 +61,8 @@ fn normalize_settings(settings: Settings) -> Result<Settings, String> {
                 remove.iter_mut().chain(add).for_each(|text| *text = field.normalize(text));
             }
         }
-        if normalized.insert(field.name.into(), setting).is_some() {
-            return Err(format!("{} is set twice, in different spellings", field.name));
+        if normalized.insert(JobKey::of(field.name, &job), setting).is_some() {
+            return Err(format!("{}{} is set twice, in different spellings", JobKey::label(&name), field.name));
         }
     }
     Ok(normalized)
@@ -86,7 +87,8 @@ pub struct Requirement {
     pub version: Version,
 }
 
-/// Returns the changed settings of a layer that have no form which release 0.1.0 reads.
+/// Returns the changed settings of a layer that have no form which release 0.1.0 reads. Those of jobs are left out,
+/// because a client that knows jobs reads all of today's fields.
 pub fn requirements(layer: &Layer, before: Option<&Layer>) -> Vec<Requirement> {
     requirements_among(FIELDS, layer, before)
 }
@@ -110,11 +112,14 @@ fn requirements_among(fields: &[Field], layer: &Layer, before: Option<&Layer>) -
 /// Returns a warning for each new value that is valid but probably does not do what its author meant.
 pub fn warnings(layer: &Layer, before: Option<&Layer>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (name, setting, previous) in changed(layer, before) {
+    for (key, setting, previous) in changed(layer, before) {
+        let name = JobKey::field_of(key);
+        let job = JobKey::label(key);
         let known: BTreeSet<&String> = previous.into_iter().flat_map(texts).collect();
         let new = texts(setting).iter().filter(|text| !known.contains(text));
-        warnings.extend(new.filter_map(|text| Some(abbreviate(format!("{name}={text}: {}", pitfall(name, text)?)))));
-        if name == "sources" {
+        warnings
+            .extend(new.filter_map(|text| Some(abbreviate(format!("{job}{name}={text}: {}", pitfall(name, text)?)))));
+        if key == "sources" {
             warnings.extend(previous.and_then(|previous| displaced_sources(setting, previous)));
         }
     }

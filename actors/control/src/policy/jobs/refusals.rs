@@ -1,0 +1,145 @@
+//! Refuses changes of the policies that name a job wrongly, or that give a machine too many jobs.
+//!
+//! Invariant: only what a change adds is refused, so any state of the policies can be repaired.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    job::JobName,
+    limits::JOBS_MAX,
+    record::{Layer, Selector, Value},
+    wire::ClientStatus,
+};
+
+use super::JobKey;
+use crate::{
+    policy::{Layers, Policies, abbreviate},
+    text,
+};
+
+/// The jobs for which a layer has a new or changed setting.
+pub(in crate::policy) fn changed_jobs(layer: &Layer, before: Option<&Layer>) -> BTreeSet<JobName> {
+    let mut jobs = BTreeSet::new();
+    for (key, setting) in &layer.settings {
+        if JobKey::is_one(key) && before.and_then(|before| before.settings.get(key)) != Some(setting) {
+            jobs.extend(JobKey::parse(key).map(|key| key.job));
+        }
+    }
+    jobs
+}
+
+/// Whether a change adds or alters a setting of a named job.
+pub fn adds_job_settings(before: &Policies, after: &Policies) -> bool {
+    after.iter().any(|(selector, layer)| !changed_jobs(layer, before.get(selector)).is_empty())
+}
+
+/// Refuses a layer that gains too many jobs.
+pub(in crate::policy) fn check_job_count(layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
+    let count = JobKey::jobs_in(layer).len();
+    if count <= JOBS_MAX || count <= before.map_or(0, |before| JobKey::jobs_in(before).len()) {
+        return Ok(());
+    }
+    Err(too_many("this policy", count))
+}
+
+fn too_many(subject: &str, count: usize) -> String {
+    format!("{subject} would have {count} named jobs, and the limit is {JOBS_MAX}: combine or remove some of them")
+}
+
+/// Refuses a change after which two jobs would share their snapshots, or layers add up to too many jobs.
+pub fn check_job_limits(before: &Policies, after: &Policies, clients: &[ClientStatus]) -> Result<(), String> {
+    let names = all_names(after);
+    check_ids(&all_names(before), &names)?;
+    if names.len() <= JOBS_MAX {
+        return Ok(());
+    }
+
+    for client in clients.iter().filter(|client| !client.is_ended()) {
+        if let Some(count) = excess(&Layers::as_read_by(before, client), &Layers::as_read_by(after, client)) {
+            return Err(too_many(&format!("the machine {}", text::safe(&client.enrollment.name)), count));
+        }
+    }
+    // A machine that enrolls later gets at least these layers.
+    for selector in after.keys().filter(|selector| !matches!(selector, Selector::Client(_))) {
+        if let Some(count) = excess(&Layers::shared_by(before, selector), &Layers::shared_by(after, selector)) {
+            return Err(too_many("together with the jobs of the cluster, a policy", count));
+        }
+    }
+    Ok(())
+}
+
+/// The new number of named jobs, if it has grown beyond the limit.
+fn excess(old: &Layers, new: &Layers) -> Option<usize> {
+    if old == new {
+        return None;
+    }
+    let count = new.named_jobs().len();
+    (count > JOBS_MAX && count > old.named_jobs().len()).then_some(count)
+}
+
+fn all_names(policies: &Policies) -> BTreeSet<JobName> {
+    policies.values().flat_map(JobKey::jobs_in).collect()
+}
+
+/// The names that the change removes count too, because their snapshots remain.
+fn check_ids(before: &BTreeSet<JobName>, after: &BTreeSet<JobName>) -> Result<(), String> {
+    let mut by_id: BTreeMap<_, _> = before.iter().map(|name| (name.id(), name)).collect();
+    for name in after.difference(before) {
+        if let Some(other) = by_id.insert(name.id(), name) {
+            return Err(format!(
+                "the job names {name} and {other} have the same hash, so their snapshots could not be told apart: \
+                 choose another name for {name}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses new settings of a job that no layer defines. They would have no effect, and the name is probably mistyped.
+pub fn check_job_names(before: &Policies, after: &Policies) -> Result<(), String> {
+    for (selector, layer) in after {
+        let changed = changed_jobs(layer, before.get(selector));
+        if changed.is_empty() {
+            continue;
+        }
+        let defined = defined_jobs(after, selector);
+        let Some(job) = changed.difference(&defined).next() else { continue };
+
+        if defined_jobs(before, selector).contains(job) {
+            return Err(format!(
+                "the job {job} would have neither sources nor schedule=manual: to remove it, remove all its settings, \
+                 as `--job {job} --clear` does"
+            ));
+        }
+        let names = Vec::from_iter(defined.iter().map(JobName::as_str)).join(", ");
+        let existing =
+            if defined.is_empty() { "There are no jobs yet".into() } else { format!("The jobs are: {names}") };
+        return Err(abbreviate(format!(
+            "there is no job {job}: a new job needs sources=PATH, or schedule=manual if cron gives it paths or a \
+             stream. {existing}"
+        )));
+    }
+    Ok(())
+}
+
+/// The jobs that are defined by the layers that can apply to a machine together with this one.
+fn defined_jobs(policies: &Policies, selector: &Selector) -> BTreeSet<JobName> {
+    let can_meet = |other: &Selector| match (selector, other) {
+        (Selector::Client(_), Selector::Client(_)) | (Selector::Domain(_), Selector::Domain(_)) => selector == other,
+        _ => true,
+    };
+    let mut jobs = BTreeSet::new();
+    for (_, layer) in policies.iter().filter(|(other, _)| can_meet(other)) {
+        for (key, setting) in layer.settings.iter().filter(|(key, _)| JobKey::is_one(key)) {
+            let Ok(JobKey { field, job }) = JobKey::parse(key) else { continue };
+            let defines = match &setting.value {
+                Value::List { add, .. } => field == "sources" && !add.is_empty(),
+                Value::One(text) => field == "schedule" && text == "manual",
+            };
+            if defines {
+                jobs.insert(job);
+            }
+        }
+    }
+    jobs
+}

@@ -1,0 +1,80 @@
+//! Decides from the text of a policy which paths a job backs up.
+//!
+//! Only the wildcard `*` is evaluated. Another one can cause a needless warning, but cannot hide a dropped source.
+
+use protocol::{path::Path, system::System};
+
+use super::EffectiveJob;
+use crate::policy::values::has_wildcard;
+
+impl EffectiveJob {
+    /// Whether a source contains all of `path`, whatever is excluded.
+    pub(super) fn covers(&self, path: &str) -> bool {
+        self.sources().iter().any(|source| covers(&source.text, path, self.layers.system))
+    }
+
+    /// Whether a source contains all of `path`, and no pattern excludes it.
+    pub(super) fn reaches(&self, path: &str) -> bool {
+        let mut sources = self.sources().iter().filter(|source| covers(&source.text, path, self.layers.system));
+        sources.any(|source| !self.excludes(&source.text, path))
+    }
+
+    /// Whether a pattern excludes `path` or a directory above it. Patterns apply only below the source.
+    fn excludes(&self, source: &str, path: &str) -> bool {
+        let names: Vec<&str> = path.split_terminator('/').collect();
+        let source_depth = source.split_terminator('/').count();
+        if names.len() == source_depth {
+            return false;
+        }
+        let patterns = self.layers.resolve_at(Path::new(path)).texts("exclude");
+        let last_match = |names: &[&str]| {
+            patterns.iter().rfind(|pattern| matches(pattern.trim_start_matches('!'), names, self.layers.system))
+        };
+        let is_excluded = |names: &[&str]| last_match(names).is_some_and(|pattern| !pattern.starts_with('!'));
+        // The last step finds a pattern for the whole content of the path.
+        let with_content = [&names[..], &["*"]].concat();
+        (source_depth + 1..=with_content.len()).any(|depth| is_excluded(&with_content[..depth]))
+    }
+}
+
+/// Whether an exclude pattern is certain to match the absolute path with these names.
+fn matches(pattern: &str, names: &[&str], system: System) -> bool {
+    let pattern = unescaped(pattern.trim_start_matches("**/").trim_end_matches('/')).replace("**", "*");
+    // An absolute pattern begins with an empty name, as the path does.
+    let Some(start) = names.len().checked_sub(pattern.split('/').count()) else { return false };
+    !pattern.is_empty() && covers(&pattern, &names[start..].join("/"), system)
+}
+
+fn unescaped(pattern: &str) -> String {
+    Vec::from_iter(pattern.split(r"\\").map(|part| part.replace('\\', ""))).join(r"\")
+}
+
+/// The pattern that excludes a source. Its wildcards stay.
+pub(super) fn exclusion(source: &str) -> String {
+    let mut pattern = String::new();
+    for letter in source.chars() {
+        if r"\{} ".contains(letter) {
+            pattern.push('\\');
+        }
+        pattern.push(letter);
+    }
+    pattern
+}
+
+/// Whether a source is certain to contain all of `path`, which may have wildcards too.
+pub(super) fn covers(source: &str, path: &str, system: System) -> bool {
+    let [source, path] =
+        [source, path].map(|text| if system.ignores_case() { text.to_lowercase() } else { text.into() });
+    let mut names = path.split_terminator('/');
+    source.split_terminator('/').all(|wanted| names.next().is_some_and(|name| covers_name(wanted, name)))
+}
+
+fn covers_name(pattern: &str, name: &str) -> bool {
+    if pattern == name || pattern == "*" {
+        return true;
+    }
+    let Some((prefix, later)) = pattern.split_once('*').filter(|_| !has_wildcard(name)) else { return false };
+    let (middle, suffix) = later.rsplit_once('*').unwrap_or(("", later));
+    let Some(inner) = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix)) else { return false };
+    middle.split('*').try_fold(inner, |rest, part| rest.split_once(part).map(|(_, after)| after)).is_some()
+}

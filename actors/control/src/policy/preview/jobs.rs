@@ -1,0 +1,143 @@
+//! The effects of a policy change on the jobs of one machine.
+
+use std::collections::BTreeMap;
+
+use protocol::{job::JobName, record::Selector};
+
+use super::{
+    Effect, Effective, EffectiveJob, Finding, Fleet, Obstacle,
+    coverage::{covers, exclusion},
+    warnings::set_command,
+};
+use crate::{
+    policy::{FIELDS, Item, JobKey, Origin, shown_value, values::has_wildcard},
+    retention::{self, Keep},
+};
+
+/// Sources of one job that another job backs up too.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Overlap {
+    /// The job whose sources contain them.
+    pub outer: JobName,
+    /// The sources.
+    pub paths: Vec<String>,
+    /// The commands that exclude them from `outer`. No pattern can exclude a path that both jobs name as a source.
+    pub cure: Option<String>,
+}
+
+/// Compares the jobs before and after a change. On a machine without named jobs, no finding names a job.
+pub(super) fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for job in &new.jobs {
+        let name = new.has_named_jobs().then(|| job.name.clone());
+        found.extend(effects_on(job, old, new).into_iter().map(|effect| Finding { effect, job: name.clone() }));
+    }
+    for job in old.jobs.iter().filter(|job| new.job(&job.name).is_none()) {
+        found.push(Finding { effect: Effect::RemovesJob, job: Some(job.name.clone()) });
+    }
+    found
+}
+
+fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> Vec<Effect> {
+    let mut effects = new.job_obstacles(job);
+    let earlier = old.job(&job.name);
+    if let Some(earlier) = earlier {
+        let existing = old.job_obstacles(earlier);
+        effects.retain(|effect| !existing.contains(effect));
+        effects.extend(changed_settings(earlier, job));
+    } else if new.has_named_jobs() {
+        // A job that cron runs is meant to have no schedule, and needs no sources.
+        let is_manual = job.values.schedule.is_manual();
+        effects.retain(|effect| {
+            !(is_manual && matches!(effect, Effect::Stops(Obstacle::NoSources | Obstacle::NoSchedule)))
+        });
+        effects
+            .push(Effect::AddsJob { schedule: job.values.schedule.text().into(), keep: Keep::of(&job.values).texts() });
+    }
+
+    for outer in new.jobs.iter().filter(|outer| outer.name != job.name) {
+        let existing = earlier.zip(old.job(&outer.name)).map(|(inner, outer)| shared_sources(inner, outer));
+        let mut shared = shared_sources(job, outer);
+        shared.retain(|source| existing.iter().flatten().all(|known| known.text != source.text));
+        effects.extend(overlaps(&shared, job, outer, new));
+    }
+    effects
+}
+
+/// The effective settings of a named job that change, also those that it inherits. A list is only named.
+fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<Effect> {
+    let mut settings = Vec::new();
+    for field in FIELDS.iter().filter(|field| field.scope.allows_jobs()) {
+        let texts = new.resolved.texts(field.name);
+        if texts == old.resolved.texts(field.name) {
+            continue;
+        }
+        settings.push(if field.is_list { field.name.into() } else { format!("{}={}", field.name, texts.concat()) });
+    }
+    (!new.name.is_main() && !settings.is_empty()).then_some(Effect::ChangesJob(settings))
+}
+
+/// The sources of `inner` that `outer` backs up too. A source that both name counts for only one of the two.
+fn shared_sources<'a>(inner: &'a EffectiveJob, outer: &EffectiveJob) -> Vec<&'a Item> {
+    let is_later = outer.name.is_main() || (!inner.name.is_main() && outer.name < inner.name);
+    let is_shared = |source: &&Item| outer.reaches(&source.text) && (is_later || !names_source(outer, &source.text));
+    inner.sources().iter().filter(is_shared).collect()
+}
+
+fn names_source(job: &EffectiveJob, path: &str) -> bool {
+    let depth = |path: &str| path.split_terminator('/').count();
+    let is_same = |source: &Item| depth(&source.text) == depth(path) && covers(&source.text, path, job.layers.system);
+    job.sources().iter().any(is_same)
+}
+
+/// The exclusion goes into the layer that has the source, so that it applies only where another job backs that up.
+fn overlaps(shared: &[&Item], inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective<'_>) -> Vec<Effect> {
+    let mut by_layer = BTreeMap::<Option<Selector>, Vec<&str>>::new();
+    for source in shared {
+        let layer = match &source.origin {
+            _ if names_source(outer, &source.text) => None,
+            Origin::Policy(selector, _) => Some(selector.clone()),
+            Origin::Default | Origin::Token => Some(Selector::Client(machine.client.enrollment.client)),
+        };
+        by_layer.entry(layer).or_default().push(&source.text);
+    }
+
+    let mut effects = Vec::new();
+    for (layer, sources) in by_layer {
+        let cure = layer.map(|layer| cure(&sources, [&inner.name, &outer.name], &layer, machine.fleet));
+        let paths = sources.into_iter().map(shown_value).collect();
+        effects.push(Effect::Overlaps(Overlap { outer: outer.name.clone(), paths, cure }));
+    }
+    effects
+}
+
+fn cure(sources: &[&str], [inner, outer]: [&JobName; 2], layer: &Selector, fleet: &Fleet<'_>) -> String {
+    let command = |job: &JobName, operator: &str, sources: &[&str]| {
+        let settings = sources.iter().map(|source| format!("exclude{operator}{}", exclusion(source)));
+        set_command(Some(fleet), layer, job, &Vec::from_iter(settings))
+    };
+    let exclude = command(outer, "+=", sources);
+    // Every job inherits the exclusions of main. They spare a source that is named, but not the matches of a wildcard.
+    let wildcards: Vec<&str> = sources.iter().copied().filter(|source| has_wildcard(source)).collect();
+    if !outer.is_main() || wildcards.is_empty() {
+        return exclude;
+    }
+    format!("{} and then {exclude}", command(inner, "-=", &wildcards))
+}
+
+/// The complete rules of each named job that is new or whose rules change, as overrides of its retention.
+pub(super) fn changed_retention(old: &Effective<'_>, new: &Effective<'_>) -> Vec<(String, String)> {
+    let mut changed = Vec::new();
+    for job in new.jobs.iter().filter(|job| !job.name.is_main()) {
+        let rules = rules_of(job);
+        if old.job(&job.name).is_none_or(|earlier| rules_of(earlier) != rules) {
+            changed.extend(rules);
+        }
+    }
+    changed
+}
+
+fn rules_of(job: &EffectiveJob) -> Vec<(String, String)> {
+    let fields = FIELDS.iter().filter(|field| field.scope.allows_jobs() && retention::depends_on(field.name));
+    fields.map(|field| (JobKey::of(field.name, &job.name), job.resolved.texts(field.name).concat())).collect()
+}
