@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     policy::{Origin, Resolved},
-    snapshots::{DataState, in_time_order, newest_of_other_series},
+    snapshots::{DataState, in_time_order, newest_of_each_job, newest_of_other_series},
 };
 
 /// The least that checks with the default share read in `FLOOR_PERIOD_MS`, so that a pass over 48 GB takes a year.
@@ -24,7 +24,7 @@ const FLOOR_BYTES: u64 = 4_000_000_000;
 const FLOOR_PERIOD_MS: u64 = 30 * 86_400_000;
 /// A series is live if its newest snapshot is at most this much older than the machine's. A monthly one stays live.
 const LIVE_SECS: u64 = 40 * 86_400;
-/// The live series from which a check restores files. Each costs a walk of a whole snapshot.
+/// The live series from which a check restores files, besides the newest of each job. Each costs a walk of a whole snapshot.
 const SAMPLED_SERIES_MAX: usize = 8;
 
 /// The snapshots that a check covers.
@@ -34,7 +34,7 @@ pub struct CheckedSnapshots {
     pub repository: RepositoryId,
     /// Those whose structure and data it verifies, in the order of their commits.
     pub verified: Vec<SnapshotRecord>,
-    /// The newest of each live series, from which it restores a sample.
+    /// The newest of each live series and of each job, from which it restores a sample.
     pub sampled: Vec<SnapshotRecord>,
 }
 
@@ -54,9 +54,15 @@ impl CheckedSnapshots {
         live.insert(0, newest);
 
         let is_damaged = |snapshot: &SnapshotRecord| DataState::of(snapshot, attests).missing_chunks() > 0;
+        let mut sampled: Vec<SnapshotRecord> = live.iter().take(SAMPLED_SERIES_MAX).cloned().collect();
+        // The bound matters only for removed jobs, whose snapshots never expire.
+        for newest in newest_of_each_job(&snapshots).into_iter().take(limits::JOBS_MAX + 1) {
+            if !sampled.contains(newest) && (!is_damaged(newest) || live.contains(newest)) {
+                sampled.push(newest.clone());
+            }
+        }
         snapshots.retain(|snapshot| !is_damaged(snapshot) || live.contains(snapshot));
-        live.truncate(SAMPLED_SERIES_MAX);
-        Some(Self { repository, verified: snapshots, sampled: live })
+        Some(Self { repository, verified: snapshots, sampled })
     }
 }
 

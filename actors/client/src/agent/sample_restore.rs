@@ -4,7 +4,7 @@
 //! fault is on the machine, and the storage is not blamed. Such a file is part of every later sample, so that no check
 //! passes by missing it.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use env::{
     Files,
@@ -14,6 +14,7 @@ use env::{
 use protocol::{
     format::tree::{Entry, What},
     ids::Hash,
+    job::JobId,
     limits,
     path::{Path, PathBuf},
     replicated::{Cause, SnapshotRecord},
@@ -22,7 +23,7 @@ use repo::{CancellationToken, RepoError};
 
 use crate::{Client, JobLimits, Reader, RestoreRequest, runs::Finished, state};
 
-/// The limits on the size of a sample.
+/// The limits on the size of one job's sample.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SampleSize {
     file_bytes_max: u64,
@@ -45,6 +46,13 @@ struct SampledFile {
     path: PathBuf,
     entry: Entry,
     len: u64,
+}
+
+/// A uniform sample of the files that were seen so far (Vitter's algorithm R).
+#[derive(Default)]
+struct Reservoir {
+    files: Vec<SampledFile>,
+    seen: u64,
 }
 
 /// The result of restoring one file.
@@ -147,8 +155,8 @@ impl Client {
         })
     }
 
-    /// Returns the `suspected` files, and a uniform sample of the others (Vitter's algorithm R). Skips files whose flags
-    /// would prevent deleting the copy.
+    /// Returns the `suspected` files, and a sample of the others for each job. In a common sample, a job with one
+    /// dump would never appear beside a million files. Skips files whose flags would prevent deleting the copy.
     async fn sample(
         &mut self,
         snapshots: &[SnapshotRecord],
@@ -160,10 +168,10 @@ impl Client {
             return Ok(Vec::new());
         }
         let mut chosen = Vec::new();
-        let mut random = Vec::new();
-        let mut seen = 0_u64;
+        let mut of_jobs: BTreeMap<Option<JobId>, Reservoir> = BTreeMap::new();
         let rng = self.env.rng.clone();
         for (number, snapshot) in snapshots.iter().enumerate() {
+            let Reservoir { files: random, seen } = of_jobs.entry(snapshot.commit.series.job()).or_default();
             let mut visit = |path: &Path, entry: &Entry| {
                 if let What::File { len, .. } = entry.what
                     && entry.flags & LOCKS == 0
@@ -172,10 +180,10 @@ impl Client {
                     if suspected.iter().any(|other| *other == path.to_string_lossy()) {
                         chosen.push(file());
                     } else if (1..=size.file_bytes_max).contains(&len) {
-                        seen += 1;
+                        *seen += 1;
                         if random.len() < limits::CHECK_SAMPLE_FILES_MAX {
                             random.push(file());
-                        } else if let Some(slot) = random.get_mut((u64::from_le_bytes(rng.array()) % seen) as usize) {
+                        } else if let Some(slot) = random.get_mut((u64::from_le_bytes(rng.array()) % *seen) as usize) {
                             *slot = file();
                         }
                     }
@@ -188,11 +196,13 @@ impl Client {
             return Err(RepoError::cancelled());
         }
 
-        let mut bytes_left = size.total_bytes_max;
-        for file in random {
-            if let Some(left) = bytes_left.checked_sub(file.len) {
-                bytes_left = left;
-                chosen.push(file);
+        for reservoir in of_jobs.into_values() {
+            let mut bytes_left = size.total_bytes_max;
+            for file in reservoir.files {
+                if let Some(left) = bytes_left.checked_sub(file.len) {
+                    bytes_left = left;
+                    chosen.push(file);
+                }
             }
         }
         Ok(chosen)

@@ -8,6 +8,7 @@ mod caution;
 mod filter;
 mod forget;
 mod hold_flags;
+mod jobs;
 mod replacement;
 mod select;
 mod shrinkage;
@@ -22,6 +23,7 @@ pub use self::{
     filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
+    jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
     replacement::{last_before_replacement, series_up_to},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
