@@ -4,6 +4,7 @@
 
 use protocol::{
     ids::{ClientId, Hash},
+    job::JobId,
     limits,
     record::Target,
     replicated::SnapshotRecord,
@@ -19,11 +20,12 @@ impl Ledger {
         self.chains(client).flat_map(move |chain| chain.snapshots.values().rev().take_while(is_recent))
     }
 
-    /// The time of a client's last complete backup before `until`, forgotten or not. Imports do not count.
-    pub fn last_backup_before(&self, client: &ClientId, until: UnixMillis) -> Option<UnixMillis> {
+    /// The time of a job's last complete backup before `until`, forgotten or not. Imports do not count.
+    pub fn last_backup_before(&self, client: &ClientId, job: Option<JobId>, until: UnixMillis) -> Option<UnixMillis> {
         let of_chain = |chain: &Chain| {
             let backups = chain.snapshots.values().rev().filter(|it| it.commit.complete && it.imported().is_none());
-            backups.map(|snapshot| self.corrected(snapshot.at)).find(|at| *at < until)
+            let of_job = backups.filter(|snapshot| snapshot.commit.series.job() == job);
+            of_job.map(|snapshot| self.corrected(snapshot.at)).find(|at| *at < until)
         };
         self.chains(client).filter_map(of_chain).max()
     }

@@ -167,7 +167,7 @@ pub struct Document {
     pub period: String,
     /// The sums over all machines.
     pub figures: Vec<Figure>,
-    /// The open issues, if there are any, and then the machines, storages, copies and changes.
+    /// The open issues, if there are any, and then the machines, any jobs, storages, copies and changes.
     pub tables: Vec<Table>,
     /// Says which figures are about the period, and when the report was made.
     pub footnote: String,

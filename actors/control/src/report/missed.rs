@@ -1,16 +1,21 @@
 //! Counts the scheduled backups that a machine has missed.
 //!
 //! A run is missed if the next one comes due before a complete backup is committed. It counts for the period in which
-//! that happens, and by the schedule that was in force at the time.
+//! that happens, and by the schedule that was in force at the time. Each job is counted by its own schedule and backups.
+//! A job that waits for a path misses nothing, because its disk may rightly be away. It can still become late.
 //!
 //! The orchestrators do not know a machine's time zone. Unless its policy names one, the count is that of the zone in
 //! which it has missed the fewest runs, so that a machine which keeps its schedule never shows a miss.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use jiff::tz::TimeZone;
 use protocol::{
-    ids::Hash,
+    ids::{ClientId, Hash},
+    job::JobName,
     limits,
     record::{Payload, PolicyIndex},
     replicated::Enrollment,
@@ -37,11 +42,14 @@ struct Revision {
     index: Option<PolicyIndex>,
 }
 
-/// A span of time in which a machine had one schedule.
-struct Stretch {
+/// The values of each job of a machine.
+type Jobs = BTreeMap<JobName, Arc<Values>>;
+
+/// A span of time in which a job had one schedule.
+pub(super) struct Stretch {
     since: UnixMillis,
     until: UnixMillis,
-    /// None if the policies of that time are not known.
+    /// None if the job did not exist, or the policies of that time are not known.
     values: Option<Arc<Values>>,
 }
 
@@ -51,7 +59,7 @@ pub(super) struct Schedules<'a> {
     period: ReportPeriod,
     /// Oldest first.
     revisions: Vec<Revision>,
-    cache: BTreeMap<Vec<Hash>, Arc<Values>>,
+    cache: BTreeMap<Vec<Hash>, Arc<Jobs>>,
     work: usize,
 }
 
@@ -65,15 +73,23 @@ impl<'a> Schedules<'a> {
         self.work
     }
 
-    /// The runs that a machine has missed among those due from `known_from` on. `backups` are in ascending order, and
+    /// The runs that a job has missed among those due from `known_from` on. `backups` are in ascending order, and
     /// include the last one before the period. None if nothing was scheduled, or too much to count.
-    pub fn missed(&mut self, enrollment: &Enrollment, known_from: UnixMillis, backups: &[UnixMillis]) -> Option<u64> {
+    pub fn missed(
+        &mut self,
+        client: &ClientId,
+        stretches: Vec<Stretch>,
+        known_from: UnixMillis,
+        backups: &[UnixMillis],
+    ) -> Option<u64> {
         let mut total = None;
-        for Stretch { since, until, values } in self.stretches(enrollment) {
-            let Some(values) = values.filter(|values| !values.schedule.is_manual()) else { continue };
+        for Stretch { since, until, values } in stretches {
+            let Some(values) = values.filter(|values| !values.schedule.is_manual() && values.wait_for.is_none()) else {
+                continue;
+            };
             let margin = if values.time_zone.is_some() { 0 } else { OFFSET_MS_MAX };
             let scope = Scope { since: since.max(known_from), from: self.period.from, until, margin };
-            let slots = scope.slots(&values.backups(&enrollment.client, TimeZone::UTC));
+            let slots = scope.slots(&values.backups(client, TimeZone::UTC));
             self.work += slots.len();
             if slots.len() > limits::REPORT_SLOTS_MAX {
                 return None;
@@ -83,26 +99,42 @@ impl<'a> Schedules<'a> {
         total
     }
 
-    /// Divides the period at the changes of a machine's schedule.
-    fn stretches(&mut self, enrollment: &Enrollment) -> Vec<Stretch> {
-        let mut stretches: Vec<Stretch> = Vec::new();
+    /// The jobs that a machine has had in the period, each with the stretches of its schedule.
+    pub fn of_jobs(&mut self, enrollment: &Enrollment) -> Vec<(JobName, Vec<Stretch>)> {
+        let mut history = Vec::new();
         for revision in &self.revisions {
             let selection = Selection::in_index(self.records, enrollment, revision.index.as_ref()).ok();
-            let values = selection.map(|selection| {
+            let jobs = selection.map(|selection| {
                 let key = selection.policies.iter().map(|(_, record, _)| *record.hash()).collect();
-                self.cache.entry(key).or_insert_with(|| Arc::new(selection.layers().resolve().values())).clone()
+                self.cache.entry(key).or_insert_with(|| Arc::new(resolve_jobs(&selection))).clone()
             });
-            if let Some(last) = stretches.last_mut() {
-                if last.values.as_ref().zip(values.as_ref()).is_some_and(|(old, new)| is_same_schedule(old, new)) {
-                    continue;
-                }
-                last.until = revision.since;
-            }
-            stretches.push(Stretch { since: revision.since, until: self.period.until, values });
+            history.push((revision.since, jobs.unwrap_or_default()));
         }
-        self.work += self.revisions.len();
-        stretches
+
+        let names: BTreeSet<&JobName> = history.iter().flat_map(|(_, jobs)| jobs.keys()).collect();
+        self.work += history.len() * names.len().max(1);
+        names.into_iter().map(|name| (name.clone(), stretches(&history, name, self.period.until))).collect()
     }
+}
+
+fn resolve_jobs(selection: &Selection<'_>) -> Jobs {
+    selection.layers().jobs().into_iter().map(|job| (job.name, Arc::new(job.values))).collect()
+}
+
+/// Divides the time up to `until` at the changes of a job's schedule.
+fn stretches(history: &[(UnixMillis, Arc<Jobs>)], job: &JobName, until: UnixMillis) -> Vec<Stretch> {
+    let mut stretches: Vec<Stretch> = Vec::new();
+    for (since, jobs) in history {
+        let values = jobs.get(job).cloned();
+        if let Some(last) = stretches.last_mut() {
+            if last.values.as_ref().zip(values.as_ref()).is_some_and(|(old, new)| is_same_schedule(old, new)) {
+                continue;
+            }
+            last.until = *since;
+        }
+        stretches.push(Stretch { since: *since, until, values });
+    }
+    stretches
 }
 
 fn is_same_schedule(old: &Values, new: &Values) -> bool {
@@ -110,6 +142,7 @@ fn is_same_schedule(old: &Values, new: &Values) -> bool {
         && old.time_zone == new.time_zone
         && old.windows == new.windows
         && old.jitter == new.jitter
+        && old.wait_for == new.wait_for
 }
 
 /// The revisions that were in force during a period, as far as the ledger remembers them.

@@ -7,6 +7,7 @@
 mod csv;
 mod document;
 mod html;
+mod jobs;
 mod missed;
 mod tables;
 #[cfg(test)]
@@ -15,6 +16,7 @@ pub mod weekly;
 
 use protocol::{
     ids::{ClientId, RepositoryId},
+    job::JobId,
     limits,
     replicated::{Custody, Enrollment, IssueKind},
     time::UnixMillis,
@@ -25,6 +27,7 @@ use self::missed::Schedules;
 pub use self::{
     csv::csv,
     document::{Change, Document, Figure, Totals},
+    jobs::JobFigures,
     tables::{Cell, Column, Table},
 };
 pub use crate::health::verdict::Tone;
@@ -80,32 +83,26 @@ impl<'a> Reporter<'a> {
             }
             bytes_added = bytes_added.saturating_add(snapshot.commit.bytes_stored);
             if snapshot.commit.complete && snapshot.imported().is_none() {
-                backups.push(at);
+                backups.push((snapshot.commit.series.job(), at));
             }
         }
         let count = backups.len() as u64;
         let complete_from = ledger.complete_from(client);
 
         let mut health = self.judge.health(self.records, ledger, enrollment, self.now).map(|(health, _)| health);
-        let mut missed = None;
+        let mut jobs = Vec::new();
         if let Some(health) = &mut health {
             health.report = None;
-            backups.extend(ledger.last_backup_before(client, self.period.from));
-            backups.sort_unstable();
-            // Without its record, a backup would look like a missed one.
-            let known_from = ledger.corrected(enrollment.at).max(complete_from.unwrap_or_default());
-            if complete_from.is_none_or(|from| from < self.period.until) {
-                missed = self.schedules.missed(enrollment, known_from, &backups);
-            }
+            jobs = self.jobs(enrollment, &backups);
         } else if count == 0 {
             return None;
         }
 
-        let report = MachineReport {
+        let mut report = MachineReport {
             client: *client,
             name: self.records.client_name(enrollment).to_owned(),
             backups: count,
-            missed,
+            missed: jobs.iter().filter_map(|job| job.missed).reduce(u64::saturating_add),
             bytes: self.judge.summaries().totals(ledger, client).bytes,
             bytes_added,
             custody: ledger.custody(client),
@@ -113,7 +110,29 @@ impl<'a> Reporter<'a> {
             health,
             more: Default::default(),
         };
+        JobFigures::attach(jobs, &mut report);
         Some(report.with_complete_from(complete_from.filter(|from| *from > self.period.from)))
+    }
+
+    /// The figures of each job that a machine has had in the period. `backups` are those of all jobs.
+    fn jobs(&mut self, enrollment: &Enrollment, backups: &[(Option<JobId>, UnixMillis)]) -> Vec<JobFigures> {
+        let client = &enrollment.client;
+        // Without its record, a backup would look like a missed one.
+        let complete_from = self.ledger.complete_from(client);
+        let known_from = self.ledger.corrected(enrollment.at).max(complete_from.unwrap_or_default());
+        let is_known = complete_from.is_none_or(|from| from < self.period.until);
+
+        let mut jobs = Vec::new();
+        for (name, stretches) in self.schedules.of_jobs(enrollment) {
+            let id = name.id();
+            let mut times: Vec<UnixMillis> = backups.iter().filter(|(job, _)| *job == id).map(|(_, at)| *at).collect();
+            let backups = times.len() as u64;
+            times.extend(self.ledger.last_backup_before(client, id, self.period.from));
+            times.sort_unstable();
+            let missed = if is_known { self.schedules.missed(client, stretches, known_from, &times) } else { None };
+            jobs.push(JobFigures { name, backups, missed });
+        }
+        jobs
     }
 }
 

@@ -10,6 +10,7 @@ use protocol::{
 };
 
 use super::{
+    JobFigures,
     document::{Change, open_issues},
     recovery,
 };
@@ -95,7 +96,9 @@ pub(super) struct Tables<'a> {
 impl Tables<'_> {
     pub fn all(&self, changes: Option<&[Change]>) -> Vec<Table> {
         let issues = Some(self.issues()).filter(|table| !table.rows.is_empty());
-        issues.into_iter().chain([self.machines(), self.storages(), self.copies(), self.changes(changes)]).collect()
+        let jobs = Some(self.jobs()).filter(|table| !table.rows.is_empty());
+        let rest = [self.storages(), self.copies(), self.changes(changes)];
+        issues.into_iter().chain([self.machines()]).chain(jobs).chain(rest).collect()
     }
 
     pub fn time(&self, at: UnixMillis) -> String {
@@ -192,6 +195,50 @@ impl Tables<'_> {
             Cell::new(size(machine.bytes_added)),
         ]);
         cells
+    }
+
+    /// The jobs of the machines that have named ones. Those that need attention or have missed a run come first.
+    fn jobs(&self) -> Table {
+        let mut rows = Vec::new();
+        for machine in &self.report.machines.items {
+            let current = machine.health.as_ref().map(Health::jobs).unwrap_or_default();
+            for job in JobFigures::of(machine) {
+                let verdict = current.iter().find(|it| it.name == job.name).map(MachineVerdict::of_job);
+                let is_fine =
+                    job.missed.unwrap_or(0) == 0 && !verdict.as_ref().is_some_and(MachineVerdict::needs_attention);
+                rows.push(((is_fine, &machine.name), self.job(machine, &job, verdict)));
+            }
+        }
+        rows.sort_by_key(|(order, _)| *order);
+        let columns = [
+            Column::new("Machine", "name"),
+            Column::new("Job", "word"),
+            Column::new("Health", "word"),
+            Column::new("Backups", "number"),
+            Column::new("Missed", "number"),
+            Column::new("Newest good", "time"),
+        ];
+        self.table("Jobs", &columns, rows.into_iter().map(|(_, cells)| cells), "No machine has jobs.")
+    }
+
+    /// A job has no verdict of its own if it was removed, or if it is `main` and all others were.
+    fn job(&self, machine: &MachineReport, job: &JobFigures, verdict: Option<MachineVerdict>) -> Vec<Cell> {
+        let (health, newest) = match verdict {
+            Some(verdict) => (
+                Cell::status(&verdict.word().replace('_', " "), verdict.tone()),
+                self.time_or(verdict.last_good.time(), verdict.last_good.placeholder("none")),
+            ),
+            None => (Cell::status("not judged", Tone::Neutral), Cell::new("-")),
+        };
+        let missed = Cell::new(job.missed.map_or_else(|| "-".into(), count));
+        vec![
+            Cell::new(&machine.name),
+            Cell::new(job.name.as_str()),
+            health,
+            Cell::new(count(job.backups)),
+            missed,
+            newest,
+        ]
     }
 
     fn check(&self, check: &PassedCheck) -> String {

@@ -2,7 +2,7 @@
 
 use control::{
     health::verdict::MachineVerdict,
-    report::{Change, Totals},
+    report::{Change, JobFigures, Totals},
 };
 use node_session::render::{check::CheckJson, space::SpaceJson};
 use protocol::{
@@ -57,6 +57,20 @@ struct MachineJson<'a> {
     bytes: u64,
     bytes_added: u64,
     issues: Vec<IssueJson<'a>>,
+    jobs: Vec<JobJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct JobJson {
+    name: String,
+    backups: u64,
+    missed: Option<u64>,
+}
+
+impl From<JobFigures> for JobJson {
+    fn from(job: JobFigures) -> Self {
+        Self { name: job.name.to_string(), backups: job.backups, missed: job.missed }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -136,6 +150,7 @@ impl<'a> MachineJson<'a> {
             bytes: machine.bytes,
             bytes_added: machine.bytes_added,
             issues: issues.map(|issue| IssueJson::of(&machine.name, issue)).collect(),
+            jobs: JobFigures::of(machine).into_iter().map(JobJson::from).collect(),
         }
     }
 }
