@@ -19,6 +19,7 @@ pub mod index;
 pub mod ledger;
 pub mod local_users;
 pub mod network;
+pub mod next_run;
 pub mod orders;
 pub mod policy;
 pub mod prune;

@@ -1,11 +1,11 @@
 //! An orchestrator's metrics: its own state, and each client's state according to the ledger that it has applied.
 
 use actors_net::metrics::{CallMetrics, Calls, Page};
-use control::{alerts, cluster_health::Watchlist, health::verdict::MachineVerdict};
+use control::{alerts, cluster_health::Watchlist, health::verdict::MachineVerdict, next_run::NextRun};
 use protocol::{
     failure::Code,
-    replicated::{HealthIssue, PassedCheck},
-    wire::{Answer, StorageHealth},
+    replicated::{HealthIssue, IssueKind, PassedCheck},
+    wire::{Answer, JobHealth, StorageHealth},
 };
 
 use super::{context::Context, health};
@@ -152,6 +152,19 @@ fn client_issues(who: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page
     }
 }
 
+/// The label is not `job`, because Prometheus gives every series a label of that name.
+fn client_job(who: [(&str, &str); 2], job: &JobHealth, page: &mut Page) {
+    let labels = [who[0], who[1], ("backup_job", job.name.as_str())];
+    let verdict = MachineVerdict::of_job(job);
+    let has = |kind: IssueKind| Some(verdict.issues.contains(&kind).into());
+    let help = "Time of the job's last good backup.";
+    page.time("job_last_good_timestamp_seconds", help, &labels, verdict.last_good.time());
+    let help = "Age of the last good backup at which the job counts as late.";
+    page.gauge("job_overdue_after_seconds", help, &labels, job.overdue_secs);
+    page.gauge("job_late", "1 if the job is late, otherwise 0.", &labels, has(IssueKind::Late));
+    page.gauge("job_failing", "1 if the job's backups fail, otherwise 0.", &labels, has(IssueKind::Failing));
+}
+
 /// The space of a storage, and the age of its copies.
 fn storage(storage: &StorageHealth, page: &mut Page) {
     let labels = [("storage", &*storage.name)];
@@ -249,7 +262,7 @@ fn clients(context: &Context, page: &mut Page) {
                 &who,
                 health.overdue_secs,
             );
-            let next_run = report.and_then(|(_, report)| report.next_run);
+            let next_run = NextRun::of_health(&health).at;
             page.time(
                 "client_next_run_timestamp_seconds",
                 "Time at which the client's next backup is due, as reported by the client.",
@@ -277,6 +290,9 @@ fn clients(context: &Context, page: &mut Page) {
             client_check(who, ledger.last_passed_check(&enrollment.client), page);
             client_verdict(who, &MachineVerdict::of(&health), page);
             client_issues(who, &health.issues, page);
+            for job in health.jobs() {
+                client_job(who, &job, page);
+            }
         }
         if after == before {
             return;
@@ -290,7 +306,7 @@ mod tests {
 
     use actors_net::metrics::Metrics;
     use control::cluster_health::{ClusterIssue, ClusterIssues};
-    use protocol::replicated::{IssueKind, Severity};
+    use protocol::replicated::Severity;
 
     use super::*;
 

@@ -19,7 +19,8 @@ use super::summary::{self, Summary};
 /// List the enrolled machines and their health.
 ///
 /// The health is `good`, `new` before the first snapshot, or the kind of the worst health issue. `(manual)` marks a
-/// machine on which nothing is scheduled. COPIED is the age of its newest snapshot in a copy of the storage. CHECKED is
+/// machine on which nothing is scheduled, and `(job NAME)` names a job that needs attention. NEXT is the earliest run of
+/// any job. COPIED is the age of its newest snapshot in a copy of the storage. CHECKED is
 /// the age of its last passed check, with the share of the data that it read. A client is `connected` if it has a
 /// connection to any orchestrator. SYSTEM appears once a machine does not run Linux.
 ///

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use control::health::verdict::{LastGood, MachineVerdict};
+use control::{
+    health::verdict::{LastGood, MachineVerdict},
+    snapshots::JobNames,
+};
 use node_host::human;
 use node_session::{
     error::CliError,
     keys::custody,
     lookup::{clients, domain::domains},
     options::args::HomeArgs,
-    render::{activity, check, route::RouteJson},
+    render::{activity, check, jobs, route::RouteJson},
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -19,7 +22,7 @@ use serde::Serialize;
 
 use super::summary::{self, Summary};
 
-/// Show one machine with its health issues and snapshots.
+/// Show one machine with its health issues, jobs and snapshots.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report<'_>>("\
 Example:
@@ -48,6 +51,7 @@ struct Snapshot {
     id: String,
     at_ms: u64,
     taken_ms: u64,
+    job: Option<String>,
     complete: bool,
     imported: bool,
     damaged: bool,
@@ -80,10 +84,12 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         Ok(Listing { client, snapshots, damaged, domain, now: session.env().clock.now() })
     })
     .await?;
+    let names = JobNames::of_client(&client);
     let snapshot = |it: &SnapshotRecord| Snapshot {
         id: it.id.to_string(),
         at_ms: it.at.0,
         taken_ms: it.taken_at().0,
+        job: names.name(it).map(|job| job.to_string()),
         imported: it.imported().is_some(),
         damaged: damaged.contains(&it.id),
         complete: it.commit.complete,
@@ -98,7 +104,9 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         snapshot_list: snapshots.iter().map(snapshot).collect(),
     };
     output.result_with_advice(report, || {
-        format!("{}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots, &damaged))
+        let health = client.health().unwrap_or_default();
+        let jobs = jobs::table(&health.jobs(), activity::paused_until(&health), now);
+        format!("{}{jobs}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots, &damaged, &names))
     });
     Ok(())
 }
@@ -149,12 +157,14 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     human::columns(&rows, &[])
 }
 
-fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>) -> String {
+fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>, names: &JobNames) -> String {
     if snapshots.is_empty() {
         return String::new();
     }
     let mut rows = vec![["SNAPSHOT", "TIME", "STORED", ""].map(String::from).to_vec()];
-    rows.extend(control::snapshots::in_time_order(snapshots).into_iter().rev().map(|it| {
+    let mut newest_first = control::snapshots::in_time_order(snapshots);
+    newest_first.reverse();
+    rows.extend(newest_first.iter().map(|it| {
         let notes = [
             it.imported().map(|_| "imported"),
             (!it.commit.complete).then_some("partial"),
@@ -164,5 +174,8 @@ fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>) 
         let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(", ");
         vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), notes]
     }));
-    human::columns(&rows, &[2])
+    let labels: Vec<String> = newest_first.iter().map(|it| names.label(it)).collect();
+    let shift = jobs::add_job_column(&mut rows, 2, &labels);
+    let table = human::columns(&rows, &[2 + shift]);
+    if snapshots.iter().all(|it| names.name(it).is_some()) { table } else { format!("{table}\n{}", jobs::UNNAMED) }
 }

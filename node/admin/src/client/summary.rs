@@ -1,10 +1,11 @@
 //! The description of a client that `client list` and `client show` share, as JSON and as table cells.
 
-use control::{health::verdict::MachineVerdict, policy::reported_system};
+use control::{health::verdict::MachineVerdict, next_run::NextRun, policy::reported_system};
 use node_host::human;
 use node_session::render::{
     activity::{self, RunningJson},
     check::CheckJson,
+    jobs::{self, JobJson},
 };
 use protocol::{
     replicated::{HealthIssue, Machine, Ownership},
@@ -50,6 +51,8 @@ pub(super) struct Summary {
     /// The last passed check of each location, newest first.
     passed_checks: Vec<CheckJson>,
     running: Option<RunningJson>,
+    /// Empty for a machine without named jobs.
+    jobs: Vec<JobJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -107,7 +110,7 @@ impl Summary {
             sure: health.and_then(assurance),
             snapshots_lacking: health.map(|health| health.lacking),
             overdue_secs: health.and_then(|health| health.overdue_secs),
-            next_run_ms: health.and_then(next_run).map(|at| at.0),
+            next_run_ms: health.and_then(|health| NextRun::of_health(health).at).map(|at| at.0),
             reported_ms: report.map(|(at, _)| at.0),
             policy: report.map(|(_, report)| report.policy),
             agent: report.map(|(_, report)| report.agent.clone()),
@@ -116,6 +119,7 @@ impl Summary {
             newest_copied_ms: health.and_then(Health::newest_copied).flatten().map(|at| at.0),
             passed_checks: client.passed_checks().iter().map(CheckJson::from).collect(),
             running: health.and_then(Health::running).map(RunningJson::from),
+            jobs: health.map(Health::jobs).unwrap_or_default().iter().map(JobJson::from).collect(),
         }
     }
 }
@@ -123,11 +127,6 @@ impl Summary {
 /// `present` if the newest snapshot was attested, and otherwise `stored`.
 fn assurance(health: &Health) -> Option<&'static str> {
     health.newest.map(|_| if health.is_present { "present" } else { "stored" })
-}
-
-/// The time of the next scheduled backup, if there is one.
-pub fn next_run(health: &Health) -> Option<UnixMillis> {
-    health.report.as_ref()?.1.next_run
 }
 
 /// The cells for the client's health, its newest snapshot and its next backup.
@@ -139,7 +138,13 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
     let verdict = MachineVerdict::of(&health);
     let manual = if verdict.is_manual { " (manual)" } else { "" };
     let silenced = if verdict.is_silenced { ", silenced" } else { "" };
-    [format!("{}{manual}{silenced}", verdict.word()), newest, activity::next_backup(client, now)]
+    let jobs = match &jobs::needing_attention(&health.jobs())[..] {
+        [] => String::new(),
+        [only] => format!(" (job {only})"),
+        [first, second] => format!(" (jobs {first}, {second})"),
+        many => format!(" ({} jobs)", many.len()),
+    };
+    [format!("{}{jobs}{manual}{silenced}", verdict.word()), newest, activity::next_backup(client, now)]
 }
 
 /// The age of the client's newest snapshot in a copy. None if the cluster has no copy.

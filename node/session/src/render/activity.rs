@@ -1,10 +1,11 @@
 //! A machine's current activity and its next backup, in text and in JSON.
 
+use control::next_run::NextRun;
 use node_host::human;
 use protocol::{
     replicated::Cause,
     time::UnixMillis,
-    wire::{ClientStatus, RunningBackup},
+    wire::{ClientStatus, Health, RunningBackup},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -63,7 +64,10 @@ pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
     match health.running() {
         Some(backup) => Some(of_backup(&backup, now)),
         None if client.lease.is_some() => Some("backing up; no progress was reported".into()),
-        None => health.report.and_then(|(_, report)| Some(waiting(report.waits?, report.next_run, now))),
+        None => {
+            let next = NextRun::of_health(&health);
+            Some(waiting(next.waits?, next.at, now))
+        }
     }
 }
 
@@ -71,14 +75,27 @@ pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
 pub fn next_backup(client: &ClientStatus, now: UnixMillis) -> String {
     let Some(health) = client.health() else { return "-".into() };
     let is_stuck = health.running().is_some_and(|backup| backup.waits.is_some());
-    let report = health.report.map(|(_, report)| report).unwrap_or_default();
-    match report.next_run {
-        _ if is_stuck => "waiting".into(),
-        _ if client.lease.is_some() => "running".into(),
+    if is_stuck {
+        "waiting".into()
+    } else if client.lease.is_some() {
+        "running".into()
+    } else {
+        next_run(NextRun::of_health(&health), paused_until(&health), now)
+    }
+}
+
+/// The end of the pause that a client has reported.
+pub fn paused_until(health: &Health) -> Option<UnixMillis> {
+    health.report.as_ref()?.1.paused
+}
+
+/// A run that has not started, in a few words.
+pub(super) fn next_run(run: NextRun, paused: Option<UnixMillis>, now: UnixMillis) -> String {
+    match run.at {
         None => "not scheduled".into(),
-        Some(at) if report.paused.is_some_and(|until| until > now.max(at)) => "paused".into(),
+        Some(at) if paused.is_some_and(|until| until > now.max(at)) => "paused".into(),
         Some(at) if at > now => format!("in {}", human::roughly(at.since(now))),
-        Some(_) if report.waits.is_some() => "waiting".into(),
+        Some(_) if run.waits.is_some() => "waiting".into(),
         Some(_) => "due".into(),
     }
 }

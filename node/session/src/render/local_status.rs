@@ -5,10 +5,15 @@ use control::{
         table::describe,
         verdict::{Headline, HomeCoverage, Knowledge, LastGood, LocalVerdict},
     },
+    next_run::NextRun,
     run_outcome::RunOutcome,
 };
 use node_host::human;
-use protocol::{local::Status, replicated::Cause, time::UnixMillis};
+use protocol::{
+    local::Status,
+    replicated::{Cause, Run},
+    time::UnixMillis,
+};
 
 use super::cause::CauseText;
 
@@ -77,6 +82,7 @@ fn reason(cause: Cause) -> String {
         Cause::WINDOW => "backups are not allowed at this time".into(),
         Cause::BATTERY => "the computer is on battery power".into(),
         Cause::SOURCE_MISSING => "a folder that should be backed up is missing".into(),
+        Cause::WAITS_FOR_PATH => "the disk that it backs up is not connected".into(),
         cause => CauseText(cause).to_string(),
     }
 }
@@ -103,13 +109,20 @@ pub fn issues(verdict: &LocalVerdict) -> Vec<&'static str> {
     issues
 }
 
-/// The issues, and what went wrong in the last backup.
+/// The issues, and what went wrong in the last backup of each job.
 pub fn problems(verdict: &LocalVerdict, status: &Status) -> Vec<String> {
-    issues(verdict).into_iter().map(String::from).chain(backup_problem(status)).collect()
+    let mut problems: Vec<String> = issues(verdict).into_iter().map(String::from).collect();
+    let jobs = status.jobs();
+    if jobs.is_empty() {
+        problems.extend(status.backup.and_then(backup_problem));
+    }
+    for job in jobs {
+        problems.extend(job.backup.and_then(backup_problem).map(|problem| format!("Job {}: {problem}", job.name)));
+    }
+    problems
 }
 
-fn backup_problem(status: &Status) -> Option<String> {
-    let run = status.backup?;
+fn backup_problem(run: Run) -> Option<String> {
     let time = human::time(run.at);
     match RunOutcome::of(&run) {
         RunOutcome::Failed(cause) => Some(format!("The backup of {time} failed, because {}.", reason(cause))),
@@ -144,7 +157,8 @@ pub fn activity(status: &Status, now: UnixMillis) -> String {
         return "The backup server cannot be reached. Backups continue when it can.".into();
     }
     // The scheduler notices the end of a pause a few seconds later.
-    match (status.next_run, status.waits.filter(|cause| *cause != Cause::PAUSED)) {
+    let next = NextRun::of_status(status);
+    match (next.at, next.waits.filter(|cause| *cause != Cause::PAUSED)) {
         (Some(_), Some(cause)) => format!("The next backup is waiting, because {}.", reason(cause)),
         (Some(at), None) if at <= now => "A backup is starting.".into(),
         (Some(at), None) => format!("The next backup starts in {}.", length(at.since(now))),

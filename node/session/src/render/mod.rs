@@ -5,6 +5,7 @@ pub mod additions;
 pub mod cause;
 pub mod check;
 pub mod job_result;
+pub mod jobs;
 pub mod json_lines;
 pub mod local_status;
 pub mod policy_text;

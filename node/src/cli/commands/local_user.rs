@@ -13,7 +13,12 @@ use node_session::{
     error::{CliError, Exit},
     local::{self, ask, explain},
     platform::AS_ADMIN,
-    render::{activity::RunningJson, cause::CauseText, local_status},
+    render::{
+        activity::RunningJson,
+        cause::CauseText,
+        jobs::{self, JobJson},
+        local_status,
+    },
     terminal::output::Output,
 };
 use protocol::{
@@ -44,6 +49,7 @@ pub(super) struct StatusReport {
     backup: Option<RunReport>,
     folders: Vec<String>,
     allowed: Vec<&'static str>,
+    jobs: Vec<JobJson>,
 }
 
 #[derive(Serialize)]
@@ -89,6 +95,7 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusRepo
         }),
         folders: status.folders.clone(),
         allowed: Right::ALL.into_iter().filter(|right| status.rights.allows(*right)).map(Right::name).collect(),
+        jobs: status.jobs().iter().map(JobJson::from).collect(),
     };
 
     let last = status.last_complete.map_or_else(|| "none".into(), human::time);
@@ -98,7 +105,8 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusRepo
         rows.push(vec!["Folders".into(), status.folders.join(", ")]);
     }
     let problems = local_status::problems(&verdict, &status);
-    Ok(MachineStatus { verdict, problems, report, rows, now })
+    let jobs = jobs::table(&status.jobs(), status.paused(), now);
+    Ok(MachineStatus { verdict, problems, report, rows, jobs, now })
 }
 
 /// Has the agent start the policy's backup.

@@ -7,7 +7,7 @@ use node_host::human;
 use node_session::{
     error::{CliError, Exit},
     options::args::DataArgs,
-    render::local_status,
+    render::{jobs, local_status},
     terminal::output::Output,
 };
 use protocol::{replicated::IssueKind, time::UnixMillis};
@@ -38,8 +38,9 @@ async fn with_keys(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
     let verdict = LocalVerdict::of(&status, now);
     let problems = local_status::issues(&verdict).into_iter().map(String::from).collect();
     let (report, rows) = schedule::status(session.env(), &data.path()?);
+    let jobs = jobs::table(&status.jobs(), status.paused(), now);
 
-    let exit = MachineStatus { verdict, problems, report, rows, now }.print_as_check(output);
+    let exit = MachineStatus { verdict, problems, report, rows, jobs, now }.print_as_check(output);
     output.note(
         "This is the state of this machine, and `nuthatch snapshots` lists its backups. For the health of the whole \
          cluster, run `nuthatch status` on the server.",
@@ -55,6 +56,8 @@ pub(super) struct MachineStatus<R> {
     pub report: R,
     /// The details for people.
     pub rows: Vec<Vec<String>>,
+    /// The table of the jobs, which is empty without named jobs.
+    pub jobs: String,
     pub now: UnixMillis,
 }
 
@@ -122,6 +125,6 @@ impl<R: Serialize> MachineStatus<R> {
         let facts = problems.chain(local_status::facts(&self.verdict, self.now));
         let mut rows: Vec<Vec<String>> = facts.map(|(label, text)| vec![label.into(), text]).collect();
         rows.extend_from_slice(&self.rows);
-        format!("{}.\n\n{}", local_status::title(&self.verdict), human::columns(&rows, &[]))
+        format!("{}.\n\n{}{}", local_status::title(&self.verdict), human::columns(&rows, &[]), self.jobs)
     }
 }

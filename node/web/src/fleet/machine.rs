@@ -1,4 +1,4 @@
-//! The page of one machine: its health issues, its running backup, its snapshots and its orders.
+//! The page of one machine: its health issues, its running backup, its jobs, its snapshots and its orders.
 
 use std::time::Duration;
 
@@ -7,13 +7,21 @@ use axum::{
     extract::{Path, Query, State},
     response::Response,
 };
-use control::{health::verdict::Grade, policy::Layers};
+use control::{
+    health::verdict::Grade,
+    policy::Layers,
+    snapshots::{JobNames, has_named_job},
+};
 use node_admin::{
     client::summary,
     order::{answer_text, describe_restore, outcome, task_name},
 };
 use node_host::{human, text};
-use node_session::{keys::custody, lookup::domain::domains, render::check};
+use node_session::{
+    keys::custody,
+    lookup::domain::domains,
+    render::{activity, check, jobs::JobRow},
+};
 use protocol::{
     record::{Order, Selector},
     replicated::{PassedCheck, SnapshotRecord},
@@ -68,6 +76,10 @@ struct MachinePage {
     /// The seconds between two updates of the page.
     refresh_secs: usize,
     issues: Vec<Issue>,
+    /// Empty for a machine without named jobs.
+    jobs: Vec<JobRow>,
+    /// Whether the table of snapshots has a column for their jobs.
+    shows_jobs: bool,
     details: Vec<(&'static str, String)>,
     /// The last passed check of each location, and what it read.
     checks: Vec<(Moment, String)>,
@@ -85,6 +97,7 @@ struct MachinePage {
 struct SnapshotRow {
     id: String,
     full_id: String,
+    job: String,
     time: String,
     age: Moment,
     added: String,
@@ -115,10 +128,11 @@ impl MachinePage {
 }
 
 impl SnapshotRow {
-    fn new(snapshot: &SnapshotRecord, now: UnixMillis) -> Self {
+    fn new(snapshot: &SnapshotRecord, names: &JobNames, now: UnixMillis) -> Self {
         Self {
             id: snapshot.id.short(),
             full_id: snapshot.id.to_string(),
+            job: names.label(snapshot),
             time: human::time(snapshot.taken_at()),
             age: Moment::new(snapshot.taken_at(), now),
             added: human::bytes(snapshot.commit.bytes_stored),
@@ -208,6 +222,7 @@ pub(super) async fn show(
     let orders: Vec<OrderRow> = own.map(|(order, status)| OrderRow::new(&fleet, order, status, now)).collect();
     let is_busy =
         client.lease.is_some() || machine.health.running().is_some() || orders.iter().any(|order| order.is_awaited);
+    let names = JobNames::of_client(client);
     let check_row = |it: &PassedCheck| (Moment::new(it.at, now), check::scope_text(it));
     let held = snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX);
     let policies = policies.filter(|_| !client.is_ended());
@@ -228,13 +243,18 @@ pub(super) async fn show(
         is_paused: machine.is_paused(now),
         refresh_secs: refresh_secs(is_busy, all.len()),
         issues: machine.health.issues.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
+        jobs: JobRow::all(&machine.health.jobs(), activity::paused_until(&machine.health), now),
+        shows_jobs: has_named_job(&snapshots),
         details: details(&machine, domain, knows_connection),
         checks: client.passed_checks().iter().map(check_row).collect(),
         settings: policies.map(|(_, policies)| Settings::of(&Layers::as_read_by(&policies, client).resolve())),
-        held: held.map(|snapshot| SnapshotRow::new(snapshot, now)).collect(),
+        held: held.map(|snapshot| SnapshotRow::new(snapshot, &names, now)).collect(),
         release_command: release_command(&page, &chosen),
         snapshot_count: human::count(snapshots.len() as u64),
-        snapshots: snapshots[pager.range.clone()].iter().map(|snapshot| SnapshotRow::new(snapshot, now)).collect(),
+        snapshots: snapshots[pager.range.clone()]
+            .iter()
+            .map(|snapshot| SnapshotRow::new(snapshot, &names, now))
+            .collect(),
         pager,
         orders,
         commands: buttons.map(|(label, action)| (label, action.command(&page, &chosen.word, "TAG"))).to_vec(),

@@ -19,7 +19,7 @@ use node_host::{SystemClock, human, text::safe};
 use node_session::{
     error::CliError,
     local::{self, ask},
-    render::local_status,
+    render::{jobs::JobRow, local_status},
 };
 use protocol::{
     failure::{Code, Failure},
@@ -54,6 +54,8 @@ struct Details {
     percent: Option<u64>,
     last_complete: Option<String>,
     folders: Vec<String>,
+    /// Empty for a machine without named jobs.
+    jobs: Vec<JobRow>,
     may_restore: bool,
     may_back_up: bool,
     may_pause: bool,
@@ -110,6 +112,7 @@ impl Home {
             percent: status.running.and_then(|backup| backup.percent()),
             last_complete: status.last_complete.map(human::time),
             folders: status.folders.iter().map(|folder| safe(folder).into_owned()).collect(),
+            jobs: JobRow::all(&status.jobs(), status.paused(), now),
             may_restore: page.has_restore() && status.rights.allows(Right::Restore),
             may_back_up: is_usable(Right::Backup) && !is_busy,
             may_pause: is_usable(Right::Pause) && status.paused_by_user.is_none(),

@@ -1,0 +1,42 @@
+//! The next backup of a machine, which is the earliest of its jobs.
+
+use protocol::{
+    local::Status,
+    replicated::Cause,
+    time::UnixMillis,
+    wire::{Health, JobHealth},
+};
+
+/// A scheduled backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct NextRun {
+    /// The time at which it is due, by the machine's clock. None if nothing is scheduled.
+    pub at: Option<UnixMillis>,
+    /// The reason why it has not started although it is due.
+    pub waits: Option<Cause>,
+}
+
+impl NextRun {
+    /// The next backup as the orchestrators know it.
+    pub fn of_health(health: &Health) -> Self {
+        let of_main = health.report.as_ref().map(|(_, report)| Self { at: report.next_run, waits: report.waits });
+        Self::earliest(&health.jobs()).or(of_main).unwrap_or_default()
+    }
+
+    /// The next backup as the machine's agent knows it.
+    pub fn of_status(status: &Status) -> Self {
+        Self::earliest(&status.jobs()).unwrap_or(Self { at: status.next_run, waits: status.waits })
+    }
+
+    /// The next run of one job.
+    pub fn of_job(job: &JobHealth) -> Self {
+        Self { at: job.next_run, waits: job.waits }
+    }
+
+    /// A job may wait for its disk for weeks, so it counts only if no other is scheduled.
+    fn earliest(jobs: &[JobHealth]) -> Option<Self> {
+        jobs.iter()
+            .map(Self::of_job)
+            .min_by_key(|run| (run.at.is_none(), run.waits == Some(Cause::WAITS_FOR_PATH), run.at))
+    }
+}

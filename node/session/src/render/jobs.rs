@@ -1,0 +1,114 @@
+//! The jobs of a machine as table rows and as JSON, and the column that names the job of each snapshot.
+
+use control::{
+    health::verdict::{MachineVerdict, Tone},
+    next_run::NextRun,
+};
+use node_host::human;
+use protocol::{job::JobName, replicated::Cause, time::UnixMillis, wire::JobHealth};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{activity, cause::CauseText};
+
+/// Explains the label of a job whose name an admin cannot know.
+pub const UNNAMED: &str = "A job that is shown as # and digits is no longer in the policy. `nuthatch snapshot list` on \
+                           the machine shows its name.";
+
+/// One job in a table.
+pub struct JobRow {
+    /// Its name.
+    pub name: String,
+    /// The age of its last good backup.
+    pub last: String,
+    /// Its next run.
+    pub next: String,
+    /// Its verdict, as `client list` words that of a machine.
+    pub state: String,
+    /// The colour of the verdict.
+    pub tone: Tone,
+}
+
+impl JobRow {
+    /// One row for each job. `paused` is the end of a pause of the machine's backups.
+    pub fn all(jobs: &[JobHealth], paused: Option<UnixMillis>, now: UnixMillis) -> Vec<Self> {
+        jobs.iter().map(|job| Self::new(job, paused, now)).collect()
+    }
+
+    fn new(job: &JobHealth, paused: Option<UnixMillis>, now: UnixMillis) -> Self {
+        let verdict = MachineVerdict::of_job(job);
+        let last = match verdict.last_good.time() {
+            Some(at) => format!("{} ago", human::roughly(now.since(at))),
+            None => verdict.last_good.placeholder("never").into(),
+        };
+        let next = if job.is_manual {
+            "manual".into()
+        } else if job.waits == Some(Cause::WAITS_FOR_PATH) {
+            "waiting for its disk".into()
+        } else {
+            activity::next_run(NextRun::of_job(job), paused, now)
+        };
+        Self { name: job.name.to_string(), last, next, state: verdict.word().replace('_', " "), tone: verdict.tone() }
+    }
+}
+
+/// The table of a machine's jobs after an empty line, or nothing for a machine without named jobs.
+pub fn table(jobs: &[JobHealth], paused: Option<UnixMillis>, now: UnixMillis) -> String {
+    if jobs.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![["JOB", "LAST BACKUP", "NEXT RUN", "STATE"].map(String::from).to_vec()];
+    rows.extend(JobRow::all(jobs, paused, now).into_iter().map(|job| vec![job.name, job.last, job.next, job.state]));
+    format!("\n{}", human::columns(&rows, &[]))
+}
+
+/// The names of the jobs that have a warning or a critical issue.
+pub fn needing_attention(jobs: &[JobHealth]) -> Vec<&str> {
+    jobs.iter().filter(|job| MachineVerdict::of_job(job).needs_attention()).map(|job| job.name.as_str()).collect()
+}
+
+/// Inserts the column JOB into a table of snapshots, unless all belong to `main`. The first row is the head, and
+/// `labels` has the job of each further one. Returns the number of columns that were inserted.
+pub fn add_job_column(rows: &mut [Vec<String>], position: usize, labels: &[String]) -> usize {
+    if labels.iter().all(|label| label == JobName::main().as_str()) {
+        return 0;
+    }
+    let cells = std::iter::once("JOB").chain(labels.iter().map(String::as_str));
+    for (row, cell) in rows.iter_mut().zip(cells) {
+        row.insert(position, cell.into());
+    }
+    1
+}
+
+/// One job in JSON. A key that a machine also has means the same here.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct JobJson {
+    name: String,
+    health: String,
+    issue_kinds: Vec<String>,
+    last_good_ms: Option<u64>,
+    overdue_secs: Option<u64>,
+    manual: bool,
+    next_run_ms: Option<u64>,
+    waits: Option<CauseText>,
+    last_run_ms: Option<u64>,
+    failed: Option<CauseText>,
+}
+
+impl From<&JobHealth> for JobJson {
+    fn from(job: &JobHealth) -> Self {
+        let verdict = MachineVerdict::of_job(job);
+        Self {
+            name: job.name.to_string(),
+            health: verdict.word().to_owned(),
+            issue_kinds: verdict.issues.iter().map(ToString::to_string).collect(),
+            last_good_ms: verdict.last_good.time().map(|at| at.0),
+            overdue_secs: job.overdue_secs,
+            manual: job.is_manual,
+            next_run_ms: job.next_run.map(|at| at.0),
+            waits: job.waits.map(CauseText),
+            last_run_ms: job.backup.map(|run| run.at.0),
+            failed: job.backup.and_then(|run| run.failed).map(CauseText),
+        }
+    }
+}
