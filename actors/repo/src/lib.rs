@@ -56,7 +56,7 @@ pub use excerpt::{ExcerptJob, excerpt};
 pub use find::{FoundPath, NamePattern, Search, SnapshotSet, Version};
 pub use index::{FallbackIndex, Index, ListedPack, Segments};
 pub use keys::{Author, Keys};
-pub use last_state::{LastState, Layer, journals, sources};
+pub use last_state::{LastState, Layer, is_stream, journals, sources};
 pub use ls::{ListJob, MeasuredVisitor, ls, ls_measured};
 pub use objects::{ExpectedObject, Objects, not_found};
 pub use own_files::{LocalUser, Relay, encrypted_chunks};

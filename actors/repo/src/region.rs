@@ -66,7 +66,8 @@ impl Region {
         self.combine(other, |in_self, in_other| in_self && in_other)
     }
 
-    pub(crate) fn minus(&self, other: &Self) -> Self {
+    /// The paths of this region that are not in the other.
+    pub fn minus(&self, other: &Self) -> Self {
         self.combine(other, |in_self, in_other| in_self && !in_other)
     }
 

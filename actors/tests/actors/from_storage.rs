@@ -278,7 +278,7 @@ impl History {
 async fn select(reader: &mut StorageReader, address: &str) -> Result<SnapshotRecord, SelectError> {
     let listed = reader.snapshots().await.unwrap();
     let address = SnapshotAddress::parse(address);
-    Ok(snapshots::select(reader, &Scope::of(&listed), &address, None).await?.snapshot)
+    Ok(snapshots::select(reader, &Scope::of(&listed), &address, &[]).await?.snapshot)
 }
 
 async fn listed(reader: &StorageReader) -> Vec<SnapshotId> {

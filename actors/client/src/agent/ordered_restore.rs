@@ -131,7 +131,7 @@ impl Client {
         let snapshots = self.snapshots().await.map_err(RepoError::from)?;
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
         let Selection { snapshot, cautions, .. } =
-            Box::pin(select(self, &Scope::of(&snapshots), &address, None)).await?;
+            Box::pin(select(self, &Scope::of(&snapshots), &address, &[])).await?;
         // The answer to an order has no text, so only the machine's log can name the other snapshot.
         for loss in cautions.iter().filter_map(Caution::loss) {
             tracing::warn!(

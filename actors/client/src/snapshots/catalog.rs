@@ -17,7 +17,7 @@ use protocol::{
     failure::Failure,
     ids::{RepositoryId, SnapshotId},
     names::ObjectKey,
-    path::Path,
+    path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
 use repo::{CancellationToken, DamagedObjects, Kind, Progress, RepoError, RestoreOutcome, View};
@@ -152,12 +152,12 @@ impl Catalog {
     }
 
     /// Selects the snapshot that an address names, as [`select()`] does.
-    pub async fn select(&self, address: &SnapshotAddress, focus: Option<&Path>) -> Result<Selection, SelectError> {
+    pub async fn select(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<Selection, SelectError> {
         let mut reader = self.reader().await.map_err(SelectError::Access)?;
         let records = self.records_from(&**reader).await.map_err(SelectError::Access)?;
         let listing = self.snapshots();
         let scope = self.scope(&records, &listing);
-        Box::pin(select(&mut **reader, &scope, address, focus)).await
+        Box::pin(select(&mut **reader, &scope, address, paths)).await
     }
 
     /// Finds `latest`, and the cautions of the newest snapshots. Only the losses count that can affect `focus`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control::snapshots::{Caution, Obstacle};
+use control::snapshots::{Caution, Obstacle, SnapshotFilter};
 use protocol::{path::Path, replicated::SnapshotRecord};
 
 use super::{Scope, losses};
@@ -39,6 +39,7 @@ pub(super) async fn of_snapshot(
 pub(super) fn of_unlisted(
     reader: &dyn Reader,
     scope: &Scope<'_>,
+    filter: &SnapshotFilter,
     selected: Option<&SnapshotRecord>,
     has_path: bool,
 ) -> Vec<Caution> {
@@ -47,7 +48,7 @@ pub(super) fn of_unlisted(
     for unlisted in reader.unlisted() {
         let is_of_clone = is_shared && unlisted.record.as_ref().is_some_and(|record| !reader.made(record));
         let is_newer =
-            selected.is_none_or(|selected| unlisted.may_supersede(selected, scope.snapshots, &scope.filter, has_path));
+            selected.is_none_or(|selected| unlisted.may_supersede(selected, scope.snapshots, filter, has_path));
         if is_newer && !is_of_clone {
             *counts.entry(unlisted.obstacle).or_default() += 1;
         }

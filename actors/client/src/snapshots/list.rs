@@ -39,7 +39,7 @@ pub async fn list(
     filter: &SnapshotFilter,
 ) -> Result<Vec<ListedSnapshot>, RepoError> {
     let records = in_time_order(snapshots).into_iter().chain(uncommitted);
-    let records: Vec<_> = records.filter(|record| filter.accepts_time(record)).cloned().collect();
+    let records: Vec<_> = records.filter(|record| filter.accepts_record(record)).cloned().collect();
     let contents = reader.show_all(&records).await?;
     let attests = reader.attests().await;
     let is_shared = reader.is_shared();

@@ -194,7 +194,7 @@ async fn look_up(
     Ok(view.find_entry(&snapshot, path).await?.map(|entry| entry.what))
 }
 
-async fn within_timeout<T>(step: impl Future<Output = Result<T, RepoError>>) -> Result<T, RepoError> {
+pub(super) async fn within_timeout<T>(step: impl Future<Output = Result<T, RepoError>>) -> Result<T, RepoError> {
     let done = tokio::time::timeout(TIMEOUT, Box::pin(step)).await;
     done.unwrap_or_else(|_| Err(RepoError::new(Kind::Retry, "the storage or the orchestrators do not answer")))
 }

@@ -7,9 +7,11 @@
 mod catalog;
 mod cautions;
 mod find;
+mod jobs;
 mod list;
 mod losses;
 mod overview;
+mod path_search;
 mod predecessor;
 mod scope;
 mod select;
@@ -19,6 +21,7 @@ mod tests;
 pub use self::{
     catalog::{Catalog, Listing},
     find::{SearchResults, Unreadable, find, versions},
+    jobs::{job_of, jobs_instead_of, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
     overview::Overview,
     predecessor::predecessor,

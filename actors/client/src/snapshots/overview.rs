@@ -26,7 +26,8 @@ pub struct Overview {
 /// Reviews the newest snapshots. With a path, only the losses count that can affect it.
 pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: Option<&Path>) -> Overview {
     let mut cautions = cautions::of_reader(reader);
-    let latest = choose(reader, scope, &SnapshotRef::Latest.into(), &mut cautions).await.ok();
+    let filter = scope.filter.for_bare_latest(&scope.own(reader));
+    let latest = choose(reader, scope, &filter, &SnapshotRef::Latest, &[], &mut cautions).await.ok();
 
     let mut newest = in_time_order(scope.own(reader));
     newest.reverse();
@@ -37,7 +38,8 @@ pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: O
     newest.retain(|snapshot| series.insert(snapshot.commit.series));
     newest.truncate(SERIES_COMPARED_MAX);
 
-    let unreadable = cautions::of_unlisted(reader, scope, newest.first().copied().or(newest_of_all), false);
+    let unreadable =
+        cautions::of_unlisted(reader, scope, &scope.filter, newest.first().copied().or(newest_of_all), false);
     let is_outdated = !unreadable.is_empty();
     cautions.extend(unreadable);
 

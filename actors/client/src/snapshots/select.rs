@@ -1,16 +1,19 @@
 //! Resolution of a snapshot address to one snapshot and its cautions.
 //!
 //! An id prefix is looked up directly. `latest~N` is resolved in three steps: list the complete snapshots, newest
-//! first; narrow them by the filter and the path; skip N of them.
+//! first; narrow them by the filter and the paths; skip N of those in the series of the newest.
 
 use control::snapshots::{
-    Caution, NoMatch, OlderForPath, SnapshotAddress, SnapshotRef, find_by_prefix, find_forgotten, in_time_order,
-    latest_candidates,
+    Caution, NoMatch, SnapshotAddress, SnapshotFilter, SnapshotRef, find_by_prefix, find_forgotten, in_time_order,
+    is_same_job, latest_candidates,
 };
-use protocol::{path::Path, replicated::SnapshotRecord};
-use repo::{PathSearch, RepoError};
+use protocol::{
+    path::{Path, PathBuf},
+    replicated::SnapshotRecord,
+};
+use repo::RepoError;
 
-use super::{Scope, cautions};
+use super::{Scope, cautions, path_search::newest_with};
 use crate::Reader;
 
 /// A selected snapshot, with all that the user must learn about it.
@@ -44,32 +47,44 @@ impl From<NoMatch> for SelectError {
 
 /// Selects the snapshot that `address` names.
 ///
-/// Only the losses count that can affect `focus`, which defaults to the path of the address. A reader learns of new
-/// clones through [`Reader::detect_clones`], so call that before resolving `latest`.
+/// `paths` are the absolute paths that the command reads, and default to the path of the address. `latest` means a
+/// snapshot that has them, and only the losses count that can affect them. A reader learns of new clones through
+/// [`Reader::detect_clones`], so call that before resolving `latest`.
 pub async fn select(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,
     address: &SnapshotAddress,
-    focus: Option<&Path>,
+    paths: &[PathBuf],
 ) -> Result<Selection, SelectError> {
-    let mut cautions = Vec::new();
-    let snapshot = choose(reader, scope, address, &mut cautions).await?;
+    let mut paths = if paths.is_empty() { address.path.as_slice() } else { paths }.to_vec();
+    // Every snapshot has the root.
+    paths.retain(|path| path.as_path() != Path::new("/"));
+    let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
+    let is_bare = paths.is_empty() && !is_by_id;
+    let filter = if is_bare { scope.filter.for_bare_latest(&scope.own(reader)) } else { scope.filter.clone() };
 
-    let unreadable = cautions::of_unlisted(reader, scope, Some(&snapshot), address.path.is_some());
-    let is_outdated = !unreadable.is_empty() && !matches!(address.snapshot, SnapshotRef::IdPrefix(_));
+    let mut cautions = Vec::new();
+    let snapshot = choose(reader, scope, &filter, &address.snapshot, &paths, &mut cautions).await?;
+
+    let unreadable = cautions::of_unlisted(reader, scope, &filter, Some(&snapshot), !paths.is_empty());
+    let is_outdated = !unreadable.is_empty() && !is_by_id;
     cautions.extend(unreadable);
-    cautions.extend(cautions::of_snapshot(reader, scope, &snapshot, focus.or(address.path.as_deref())).await);
+    let focus = if let [only] = &paths[..] { Some(only.as_path()) } else { address.path.as_deref() };
+    cautions.extend(cautions::of_snapshot(reader, scope, &snapshot, focus).await);
     Ok(Selection { snapshot, cautions, is_outdated })
 }
 
-/// Finds the snapshot, and adds the cautions about the ones that it passes over.
+/// Finds the snapshot, and adds the cautions about the ones that it passes over. `filter` is that of the scope, with
+/// the job that `latest` implies.
 pub(super) async fn choose(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,
-    address: &SnapshotAddress,
+    filter: &SnapshotFilter,
+    reference: &SnapshotRef,
+    paths: &[PathBuf],
     cautions: &mut Vec<Caution>,
 ) -> Result<SnapshotRecord, SelectError> {
-    let steps = match &address.snapshot {
+    let steps = match reference {
         SnapshotRef::Latest => 0,
         SnapshotRef::BeforeLatest(steps) => *steps,
         SnapshotRef::IdPrefix(prefix) => {
@@ -80,9 +95,9 @@ pub(super) async fn choose(
     };
 
     refuse_outdated_keys(reader, scope)?;
-    let candidates = candidates(reader, scope, cautions)?;
+    let candidates = candidates(reader, scope, filter, cautions)?;
     let (matching, unreadable) = narrow_by_manifest(reader, scope, candidates).await?;
-    match (count_back(reader, &matching, address.path.as_deref(), steps, cautions).await, unreadable) {
+    match (count_back(reader, &matching, paths, steps, cautions).await, unreadable) {
         (Err(SelectError::NoMatch(_)), Some(error)) => Err(SelectError::Search(error)),
         (selected, _) => Ok(selected?.clone()),
     }
@@ -117,11 +132,12 @@ fn refuse_outdated_keys(reader: &dyn Reader, scope: &Scope<'_>) -> Result<(), No
 fn candidates<'a>(
     reader: &dyn Reader,
     scope: &Scope<'a>,
+    filter: &SnapshotFilter,
     cautions: &mut Vec<Caution>,
 ) -> Result<Vec<&'a SnapshotRecord>, NoMatch> {
     let is_shared = reader.is_shared();
-    let is_in_time = |snapshot: &&SnapshotRecord| snapshot.commit.complete && scope.filter.accepts_time(snapshot);
-    let newest = in_time_order(scope.snapshots).into_iter().rfind(is_in_time);
+    let is_accepted = |snapshot: &&SnapshotRecord| snapshot.commit.complete && filter.accepts_record(snapshot);
+    let newest = in_time_order(scope.snapshots).into_iter().rfind(is_accepted);
     let foreign = newest.filter(|newest| !reader.made(newest)).map(|newest| newest.id);
     cautions.extend(foreign.map(if is_shared { Caution::SkippedClone } else { Caution::UnknownOrigin }));
 
@@ -129,7 +145,7 @@ fn candidates<'a>(
     let own = latest_candidates(scope.snapshots, |snapshot| !is_shared || reader.made(snapshot));
     match (own, foreign) {
         (Err(NoMatch::NoSnapshots), Some(newest)) => Err(NoMatch::OnlyOfClones { newest }),
-        (own, _) => Ok(own?.into_iter().filter(is_in_time).collect()),
+        (own, _) => Ok(own?.into_iter().filter(is_accepted).collect()),
     }
 }
 
@@ -163,71 +179,39 @@ async fn narrow_by_manifest<'a>(
     Ok((matching, None))
 }
 
-/// Goes back `steps` from the newest candidate. With a path, only the candidates that contain it count.
+/// Finds `latest` among the candidates, and goes back `steps` in its series. Only snapshots with all `paths` count.
 async fn count_back<'a>(
     reader: &mut dyn Reader,
     candidates: &[&'a SnapshotRecord],
-    path: Option<&Path>,
+    paths: &[PathBuf],
     steps: usize,
     cautions: &mut Vec<Caution>,
 ) -> Result<&'a SnapshotRecord, SelectError> {
-    let newest = *candidates.first().ok_or(NoMatch::FilteredOut)?;
-    let Some(path) = path else {
-        return Ok(candidates.get(steps).copied().ok_or(NoMatch::TooFewSnapshots { available: candidates.len() })?);
-    };
-    let (first, mut selected) = search(reader, candidates, path).await?;
+    if candidates.is_empty() {
+        return Err(NoMatch::FilteredOut.into());
+    }
+    let (position, caution) = newest_with(reader, candidates, paths).await?;
+    cautions.extend(caution.filter(|_| steps == 0));
+
+    let mut series = candidates[position..].to_vec();
+    series.retain(|snapshot| snapshot.commit.series == candidates[position].commit.series);
+    let mut selected = 0;
     for available in 1..=steps {
-        let older = candidates.iter().position(|it| it.id == selected.id).map_or(candidates.len(), |at| at + 1);
-        selected = match search(reader, &candidates[older..], path).await {
-            Err(SelectError::NoMatch(_)) => return Err(NoMatch::TooFewSnapshots { available }.into()),
-            found => found?.1,
+        let older = &series[selected + 1..];
+        if older.is_empty() {
+            return Err(too_few(candidates, series[selected], available));
+        }
+        selected += match newest_with(reader, older, paths).await {
+            Err(SelectError::NoMatch(_)) => return Err(too_few(candidates, series[selected], available)),
+            found => found?.0 + 1,
         };
     }
-
-    let passing_over =
-        |newer| OlderForPath { path: path.into(), newer, selected: selected.id, at: selected.taken_at() };
-    if steps == 0 && selected.id != first.id {
-        cautions.push(Caution::PathPartlyInNewer(passing_over(first.id)));
-    } else if steps == 0 && selected.id != newest.id {
-        cautions.push(Caution::PathOnlyInOlder(passing_over(newest.id)));
-    }
-    Ok(selected)
+    Ok(series[selected])
 }
 
-/// Returns the first candidate that contains `path`, and the first that backed up all of it, or else the former again.
-/// Neighbors with the same keys and repository share one search.
-async fn search<'a>(
-    reader: &mut dyn Reader,
-    candidates: &[&'a SnapshotRecord],
-    path: &Path,
-) -> Result<(&'a SnapshotRecord, &'a SnapshotRecord), SelectError> {
-    let groups: Vec<_> = candidates.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
-    let mut first = None;
-    for group in groups {
-        let found = match search_group(reader, group, path).await {
-            Err(_) if first.is_some() => break,
-            found => found?,
-        };
-        if let Some((position, real)) = found.behind_link {
-            if first.is_some() {
-                break;
-            }
-            return Err(NoMatch::BehindLink { path: path.to_owned(), real, snapshot: group[position].id }.into());
-        }
-        first = first.or(found.first.map(|position| group[position]));
-        if let (Some(first), Some(whole)) = (first, found.whole) {
-            return Ok((first, group[whole]));
-        }
-    }
-    first.map(|first| (first, first)).ok_or_else(|| NoMatch::PathNotFound(path.to_owned()).into())
-}
-
-async fn search_group(
-    reader: &mut dyn Reader,
-    group: &[&SnapshotRecord],
-    path: &Path,
-) -> Result<PathSearch, SelectError> {
-    let context = reader.reading(group[0]).await.map_err(SelectError::Access)?;
-    let segments = reader.segments(group[0]).await.map_err(SelectError::Access)?;
-    Box::pin(repo::search_path(&context, segments, group, path)).await.map_err(SelectError::Search)
+/// The error for a step beyond `oldest`. It names the job's snapshot before that one, which only its id can select.
+fn too_few(candidates: &[&SnapshotRecord], oldest: &SnapshotRecord, available: usize) -> SelectError {
+    let mut earlier = candidates.iter().skip_while(|snapshot| snapshot.id != oldest.id).skip(1);
+    let older = earlier.find(|snapshot| is_same_job(snapshot, oldest));
+    NoMatch::TooFewSnapshots { available, older: older.map(|snapshot| (snapshot.id, snapshot.taken_at())) }.into()
 }

@@ -118,7 +118,7 @@ async fn resolve_with(
 ) -> (Result<SnapshotId, SelectError>, Vec<Caution>) {
     let snapshots = reader.snapshots().await.unwrap();
     let address = SnapshotAddress::parse(text);
-    match select(&mut reader, &Scope::of(&snapshots).with_filter(filter), &address, None).await {
+    match select(&mut reader, &Scope::of(&snapshots).with_filter(filter), &address, &[]).await {
         Ok(selection) => (Ok(selection.snapshot.id), selection.cautions),
         Err(error) => (Err(error), Vec::new()),
     }
@@ -186,7 +186,10 @@ async fn listing_reports_the_state_of_each_snapshot_even_if_it_is_unreadable() {
 async fn latest_counts_back_among_the_snapshots_that_match() {
     assert_eq!(resolve(FakeReader::default(), "latest~1").await.0.unwrap(), id(1));
     let (found, _) = resolve(FakeReader::default(), "latest~2").await;
-    assert!(matches!(found, Err(SelectError::NoMatch(NoMatch::TooFewSnapshots { available: 2 }))), "{found:?}");
+    assert!(
+        matches!(found, Err(SelectError::NoMatch(NoMatch::TooFewSnapshots { available: 2, older: None }))),
+        "{found:?}"
+    );
 
     let until = |time| SnapshotFilter { until: Some(UnixMillis(time)), ..SnapshotFilter::default() };
     assert_eq!(resolve_with(FakeReader::default(), "latest", until(1)).await.0.unwrap(), id(1));
@@ -211,7 +214,7 @@ async fn imports_are_ordered_by_their_original_time_and_others_by_their_commits(
     let filter = SnapshotFilter::default();
     let listed = list(&mut reader, &all, &[], &filter).await.unwrap();
     assert_eq!(listed.iter().map(|it| it.record.id).collect::<Vec<_>>(), [id(1), id(7), id(5), id(6)]);
-    let latest = select(&mut reader, &Scope::of(&all), &SnapshotAddress::parse("latest"), None).await;
+    let latest = select(&mut reader, &Scope::of(&all), &SnapshotAddress::parse("latest"), &[]).await;
     assert_eq!(latest.unwrap().snapshot.id, id(6));
 }
 
@@ -247,7 +250,7 @@ async fn latest_is_outdated_only_by_a_snapshot_that_it_could_have_meant() {
     ] {
         let scope = Scope::of(&all).with_filter(SnapshotFilter { until: until.map(UnixMillis), ..Default::default() });
         let mut reader = FakeReader { unlisted: vec![unlisted], ..FakeReader::default() };
-        let selection = select(&mut reader, &scope, &SnapshotAddress::parse(address), None).await.unwrap();
+        let selection = select(&mut reader, &scope, &SnapshotAddress::parse(address), &[]).await.unwrap();
         assert_eq!(selection.is_outdated, is_outdated, "{address} until {until:?} with {:?}", reader.unlisted);
     }
 }
@@ -258,11 +261,11 @@ async fn lost_quorum_makes_latest_outdated_only_with_a_known_newer_snapshot() {
     let scope = Scope::of(&all);
     let latest = SnapshotAddress::parse("latest");
     let mut reader = FakeReader { is_isolated: true, ..FakeReader::default() };
-    let selection = select(&mut reader, &scope, &latest, None).await.unwrap();
+    let selection = select(&mut reader, &scope, &latest, &[]).await.unwrap();
     assert_eq!((selection.cautions, selection.is_outdated), (vec![Caution::NoQuorum], false));
 
     reader.unlisted = vec![Unlisted::of(snapshot(9), Obstacle::NotReplicated)];
-    let selection = select(&mut reader, &scope, &latest, None).await.unwrap();
+    let selection = select(&mut reader, &scope, &latest, &[]).await.unwrap();
     let lacking = Caution::NewerUnreadable { count: 1, obstacle: Obstacle::NotReplicated };
     assert_eq!((selection.cautions, selection.is_outdated), (vec![lacking, Caution::NoQuorum], true));
 }

@@ -5,9 +5,9 @@ use protocol::path::{OsString, OsStringExt as _, PathBuf, from_windows};
 /// A reference to a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SnapshotRef {
-    /// `latest`: the newest complete snapshot.
+    /// `latest`: the newest complete snapshot. If nothing else narrows it down, that of the job `main` is meant.
     Latest,
-    /// `latest~N`: the Nth complete snapshot before `latest`. N is at least 1.
+    /// `latest~N`: the Nth complete snapshot before `latest` in its series. N is at least 1.
     BeforeLatest(usize),
     /// The first digits of an id, in lower case. Text that is not hexadecimal matches no snapshot.
     IdPrefix(String),

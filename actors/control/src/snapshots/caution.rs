@@ -45,7 +45,7 @@ pub enum Caution {
     UnknownOrigin(SnapshotId),
     /// The filter had no effect, because the snapshot was named by its id.
     FilterIgnored(SnapshotId),
-    /// An older snapshot was selected, because the newest does not contain the path.
+    /// An older snapshot was selected, because the newest of its job does not contain the path.
     PathOnlyInOlder(OlderForPath),
     /// An older snapshot was selected, because a newer one holds only a part of the path.
     PathPartlyInNewer(OlderForPath),

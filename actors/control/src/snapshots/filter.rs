@@ -1,11 +1,14 @@
-//! Filters on the time, tags and sources of snapshots, and the order in which snapshots are shown.
+//! Filters on the time, job, tags and sources of snapshots, and the order in which snapshots are shown.
 
 use protocol::{
     format::manifest::Manifest,
+    job::JobName,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
     replicated::SnapshotRecord,
     time::UnixMillis,
 };
+
+use super::is_of_job;
 
 /// The conditions that a snapshot must meet. The default accepts every snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -14,6 +17,8 @@ pub struct SnapshotFilter {
     pub since: Option<UnixMillis>,
     /// The snapshot was taken at or before this time.
     pub until: Option<UnixMillis>,
+    /// The snapshot belongs to this job.
+    pub job: Option<JobName>,
     /// Alternatives, of which one must apply. Each is a tag, or a comma-separated list of tags that are all required.
     pub tags: Vec<String>,
     /// Absolute paths that must all be among the snapshot's sources.
@@ -31,10 +36,21 @@ impl SnapshotFilter {
         !self.tags.is_empty() || !self.sources.is_empty()
     }
 
-    /// Whether the snapshot meets the conditions on its time.
-    pub fn accepts_time(&self, snapshot: &SnapshotRecord) -> bool {
+    /// Whether the snapshot meets the conditions on its time and its job.
+    pub fn accepts_record(&self, snapshot: &SnapshotRecord) -> bool {
         let time = snapshot.taken_at();
-        self.since.is_none_or(|since| since <= time) && self.until.is_none_or(|until| time <= until)
+        self.since.is_none_or(|since| since <= time)
+            && self.until.is_none_or(|until| time <= until)
+            && self.job.as_ref().is_none_or(|job| is_of_job(snapshot, job))
+    }
+
+    /// The filter for `latest` without a path. Unless it names a job, a tag or a source, it means the job `main` if
+    /// that has a complete snapshot. Otherwise the job that happened to run last would be restored.
+    pub fn for_bare_latest(&self, snapshots: &[&SnapshotRecord]) -> Self {
+        let main = JobName::main();
+        let has_main = snapshots.iter().any(|snapshot| snapshot.commit.complete && is_of_job(snapshot, &main));
+        let means_main = has_main && self.job.is_none() && !self.needs_manifest();
+        if means_main { Self { job: Some(main), ..self.clone() } } else { self.clone() }
     }
 
     /// Whether the snapshot meets the conditions on its tags and sources.

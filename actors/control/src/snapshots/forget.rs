@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use protocol::{
     ids::SnapshotId,
+    job::JobName,
     replicated::{Disposition, ForgottenBy, SnapshotRecord},
     wire::ReviewedSnapshot,
 };
+
+use super::is_of_job;
 
 /// The snapshots of one client that a user wants to forget.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +22,8 @@ pub struct ForgetSelection<'a> {
     pub expired: bool,
     /// Selects the snapshots that are already forgotten. It has an effect only with `now`.
     pub forgotten: bool,
+    /// Limits the selection to this job.
+    pub job: Option<&'a JobName>,
     /// Whether the grace period is waived.
     pub now: bool,
 }
@@ -43,7 +48,8 @@ impl ForgetSelection<'_> {
                 Some(_) => false,
             }
         };
-        snapshots.iter().filter(is_selected).map(|it| it.record.clone()).collect()
+        let is_in_job = |it: &&ReviewedSnapshot| self.job.is_none_or(|job| is_of_job(&it.record, job));
+        snapshots.iter().filter(is_in_job).filter(is_selected).map(|it| it.record.clone()).collect()
     }
 }
 

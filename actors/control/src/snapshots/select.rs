@@ -45,9 +45,13 @@ pub enum NoMatch {
     TooFewSnapshots {
         /// The number of snapshots that it can mean, which is at least 1.
         available: usize,
+        /// The newest snapshot of the same job before those, with its time. It is of another series, or lacks the path.
+        older: Option<(SnapshotId, UnixMillis)>,
     },
     /// No complete snapshot contains this path.
     PathNotFound(PathBuf),
+    /// The command names several paths, and no complete snapshot contains this one together with the others.
+    PathApart(PathBuf),
     /// The newest backup of this path followed a symbolic link, and stored the files under their real path.
     BehindLink {
         /// The path that was asked for.

@@ -14,7 +14,7 @@ use protocol::{
     replicated::{SnapshotRecord, TreeSize},
 };
 
-use super::in_time_order;
+use super::{in_time_order, is_same_job};
 use crate::retention::thresholds::{SUDDEN_BACKUPS, has_halved};
 
 /// The most other series that are compared, newest first. Each costs a request.
@@ -59,7 +59,7 @@ impl Contents {
 pub struct ShrinkageSearch<'a> {
     /// The chosen snapshot and the earlier ones of its series, newest first. A position in it is called an age.
     series: Vec<&'a SnapshotRecord>,
-    /// The last earlier snapshot of each other series, unless an admin has confirmed a loss after it.
+    /// The last earlier snapshot of each other series of its job, unless an admin has confirmed a loss after it.
     others: Vec<&'a SnapshotRecord>,
     /// The series that have a snapshot after the first one of the chosen series.
     continued: BTreeSet<SeriesId>,
@@ -71,7 +71,8 @@ impl<'a> ShrinkageSearch<'a> {
     /// Starts a search among `snapshots`, which are oldest first. It finds nothing unless `chosen` is a complete one.
     pub fn new(snapshots: impl IntoIterator<Item = &'a SnapshotRecord>, chosen: &SnapshotRecord) -> Self {
         let complete = in_time_order(snapshots).into_iter().rev().filter(|snapshot| snapshot.commit.complete);
-        let complete: Vec<_> = complete.collect();
+        // Another job may back up the same paths with other exclusions, and does not take this one's place.
+        let complete: Vec<_> = complete.filter(|snapshot| is_same_job(snapshot, chosen)).collect();
         let earlier: Vec<_> = complete.iter().copied().skip_while(|snapshot| snapshot.id != chosen.id).collect();
         let series = earlier.iter().copied().filter(|snapshot| snapshot.commit.series == chosen.commit.series);
         let series: Vec<_> = series.collect();

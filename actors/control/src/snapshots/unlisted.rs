@@ -2,7 +2,7 @@
 
 use protocol::{ids::LeaseId, replicated::SnapshotRecord};
 
-use super::SnapshotFilter;
+use super::{SnapshotFilter, is_same_job};
 
 /// The reason why a reader cannot read a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,10 +63,13 @@ impl Unlisted {
             if has_import { record.taken_at() > selected.taken_at() } else { self.lease > selected.commit.lease };
         // Its sources are unknown without the manifest, so a snapshot of its series that was passed over stands in.
         let series = record.commit.series;
-        let mut passed_over = listed.iter().filter(|it| it.commit.complete && it.commit.lease > selected.commit.lease);
+        // Jobs alternate, so an older snapshot of another job counts as passed over too.
+        let is_later = |it: &SnapshotRecord| it.commit.lease > selected.commit.lease;
+        let mut passed_over =
+            listed.iter().filter(|it| it.commit.complete && (is_later(it) || !is_same_job(it, selected)));
         let has_other_sources = (has_path || !filter.sources.is_empty())
             && series != selected.commit.series
             && passed_over.any(|snapshot| snapshot.commit.series == series);
-        record.commit.complete && is_newer && filter.accepts_time(record) && !has_other_sources
+        record.commit.complete && is_newer && filter.accepts_record(record) && !has_other_sources
     }
 }

@@ -67,7 +67,7 @@ impl NamedPaths {
 }
 
 /// Whether a snapshot is one file in the root directory, as the backup of a stream is.
-fn is_stream(snapshot: &Snapshot) -> bool {
+pub fn is_stream(snapshot: &Snapshot) -> bool {
     let stats = snapshot.manifest.stats;
     stats.directories == 0 && stats.files == 1
 }

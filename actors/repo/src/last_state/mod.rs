@@ -17,7 +17,7 @@ use protocol::{
     path::PathBuf,
 };
 
-pub use self::gaps::journals;
+pub use self::gaps::{is_stream, journals};
 use self::{
     gaps::{Gaps, NamedPaths},
     lookup::{Found, Lookup},

@@ -60,6 +60,9 @@ impl LocalUser {
         let (root, nodes) = excerpt::nest(keys, way)?;
         let mut manifest = excerpt::manifest(snapshot, &home, root);
         manifest.paths = sources;
+        // The other tags are the admin's, and may describe other users' files.
+        let job = protocol::job::JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
+        manifest.tags.extend(job.and_then(|job| job.tag()));
         manifest.users =
             snapshot.manifest.users.iter().filter(|it| it.name.0 == self.name.as_bytes()).cloned().collect();
         // The restore gives files back to their groups by name.

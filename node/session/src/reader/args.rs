@@ -21,7 +21,7 @@ use crate::{
     keys::kit,
     local,
     options::args::DataArgs,
-    selection::{FilterArgs, Reporter},
+    selection::{FilterArgs, Reporter, require_job},
     session::{ClientSession, reader_env},
     storage::{args::BucketArgs, location::read_source},
     terminal::{input, output::Output},
@@ -115,7 +115,7 @@ impl ReadArgs {
     async fn open_with(&self, purpose: Purpose, output: Output) -> Result<ReaderSession, CliError> {
         let filter = self.filter.resolve()?;
         let location = self.storage.location()?;
-        let source = if let Some(agent) = self.agent() {
+        let mut source = if let Some(agent) = self.agent() {
             Box::pin(self.open_agent(&agent)).await?
         } else if let Some(share_file) = &self.share_file {
             Box::pin(open_share(share_file)).await?
@@ -130,6 +130,8 @@ impl ReadArgs {
         } else {
             Box::pin(self.open_client(purpose)).await?
         };
+        let has_job = require_job(&mut *source.reader, filter.job.as_ref()).await;
+        let source = source.unless_failed(has_job).await?;
         Ok(ReaderSession::new(source, filter, Reporter::new(output, self.options())))
     }
 

@@ -21,7 +21,7 @@ use control::snapshots::{Caution, SnapshotAddress, SnapshotFilter, SnapshotRef};
 use env::Env;
 use protocol::{
     ids::SnapshotId,
-    path::Path,
+    path::{Path, PathBuf},
     replicated::{Clones, SnapshotRecord},
 };
 use repo::RepoError;
@@ -71,15 +71,15 @@ impl ReaderSession {
 
     /// Selects the snapshot that `SNAPSHOT[:PATH]` names, and shows its cautions.
     ///
-    /// `focus` is the path that the command reads, if that is not a part of the address.
-    pub async fn resolve(&self, address: &SnapshotAddress, focus: Option<&Path>) -> Result<SnapshotRecord, CliError> {
+    /// `paths` are the absolute paths that the command reads, if the address does not name them.
+    pub async fn resolve(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<SnapshotRecord, CliError> {
         // Unreachable orchestrators must fail the command here, because the detection of clones would wait in vain.
         self.catalog.records().await?;
         if !matches!(address.snapshot, SnapshotRef::IdPrefix(_)) {
             self.clones().await?;
         }
 
-        match self.catalog.select(address, focus).await {
+        match self.catalog.select(address, paths).await {
             Ok(selection) => Ok(self.cautions.accept(selection, &address.snapshot)),
             Err(error) => {
                 let mut reader = self.catalog.reader().await?;

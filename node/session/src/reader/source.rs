@@ -2,7 +2,6 @@
 
 use actors_client::{LocalLink, LocalReader, Reader};
 use env::Env;
-use protocol::failure::Failure;
 use tempfile::TempDir;
 
 use super::ChainGaps;
@@ -87,7 +86,7 @@ impl Source {
     }
 
     /// Returns the source, or closes it if its preparation has failed.
-    pub(super) async fn unless_failed(self, prepared: Result<(), Failure>) -> Result<Self, Failure> {
+    pub(super) async fn unless_failed<E>(self, prepared: Result<(), E>) -> Result<Self, E> {
         let Err(failure) = prepared else { return Ok(self) };
         // The first failure is the one to report.
         let _ = self.reader.close().await;

@@ -1,9 +1,9 @@
-//! The options that narrow the snapshots of a command: `--at`, `--since`, `--tag` and `--source`.
+//! The options that narrow the snapshots of a command: `--at`, `--since`, `--job`, `--tag` and `--source`.
 
 use control::snapshots::SnapshotFilter;
 use jiff::tz::TimeZone;
 use node_host::human;
-use protocol::{path::PathBuf, time::UnixMillis};
+use protocol::{job::JobName, path::PathBuf, time::UnixMillis};
 
 use crate::{
     error::CliError,
@@ -22,6 +22,9 @@ pub struct FilterArgs {
     /// Use only snapshots taken at or after this time. A date means the start of that day.
     #[arg(long = "since", value_name = "TIME", value_parser = Period::parse, help_heading = HEADING)]
     taken_since: Option<Period>,
+    /// Use only snapshots of this job. `main` is the job of the machine's plain settings.
+    #[arg(long = "job", value_name = "NAME", help_heading = HEADING)]
+    of_job: Option<JobName>,
     /// Use only snapshots with this tag. `a,b` requires both tags. If repeated, one must match.
     #[arg(long = "tag", value_name = "TAG", help_heading = HEADING)]
     with_tags: Vec<String>,
@@ -50,6 +53,6 @@ impl FilterArgs {
             return Err(CliError::usage(format!("--since ({since}) is later than --at ({until})")));
         }
         let sources = self.with_sources.iter().map(|path| paths::in_snapshot(path)).collect::<Result<_, _>>()?;
-        Ok(SnapshotFilter { since, until, tags: self.with_tags.clone(), sources })
+        Ok(SnapshotFilter { since, until, job: self.of_job.clone(), tags: self.with_tags.clone(), sources })
     }
 }

@@ -5,11 +5,16 @@ pub mod purged;
 mod reporter;
 mod wording;
 
-use actors_client::{Reader, snapshots::SelectError};
+use std::collections::BTreeSet;
+
+use actors_client::{
+    Reader,
+    snapshots::{SelectError, jobs_instead_of},
+};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use control::snapshots::{NoMatch, STRICT_PREFIX_DIGITS_MIN, SnapshotAddress, SnapshotFilter};
 use node_host::{human, text::safe_path};
-use protocol::path::PathBuf;
+use protocol::{ids::SnapshotId, job::JobName, path::PathBuf, time::UnixMillis};
 use repo::{Kind, RepoError};
 
 pub use self::{
@@ -54,6 +59,40 @@ pub async fn explain(error: SelectError, reader: &mut dyn Reader, filter: &Snaps
         .hint("`nuthatch versions PATH` shows the snapshots that contain a path."),
         error => error.into(),
     }
+}
+
+/// Refuses a job that has no snapshot, so that a typing error does not look like a lack of backups.
+pub async fn require_job(reader: &mut dyn Reader, job: Option<&JobName>) -> Result<(), CliError> {
+    let Some(job) = job else { return Ok(()) };
+    match Box::pin(jobs_instead_of(reader, job)).await? {
+        Some(existing) => Err(unknown_job(job, &existing, "")),
+        None => Ok(()),
+    }
+}
+
+/// The error for a job without snapshots. `existing` are the jobs that have some, and `note` may explain them.
+pub fn unknown_job(job: &JobName, existing: &BTreeSet<String>, note: &str) -> CliError {
+    let existing: Vec<&str> = existing.iter().map(String::as_str).collect();
+    let hint = if existing.is_empty() {
+        "No other job has a snapshot either.".to_owned()
+    } else {
+        format!("These jobs have snapshots: {}. {note}", existing.join(", "))
+    };
+    CliError::not_found(format!("no snapshot belongs to the job {job}")).hint(hint.trim_end())
+}
+
+fn too_few(available: usize, older: Option<(SnapshotId, UnixMillis)>) -> CliError {
+    let error = CliError::not_found(match available {
+        0 | 1 => "there is only one matching snapshot, and it is `latest`".to_owned(),
+        _ => format!("there are only {available} matching snapshots, and the oldest is latest~{}", available - 1),
+    });
+    let Some((id, at)) = older else { return error };
+    error.hint(format!(
+        "latest~N counts only the snapshots in the series of `latest`, and with a path only those that have it. The \
+         snapshot before them is {} from {}. To use it, give its id.",
+        id.short(),
+        human::time(at)
+    ))
 }
 
 impl From<SelectError> for CliError {
@@ -103,15 +142,11 @@ impl From<NoMatch> for CliError {
                 Self::invalid(format!("`latest` cannot be used: {}", wording::obstacle_text(count, &obstacle)))
                     .hint(hint)
             }
-            NoMatch::FilteredOut => Self::not_found("no complete snapshot matches --at, --since, --tag and --source")
-                .hint("`nuthatch snapshot list` shows the time, tags and source paths of each snapshot."),
-            NoMatch::TooFewSnapshots { available: 1 } => {
-                Self::not_found("there is only one matching snapshot, and it is `latest`")
+            NoMatch::FilteredOut => {
+                Self::not_found("no complete snapshot matches --at, --since, --job, --tag and --source")
+                    .hint("`nuthatch snapshot list` shows the time, job, tags and source paths of each snapshot.")
             }
-            NoMatch::TooFewSnapshots { available } => Self::not_found(format!(
-                "there are only {available} matching snapshots, and the oldest is latest~{}",
-                available.saturating_sub(1)
-            )),
+            NoMatch::TooFewSnapshots { available, older } => too_few(available, older),
             NoMatch::PathNotFound(path) => Self::not_found(format!(
                 "{} is not in any complete snapshot",
                 safe_path(&path)
@@ -119,6 +154,10 @@ impl From<NoMatch> for CliError {
             .hint(
                 "`nuthatch snapshot list` shows the paths that were backed up, and `nuthatch find NAME` searches them.",
             ),
+            NoMatch::PathApart(path) => {
+                Self::not_found(format!("no complete snapshot has {} together with the other paths", safe_path(&path)))
+                    .hint("Run the command once for each path.")
+            }
             NoMatch::BehindLink { path, real, snapshot } => Self::not_found(format!(
                 "{} is behind a symbolic link, and snapshot {} has it as {}",
                 safe_path(&path),

@@ -102,7 +102,10 @@ impl Wording {
             ),
             Caution::FilterIgnored(id) => note(
                 "filter_ignored",
-                format!("--at, --since, --tag and --source apply only to `latest`, and not to the id {}.", id.short()),
+                format!(
+                    "--at, --since, --job, --tag and --source apply only to `latest`, and not to the id {}.",
+                    id.short()
+                ),
             ),
             Caution::PathOnlyInOlder(OlderForPath { path, newer, selected, at }) => note(
                 "path_only_in_older",

@@ -92,7 +92,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Exit, CliError> {
-    let record = session.resolve(&args.address, None).await?;
+    let record = session.resolve(&args.address, &[]).await?;
     let view = session.catalog.view(&record).await?;
     let path = args.address.path.as_deref().unwrap_or(StoredPath::new("/"));
     let snapshot = view.snapshot(record.commit.object).await.map_err(selection::unreadable)?;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use actors_client::{JobLimits, Reader, RestoreRequest};
-use control::snapshots::{Caution, SnapshotAddress, SnapshotRef, newest_of_other_series};
+use actors_client::{JobLimits, Reader, RestoreRequest, snapshots::read_job_names};
+use control::snapshots::{Caution, JobNames, SnapshotAddress, SnapshotRef, newest_of_other_series};
 use env::Env;
 use node_host::{
     human,
@@ -52,8 +52,8 @@ const OTHERS_LISTED_MAX: usize = 5;
 ///
 /// A whole snapshot is restored below DEST with its absolute paths. With SNAPSHOT:PATH, the contents of a directory go
 /// directly into DEST, and a file becomes DEST/NAME. If DEST is PATH, the file returns to its place. `latest:PATH` is
-/// the newest complete snapshot that contains PATH. A relative PATH starts at the current directory, and `~` is your
-/// home directory.
+/// the newest complete snapshot that contains PATH, and so is `latest` with --path. Without a path or --job, `latest` is
+/// that of the job `main`. A relative PATH starts at the current directory, and `~` is your home directory.
 ///
 /// If an earlier snapshot has much data that this one lacks, a warning names that snapshot. The exit code is 3 if
 /// `latest` had to pass over a snapshot that cannot be read, or if files of other accounts were left out.
@@ -124,6 +124,7 @@ fn help() -> String {
         "\
 Examples:
   nuthatch restore latest /tmp/restored
+  nuthatch restore latest /tmp/photos --job photos
   nuthatch restore latest:/home/ann/letters /tmp/letters
   nuthatch restore latest:~/Documents /tmp/documents
   nuthatch restore 3fa9:/dev/vg0/vm /dev/vg0/vm
@@ -233,9 +234,25 @@ fn check_options(args: &Args, is_device: bool) -> Result<(), CliError> {
 }
 
 async fn select(session: &ReaderSession, args: &Args, output: Output) -> Result<SnapshotRecord, CliError> {
-    let snapshot = session.resolve(&args.source, None).await?;
-    output.status(&format!("Snapshot {} from {}", snapshot.id.short(), human::time(snapshot.taken_at())));
+    let start = args.source.path.as_deref().unwrap_or(Path::new("/"));
+    let paths: Vec<PathBuf> =
+        args.paths.iter().map(|path| start.join(below_start(path)).components().collect()).collect();
+    let snapshot = session.resolve(&args.source, &paths).await?;
+
+    let names = read_job_names(&mut **session.catalog.reader().await?, std::slice::from_ref(&snapshot)).await;
+    output.status(&format!("Snapshot {}", described(&snapshot, &names)));
     Ok(snapshot)
+}
+
+/// A value of --path, relative to the snapshot's root or to the path after the colon.
+fn below_start(path: &Path) -> &Path {
+    path.strip_prefix("/").unwrap_or(path)
+}
+
+/// A snapshot's id and time, and its job unless that is `main`.
+fn described(snapshot: &SnapshotRecord, names: &JobNames) -> String {
+    let job = names.name(snapshot).filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
+    format!("{} from {}{}", snapshot.id.short(), human::time(snapshot.taken_at()), job.unwrap_or_default())
 }
 
 async fn restore_device(
@@ -262,12 +279,14 @@ async fn restore_device(
 async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
     let snapshot = select(session, args, output).await?;
     let id = snapshot.id;
-    let other_series = match args.source.snapshot {
+    let mut other_series = match args.source.snapshot {
         SnapshotRef::Latest => newest_of_other_series(session.catalog.records().await?.to_vec(), &snapshot),
         _ => Vec::new(),
     };
+    other_series.truncate(OTHERS_LISTED_MAX);
 
     let reader = &mut **session.catalog.reader().await?;
+    let job_names = read_job_names(reader, &other_series).await;
     warn_of_running_system(reader, args, &snapshot, target, output).await;
     // With --delete, the parent must not become the target, because the user has not named its other files.
     let target = if args.source.path.as_deref() == Some(target) && !args.delete {
@@ -310,7 +329,7 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     }
     progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
     summary::left(&outcome, output);
-    note_absent_files(&outcome, &other_series, output);
+    note_absent_files(&outcome, &other_series, &job_names, output);
     let exit = summary::finish(&outcome, output);
     if outcome.no_room > 0 {
         let option = resume_options(args.overwrite.is_some());
@@ -399,11 +418,10 @@ fn resume_options(has_overwrite: bool) -> &'static str {
 }
 
 fn options(args: &Args, output: Output) -> RestoreOptions {
-    let from_root = |path: &PathBuf| path.strip_prefix("/").unwrap_or(path).to_path_buf();
     RestoreOptions {
         overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
         selection: Selection {
-            paths: args.paths.iter().map(from_root).collect(),
+            paths: args.paths.iter().map(|path| below_start(path).to_path_buf()).collect(),
             include: args.include.clone(),
             exclude: args.exclude.clone(),
             ..Selection::default()
@@ -443,12 +461,10 @@ fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
 }
 
 /// Says where to look for files that the user may expect and that this snapshot does not have.
-fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], output: Output) {
+fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], names: &JobNames, output: Output) {
     note_never_saved(outcome.never_saved, output);
     if !others.is_empty() {
-        let newest = others.iter().take(OTHERS_LISTED_MAX);
-        let newest: Vec<_> =
-            newest.map(|it| format!("{} from {}", it.id.short(), human::time(it.taken_at()))).collect();
+        let newest: Vec<_> = others.iter().map(|other| described(other, names)).collect();
         output.note(&format!(
             "Note: this machine also has snapshots of a different set of source paths. The newest are: {}.",
             newest.join(", ")

@@ -148,9 +148,10 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     cautions.next_step = NextStep::Repeat;
     let made = async {
         let all = session.client.snapshots().await?;
+        selection::require_job(&mut session.client, filter.job.as_ref()).await?;
         clones::warn(&session.client).await;
         let scope = Scope::of(&all).with_filter(filter.clone());
-        let snapshot = match select(&mut session.client, &scope, &args.source, None).await {
+        let snapshot = match select(&mut session.client, &scope, &args.source, &[]).await {
             Ok(selection) => cautions.accept(selection, &args.source.snapshot),
             Err(error) => return Err(selection::explain(error, &mut session.client, &filter).await),
         };

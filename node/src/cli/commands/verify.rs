@@ -151,7 +151,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 
 async fn verify(session: &ReaderSession, args: &Args, output: Output) -> Result<Exit, CliError> {
     let (snapshots, skipped) = match &args.snapshot {
-        Some(snapshot) => (vec![session.resolve(&snapshot.clone().into(), None).await?], Vec::new()),
+        Some(snapshot) => (vec![session.resolve(&snapshot.clone().into(), &[]).await?], Vec::new()),
         None => partition_current(session.records().await?),
     };
     let is_filtered = !session.catalog.filter().is_empty();

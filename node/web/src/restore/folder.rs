@@ -1,11 +1,14 @@
 //! The page of a folder in one snapshot, which is also the first Restore page.
 
-use actors_client::snapshots::ListedSnapshot;
+use std::collections::BTreeSet;
+
+use actors_client::snapshots::{ListedSnapshot, listed_job_names};
 use askama::Template;
 use axum::{
     extract::Query,
     response::{IntoResponse as _, Redirect, Response},
 };
+use control::snapshots::has_named_job;
 use node_formats::archive::Format;
 use node_host::{human, text::safe_path};
 use protocol::{
@@ -219,15 +222,23 @@ fn common_ancestor(sources: &[&Path]) -> PathBuf {
     ancestors.find(|path| sources.iter().all(|source| source.starts_with(path))).unwrap_or(Path::new("/")).into()
 }
 
-/// The snapshot menu, newest first. Snapshots of other sources say which those are.
+/// The snapshot menu, newest first. Snapshots say which job they belong to, and those of other sources which those are.
 fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice> {
     let is_selected = |listed: &ListedSnapshot| listed.record.id == selected.record.id;
-    let offered = listing.iter().rev().enumerate().filter(|(age, listed)| *age < CHOICES_MAX || is_selected(listed));
-    let choice = |(age, listed): (usize, &ListedSnapshot)| {
+    let names = has_named_job(listing.iter().map(|listed| &listed.record)).then(|| listed_job_names(listing));
+    let mut jobs = BTreeSet::new();
+    let mut choices = Vec::new();
+    for (age, listed) in listing.iter().rev().enumerate() {
+        let is_newest = jobs.insert(listed.record.commit.series.job());
+        if age >= CHOICES_MAX && !is_newest && !is_selected(listed) {
+            continue;
+        }
+
         let mut parts = vec![human::time(listed.record.taken_at())];
+        parts.extend(names.as_ref().map(|names| format!("job {}", names.label(&listed.record))));
         let has_other_sources = listed.record.commit.series != selected.record.commit.series;
         let marks = [
-            (age == 0, "newest"),
+            (is_newest, "newest"),
             (!listed.record.commit.complete, "partial"),
             (listed.record.is_held(), "held"),
             (!listed.is_own, "another machine"),
@@ -235,9 +246,13 @@ fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice>
         ];
         parts.extend(marks.iter().filter(|(applies, _)| *applies).map(|(_, mark)| (*mark).to_owned()));
         parts.extend(has_other_sources.then(|| safe_path(&common_ancestor(&display::sources(listed)))));
-        Choice { id: listed.record.id.to_string(), label: parts.join(" · "), is_selected: is_selected(listed) }
-    };
-    offered.map(choice).collect()
+        choices.push(Choice {
+            id: listed.record.id.to_string(),
+            label: parts.join(" · "),
+            is_selected: is_selected(listed),
+        });
+    }
+    choices
 }
 
 #[cfg(test)]

@@ -224,7 +224,8 @@ impl State {
     /// The frame of a page about one path, or all, of a snapshot.
     async fn frame_of(&self, snapshot: &SnapshotId, path: Option<&Path>) -> Result<Frame, PageError> {
         let address = SnapshotRef::IdPrefix(snapshot.to_string()).into();
-        let selection = self.catalog.select(&address, path).await.map_err(CliError::from)?;
+        let paths = Vec::from_iter(path.map(Path::to_path_buf));
+        let selection = self.catalog.select(&address, &paths).await.map_err(CliError::from)?;
         Ok(self.frame(display::notices(&selection.cautions, path)))
     }
 

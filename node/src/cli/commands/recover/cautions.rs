@@ -9,12 +9,13 @@ use node_host::{
 use node_session::selection::{Level, Wording};
 use protocol::{
     ids::SnapshotId,
+    job::JobName,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
 use repo::RepoError;
 
-use super::plan::{Layer, listed};
+use super::plan::{Layer, Reason, listed};
 
 /// A snapshot's id and date.
 pub fn named(record: &SnapshotRecord) -> String {
@@ -46,9 +47,32 @@ pub fn forgotten(id: SnapshotId) -> Wording {
 }
 
 /// `paths` are the snapshot's sources.
-pub fn unused(record: &SnapshotRecord, paths: &str) -> Wording {
-    let text = format!("Newer snapshots cover {paths}, so {} is not used.", named(record));
+pub fn unused(record: &SnapshotRecord, job: Option<JobName>, paths: &str) -> Wording {
+    let job = job.map(|job| format!(" (job {job})")).unwrap_or_default();
+    let text = format!("Newer snapshots cover {paths}, so {}{job} is not used.", named(record));
     note("unused", text, Some(record.id))
+}
+
+/// `path` is the file of a stream, which another job's newer stream has too.
+pub fn same_stream(record: &SnapshotRecord, job: &JobName, path: &str) -> Wording {
+    let text = format!(
+        "The job {job} is not restored, because a newer snapshot has another file named {path}. Its newest is {}.",
+        named(record)
+    );
+    Wording { alternative: Some(record.id), ..warning("same_stream", text) }
+}
+
+pub fn left_out(layer: &Layer, job: &str, reason: &Reason) -> Wording {
+    let why = match reason {
+        Reason::WaitsFor(path) => format!("waits for {}", safe_path(path)),
+        Reason::Removed => "is no longer in the policy".into(),
+    };
+    let text = format!(
+        "The job {job} {why}, so it is restored only with --with-job {job}. It has {} in {}.",
+        listed(layer.region.roots()),
+        named(&layer.record)
+    );
+    note("job_left_out", text, Some(layer.record.id))
 }
 
 pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rule: &str) -> Wording {

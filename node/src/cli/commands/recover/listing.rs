@@ -6,17 +6,21 @@ use actors_client::{
     KitReader, Reader as _, Recovery, snapshots,
     snapshots::{ListedSnapshot, Scope},
 };
-use control::snapshots::{Caution, SnapshotFilter, SnapshotRef, in_time_order};
+use control::snapshots::{Caution, SnapshotFilter, SnapshotRef, in_time_order, newest_of_each_job};
 use env::Env;
 use node_host::{
     human,
     text::{safe, safe_path},
 };
-use node_session::{selection::Wording, terminal::output::Output};
-use protocol::replicated::SnapshotRecord;
+use node_session::{
+    error::CliError,
+    selection::{Wording, unknown_job},
+    terminal::output::Output,
+};
+use protocol::{job::JobName, replicated::SnapshotRecord};
 use repo::RepoError;
 
-/// The number of snapshots that are listed.
+/// The number of the newest snapshots that are listed. The newest of each job is listed too.
 const LISTED_MAX: usize = 5;
 /// The time for which an unreachable storage may delay the preview. The takeover does not need the storage.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,15 +49,34 @@ pub async fn show(env: &Env, recovery: &Recovery, output: Output) {
     output.note(&format!("Note: its snapshots cannot be listed before the takeover: {}", safe(&reason)));
 }
 
-/// The newest snapshots, and the cautions of the last one.
+/// Refuses a job without snapshots while nothing has changed. If they cannot be listed yet, the restore refuses it.
+pub async fn require_jobs(env: &Env, recovery: &Recovery, jobs: &[JobName]) -> Result<(), CliError> {
+    if jobs.is_empty() {
+        return Ok(());
+    }
+    let Ok(mut reader) = recovery.reader(env).await else { return Ok(()) };
+    let mut refusal = None;
+    for job in jobs {
+        if let Ok(Some(existing)) = snapshots::jobs_instead_of(&mut reader, job).await {
+            refusal = Some(unknown_job(job, &existing, "Nothing was changed."));
+            break;
+        }
+    }
+    reader.link().close().await;
+    refusal.map_or(Ok(()), Err)
+}
+
+/// The newest snapshots, and the cautions of `latest`.
 async fn newest(reader: &mut KitReader) -> Result<(Vec<ListedSnapshot>, Vec<Caution>), RepoError> {
     let all = reader.snapshots().await?;
     let complete = in_time_order(all.iter().filter(|snapshot| snapshot.commit.complete));
     let older = complete.len().saturating_sub(LISTED_MAX);
-    let newest: Vec<SnapshotRecord> = complete.into_iter().skip(older).cloned().collect();
+    let of_jobs = newest_of_each_job(complete.iter().copied());
+    let older_of_jobs = complete[..older].iter().filter(|snapshot| of_jobs.contains(snapshot));
+    let newest: Vec<SnapshotRecord> = older_of_jobs.chain(&complete[older..]).copied().cloned().collect();
     let listed = snapshots::list(reader, &newest, &[], &SnapshotFilter::default()).await?;
 
-    let latest = Box::pin(snapshots::select(reader, &Scope::of(&all), &SnapshotRef::Latest.into(), None)).await;
+    let latest = Box::pin(snapshots::select(reader, &Scope::of(&all), &SnapshotRef::Latest.into(), &[])).await;
     Ok((listed, latest.map(|selection| selection.cautions).unwrap_or_default()))
 }
 
@@ -61,7 +84,9 @@ fn line(listed: &ListedSnapshot) -> String {
     let contents = match &listed.contents {
         Ok(snapshot) => {
             let sources: Vec<String> = repo::sources(snapshot).map(|source| safe_path(&source)).collect();
-            format!("{} in {}", human::counted(snapshot.manifest.stats.files, "file"), sources.join(", "))
+            let job = snapshots::job_of(snapshot).filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
+            let files = human::counted(snapshot.manifest.stats.files, "file");
+            format!("{files} in {}{}", sources.join(", "), job.unwrap_or_default())
         }
         Err(_) => "cannot be read".to_owned(),
     };

@@ -23,7 +23,7 @@ pub async fn warn(client: &mut Client, layers: &[Layer], reporter: &Reporter) ->
     let scope = Scope::of(&all);
     for layer in layers {
         let address = SnapshotRef::IdPrefix(layer.record.id.to_string()).into();
-        for caution in Box::pin(select(client, &scope, &address, None)).await?.cautions {
+        for caution in Box::pin(select(client, &scope, &address, &[])).await?.cautions {
             match caution.loss() {
                 Some(loss) if is_made_up(client, layers, layer, loss).await => {}
                 _ => reporter.show(&caution),

@@ -23,11 +23,15 @@ use node_session::{
     lookup::choose,
     options::{args::DataArgs, paths, patterns, value_parsers::address_or_url},
     restore::{target, target::OverwriteMode},
-    selection::Reporter,
+    selection::{Reporter, require_job},
     session::{ClientSession, client_env},
     terminal::{json_help, output::Output},
 };
-use protocol::path::{Path, PathBuf};
+use protocol::{
+    ids::SnapshotId,
+    job::JobName,
+    path::{Path, PathBuf},
+};
 use repo::{RestoreOptions, Selection};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -51,6 +55,7 @@ use self::{
 ///
 /// With --to, the command also restores the machine's last state: each path from the newest snapshot that covered it.
 /// Files keep their absolute paths below that directory, and the paths given with --first are restored before the rest.
+/// A job that has `wait_for`, or that the policy no longer has, is only listed unless you name it with --with-job.
 ///
 /// Unless you give --yes, the command asks before it takes over the client, and again after it has listed the snapshots
 /// that it will restore.
@@ -86,6 +91,9 @@ pub struct Args {
     /// Restore this absolute path of the old machine first. May be given several times.
     #[arg(long, value_name = "PATH", value_parser = paths::parser(), requires = "to")]
     first: Vec<PathBuf>,
+    /// Also restore this job, although it has `wait_for` or is no longer in the policy. May be given several times.
+    #[arg(long = "with-job", value_name = "NAME", requires = "to")]
+    with_jobs: Vec<JobName>,
     /// When to overwrite files that already exist in DEST.
     #[arg(long, value_name = "WHEN", value_enum, ignore_case = true, requires = "to")]
     overwrite: Option<OverwriteMode>,
@@ -218,7 +226,10 @@ async fn restore(
     }
     let reporter = Reporter::new(output, String::new());
     let unfinished = begun.transpose()?.or_else(|| RecoveryJob::load(env));
-    let plan = Box::pin(Plan::of(client, unfinished.as_ref())).await?;
+    for job in &args.with_jobs {
+        require_job(client, Some(job)).await?;
+    }
+    let plan = Box::pin(Plan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
     new_system::check(args, &plan.layers)?;
     let shrunk = losses::warn(client, &plan.layers, &reporter).await?;
     plan.notes.iter().chain(&plan.unreadable).for_each(|caution| reporter.show_worded(caution.clone()));
@@ -259,19 +270,27 @@ async fn restore(
     job::conclude(client, exit, output).await;
     new_system::install_keys(args, client, output)?;
 
-    // The warning above may have scrolled away during the restore.
-    let larger: Vec<String> = shrunk.iter().map(|id| id.short().to_string()).collect();
-    let caveat = if larger.is_empty() {
-        String::new()
-    } else {
-        format!(" Files may be missing: see the warning above about snapshot {}.", larger.join(", "))
-    };
+    let caveat = caveat(&shrunk, &plan);
     let planned = plan.layers.iter().map(Layer::json).collect();
     output.result(Report::Restored { keys, first_seconds, seconds: seconds(), planned, restored }, || match exit {
         Exit::Success => format!("Restored its files to {}.{caveat}", destination.text()),
         _ => format!("Some of its files could not be restored to {}.{caveat}", destination.text()),
     });
     Ok(Some(exit))
+}
+
+/// Recalls the cautions about missing files, which may have scrolled away during the restore.
+fn caveat(larger_snapshots: &[SnapshotId], plan: &Plan) -> String {
+    let mut text = String::new();
+    if !larger_snapshots.is_empty() {
+        let ids: Vec<String> = larger_snapshots.iter().map(|id| id.short().to_string()).collect();
+        text += &format!(" Files may be missing: see the warning above about snapshot {}.", ids.join(", "));
+    }
+    if !plan.jobs_left_out.is_empty() {
+        let jobs: Vec<&str> = plan.jobs_left_out.iter().map(String::as_str).collect();
+        text += &format!(" These jobs are not restored, as explained above: {}.", jobs.join(", "));
+    }
+    text
 }
 
 /// Names the images of block devices if the destination is a system, whose `/dev` is no place for them.

@@ -42,6 +42,7 @@ pub async fn take_over(
         return Ok(Takeover::DoneBefore);
     };
 
+    Box::pin(listing::require_jobs(env, &recovery, &args.with_jobs)).await?;
     let mut would = would(&recovery, args);
     if !args.yes && !output.is_json() {
         Box::pin(listing::show(env, &recovery, output)).await;

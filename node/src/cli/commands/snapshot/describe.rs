@@ -1,5 +1,6 @@
 //! Descriptions of snapshots and their entries, in text and JSON, that several subcommands print.
 
+use control::snapshots::JobNames;
 use node_host::{human, text::safe_path};
 use protocol::{
     codec::blob::Blob,
@@ -25,17 +26,19 @@ pub struct RecordInfo {
     taken_ms: u64,
     imported: bool,
     complete: bool,
+    job: Option<String>,
     bytes_stored: u64,
 }
 
 impl RecordInfo {
-    pub fn new(record: &SnapshotRecord) -> Self {
+    pub fn new(record: &SnapshotRecord, names: &JobNames) -> Self {
         Self {
             id: record.id.to_string(),
             at_ms: record.at.0,
             taken_ms: record.taken_at().0,
             imported: record.imported().is_some(),
             complete: record.commit.complete,
+            job: names.name(record).map(|job| job.to_string()),
             bytes_stored: record.commit.bytes_stored,
         }
     }
@@ -66,8 +69,9 @@ struct ManifestInfo {
 
 impl SnapshotInfo {
     pub fn new(record: &SnapshotRecord, contents: Result<&Snapshot, &RepoError>) -> Self {
+        let names: JobNames = contents.ok().and_then(actors_client::snapshots::job_of).into_iter().collect();
         Self {
-            record: RecordInfo::new(record),
+            record: RecordInfo::new(record, &names),
             pinned: record.is_pinned(),
             error: contents.err().map(ToString::to_string),
             manifest: contents.ok().map(|Snapshot { manifest, .. }| ManifestInfo {

@@ -34,7 +34,7 @@ pub struct Args {
     /// The second snapshot: an id prefix, `latest` or `latest~N`.
     #[arg(value_name = "AFTER")]
     after: SnapshotRef,
-    /// The absolute path in the snapshots to compare.
+    /// The absolute path in the snapshots to compare. `latest` and `latest~N` then mean snapshots that have it.
     #[arg(default_value = "/", value_parser = paths::parser())]
     path: PathBuf,
     #[command(flatten)]
@@ -87,8 +87,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 async fn diff(session: &ReaderSession, args: Args, output: Output) -> Result<Exit, CliError> {
-    let before = session.resolve(&args.before.into(), Some(&args.path)).await?;
-    let after = session.resolve(&args.after.into(), Some(&args.path)).await?;
+    let paths = std::slice::from_ref(&args.path);
+    let before = session.resolve(&args.before.into(), paths).await?;
+    let after = session.resolve(&args.after.into(), paths).await?;
     let mut visit = |change: &Change<'_>| {
         if output.is_json() { json_line(change_info(change)) } else { line(&change_text(change)) }
     };

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors_client::snapshots::ListedSnapshot;
+use actors_client::snapshots::{ListedSnapshot, job_of, listed_job_names, read_job_names};
 use control::{copies::RetainingCopy, snapshots::DataState};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
     reader::{ReadArgs, ReaderSession},
+    render::jobs::add_job_column,
     selection::purged,
     terminal::{json_help, output::Output},
 };
@@ -40,13 +41,14 @@ pub struct Args {
 
 fn help() -> String {
     let help = json_help::with_keys::<Report>(
-        "Examples:\n  nuthatch snapshot list\n  nuthatch snapshot list --tag daily --since 2w\n  nuthatch snapshot list --forgotten",
+        "Examples:\n  nuthatch snapshot list\n  nuthatch snapshot list --tag daily --since 2w\n  nuthatch snapshot list --job db\n  nuthatch snapshot list --forgotten",
     );
     json_help::with_keys::<ForgottenReport>(&format!(
         "{help}
 
 `taken_ms` is the time of the backup. It is earlier than `at_ms`, the time
 of the commit, if the snapshot was imported.
+`job` is main or the name of a job, and null if that name cannot be read.
 `state` is the result of the orchestrators' check for missing data: stored
 (not checked yet), present, or lacking (`lacks` chunks are missing).
 `held` is true if retention keeps it because later snapshots lack its data.
@@ -180,7 +182,8 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
         let column = std::iter::once("HOST".to_owned()).chain(listed.iter().map(|it| host(it).unwrap_or_default()));
         rows.iter_mut().zip(column).for_each(|(row, cell)| row.insert(5, cell));
     }
-    let table = human::columns(&rows, &[2, 3, 4]);
+    let shift = add_job_column(&mut rows, 2, &job_labels(listed));
+    let table = human::columns(&rows, &[2 + shift, 3 + shift, 4 + shift]);
     // Only orchestrators check for missing data, and a finding gets a note of its own.
     if args.is_from_storage() || listed.iter().any(|it| it.data.missing_chunks() > 0) {
         return table;
@@ -202,7 +205,21 @@ fn own_text(listed: &[ListedSnapshot]) -> String {
         cells.drain(2..cells.len() - 1);
         rows.push(cells);
     }
+    add_job_column(&mut rows, 2, &job_labels(listed));
     human::columns(&rows, &[])
+}
+
+fn job_labels(listed: &[ListedSnapshot]) -> Vec<String> {
+    let names = listed_job_names(listed);
+    listed.iter().map(|it| names.label(&it.record)).collect()
+}
+
+/// The tags of a snapshot, except for the one that names its job.
+fn tags_text(snapshot: &Snapshot) -> String {
+    let job_tag = job_of(snapshot).and_then(|job| job.tag());
+    let mut tags = snapshot.manifest.tags.clone();
+    tags.retain(|tag| Some(tag) != job_tag.as_ref());
+    abbreviate(tags.into_iter(), ",", TAGS_CHARS_MAX)
 }
 
 fn row(listed: &ListedSnapshot) -> Vec<String> {
@@ -227,7 +244,7 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
         (!listed.is_own, "by another machine"),
         (listed.data.missing_chunks() > 0, "data missing"),
     ]);
-    let tags = listed.contents.as_ref().map(|it| abbreviate(it.manifest.tags.iter().cloned(), ",", TAGS_CHARS_MAX));
+    let tags = listed.contents.as_ref().map(tags_text);
     let time = human::time(record.taken_at());
     let stored = human::bytes(record.commit.bytes_stored);
     vec![record.id.short(), time, files, size, stored, tags.unwrap_or_default(), paths]
@@ -266,11 +283,13 @@ async fn list_forgotten(session: &ReaderSession, args: &ReadArgs, output: Output
     // The ledger remembers a purged snapshot for weeks, but only a copy's delay keeps one readable.
     forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none() || retaining(&it).is_some()));
     let records = forgotten.iter().map(|(record, _)| record.clone()).collect();
-    let matching: BTreeSet<_> = session.narrow(records).await?.iter().map(|record| record.id).collect();
+    let records = session.narrow(records).await?;
+    let matching: BTreeSet<_> = records.iter().map(|record| record.id).collect();
+    let names = read_job_names(&mut **session.catalog.reader().await?, &records).await;
     forgotten.retain(|(record, _)| matching.contains(&record.id));
 
     let item = |(record, details): &(SnapshotRecord, Option<Forgotten>)| ForgottenItem {
-        record: RecordInfo::new(record),
+        record: RecordInfo::new(record, &names),
         purged: details.is_none_or(|it| it.purged.is_some()),
         grace_ends_ms: details.filter(|it| it.purged.is_none()).map(|it| it.grace_ends().0),
     };
@@ -287,7 +306,9 @@ async fn list_forgotten(session: &ReaderSession, args: &ReadArgs, output: Output
             }
             vec![record.id.short(), human::time(record.taken_at()), human::bytes(record.commit.bytes_stored), state]
         }));
-        human::columns(&rows, &[2])
+        let labels: Vec<String> = records.iter().map(|record| names.label(record)).collect();
+        let shift = add_job_column(&mut rows, 2, &labels);
+        human::columns(&rows, &[2 + shift])
     });
     Ok(Exit::Success)
 }

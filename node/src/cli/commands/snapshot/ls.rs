@@ -44,7 +44,7 @@ With --json, each file is one object on its own line. In `path` and `target`,
 bytes that are not UTF-8 are replaced. `total_size` and `total_files` describe
 a directory that was measured."))]
 pub struct Args {
-    /// The snapshot: an id prefix, `latest` or `latest~N`. `latest:PATH` lists PATH in the newest snapshot that has it.
+    /// The snapshot: an id prefix, `latest` or `latest~N`. With a path, `latest` is the newest snapshot that has it.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     address: SnapshotAddress,
     /// The path in the snapshot to list. A relative one starts at the current directory. Default: /.
@@ -85,7 +85,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let start = selection::either_path(&args.address, args.path)?.unwrap_or_else(|| "/".into());
     let session = args.read.open(output).await?;
     let listed = async {
-        let record = session.resolve(&args.address, Some(&start)).await?;
+        let record = session.resolve(&args.address, std::slice::from_ref(&start)).await?;
         let mut reader = session.catalog.reader().await?;
         let mut sizes = Sizes::within(if args.sort == Order::Size { u64::MAX } else { MEASURED_BYTES_MAX });
         let mut largest = Largest::new(SORTED_MAX);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control::snapshots::RetentionState;
+use control::snapshots::{JobNames, RetentionState, has_named_job};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -20,7 +20,7 @@ use super::{
     accept_imports::AcceptArgs,
     describe::{RecordInfo, forgotten_text},
     release_holds,
-    review::{ClientArgs, client},
+    review::{ClientArgs, client_status},
 };
 
 /// Show which snapshots the retention policy keeps, and why.
@@ -35,7 +35,8 @@ Examples:
   nuthatch snapshot retention laptop --accept-imports
   nuthatch snapshot retention laptop --release-holds
 
-A snapshot's state is keep, expire, expired or forgotten."))]
+A snapshot's state is keep, expire, expired or forgotten. Its `job` is null if
+the policy no longer has that job."))]
 pub struct Args {
     /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
     #[arg(value_name = "CLIENT|FIELD=VALUE")]
@@ -86,14 +87,16 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if is_trial && args.release_holds {
         return Err(CliError::usage("--release-holds applies the current policy, so it takes no FIELD=VALUE"));
     }
-    let (client, (mut review, closing)) = OperatorSession::with(&args.whose.home, async |session| {
-        let client = client(session, name.map(String::as_str), &args.whose.data).await?;
+    let (client, names, (mut review, closing)) = OperatorSession::with(&args.whose.home, async |session| {
+        let status = client_status(session, name.map(String::as_str), &args.whose.data).await?;
+        let names = JobNames::of_client(&status);
+        let client = status.enrollment;
         let review = if args.release_holds {
             release_holds::review(session, client.client, args.accept.yes).await?
         } else {
             args.accept.review(session, client.client, overrides).await?
         };
-        Ok((client, review))
+        Ok((client, names, review))
     })
     .await?;
     review.snapshots.items.retain(|it| !it.disposition.is_some_and(|disposition| disposition.is_purged()));
@@ -109,7 +112,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         hold: review.hold.clone(),
         kept,
         expiring,
-        snapshots: all.iter().map(item).collect(),
+        snapshots: all.iter().map(|snapshot| item(snapshot, &names)).collect(),
     };
     output.result_with_advice(report, || {
         let rules = match (&review.rules[..], is_trial) {
@@ -122,7 +125,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let closing = closing + &release_holds::hint(&review, client.client).unwrap_or_default();
         let kept = human::counted(kept, "snapshot");
         let expiring = human::count(expiring);
-        format!("{rules}{hold}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}", tables(&review))
+        format!(
+            "{rules}{hold}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}",
+            tables(&review, &names)
+        )
     });
     Ok(Exit::Success)
 }
@@ -131,10 +137,10 @@ fn forgotten(snapshot: &ReviewedSnapshot) -> Option<&Forgotten> {
     snapshot.disposition.as_ref().and_then(Disposition::forgotten)
 }
 
-fn item(snapshot: &ReviewedSnapshot) -> Item {
+fn item(snapshot: &ReviewedSnapshot, names: &JobNames) -> Item {
     let record = &snapshot.record;
     Item {
-        record: RecordInfo::new(record),
+        record: RecordInfo::new(record, names),
         lineage: record.commit.series.to_string(),
         repository: record.repository.to_string(),
         state: RetentionState::of(snapshot).name(),
@@ -144,7 +150,7 @@ fn item(snapshot: &ReviewedSnapshot) -> Item {
 }
 
 /// One table for each set of source paths in each storage, because the rules apply to each by itself.
-fn tables(review: &SnapshotReview) -> String {
+fn tables(review: &SnapshotReview, names: &JobNames) -> String {
     let mut by_series: BTreeMap<_, Vec<&ReviewedSnapshot>> = BTreeMap::new();
     for snapshot in &review.snapshots.items {
         by_series.entry((snapshot.record.repository, snapshot.record.commit.series)).or_default().push(snapshot);
@@ -154,18 +160,24 @@ fn tables(review: &SnapshotReview) -> String {
         imports.sort_by_key(|it| it.record.taken_at());
     }
     by_series.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.taken_at()));
+    let records = || review.snapshots.items.iter().map(|it| &it.record);
+    let has_jobs = has_named_job(records());
     let mut text = String::new();
     for (number, snapshots) in (1..).zip(&by_series) {
         let mut rows = vec![["ID", "TIME", "ADDED", "STATE", "REASON"].map(String::from).to_vec()];
         rows.extend(snapshots.iter().map(|it| row(it)));
         let kind = if snapshots[0].record.imported().is_some() { " (imported)" } else { "" };
-        let head = format!("Set of paths {number} of {}{kind}:\n", by_series.len());
-        let head = if by_series.len() > 1 { head } else { String::new() };
+        let job = if has_jobs { format!(", job {}", names.label(&snapshots[0].record)) } else { String::new() };
+        let head = format!("Set of paths {number} of {}{job}{kind}:\n", by_series.len());
+        let head = if by_series.len() > 1 || has_jobs { head } else { String::new() };
         text += &format!("\n{head}{}", human::columns(&rows, &[2]));
     }
     if by_series.len() > 1 {
         text += "\nThe rules apply to each set of source paths by itself. Snapshots of paths that are no longer \
                  backed up do not age. Keep them while you need those files: they may be the only copy.\n";
+    }
+    if records().any(|record| names.name(record).is_none()) {
+        text += &format!("\n{}\n", node_session::render::jobs::UNNAMED);
     }
     text
 }

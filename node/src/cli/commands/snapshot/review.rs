@@ -11,7 +11,7 @@ use node_session::{
 use protocol::{
     ids::ClientId,
     replicated::Enrollment,
-    wire::{ReviewedSnapshot, SnapshotReview},
+    wire::{ClientStatus, ReviewedSnapshot, SnapshotReview},
 };
 
 /// The options that select a client, and the keys that act on it.
@@ -30,14 +30,23 @@ pub struct ClientArgs {
 
 /// The client that was named, or else the one on this machine, or else the only one.
 pub async fn client(session: &OperatorSession, named: Option<&str>, data: &DataArgs) -> Result<Enrollment, CliError> {
+    Ok(client_status(session, named, data).await?.enrollment)
+}
+
+/// The same client, with its health.
+pub async fn client_status(
+    session: &OperatorSession,
+    named: Option<&str>,
+    data: &DataArgs,
+) -> Result<ClientStatus, CliError> {
     let all = session.operator.clients().await?;
     if let Some(name) = named {
-        return Ok(clients::among(&all, name)?.enrollment.clone());
+        return Ok(clients::among(&all, name)?.clone());
     }
     let local = local_client(data).await;
     let only = all.first().filter(|_| all.len() == 1 && local.is_none());
     let found = all.iter().find(|client| Some(client.enrollment.client) == local).or(only);
-    found.map(|client| client.enrollment.clone()).ok_or_else(|| {
+    found.cloned().ok_or_else(|| {
         CliError::usage("this machine is not a client of the cluster, so it is not clear whose snapshots are meant")
             .hint("Add --client NAME. `nuthatch client list` shows the names.")
     })

@@ -63,7 +63,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 async fn show(session: &ReaderSession, args: Args, output: Output) -> Result<Exit, CliError> {
-    let record = session.resolve(&args.snapshot.into(), None).await?;
+    let record = session.resolve(&args.snapshot.into(), &[]).await?;
     let snapshot = session.catalog.reader().await?.show(&record).await?;
     let growth = Box::pin(Growth::find(session, &record, &snapshot)).await.unwrap_or_else(|error| {
         output.note(&format!("Note: cannot compare with the previous snapshot: {}", CliError::from(error).message));
@@ -99,6 +99,8 @@ fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, i
         ("Time", format!("{}, took {}", human::time(manifest.started), human::seconds(seconds))),
         ("Machine", manifest.host.clone()),
     ];
+    let job = actors_client::snapshots::job_of(snapshot).filter(|job| !job.is_main());
+    rows.extend(job.map(|job| ("Job", job.to_string())));
     let paths = manifest.paths.iter().enumerate();
     rows.extend(paths.map(|(number, path)| (if number == 0 { "Paths" } else { "" }, escaped(path))));
     // The readings and statistics describe the whole machine, so a user's part of a snapshot has none.

@@ -1,13 +1,16 @@
 //! Chooses the snapshots from which `recover --to` restores a machine's last state, and describes that choice.
 
+mod left_out;
+
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::{Client, Reader as _, RecoveryJob, policy::is_device_name};
+use actors_client::{Client, Reader as _, RecoveryJob, policy::is_device_name, snapshots::job_of};
 use control::{advice::Cure, snapshots::latest_candidates};
 use node_host::{human, text::safe_path};
 use node_session::{error::CliError, selection::Wording};
 use protocol::{
     ids::SnapshotId,
+    job::JobName,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
@@ -15,6 +18,8 @@ use repo::{Kind, LastState, Region, RepoError, Snapshot, View};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use self::left_out::JobChoice;
+pub use self::left_out::Reason;
 use super::cautions::{self, named};
 
 /// The most paths of one snapshot, and the most unused snapshots, that a message lists.
@@ -25,6 +30,8 @@ const LISTED_MAX: usize = 8;
 pub struct Layer {
     pub record: SnapshotRecord,
     pub region: Arc<Region>,
+    /// The snapshot's job, if its manifest names it.
+    job: Option<JobName>,
 }
 
 /// A layer in JSON output.
@@ -32,19 +39,22 @@ pub struct Layer {
 pub struct PlannedSnapshot {
     snapshot: String,
     taken_ms: u64,
+    job: Option<String>,
     paths: Vec<String>,
 }
 
 impl Layer {
-    /// The paths, with the snapshot's id and date.
+    /// The paths, with the snapshot's id and date, and its job unless that is `main`.
     pub fn text(&self) -> String {
-        format!("{} from {}", listed(self.region.roots()), named(&self.record))
+        let job = self.job.as_ref().filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
+        format!("{} from {}{}", listed(self.region.roots()), named(&self.record), job.unwrap_or_default())
     }
 
     pub fn json(&self) -> PlannedSnapshot {
         PlannedSnapshot {
             snapshot: self.record.id.to_string(),
             taken_ms: self.record.taken_at().0,
+            job: self.job.as_ref().map(JobName::to_string),
             paths: self.region.roots().map(|path| path.to_string_lossy().into_owned()).collect(),
         }
     }
@@ -61,6 +71,9 @@ pub struct Plan {
     pub notes: Vec<Wording>,
     /// Warnings about snapshots that may belong to the last state and cannot be read.
     pub unreadable: Vec<Wording>,
+    /// The jobs that have files which are not restored. Each has a note.
+    pub jobs_left_out: BTreeSet<String>,
+    choice: JobChoice,
     /// The candidates whose manifests can be read, the newest first.
     records: Vec<SnapshotRecord>,
     /// Their contents.
@@ -69,27 +82,45 @@ pub struct Plan {
 
 impl Plan {
     /// Reads as much of the client's snapshots as it takes to assign each path to one. An unfinished `job` limits them
-    /// to those with which it began.
-    pub async fn of(client: &mut Client, job: Option<&RecoveryJob>) -> Result<Self, CliError> {
+    /// to those with which it began. `requested` are the jobs to restore although they would be left out.
+    pub async fn of(client: &mut Client, job: Option<&RecoveryJob>, requested: &[JobName]) -> Result<Self, CliError> {
         let mut plan = Self::default();
         let mut all = complete_snapshots(client).await?;
         if let Some(job) = job {
             plan.limit_to(job, &mut all)?;
         }
         plan.candidates = all.iter().map(|record| record.id).collect();
-        let (records, snapshots) = plan.read_manifests(client, &all).await?;
+        let shown = read_all(client, &all).await;
+        // That has also fetched the policy.
+        plan.choice = JobChoice::new(client.followed().as_ref().map(|followed| &followed.layers), requested);
+        let (records, snapshots) = plan.keep_readable(&all, shown)?;
 
-        let (layers, failures) = Box::pin(search(client, LastState::new(&snapshots), &records)).await;
-        for (index, error) in failures {
-            plan.skip(&records[index], &all[0], error)?;
-        }
+        let layers = Box::pin(plan.assign(client, &records, &snapshots, &all[0])).await?;
         if layers.is_empty() {
             let reason = plan.unreadable.first().map_or("", |warning| warning.text.as_str());
             return Err(CliError::not_found(format!("no snapshot can be read, so nothing was restored. {reason}")));
         }
-        plan.note_unused(&records, &snapshots, &layers);
-        plan.note_new_exclusions(&records, &snapshots, &layers);
-        Ok(Self { layers: with_records(layers, &records), records, snapshots, ..plan })
+        let mut plan = Self { layers, records, snapshots, ..plan };
+
+        let left_out = Box::pin(plan.leave_out_jobs(client, &all[0])).await?;
+        plan.note_unused(&left_out);
+        plan.note_new_exclusions();
+        Ok(plan)
+    }
+
+    /// Assigns each path to one of these snapshots.
+    async fn assign(
+        &mut self,
+        client: &mut Client,
+        records: &[SnapshotRecord],
+        snapshots: &[Snapshot],
+        newest: &SnapshotRecord,
+    ) -> Result<Vec<Layer>, CliError> {
+        let (layers, failures) = Box::pin(search(client, LastState::new(snapshots), records)).await;
+        for (index, error) in failures {
+            self.skip(&records[index], newest, error)?;
+        }
+        Ok(with_records(layers, records, snapshots))
     }
 
     /// The older snapshots that have what a layer has lost to damaged directories.
@@ -106,7 +137,7 @@ impl Plan {
         // After an outage, a still older version would take the place of the right one.
         match failures.pop().filter(|(index, error)| is_outage(&older[*index], &self.records[0], error)) {
             Some((_, error)) => Err(error),
-            None => Ok(with_records(layers, older)),
+            None => Ok(with_records(layers, older, &self.snapshots[index + 1..])),
         }
     }
 
@@ -141,19 +172,11 @@ impl Plan {
     }
 
     /// Returns the snapshots whose manifests can be read, as records and as contents.
-    async fn read_manifests(
+    fn keep_readable(
         &mut self,
-        client: &mut Client,
         all: &[SnapshotRecord],
+        shown: Vec<Result<Snapshot, RepoError>>,
     ) -> Result<(Vec<SnapshotRecord>, Vec<Snapshot>), CliError> {
-        let mut shown = Vec::new();
-        for alike in all.chunk_by(|one, next| one.repository == next.repository) {
-            // A reader takes the oldest first.
-            let oldest_first: Vec<_> = alike.iter().rev().cloned().collect();
-            let read = client.show_all(&oldest_first).await;
-            shown.extend(read.unwrap_or_else(|error| vec![Err(error); alike.len()]).into_iter().rev());
-        }
-
         let mut readable = Vec::new();
         let mut series = BTreeSet::new();
         for (record, snapshot) in all.iter().zip(shown) {
@@ -173,38 +196,78 @@ impl Plan {
             let hint = "This machine has taken over the client, but no file was restored. Run this again to continue.";
             return Err(CliError::from(error).hint(hint));
         }
-        self.unreadable.push(cautions::unreadable(record, &error));
+        let warning = cautions::unreadable(record, &error);
+        // A job that is left out anyway must not keep the recovery from finishing.
+        let list = if self.choice.leaves_out(record).is_some() { &mut self.notes } else { &mut self.unreadable };
+        if !list.contains(&warning) {
+            list.push(warning);
+        }
         Ok(())
     }
 
-    /// Names the series that supply nothing.
-    fn note_unused(&mut self, records: &[SnapshotRecord], snapshots: &[Snapshot], layers: &[repo::Layer]) {
-        let mut series: BTreeSet<_> = layers.iter().map(|layer| records[layer.index].commit.series).collect();
-        let unused = records.iter().zip(snapshots).filter(|(record, _)| series.insert(record.commit.series));
-        for (record, snapshot) in unused.take(LISTED_MAX) {
-            self.notes.push(cautions::unused(record, &listed(Region::of(repo::sources(snapshot)).roots())));
+    /// Names the series that supply nothing. However many there are, that includes the newest of each named job.
+    fn note_unused(&mut self, left_out: &[Layer]) {
+        let mut series: BTreeSet<_> = self.layers.iter().chain(left_out).map(|it| it.record.commit.series).collect();
+        let mut jobs = BTreeSet::new();
+        let mut count = 0;
+        for (record, snapshot) in self.records.iter().zip(&self.snapshots) {
+            let job = job_of(snapshot).filter(|job| !job.is_main());
+            let is_newest_of_job = job.is_some() && jobs.insert(job.clone());
+            if !series.insert(record.commit.series) {
+                continue;
+            }
+
+            let paths = listed(Region::of(repo::sources(snapshot)).roots());
+            let is_wanted_stream = is_newest_of_job && is_stream(snapshot) && self.choice.leaves_out(record).is_none();
+            if let Some(job) = job.as_ref().filter(|_| is_wanted_stream) {
+                self.notes.push(cautions::same_stream(record, job, &paths));
+                self.jobs_left_out.insert(job.to_string());
+            } else if is_newest_of_job || count < LISTED_MAX {
+                self.notes.push(cautions::unused(record, job, &paths));
+                count += 1;
+            }
         }
     }
 
     /// Names the previous snapshots of each series that exclude less than a layer with the same paths, each only once.
-    fn note_new_exclusions(&mut self, records: &[SnapshotRecord], snapshots: &[Snapshot], layers: &[repo::Layer]) {
+    fn note_new_exclusions(&mut self) {
         let mut noted = BTreeSet::new();
-        for layer in layers.iter().filter(|layer| snapshots[layer.index].manifest.stats.excluded > 0) {
-            let rules = &snapshots[layer.index].manifest.excludes;
+        for layer in &self.layers {
+            let all = self.records.iter().zip(&self.snapshots);
+            let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
+            let Some((_, own)) = from_layer.next().filter(|(_, own)| own.manifest.stats.excluded > 0) else { continue };
             let mut series = BTreeSet::new();
-            for (record, older) in records.iter().zip(snapshots).skip(layer.index + 1) {
+            for (record, older) in from_layer {
                 let is_previous = series.insert(record.commit.series);
                 if is_previous
                     && noted.len() < LISTED_MAX
+                    && self.choice.leaves_out(record).is_none()
                     && repo::sources(older).any(|source| layer.region.overlaps(&source))
-                    && let Some(rule) = new_exclusion(rules, &older.manifest.excludes)
+                    && let Some(rule) = new_exclusion(&own.manifest.excludes, &older.manifest.excludes)
                     && noted.insert(record.id)
                 {
-                    self.notes.push(cautions::excluded(&records[layer.index], record, rule));
+                    self.notes.push(cautions::excluded(&layer.record, record, rule));
                 }
             }
         }
     }
+}
+
+/// Whether a snapshot is the one file of a stream. Another job's file of the same name has unrelated data.
+fn is_stream(snapshot: &Snapshot) -> bool {
+    repo::is_stream(snapshot) && repo::sources(snapshot).all(|source| source.parent() == Some(Path::new("/")))
+}
+
+/// Reads the manifest of each snapshot.
+async fn read_all(client: &mut Client, all: &[SnapshotRecord]) -> Vec<Result<Snapshot, RepoError>> {
+    let mut shown = Vec::new();
+    for alike in all.chunk_by(|one, next| one.repository == next.repository) {
+        // A reader takes the oldest first.
+        let oldest_first: Vec<_> = alike.iter().rev().cloned().collect();
+        let read = client.show_all(&oldest_first).await;
+        shown.extend(read.unwrap_or_else(|error| vec![Err(error); alike.len()]).into_iter().rev());
+    }
+    shown
 }
 
 /// Runs a search. Returns its layers, and the snapshots that it could not read. It stops at an outage.
@@ -241,8 +304,12 @@ async fn view_of(client: &mut Client, record: &SnapshotRecord) -> Result<View, R
     Ok(View::new(client.reading(record).await?, client.segments(record).await?))
 }
 
-fn with_records(layers: Vec<repo::Layer>, records: &[SnapshotRecord]) -> Vec<Layer> {
-    let with_record = |it: repo::Layer| Layer { record: records[it.index].clone(), region: Arc::new(it.region) };
+fn with_records(layers: Vec<repo::Layer>, records: &[SnapshotRecord], snapshots: &[Snapshot]) -> Vec<Layer> {
+    let with_record = |it: repo::Layer| Layer {
+        record: records[it.index].clone(),
+        region: Arc::new(it.region),
+        job: job_of(&snapshots[it.index]),
+    };
     layers.into_iter().map(with_record).collect()
 }
 

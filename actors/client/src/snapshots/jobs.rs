@@ -1,0 +1,57 @@
+//! Reads the names of jobs from the manifests of their snapshots, which needs neither a policy nor an orchestrator.
+
+use std::collections::BTreeSet;
+
+use control::snapshots::{JobNames, is_of_job, newest_of_each_job};
+use protocol::{job::JobName, replicated::SnapshotRecord};
+use repo::{Kind, RepoError, Snapshot};
+
+use super::{ListedSnapshot, losses::within_timeout};
+use crate::Reader;
+
+/// The name of a snapshot's job, unless its manifest lacks it, as that of a share does.
+pub fn job_of(snapshot: &Snapshot) -> Option<JobName> {
+    let series = &snapshot.commit.series;
+    if series.job().is_none() { Some(JobName::main()) } else { JobName::of_snapshot(series, &snapshot.manifest.tags) }
+}
+
+/// The names of the jobs in a listing.
+pub fn listed_job_names(listing: &[ListedSnapshot]) -> JobNames {
+    listing.iter().filter_map(|listed| job_of(listed.contents.as_ref().ok()?)).collect()
+}
+
+/// Reads one manifest of each named job among `snapshots`. A name stays unknown if that fails.
+pub async fn read_job_names(reader: &mut dyn Reader, snapshots: &[SnapshotRecord]) -> JobNames {
+    let mut newest = newest_of_each_job(snapshots);
+    newest.retain(|snapshot| snapshot.commit.series.job().is_some());
+
+    let mut names = Vec::new();
+    for snapshot in newest {
+        // Unlike `show`, this does not report the commit of a purged snapshot as damaged.
+        match within_timeout(reader.show_all(std::slice::from_ref(snapshot))).await {
+            Ok(shown) => names.extend(shown.iter().flatten().filter_map(job_of)),
+            // Each further job would wait for the same outage.
+            Err(error) if error.kind == Kind::Retry => break,
+            Err(_) => {}
+        }
+    }
+    names.into_iter().collect()
+}
+
+/// Returns the jobs that have snapshots if `job` has none, not even a forgotten or an unreadable one.
+pub async fn jobs_instead_of(reader: &mut dyn Reader, job: &JobName) -> Result<Option<BTreeSet<String>>, RepoError> {
+    let snapshots = reader.snapshots().await?;
+    if snapshots.iter().any(|snapshot| is_of_job(snapshot, job)) {
+        return Ok(None);
+    }
+
+    let mut hidden = reader.uncommitted();
+    hidden.extend(reader.unlisted().into_iter().filter_map(|unlisted| unlisted.record));
+    // A reader that may not list the forgotten snapshots cannot use them either.
+    let forgotten = reader.forgotten().await.unwrap_or_default();
+    hidden.extend(forgotten.into_iter().map(|(snapshot, _)| snapshot));
+    if hidden.iter().any(|snapshot| is_of_job(snapshot, job)) {
+        return Ok(None);
+    }
+    Ok(Some(read_job_names(reader, &snapshots).await.labels(&snapshots)))
+}

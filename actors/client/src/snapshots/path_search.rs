@@ -1,0 +1,113 @@
+//! Finds the newest snapshot that has the paths which a command reads.
+
+use control::snapshots::{Caution, NoMatch, OlderForPath, is_same_job};
+use protocol::{
+    path::{Path, PathBuf},
+    replicated::SnapshotRecord,
+};
+use repo::PathSearch;
+
+use super::SelectError;
+use crate::Reader;
+
+/// The result of the search for one path, as positions among the candidates.
+struct Found {
+    /// The first candidate that contains the path.
+    first: usize,
+    /// The first that backed up all of it, and not only sources below it.
+    whole: Option<usize>,
+}
+
+/// Returns the position of the first candidate that has all `paths`, and the caution about those that it passes over.
+/// The candidates are newest first, and there is at least one.
+pub(super) async fn newest_with(
+    reader: &mut dyn Reader,
+    candidates: &[&SnapshotRecord],
+    paths: &[PathBuf],
+) -> Result<(usize, Option<Caution>), SelectError> {
+    let mut position = 0;
+    let mut caution = None;
+    let mut confirmed = 0;
+    let mut remaining = paths.iter().cycle();
+    while let Some(path) = remaining.next().filter(|_| confirmed < paths.len()) {
+        let found = match search(reader, &candidates[position..], path).await {
+            Err(SelectError::NoMatch(NoMatch::PathNotFound(path))) if position > 0 => {
+                return Err(NoMatch::PathApart(path).into());
+            }
+            found => found?,
+        };
+        let skipped = match found.whole {
+            Some(whole) => whole,
+            None => part_of_main(reader, &candidates[position..], path, found.first).await,
+        };
+        if position == 0 {
+            caution = passed_over(candidates, path, &found, skipped);
+        }
+        confirmed = if skipped == 0 { confirmed + 1 } else { 1 };
+        position += skipped;
+    }
+    Ok((position, caution))
+}
+
+/// Chooses among candidates that each have only a part of the path. `main` wins, and not the job that ran last.
+async fn part_of_main(reader: &mut dyn Reader, candidates: &[&SnapshotRecord], path: &Path, first: usize) -> usize {
+    if candidates[first].commit.series.job().is_none() {
+        return first;
+    }
+    let mut of_main = candidates.to_vec();
+    of_main.retain(|snapshot| snapshot.commit.series.job().is_none());
+    let Ok(found) = search(reader, &of_main, path).await else { return first };
+    candidates.iter().position(|snapshot| snapshot.id == of_main[found.first].id).unwrap_or(first)
+}
+
+/// Explains why a newer candidate was not selected. It is no news that another job lacks the path.
+fn passed_over(candidates: &[&SnapshotRecord], path: &Path, found: &Found, selected: usize) -> Option<Caution> {
+    let chosen = candidates[selected];
+    let older_than = |newer: &SnapshotRecord| OlderForPath {
+        path: path.into(),
+        newer: newer.id,
+        selected: chosen.id,
+        at: chosen.taken_at(),
+    };
+    if found.whole.is_some_and(|whole| whole != found.first) {
+        return Some(Caution::PathPartlyInNewer(older_than(candidates[found.first])));
+    }
+    let newest = candidates[..selected].iter().find(|newer| is_same_job(newer, chosen))?;
+    Some(Caution::PathOnlyInOlder(older_than(newest)))
+}
+
+/// Searches for one path. Neighbors with the same keys and repository share one search.
+async fn search(reader: &mut dyn Reader, candidates: &[&SnapshotRecord], path: &Path) -> Result<Found, SelectError> {
+    let groups: Vec<_> = candidates.chunk_by(|one, next| reader.reads_alike(one, next)).collect();
+    let mut first = None;
+    let mut start = 0;
+    for group in groups {
+        let found = match search_group(reader, group, path).await {
+            Err(_) if first.is_some() => break,
+            found => found?,
+        };
+        if let Some((position, real)) = found.behind_link {
+            if first.is_some() {
+                break;
+            }
+            return Err(NoMatch::BehindLink { path: path.to_owned(), real, snapshot: group[position].id }.into());
+        }
+        first = first.or(found.first.map(|position| start + position));
+        if let (Some(first), Some(whole)) = (first, found.whole) {
+            return Ok(Found { first, whole: Some(start + whole) });
+        }
+        start += group.len();
+    }
+    let first = first.ok_or_else(|| NoMatch::PathNotFound(path.to_owned()))?;
+    Ok(Found { first, whole: None })
+}
+
+async fn search_group(
+    reader: &mut dyn Reader,
+    group: &[&SnapshotRecord],
+    path: &Path,
+) -> Result<PathSearch, SelectError> {
+    let context = reader.reading(group[0]).await.map_err(SelectError::Access)?;
+    let segments = reader.segments(group[0]).await.map_err(SelectError::Access)?;
+    Box::pin(repo::search_path(&context, segments, group, path)).await.map_err(SelectError::Search)
+}

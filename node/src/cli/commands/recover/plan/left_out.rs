@@ -1,0 +1,113 @@
+//! Decides which of a machine's jobs `recover --to` restores only on request.
+//!
+//! A job that waits for a path usually backs up a removable disk, whose files could fill the system disk. A job that the
+//! policy no longer has may have been such a job, and its snapshots never expire.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use actors_client::{Client, snapshots::job_of};
+use control::{
+    policy::Layers,
+    snapshots::{JobNames, is_of_job, newest_of_each_job},
+};
+use node_session::error::CliError;
+use protocol::{
+    job::{JobId, JobName},
+    path::PathBuf,
+    replicated::SnapshotRecord,
+};
+
+use super::{Layer, Plan};
+use crate::cli::commands::recover::cautions;
+
+/// The reason why a job is restored only on request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reason {
+    /// It has `wait_for` with this path.
+    WaitsFor(PathBuf),
+    /// The policy no longer has it.
+    Removed,
+}
+
+/// The choice of the jobs to restore.
+#[derive(Default)]
+pub struct JobChoice {
+    /// The `wait_for` of each named job. None if the policy cannot be read, which must not hold back any file.
+    policy: Option<BTreeMap<JobId, Option<PathBuf>>>,
+    requested: Vec<JobName>,
+}
+
+impl JobChoice {
+    pub fn new(policy: Option<&Layers>, requested: &[JobName]) -> Self {
+        let waits = |layers: &Layers| {
+            layers.named_jobs().into_iter().filter_map(|job| Some((job.name.id()?, job.values.wait_for))).collect()
+        };
+        Self { policy: policy.map(waits), requested: requested.to_vec() }
+    }
+
+    /// The reason to leave out a snapshot, if there is one. The job `main` is always restored.
+    pub fn leaves_out(&self, snapshot: &SnapshotRecord) -> Option<Reason> {
+        let id = snapshot.commit.series.job()?;
+        if self.requested.iter().any(|job| is_of_job(snapshot, job)) {
+            return None;
+        }
+        match self.policy.as_ref()?.get(&id) {
+            Some(wait_for) => wait_for.clone().map(Reason::WaitsFor),
+            None => Some(Reason::Removed),
+        }
+    }
+}
+
+impl Plan {
+    /// Removes the layers of the jobs that are restored only on request, and returns them.
+    pub(super) async fn leave_out_jobs(
+        &mut self,
+        client: &mut Client,
+        newest: &SnapshotRecord,
+    ) -> Result<Vec<Layer>, CliError> {
+        let names: JobNames = self.snapshots.iter().filter_map(job_of).collect();
+        let mut left_out = Vec::new();
+        for layer in &self.layers {
+            let Some(reason) = self.choice.leaves_out(&layer.record) else { continue };
+            let job = names.label(&layer.record);
+            self.notes.push(cautions::left_out(layer, &job, &reason));
+            self.jobs_left_out.insert(job);
+            left_out.push(layer.clone());
+        }
+        if left_out.is_empty() {
+            return Ok(left_out);
+        }
+
+        self.layers = Box::pin(self.assign_without(client, &left_out, newest)).await?;
+        if self.layers.is_empty() {
+            let options: Vec<String> = self.jobs_left_out.iter().map(|job| format!("--with-job {job}")).collect();
+            let hint = format!("This machine has taken over the client. Run this again with {}.", options.join(" "));
+            let cause = "each job waits for a path or is no longer in the policy, so nothing was restored";
+            return Err(CliError::not_found(cause).hint(hint));
+        }
+        Ok(left_out)
+    }
+
+    /// Assigns the paths again, because another job may back up the same ones. Only its newest snapshot may supply
+    /// them: an older one may be from before a disk got its own job.
+    async fn assign_without(
+        &mut self,
+        client: &mut Client,
+        left_out: &[Layer],
+        newest: &SnapshotRecord,
+    ) -> Result<Vec<Layer>, CliError> {
+        let all = self.records.iter().cloned().zip(self.snapshots.iter().cloned());
+        let (records, snapshots): (Vec<_>, Vec<_>) =
+            all.filter(|(record, _)| self.choice.leaves_out(record).is_none()).unzip();
+        let mut layers = self.assign(client, &records, &snapshots, newest).await?;
+
+        let current = newest_of_each_job(records.iter().rev());
+        for layer in layers.iter_mut().filter(|layer| !current.contains(&&layer.record)) {
+            for other in left_out {
+                layer.region = Arc::new(layer.region.minus(&other.region));
+            }
+        }
+        layers.retain(|layer| !layer.region.is_empty());
+        Ok(layers)
+    }
+}
