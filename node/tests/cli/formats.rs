@@ -27,6 +27,7 @@ const ORCHESTRATOR: &str = "127.78.0.1:17300";
 const STORAGE: &str = "127.78.0.1:19300";
 const HOST_0_3_0: &str = "127.78.0.2";
 const HOST_0_4_0: &str = "127.78.0.3";
+const HOST_0_5_0: &str = "127.78.0.4";
 
 /// An unpacked sample.
 struct Sample {
@@ -175,7 +176,7 @@ fn format_2_restores_from_the_storage_with_the_kit_or_the_keys() {
 fn every_sample_restores_its_extended_attributes() {
     assert_import_restores(&Sample::unpack(1).with_xattrs());
     assert_kit_and_keys_restore(&Sample::unpack(2).with_xattrs());
-    for release in ["release-0.3.0", "release-0.4.0"] {
+    for release in ["release-0.3.0", "release-0.4.0", "release-0.5.0"] {
         assert_kit_restores_from_storage_and_copy(&Sample::named(release).with_xattrs());
     }
 }
@@ -219,13 +220,28 @@ fn release_0_4_0_restores_from_its_storage_and_its_copy_with_the_kit() {
     assert_kit_restores_from_storage_and_copy(&Sample::named("release-0.4.0"));
 }
 
+#[test]
+fn release_0_5_0_restores_with_the_kit_and_its_kept_entries_with_the_recovery_key() {
+    let sample = Sample::named("release-0.5.0");
+    assert_kit_restores_from_storage_and_copy(&sample);
+
+    let id: String = serde_json::from_slice(&fs::read(sample.file("kept.json")).unwrap()).unwrap();
+    let restored = sample.run(&format!("restore {id}:/srv/kept kept --from-storage copy --kit-file words"));
+    assert_eq!(restored.well()["older_files"], 2, "{restored:?}");
+    for (name, version) in [("file", "first"), ("directory/inner", "first"), ("readable", "second")] {
+        let content = fs::read_to_string(sample.file(&format!("kept/{name}"))).unwrap();
+        assert_eq!(content, format!("The {version} version.\n"), "{name}");
+    }
+}
+
 fn assert_kit_restores_from_storage_and_copy(sample: &Sample) {
+    let count = if sample.dir.path().join("kept.json").exists() { 6 } else { 4 };
     for (number, storage) in ["storage", "copy"].into_iter().enumerate() {
         let id = sample.snapshots[number]["id"].as_str().unwrap();
         sample.run(&format!("restore {id} {number} --from-storage {storage} --kit-file kit")).well();
         sample.assert_restored(number, &sample.dir.path().join(number.to_string()));
         let verified = sample.run(&format!("verify --read-data --from-storage {storage} --kit-file kit")).well();
-        assert_eq!((&verified["snapshots"], &verified["damages"]), (&json!(4), &json!(0)), "{verified}");
+        assert_eq!((&verified["snapshots"], &verified["damages"]), (&json!(count), &json!(0)), "{verified}");
     }
 }
 
@@ -238,9 +254,18 @@ fn release_0_3_0_keeps_its_hold_and_copy_and_is_recovered() {
 
 #[test]
 fn release_0_4_0_is_recovered_and_pruned_with_its_dropped_records() {
-    let sample = Sample::named("release-0.4.0");
-    let _nodes = sample.start_release(HOST_0_4_0);
-    assert_hold_copy_and_recovery(&sample, HOST_0_4_0);
+    assert_recovered_and_pruned("release-0.4.0", HOST_0_4_0);
+}
+
+#[test]
+fn release_0_5_0_is_recovered_and_pruned_with_its_dropped_records() {
+    assert_recovered_and_pruned("release-0.5.0", HOST_0_5_0);
+}
+
+fn assert_recovered_and_pruned(release: &str, host: &str) {
+    let sample = Sample::named(release);
+    let _nodes = sample.start_release(host);
+    assert_hold_copy_and_recovery(&sample, host);
 
     // The commits of the dropped records are still in the storage, and must not stop a prune as unknown.
     sample.run("storage prune --now --home home").well();
