@@ -116,6 +116,11 @@ impl Nuthatch {
     /// Starts the client's agent. It follows orders, and starts no backup or check by itself.
     pub fn start_agent(&self) -> Result<Node, BenchError> {
         self.operator(&["policy", "set", "cluster", "schedule=manual", "verify=manual"])?;
+        self.start_scheduled_agent()
+    }
+
+    /// Starts the client's agent under the policy as it is.
+    pub fn start_scheduled_agent(&self) -> Result<Node, BenchError> {
         let roles = "roles = [\"client\"]\n";
         Node::start(&self.program, &self.work, CLIENT, roles, ["client "]).map(|(agent, _)| agent)
     }

@@ -3,6 +3,7 @@
 //! Each case prints its measurements as it takes them, and returns its targets. A case that fails does not stop the rest.
 
 mod aged;
+mod agent;
 mod directories;
 mod growth;
 mod idle;
@@ -37,7 +38,7 @@ use crate::{contender::Tool, measure, prune::KEPT};
 /// the PATH.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The cases to run. Default: all but `large` and `idle`.
+    /// The cases to run. Default: all but `agent`, `large` and `idle`.
     cases: Vec<Case>,
     /// The program of this project. Default: the one that was built with this one.
     #[arg(long, value_name = "FILE")]
@@ -97,6 +98,8 @@ enum Case {
     Memory,
     /// Count the round trips of an unchanged backup, and compare 10,000 small files with one large file.
     RoundTrips,
+    /// Repeat an unchanged backup by policy of 20,000 files, and then watch the idle agent for five minutes.
+    Agent,
     /// Take a machine with a million files and a 20 GB image through a month, and one of a tenth of that size. It needs
     /// root and 35 GB.
     Large,
@@ -109,7 +112,12 @@ impl Case {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Whether it compares programs in rows. The other cases take long, and run only if they are named.
+    /// Whether it takes so long that it runs only if it is named.
+    fn is_slow(self) -> bool {
+        matches!(self, Self::Agent | Self::Large | Self::Idle)
+    }
+
+    /// Whether it compares programs in rows.
     fn is_comparison(self) -> bool {
         !matches!(self, Self::Large | Self::Idle)
     }
@@ -125,6 +133,7 @@ impl Case {
             Self::Growth => growth::run(lab),
             Self::Memory => memory::run(lab),
             Self::RoundTrips => round_trips::run(lab),
+            Self::Agent => agent::run(lab),
             Self::Large => large::run(lab),
             Self::Idle => idle::run(lab),
         }
@@ -159,7 +168,7 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
 
     let mut cases = arguments.cases.clone();
     if cases.is_empty() {
-        cases.extend(Case::value_variants().iter().copied().filter(|case| case.is_comparison()));
+        cases.extend(Case::value_variants().iter().copied().filter(|case| !case.is_slow()));
     }
     let mut failed = Vec::new();
     for case in cases {
