@@ -38,6 +38,10 @@ pub trait Host: Send + Sync {
     }
     /// Runs a hook to completion. The error is a message for the user.
     async fn run(&self, action: Hook<'_>) -> Result<(), String>;
+    /// Runs a hook like `run`, and returns the warnings that it has addressed to the user.
+    async fn run_with_warnings(&self, action: Hook<'_>) -> Result<Vec<String>, String> {
+        self.run(action).await.map(|()| Vec::new())
+    }
     /// Empties the private scratch directory and returns its path. Blocks.
     fn scratch(&self) -> io::Result<PathBuf>;
     /// The files of the machine around this process's container, if a policy with these sources means that machine.

@@ -17,6 +17,8 @@ use tokio::{
     time::timeout,
 };
 
+#[cfg(target_os = "linux")]
+use crate::built_in_hooks;
 use crate::{os, process_group::Group};
 
 const DIRECTORY: &str = "/etc/nuthatch/actions";
@@ -24,6 +26,8 @@ const DIRECTORY: &str = "/etc/nuthatch/actions";
 const WARNINGS_BYTES: usize = 4000;
 /// Those of them that a failed hook's error has.
 const ERROR_BYTES: usize = 400;
+/// Marks a line of a hook's stderr as a warning for the user.
+const WARNING_PREFIX: &str = "Warning: ";
 /// The timeout for draining the output after a hook exits, because its children may keep the pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time between SIGTERM and SIGKILL for a hook that has timed out, in which it can release a lock or thaw a file system.
@@ -45,13 +49,26 @@ impl Default for Hooks {
 impl Hooks {
     /// Runs a hook to completion. The error is a message for the user.
     pub async fn run(&self, action: Hook<'_>) -> Result<(), String> {
+        for warning in self.run_with_warnings(action).await? {
+            tracing::warn!("the hook {} says: {WARNING_PREFIX}{warning}", action.name);
+        }
+        Ok(())
+    }
+
+    /// Runs a hook to completion. Returns the lines of its stderr that are marked as warnings, and logs the others.
+    pub async fn run_with_warnings(&self, action: Hook<'_>) -> Result<Vec<String>, String> {
         self.run_with_grace(action, TERMINATION_GRACE).await
     }
 
-    async fn run_with_grace(&self, action: Hook<'_>, grace: Duration) -> Result<(), String> {
+    async fn run_with_grace(&self, action: Hook<'_>, grace: Duration) -> Result<Vec<String>, String> {
         let name = control::policy::action(action.name)?;
         let refused = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
-        let mut command = command(&self.trusted(&name).map_err(refused)?);
+        let program = self.trusted(&name);
+        #[cfg(target_os = "linux")]
+        let program = program.map_err(|error| built_in_hooks::advise_installation(&name, error));
+        let mut command = command(&program.map_err(refused)?);
+        #[cfg(target_os = "linux")]
+        command.env(built_in_hooks::PROGRAM_VARIABLE, built_in_hooks::running_program());
         command
             .envs(action.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
@@ -100,10 +117,14 @@ impl Hooks {
         if let Some(how) = failure {
             return Err(format!("the hook {name} {how}: {}", last(ERROR_BYTES).trim()).trim_end_matches(": ").into());
         }
+        let mut warnings = Vec::new();
         for line in last(WARNINGS_BYTES).lines().filter(|line| !line.trim().is_empty()) {
-            tracing::warn!("the hook {name} says: {line}");
+            match line.strip_prefix(WARNING_PREFIX) {
+                Some(warning) => warnings.push(warning.to_owned()),
+                None => tracing::warn!("the hook {name} says: {line}"),
+            }
         }
-        Ok(())
+        Ok(warnings)
     }
 
     /// Resolves a hook's path, and fails if another user could modify it.

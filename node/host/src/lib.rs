@@ -1,6 +1,8 @@
 //! The implementations of the `env` traits for a real machine, and the text formats that they need for alerts and logs.
 
 mod blocking;
+#[cfg(target_os = "linux")]
+pub mod built_in_hooks;
 mod cache;
 mod clock;
 pub mod desktop;

@@ -13,6 +13,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["demo"], "`nuthatch self-test` tries a backup and a restore here, without a server."),
     (&["mount"], "Browse snapshots with `nuthatch web`."),
     (&["import"], "Import on an enrolled Linux machine, or restore the old backup here and back it up."),
+    (&["hook"], "Put a hook of your own into the directory that `nuthatch --help` names."),
     (&["node", "vouch"], ON_SERVER),
     (&["node", "empty-trash"], ON_SERVER),
     (&["node", "restore-trash"], ON_SERVER),

@@ -42,6 +42,7 @@ mod health;
 mod helpdesk;
 mod histories;
 mod holds;
+mod hooks;
 mod host;
 mod hostile;
 mod imports;

@@ -1,24 +1,46 @@
-//! The hook `dump-databases` accounts for all that the preset `database` excludes.
+//! The built-in hooks, against real database servers and containers.
 
 use std::process::Command;
 
-fn run_script(engine: &str) {
-    let root = env!("CARGO_MANIFEST_DIR");
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// Runs one case of a script in namespaces of its own, whose end stops all that it has started.
+fn run_script(script: &str, subject: &str, case: &str) {
     let mut command = Command::new("unshare");
     command.args(["--mount", "--net", "--pid", "--fork", "--mount-proc", "sh"]);
-    command.arg(format!("{root}/tests/machine/dumps.sh")).arg(format!("{root}/../deploy/actions/dump-databases"));
-    let output = command.arg(engine).output().unwrap();
+    let output = command.arg(format!("{ROOT}/tests/machine/{script}")).args([subject, case]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// The hook `dump-databases` accounts for all that the preset `database` excludes.
+fn run_on_host(engine: &str) {
+    run_script("dumps.sh", &format!("{ROOT}/../deploy/actions/dump-databases"), engine);
+}
+
+fn run_with_podman(case: &str) {
+    run_script("containers.sh", env!("CARGO_BIN_EXE_nuthatch"), case);
 }
 
 #[test]
 #[ignore = "needs root and Debian's postgresql"]
 fn every_postgresql_cluster_is_dumped_or_archived() {
-    run_script("postgresql");
+    run_on_host("postgresql");
 }
 
 #[test]
 #[ignore = "needs root and Debian's mariadb-server"]
 fn every_mariadb_instance_is_dumped_archived_or_reported() {
-    run_script("mysql");
+    run_on_host("mysql");
+}
+
+#[test]
+#[ignore = "needs root and Debian's podman, postgresql and mariadb-server"]
+fn containers_are_dumped_under_writes_and_the_dumps_load() {
+    run_with_podman("dumps");
+}
+
+#[test]
+#[ignore = "needs root and Debian's podman"]
+fn containers_are_read_while_stopped_and_start_again_after_a_crash() {
+    run_with_podman("stops");
 }

@@ -66,6 +66,7 @@ pub(super) async fn run_before(
     env: &Env,
     job: &Job,
     policy: &Layers,
+    progress: &Progress,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
     let values = &job.values;
@@ -89,8 +90,13 @@ pub(super) async fn run_before(
     }
     for name in &values.before {
         let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
-        let done = cancel.run_until_cancelled(env.host.run(hook)).await;
-        done.ok_or_else(|| failed(RepoError::cancelled()))?.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
+        let done = cancel.run_until_cancelled(env.host.run_with_warnings(hook)).await;
+        let done = done.ok_or_else(|| failed(RepoError::cancelled()))?;
+        for warning in done.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))? {
+            // A command prints the warnings of its backup, and would show a logged warning twice.
+            tracing::info!("the hook {name} warns: {warning}");
+            progress.warn(warning);
+        }
     }
     Ok(())
 }

@@ -60,7 +60,7 @@ pub struct Args {
     #[arg(long)]
     clear: bool,
     /// Apply the settings of a built-in preset first. It adds to the lists of this policy or job.
-    #[arg(long, value_parser = keyword(["laptop", "server", "database", "retention", "system"]), ignore_case = true)]
+    #[arg(long, value_parser = keyword(["laptop", "server", "database", "containers", "retention", "system"]), ignore_case = true)]
     preset: Option<String>,
     /// Prevent more specific policies from overriding these settings. --fixed=false allows it again.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]

@@ -81,6 +81,10 @@ impl Host for ThisHost {
         self.actions.run(action).await
     }
 
+    async fn run_with_warnings(&self, action: Hook<'_>) -> Result<Vec<String>, String> {
+        self.actions.run_with_warnings(action).await
+    }
+
     #[cfg(target_os = "linux")]
     fn outside_container(&self, sources: &[protocol::path::PathBuf]) -> Option<std::sync::Arc<dyn ::env::Files>> {
         crate::files::container::outside(&self.data, sources)

@@ -19,11 +19,12 @@ use toml::{Table, Value as Toml};
 type Settings = BTreeMap<String, Setting>;
 
 /// The ready-made policies.
-pub const PRESETS: [(&str, &str); 5] = [
+pub const PRESETS: [(&str, &str); 6] = [
     ("retention", include_str!("../../../../deploy/policies/retention.toml")),
     ("laptop", include_str!("../../../../deploy/policies/laptop.toml")),
     ("server", include_str!("../../../../deploy/policies/server.toml")),
     ("database", include_str!("../../../../deploy/policies/database.toml")),
+    ("containers", include_str!("../../../../deploy/policies/containers.toml")),
     ("system", include_str!("../../../../deploy/policies/system.toml")),
 ];
 

@@ -11,6 +11,8 @@ mod enroll_page;
 pub mod find;
 pub mod help;
 #[cfg(target_os = "linux")]
+pub mod hook;
+#[cfg(target_os = "linux")]
 pub mod import;
 pub mod key;
 mod local_user;
@@ -76,6 +78,9 @@ pub enum Command {
     Import(import::Command),
     #[command(subcommand)]
     Schedule(schedule::Command),
+    #[command(subcommand)]
+    #[cfg(target_os = "linux")]
+    Hook(hook::Command),
     #[command(subcommand)]
     Share(share::Command),
     #[command(subcommand)]
@@ -156,6 +161,8 @@ impl Command {
             #[cfg(target_os = "linux")]
             Self::Import(command) => Box::pin(import::run(command, output)).await,
             Self::Schedule(command) => Box::pin(schedule::run(command, output)).await,
+            #[cfg(target_os = "linux")]
+            Self::Hook(command) => Box::pin(hook::run(command, output)).await,
             Self::Share(command) => Box::pin(share::run(command, output)).await,
             Self::Key(command) => Box::pin(key::run(command, output)).await,
             Self::Recover(args) => Box::pin(recover::run(args, output)).await,

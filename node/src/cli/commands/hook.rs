@@ -1,0 +1,170 @@
+//! `nuthatch hook`: installs and runs the hooks that come with the program.
+
+use std::{
+    fs::{DirBuilder, Permissions},
+    io::{self, Write as _},
+    os::unix::{
+        fs::{DirBuilderExt as _, PermissionsExt as _},
+        process::CommandExt as _,
+    },
+    path::Path,
+};
+
+use clap::builder::PossibleValuesParser;
+use node_host::{
+    Hooks,
+    built_in_hooks::{self, BuiltInHook},
+    os, text_file,
+};
+use node_session::{
+    error::{CliError, Exit},
+    session::absolute,
+    terminal::{json_help, output::Output},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+const MODE: u32 = 0o755;
+
+/// Allow the hooks for containers and databases on this machine.
+#[derive(Debug, clap::Subcommand)]
+#[allow(missing_docs, reason = "each command's help is at its arguments")]
+pub enum Command {
+    Install(InstallArgs),
+    Run(RunArgs),
+}
+
+/// Allow policies to run the hooks for containers or for databases.
+///
+/// Run it as root on each machine. It writes stubs to /etc/nuthatch/actions. Their scripts are part of this program, so
+/// an upgrade renews them. It never replaces a hook that you have written or edited.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report<'_>>("\
+Examples:
+  sudo nuthatch hook install containers
+  sudo nuthatch hook install databases"))]
+pub struct InstallArgs {
+    /// The hooks of the preset `containers`, or that of the preset `database`.
+    #[arg(value_parser = ["containers", "databases"])]
+    set: String,
+}
+
+/// Run a built-in hook now, as its stub does during a backup.
+///
+/// The output and the exit code are those of the hook, also with --json.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Example:
+  sudo nuthatch hook run dump-containers")]
+pub struct RunArgs {
+    /// The hook.
+    #[arg(value_parser = PossibleValuesParser::new(built_in_hooks::ALL.map(|hook| hook.name)))]
+    name: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report<'a> {
+    directory: &'a Path,
+    hooks: Vec<&'static str>,
+    /// Those that were not installed yet.
+    written: Vec<&'static str>,
+}
+
+/// Runs a `hook` command.
+pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
+    match command {
+        Command::Install(args) => install(&args.set, output),
+        Command::Run(RunArgs { name }) => {
+            let hook = BuiltInHook::named(&name).ok_or_else(|| CliError::usage(format!("there is no hook {name}")))?;
+            let error = hook.command().exec();
+            Err(CliError::file("run", Path::new("/bin/sh"), &error))
+        }
+    }
+}
+
+fn install(set: &str, output: Output) -> Result<Exit, CliError> {
+    let directory = absolute(&Hooks::default().0)?;
+    let hooks: Vec<BuiltInHook> = built_in_hooks::ALL.into_iter().filter(|hook| hook.set == set).collect();
+    let failed = |verb: &str, path: &Path, error: io::Error| {
+        let failure = CliError::file(verb, path, &error);
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            failure.hint("Run this command as root.")
+        } else {
+            failure
+        }
+    };
+
+    let created = DirBuilder::new().recursive(true).mode(MODE).create(&directory);
+    created.map_err(|error| failed("create", &directory, error))?;
+    let trusted = os::canonical(&directory).and_then(|directory| os::check_trusted(&directory));
+    trusted.map_err(|error| CliError::invalid(format!("no hook can run from {}: {error}", directory.display())))?;
+
+    // All files are checked first, so that a refusal changes none.
+    let mut missing = Vec::new();
+    for hook in &hooks {
+        let path = directory.join(hook.name);
+        match inspect(*hook, &path).map_err(|error| failed("read", &path, error))? {
+            Found::Stub => {}
+            Found::Replaceable => missing.push(*hook),
+            Found::Other => {
+                let cause = format!("{} is your own hook, or a copy from another release", path.display());
+                return Err(CliError::invalid(cause).hint("To replace it, rename it and run this command again."));
+            }
+        }
+    }
+    for hook in &missing {
+        write_stub(*hook, &directory).map_err(|error| failed("write", &directory.join(hook.name), error))?;
+    }
+
+    let names = |hooks: &[BuiltInHook]| hooks.iter().map(|hook| hook.name).collect::<Vec<_>>();
+    output.result(Report { directory: &directory, hooks: names(&hooks), written: names(&missing) }, || {
+        let preset = if set == "databases" { "database" } else { set };
+        format!(
+            "{} in {}: {}.\nAn administrator puts them to use with `nuthatch policy set client:NAME --preset {preset}`.",
+            if missing.is_empty() { "Already installed" } else { "Installed" },
+            directory.display(),
+            names(&hooks).join(", "),
+        )
+    });
+    Ok(Exit::Success)
+}
+
+/// What is at the path of a stub.
+enum Found {
+    /// The stub, ready to run.
+    Stub,
+    /// Nothing, the stub with other permissions, or an exact copy of the script that the stub runs.
+    Replaceable,
+    /// Something that would be lost.
+    Other,
+}
+
+fn inspect(hook: BuiltInHook, path: &Path) -> io::Result<Found> {
+    let metadata = match path.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Replaceable),
+        found => found?,
+    };
+    if !metadata.is_file() || metadata.len() > hook.script.len() as u64 {
+        return Ok(Found::Other);
+    }
+    let content = text_file::read_bytes(path, metadata.len())?;
+    let is_stub = *content == hook.stub().as_bytes();
+    let can_run = metadata.permissions().mode() & 0o100 != 0 && os::check_trusted(&os::canonical(path)?).is_ok();
+    Ok(if is_stub && can_run {
+        Found::Stub
+    } else if is_stub || *content == hook.script.as_bytes() {
+        Found::Replaceable
+    } else {
+        Found::Other
+    })
+}
+
+/// Replaces the file in one step, because a backup may start it at any time.
+fn write_stub(hook: BuiltInHook, directory: &Path) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    file.write_all(hook.stub().as_bytes())?;
+    file.as_file().set_permissions(Permissions::from_mode(MODE))?;
+    file.as_file().sync_all()?;
+    file.into_temp_path().persist(directory.join(hook.name))?;
+    node_host::sync_dir(directory)
+}
