@@ -48,6 +48,7 @@ mod hostile;
 mod imports;
 mod interrupted;
 mod jobs;
+mod jobs_with_old_release;
 mod json_keys;
 mod kits;
 mod last_state;
