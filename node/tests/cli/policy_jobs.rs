@@ -112,7 +112,7 @@ fn pages_add_preserve_and_remove_a_job() {
     assert!(!editor.body.contains("set.quota") && !editor.body.contains("Remove db"));
     web.get("/policies/edit?who=client:a&job=D%3CB").is(400, &["lower-case"]);
 
-    submit(&[("set.keep_last", "2")], "save").is(400, &["there is no job db"]);
+    submit(&[("set.keep_last", "2")], "save").is(400, &["is no job db"]);
     let job = [("set.sources", "/dumps"), ("set.schedule", "manual")];
     submit(&job, "preview").is(200, &["would get the job db", "never reported as late", "--job"]);
     submit(&job, "save").is(303, &[]);

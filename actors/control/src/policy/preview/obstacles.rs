@@ -5,10 +5,7 @@ use protocol::{job::JobName, path::Path, system::System};
 use semver::Version;
 
 use super::{Effect, Effective, EffectiveJob, reported_agent};
-use crate::policy::{FsSnapshot, Origin, check_version_for, is_older};
-
-/// The first release whose clients run named jobs.
-const JOBS_SINCE: Version = Version::new(0, 6, 0);
+use crate::policy::{FsSnapshot, JOBS_SINCE, Origin, check_version_for, is_older};
 
 /// A reason why a machine or one of its jobs makes no backups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
