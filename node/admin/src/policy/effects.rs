@@ -148,7 +148,7 @@ fn next_step(finding: &Finding, machines: &BTreeSet<Machine>) -> Option<String> 
             let only = machines.first().filter(|_| machines.len() == 1);
             let client = only.map_or_else(|| "NAME".into(), |machine| client_word(&machine.name, &machine.client));
             Some(format!(
-                "When you no longer need them, `nuthatch snapshot forget --client {client} --job {job} --yes` removes them."
+                "If you do not need them, `nuthatch snapshot forget --client {client} --job {job} --yes` removes them."
             ))
         }
         (Effect::Overlaps(Overlap { outer, cure: Some(cure), .. }), _) => {
