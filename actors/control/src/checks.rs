@@ -238,6 +238,21 @@ mod tests {
     }
 
     #[test]
+    fn check_samples_each_job_however_old_or_many() {
+        let of_job = |day: u8, name: &str| {
+            let mut snapshot = snapshot(day, 1);
+            snapshot.commit.series = snapshot.commit.series.in_job(&name.parse().unwrap());
+            snapshot
+        };
+        let mut snapshots = vec![of_job(1, "usb"), of_job(2, "usb"), of_job(3, "main")];
+        snapshots.extend((90..100).map(|day| of_job(day, &format!("db{day}"))));
+        let recent = (90..100).rev();
+        assert_eq!(selected(&snapshots, &[])[1], Vec::from_iter(recent.clone().chain([3, 2])));
+        // No backup can repair it while its disk is away, so it would fail every check.
+        assert_eq!(selected(&snapshots, &[2])[1], Vec::from_iter(recent.chain([3])));
+    }
+
+    #[test]
     fn floor_is_divided_between_frequent_checks() {
         let mut log = CheckLog::default();
         assert_eq!(log.floor_bytes(UnixMillis(0)), FLOOR_BYTES);

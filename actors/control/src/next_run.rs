@@ -40,3 +40,18 @@ impl NextRun {
             .min_by_key(|run| (run.at.is_none(), run.waits == Some(Cause::WAITS_FOR_PATH), run.at))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_backup_is_the_earliest_job_that_has_its_disk() {
+        let job = |at: Option<u64>, waits| JobHealth { next_run: at.map(UnixMillis), waits, ..JobHealth::default() };
+        let jobs = [job(None, None), job(Some(1), Some(Cause::WAITS_FOR_PATH)), job(Some(9), None), job(Some(5), None)];
+        let next = |jobs: &[JobHealth]| NextRun::of_health(&Health::default().with_jobs(jobs));
+        assert_eq!(next(&jobs), NextRun::of_job(&jobs[3]));
+        assert_eq!(next(&jobs[..2]), NextRun::of_job(&jobs[1]));
+        assert_eq!(next(&[]), NextRun::default());
+    }
+}

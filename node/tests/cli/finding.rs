@@ -41,11 +41,11 @@ fn snapshots_are_chosen_by_position_time_tag_and_source() {
     let (fleet, all) = four_snapshots();
     let show = |args: &[&str]| fleet.client("a", &[&["snapshot", "show"], args].concat());
     let source = fleet.file("source");
-    assert_eq!(show(&["latest~1"]).well()["id"], all[2]);
+    assert_eq!(show(&["latest~1"]).well()["id"], all[1]);
     assert_eq!(show(&["latest~1", "--source", &source]).well()["id"], all[1]);
     assert_eq!(show(&["latest", "--tag", "daily"]).well()["id"], all[1]);
     assert_eq!(show(&["latest", "--tag", "daily,weekly"]).well()["id"], all[0]);
-    show(&["latest~4"]).fails(1, "not_found", &["latest~3"]);
+    show(&["latest~3"]).fails(1, "not_found", &["latest~2"]);
     show(&["latest", "--at", "2001-01-01"]).fails(1, "not_found", &["--at"]);
     show(&["latest", "--at", "soon"]).fails(2, "usage", &["yesterday"]);
 
@@ -69,6 +69,25 @@ fn snapshots_are_chosen_by_position_time_tag_and_source() {
     let address = format!("latest~1:{source}/notes.txt");
     assert_eq!(fleet.client("a", &["restore", &address, &fleet.file("back")]).well()["snapshot"], all[1]);
     assert_eq!(fs::read_to_string(fleet.path("back/notes.txt")).unwrap(), "first\n");
+
+    // A path beside `latest` means the same as one after its colon.
+    let other = fleet.file("other");
+    let old = fleet.file("source/old");
+    let target = fleet.file("dry");
+    let planned = |paths: &[&str]| {
+        let mut args = vec!["restore", "latest", &target, "--dry-run"];
+        for path in paths {
+            args.extend(["--path", path]);
+        }
+        fleet.client("a", &args)
+    };
+    assert_eq!(planned(&[&other]).well()["snapshot"], all[2]);
+    assert_eq!(planned(&[&source, &old]).well()["snapshot"], all[0]);
+    planned(&[&other, &fleet.file("source/never")]).fails(1, "not_found", &["never", "once for each path"]);
+    assert!(fleet.client("a", &["ls", "latest", &other]).stdout.contains("other/notes.txt"));
+    let changes = fleet.client("a", &["snapshot", "diff", "latest~1", "latest", &source]).well();
+    assert_eq!((&changes["added"], &changes["modified"]), (&json!(0), &json!(1)));
+    fleet.client("a", &["ls", "latest~1", &other]).fails(1, "not_found", &["only one", &all[1][..8]]);
 }
 
 #[test]

@@ -45,9 +45,13 @@ fn the_new_kit_reads_the_snapshots_from_before_a_separation() {
     let kit = keep(&fleet, "a", "kit");
     back_up_other_files(&fleet, "a");
     assert_eq!(snapshot_count(&by_kit(&fleet, &["snapshots"])), 2);
-    by_kit(&fleet, &["restore", "latest~1", &fleet.file("stored")]).well();
+    let source = fleet.file("source");
+    by_kit(&fleet, &["restore", "latest", &fleet.file("stored"), "--path", &source]).well();
     fleet.assert_restored("source", "stored");
-    assert_eq!(elsewhere(&fleet, "kit", &["verify", "latest~1", "--read-data"]).well()["snapshots"], 1);
+    assert_eq!(
+        elsewhere(&fleet, "kit", &["verify", "latest", "--source", &source, "--read-data"]).well()["snapshots"],
+        1
+    );
 
     recover(&fleet, "new", &kit, &["--yes"]).well();
     assert_has_first_snapshot(&fleet, "new", 2);

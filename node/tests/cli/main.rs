@@ -74,6 +74,7 @@ mod providers;
 mod prune_accidents;
 mod prune_under_load;
 mod readers;
+mod reading_jobs;
 mod rebuild;
 mod recovery;
 mod recovery_job;

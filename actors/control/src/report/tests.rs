@@ -1,6 +1,6 @@
 use jiff::tz::TimeZone;
 use protocol::{
-    record::{Channel, Layer, Payload, Selector, Target},
+    record::{Channel, Payload, Selector, Target},
     replicated::{
         Applied, CheckScope, Command, Condition, HealthIssue, IssueKind, PassedCheck, Severity, cluster_version,
     },
@@ -10,7 +10,6 @@ use protocol::{
 use super::*;
 use crate::{
     health::verdict::MachineVerdict,
-    policy,
     testing::{self, ADMINS, ROOT, Stored, apply, client, commit_of, enrolled, fresh_grant},
 };
 
@@ -36,9 +35,7 @@ impl World {
 
     /// Replaces the cluster's policy.
     fn set_policy(&mut self, at: u64, settings: &[&str]) {
-        let mut layer = Layer::default();
-        let changes: Vec<_> = settings.iter().map(|text| policy::Change::parse(text).unwrap()).collect();
-        policy::Change::apply_all(&changes, &mut layer, None, None);
+        let layer = testing::layer_with_jobs(settings);
         let records = testing::policy_records(self.ledger.policy_entry() + 1, &[(Selector::Cluster, layer)].into());
         let after = self.ledger.amendments(0).next_back().map(|last| last.index.hash());
         let index = records.last().unwrap().signed().clone();
@@ -47,7 +44,14 @@ impl World {
     }
 
     fn commit(&mut self, at: u64, complete: bool) {
-        let request = fresh_grant(&self.ledger, 0, 1);
+        self.commit_in("main", at, complete);
+    }
+
+    fn commit_in(&mut self, job: &str, at: u64, complete: bool) {
+        let mut request = fresh_grant(&self.ledger, 0, 1);
+        if let Command::GrantLease { series, .. } = &mut request {
+            *series = series.in_job(&job.parse().unwrap());
+        }
         let Ok(Applied::Granted(lease)) = apply(&mut self.ledger, at, request) else { panic!("no lease") };
         let mut commit = commit_of(&lease, complete);
         commit.bytes_stored = 1000;
@@ -103,6 +107,26 @@ fn only_complete_backups_of_the_period_count() {
     world.back_up(1, &[6, 7]);
     let machine = world.machines(WEEK).remove(0);
     assert_eq!((machine.backups, machine.missed, machine.bytes_added), (6, Some(2), 7000));
+}
+
+#[test]
+fn frequent_job_hides_no_miss_of_another() {
+    let mut world = World::new(1);
+    let db = ["sources@db=/db", "schedule@db=every 6h"];
+    let usb = ["sources@usb=/usb", "wait_for@usb=/usb"];
+    world.set_policy(DAY, &[&["time_zone=UTC", "jitter=0s"][..], &db, &usb].concat());
+    for at in (MONDAY - DAY..WEEK.until.0).step_by(HOUR as usize) {
+        world.commit_in("db", at + 1, true);
+        if at % DAY == HOUR && at < MONDAY + 4 * DAY {
+            world.commit(at + 2, true);
+        }
+    }
+
+    let machine = world.machines(WEEK).remove(0);
+    let figures: Vec<_> =
+        JobFigures::of(&machine).into_iter().map(|it| (it.name.to_string(), it.backups, it.missed)).collect();
+    assert_eq!(figures, [("main".into(), 4, Some(3)), ("db".into(), 168, Some(0)), ("usb".into(), 0, None)]);
+    assert_eq!((machine.backups, machine.missed), (172, Some(3)));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use protocol::{
     format::{commit::CommitFacts, manifest::Stats},
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, Sha256, SnapshotId},
+    job::JobName,
     names::ObjectName,
     replicated::{
         Attest, ClientAttest, Disposition, FileCounts, Forgotten, ForgottenBy, IncompleteSnapshot, SnapshotRecord,
@@ -345,4 +346,57 @@ fn series_with_more_sources_counts_unless_it_continues() {
     assert_eq!(found(&replaced, "/home"), [0]);
     assert!(found(&replaced, "/home/ada").is_empty());
     assert!(found(&[old(0), snapshot(10), old(1), snapshot(11)], "/home").is_empty());
+}
+
+fn job(name: &str) -> JobName {
+    name.parse().unwrap()
+}
+
+fn in_job(mut record: SnapshotRecord, name: &str) -> SnapshotRecord {
+    record.commit.series = record.commit.series.in_job(&job(name));
+    record
+}
+
+#[test]
+fn job_without_a_known_name_is_labelled_by_its_hash() {
+    let all = [snapshot(1), in_job(snapshot(2), "db"), in_job(snapshot(3), "usb"), in_job(snapshot(4), "db")];
+    let names: JobNames = [job("main"), job("db")].into_iter().collect();
+    let unknown = format!("#{}", &all[2].commit.series.to_string()[8..16]);
+    assert_eq!(Vec::from_iter(names.labels(&all)), [unknown.as_str(), "db", "main"]);
+    assert_eq!(numbers(newest_of_each_job(&all)), [4, 3, 1]);
+    assert!(has_named_job(&all) && !has_named_job(&all[..1]));
+}
+
+#[test]
+fn forgetting_by_job_spares_the_other_jobs() {
+    let all = [
+        reviewed(snapshot(1), None, Some(&[])),
+        reviewed(in_job(snapshot(2), "db"), None, Some(&[])),
+        reviewed(in_job(snapshot(3), "db"), None, Some(&["last"])),
+        reviewed(in_job(snapshot(4), "db"), Some(Disposition::Pinned), Some(&["pinned"])),
+    ];
+    let selected = |name: &str, selection: ForgetSelection<'_>| {
+        numbers(&ForgetSelection { job: Some(&job(name)), ..selection }.apply(&all))
+    };
+    assert_eq!(selected("db", ForgetSelection { all: true, ..Default::default() }), [2, 3]);
+    assert_eq!(selected("db", ForgetSelection { expired: true, ..Default::default() }), [2]);
+    assert_eq!(selected("main", ForgetSelection { all: true, ..Default::default() }), [1]);
+}
+
+#[test]
+fn smaller_job_over_the_same_paths_is_no_loss() {
+    let contents = |number| sized(if number == 1 { 1000 } else { 10 }, "/home");
+    assert_eq!(search_shrinkage(&[snapshot(1), in_series(snapshot(2), 2)], contents).0, [1]);
+    assert!(search_shrinkage(&[snapshot(1), in_job(snapshot(2), "letters")], contents).0.is_empty());
+}
+
+#[test]
+fn unlisted_snapshot_of_another_job_does_not_supersede_a_path() {
+    let listed = [in_job(snapshot(1), "db"), snapshot(2)];
+    let supersedes = |record| {
+        Unlisted::of(record, Obstacle::NotReplicated).may_supersede(&listed[1], &listed, &Default::default(), true)
+    };
+    assert!(!supersedes(in_job(snapshot(3), "db")));
+    assert!(supersedes(snapshot(3)));
+    assert!(supersedes(in_job(snapshot(3), "new")), "nothing shows which paths it has");
 }
