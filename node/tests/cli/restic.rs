@@ -74,7 +74,8 @@ fn retention_keeps_all_that_restic_keeps() {
             let date = |it: &Value| it["time"].as_str().unwrap().parse::<Timestamp>().unwrap().as_millisecond() as u64;
             let theirs: BTreeSet<u64> = group["keep"].as_array().unwrap().iter().map(date).collect();
             for (snapshot, reasons) in snapshots.iter().zip(keep.reasons(snapshots)) {
-                let is_deliberate = reasons.iter().all(|it| matches!(it, Reason::LastDay | Reason::Within));
+                let is_deliberate =
+                    reasons.iter().all(|it| matches!(it, Reason::LastDay | Reason::Within | Reason::FirstOfPeriod));
                 let agrees = if theirs.contains(&snapshot.at.0) { !reasons.is_empty() } else { is_deliberate };
                 assert!(agrees, "{args:?}: {snapshot:?} has the reasons {reasons:?}, and restic keeps {theirs:?}");
             }

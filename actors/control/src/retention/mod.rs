@@ -260,7 +260,7 @@ impl History {
             .checkable(now)
             .filter(|(_, disposition)| disposition.as_ref().and_then(Disposition::forgotten).is_some_and(is_checked));
         let ids = expired.map(|(snapshot, _)| snapshot.id);
-        ids.filter(|id| kept.get(id).is_some_and(|reasons| !reasons.is_empty())).collect()
+        ids.filter(|id| kept.get(id).is_some_and(|reasons| reasons.iter().any(|reason| reason.is_binding()))).collect()
     }
 
     /// Applies the rules to each repository and series, and apart from each other to its imports and its ordinary

@@ -66,6 +66,8 @@ pub enum Reason {
     Within,
     /// It is the oldest, and a count is not filled yet.
     Oldest,
+    /// It is the oldest of a counted period, and far from its neighbours: its backup has probably ended after midnight.
+    FirstOfPeriod,
     /// It is partial, and no complete snapshot follows it.
     Unfinished,
     /// The rules keep it by the date that the client signed.
@@ -93,6 +95,12 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Whether an integrity check may accuse a leader that has ignored this reason. Releases before 0.6.0 do not know
+    /// `FirstOfPeriod`, and a later snapshot can give that reason to one that has expired rightly.
+    pub(super) fn is_binding(self) -> bool {
+        self != Self::FirstOfPeriod
+    }
+
     /// Whether a review gives this reason for a snapshot.
     pub fn keeps(self, snapshot: &ReviewedSnapshot) -> bool {
         snapshot.keep.as_ref().is_some_and(|reasons| reasons.contains(&self.to_string()))
@@ -117,6 +125,7 @@ impl fmt::Display for Reason {
             Self::Yearly => "yearly",
             Self::Within => "within",
             Self::Oldest => "oldest",
+            Self::FirstOfPeriod => "first of its period",
             Self::Unfinished => "unfinished backup",
             Self::ClientClock => "kept by the client's clock",
             Self::Unreadable => "commit cannot be read",
@@ -144,6 +153,8 @@ const PERIODS: [Period; 5] = [
     ("keep_monthly", Reason::Monthly, |at| (at.year(), 0, at.month())),
     ("keep_yearly", Reason::Yearly, |at| (at.year(), 0, 0)),
 ];
+/// The greatest length of each of `PERIODS`, in hours.
+const PERIOD_HOURS: [u64; 5] = [1, 24, 7 * 24, 31 * 24, 366 * 24];
 
 impl Keep {
     /// The rules of a resolved policy. Orchestrators do not know a machine's local time zone, so that means UTC.
@@ -218,6 +229,9 @@ impl Keep {
                 }
             }
         }
+        for index in self.firsts_of_periods(&good) {
+            keep(index, Reason::FirstOfPeriod);
+        }
         if let Some(within) = self.within.map(|within| u64::try_from(within.as_millis()).unwrap_or(u64::MAX)) {
             let mut age = 0_u64;
             let mut later = None::<UnixMillis>;
@@ -231,6 +245,26 @@ impl Keep {
             }
         }
         reasons
+    }
+
+    /// The oldest snapshot of each counted period, if it is more than half a period away from both the snapshot before
+    /// it and the period's newest. Otherwise a nightly backup that ends after midnight would be displaced by the next
+    /// one that ends before. `good` has the newest snapshot first, each with the index that is returned.
+    fn firsts_of_periods(&self, good: &[(usize, &Dated)]) -> Vec<usize> {
+        let mut firsts = Vec::new();
+        for (((_, _, period), hours), count) in PERIODS.into_iter().zip(PERIOD_HOURS).zip(self.periods) {
+            let is_far = |earlier: &Dated, later: &Dated| later.at.since(earlier.at) > hours * 3_600_000 / 2;
+            let key = |snapshot: &Dated| period(self.local(snapshot.at));
+            let mut passed = 0;
+            for members in good.chunk_by(|(_, one), (_, next)| key(one) == key(next)).take(count as usize) {
+                passed += members.len();
+                let [(_, newest), .., (index, oldest)] = members else { continue };
+                if is_far(oldest, newest) && good.get(passed).is_none_or(|(_, before)| is_far(before, oldest)) {
+                    firsts.push(*index);
+                }
+            }
+        }
+        firsts
     }
 
     fn local(&self, at: UnixMillis) -> DateTime {

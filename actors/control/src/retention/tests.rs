@@ -92,6 +92,19 @@ fn a_snapshot_that_lacks_data_displaces_no_other() {
     assert_eq!(kept(&rules(1, [0; 5]), &snapshots), [2, 3]);
 }
 
+#[test]
+fn a_nightly_backup_that_sometimes_ends_after_midnight_loses_no_night() {
+    let minutes = |night: u64| if night % 3 == 1 { 2 } else { 0 };
+    let nights = history((1..=9).map(|night| night * DAY - 60_000 + minutes(night) * 60_000));
+    assert_eq!(kept(&rules(0, [0, 14, 0, 0, 0]), &nights), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+    // The rule uses up no count, and keeps nothing of a day that is not counted.
+    assert_eq!(kept(&rules(0, [0, 3, 0, 0, 0]), &nights), [6, 7, 8, 9]);
+    assert_eq!(rules(0, [0, 3, 0, 0, 0]).reasons(&nights)[6], BTreeSet::from([Reason::FirstOfPeriod]));
+
+    let hours = history((0..72).map(|hour| hour * HOUR));
+    assert_eq!(kept(&rules(0, [0, 2, 0, 0, 0]), &hours), [48, 72]);
+}
+
 fn any_rules() -> impl Strategy<Value = Keep> {
     (0..4u32, [0..4u32, 0..4, 0..4, 0..4, 0..3], proptest::option::of(1..60u64)).prop_map(|(last, periods, days)| {
         Keep { within: days.map(|days| Duration::from_millis(days * DAY)), ..rules(last, periods) }
@@ -130,8 +143,12 @@ proptest! {
     /// The integrity check relies on this.
     #[test]
     fn a_later_snapshot_never_brings_an_earlier_one_back(keep in any_rules(), snapshots in any_history()) {
-        let before = kept(&keep, &snapshots[..snapshots.len() - 1]);
-        let after = kept(&keep, &snapshots);
+        let bound = |snapshots: &[Dated]| -> Vec<u64> {
+            let is_bound = |reasons: &BTreeSet<Reason>| reasons.iter().any(|reason| reason.is_binding());
+            (1..).zip(keep.reasons(snapshots)).filter(|(_, reasons)| is_bound(reasons)).map(|(sequence, _)| sequence).collect()
+        };
+        let before = bound(&snapshots[..snapshots.len() - 1]);
+        let after = bound(&snapshots);
         prop_assert!(after.iter().all(|it| before.contains(it) || *it == snapshots.len() as u64), "{before:?} {after:?}");
     }
 }
