@@ -30,6 +30,7 @@ pub mod report;
 pub mod retention;
 pub mod run_outcome;
 pub mod schedule;
+pub mod series;
 pub mod snapshots;
 pub mod text;
 pub mod units;

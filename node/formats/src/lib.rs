@@ -1,7 +1,6 @@
 //! Readers and writers of foreign formats: tar, zip, Kopia's policies and storage format 1.
 
 pub mod archive;
-pub mod dates;
 #[cfg(target_os = "linux")]
 pub mod format1;
 pub mod kopia_policy;

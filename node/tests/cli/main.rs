@@ -97,6 +97,7 @@ mod run_outcomes;
 mod saved_files;
 mod schedules;
 mod self_test;
+mod series;
 mod setup;
 mod shared;
 mod shares;

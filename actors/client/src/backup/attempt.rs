@@ -99,12 +99,15 @@ impl Client {
         let damaged = Arc::<DamagedObjects>::default();
         damage::load_unconfirmed(&self.env, repository, &damaged);
 
+        let query = Box::new(self.series_query(&configuration, &request)?);
         let progress = progress.clone();
         let cancel = cancel.clone();
         Ok(Backup {
             client: self,
             configuration,
             request,
+            query,
+            series: Default::default(),
             files,
             throttle,
             journal,

@@ -191,7 +191,8 @@ impl Client {
         let owner = (&self.enrollment.client, &configuration.storage.repository);
         let mut context = self.context(&configuration, owner, None)?;
         context.files = outside.unwrap_or(context.files);
-        let predicted = cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request))).await;
+        let predicted =
+            cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request, &context))).await;
         let parents = predicted.ok_or_else(RepoError::cancelled)??;
         let outcome =
             repo::dry_run(context, request.sources, request.rules, parents, listener, progress, cancel).await?;

@@ -48,6 +48,7 @@ impl Backup<'_> {
                 // An import has the date of its original, so it says nothing about `latest`.
                 if self.request.import_origin().is_none() {
                     self.client.remember_snapshot(lease.repository, &part).await;
+                    self.remember_series(lease, &part).await;
                 }
                 Ok(part)
             }
@@ -61,7 +62,7 @@ impl Backup<'_> {
     }
 
     /// The keys, the files and the storage with which a part is uploaded.
-    async fn upload_context(&self, lease: &Lease, continues_walk: bool) -> Result<Context, RepoError> {
+    pub(super) async fn upload_context(&self, lease: &Lease, continues_walk: bool) -> Result<Context, RepoError> {
         let client = self.client;
         let settings = UploadSettings {
             lease: lease.id,
@@ -100,7 +101,7 @@ impl Backup<'_> {
         let request = &self.request;
         BackupJob {
             sources: request.sources.clone(),
-            rules: request.rules.clone(),
+            rules: self.rules_in_series(),
             stream: request.stream.clone(),
             lease: lease.clone(),
             host: request.host.clone(),

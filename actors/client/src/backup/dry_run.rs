@@ -6,7 +6,7 @@ use protocol::{
     names::ObjectName,
     wire,
 };
-use repo::{RepoError, Segments};
+use repo::{Context, RepoError, Segments};
 
 use crate::{BackupRequest, Client, Configuration, Reader as _};
 
@@ -19,14 +19,16 @@ impl Client {
         &self,
         configuration: &Configuration,
         request: &BackupRequest,
+        context: &Context,
     ) -> Result<Option<(SeriesId, Vec<ObjectName>, Segments)>, RepoError> {
-        let lease_request = self.lease_request(configuration, request, Some(BEFORE_ALL))?;
-        let wire::Grant { repository, series, .. } = lease_request;
-        self.check_quota(configuration, lease_request).await?;
+        let query = self.series_query(configuration, request)?;
+        let repository = configuration.storage.repository;
+        self.check_quota(configuration, self.lease_request(configuration, query.derived(), Some(BEFORE_ALL))).await?;
         self.link.call_to_scrub(wire::CheckStorage { repository }).await?;
 
         let mut snapshots = self.snapshots().await?;
         snapshots.retain(|it| it.client == self.enrollment.client && it.repository == repository);
+        let series = query.answer(context, request, &snapshots).await?.series;
         let of_series = snapshots.iter().rfind(|it| it.commit.series == series);
         let own = || snapshots.iter().rfind(|it| it.imported().is_none());
         let import = || snapshots.iter().filter(|it| it.commit.complete).max_by_key(|it| it.taken_at());

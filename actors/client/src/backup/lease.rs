@@ -15,7 +15,7 @@ use super::{Backup, LEASE_CHECK_INTERVAL, lock::Contention, parts::Standstill};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Backup<'_> {
-    /// Gets the lease after `last`, with an up-to-date list of suspect objects.
+    /// Gets the lease after `last`, for the backup's series and with an up-to-date list of suspect objects.
     pub(super) async fn next_lease(
         &self,
         mut last: Option<LeaseId>,
@@ -27,14 +27,13 @@ impl Backup<'_> {
 
             // The check runs under the lease, so that another backup can supersede this one while the storage hangs.
             let checked = tokio::select! {
-                checked = self.check_storage(lease.repository) => checked,
+                checked = Box::pin(self.is_usable(&lease)) => checked,
                 ended = self.until_lease_ended(&lease) => Err(ended.into()),
                 () = self.cancel.cancelled() => Err(RepoError::cancelled()),
             };
             match checked {
-                Ok(suspects) if suspects == wire::SuspectSummary::of(&lease.view) => return Ok(lease),
-                // The check has changed the suspect objects, and only a new lease lists them.
-                Ok(_) => {}
+                Ok(true) => return Ok(lease),
+                Ok(false) => {}
                 Err(error) if error.kind == Kind::Fenced => {
                     self.check_standstill(standstill)?;
                 }
@@ -48,10 +47,16 @@ impl Backup<'_> {
         }
     }
 
+    /// Checks the storage and chooses the series. Only a new lease can list other suspect objects or name another series.
+    async fn is_usable(&self, lease: &Lease) -> Result<bool, RepoError> {
+        let suspects = self.check_storage(lease.repository).await?;
+        Ok(suspects == wire::SuspectSummary::of(&lease.view) && self.choose_series(lease).await?)
+    }
+
     /// Requests a lease. The first request is retried only if the backup would also wait for the lock, so that an
     /// interactive user learns of an outage at once.
     async fn request_lease(&self, last: Option<LeaseId>) -> Result<Lease, RepoError> {
-        let lease_request = self.client.lease_request(&self.configuration, &self.request, last)?;
+        let lease_request = self.client.lease_request(&self.configuration, self.requested_series(), last);
         let lease = async {
             match last {
                 None if self.request.retry_policy.contention != Contention::Wait => {

@@ -23,12 +23,17 @@ mod parts;
 mod reconfiguration;
 pub(super) mod request;
 mod running;
+mod series;
 pub(super) mod sources;
 mod stall;
 mod throttle;
 pub(super) mod wait_for;
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use env::{Files, store::Throttle};
 use protocol::{
@@ -43,8 +48,12 @@ use repo::{CancellationToken, Checkpoint, DamagedObjects, Kind, Outcome, Progres
 use self::{
     journal::Journal,
     parts::{Parts, Standstill},
+    series::SeriesQuery,
 };
-use super::{BackupRequest, Client, Configuration, damage, state};
+use super::{
+    BackupRequest, Client, Configuration, damage,
+    state::{self, formats::ChosenSeries},
+};
 
 /// The interval between lease checks, by which a superseded backup stops even if it has nothing to upload.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,6 +72,9 @@ pub struct Backup<'a> {
     pub client: &'a Client,
     pub configuration: Configuration,
     pub request: BackupRequest,
+    query: Box<SeriesQuery>,
+    /// The series, which is chosen under the first lease.
+    series: OnceLock<ChosenSeries>,
     /// The files to read, which may be in file system snapshots.
     pub files: Arc<dyn Files>,
     pub throttle: Option<Arc<dyn Throttle>>,

@@ -7,7 +7,7 @@ use control::policy::Resolved;
 use env::{disk::Guard, store::Throttle};
 use protocol::{
     failure::Code,
-    ids::{AttemptId, LeaseId},
+    ids::{AttemptId, LeaseId, SeriesId},
     job::JobName,
     path::PathBuf,
     record::Layer,
@@ -61,7 +61,7 @@ impl BackupRequest {
     }
 
     /// The paths that determine the series. An import adds one that no backup can have, because it contains NULs.
-    fn series_paths(&self) -> Vec<PathBuf> {
+    pub(super) fn series_paths(&self) -> Vec<PathBuf> {
         let import_series =
             self.import_origin().map(|origin| format!("import\0{}\0{}", origin.series, self.host).into());
         let as_written = |source: &PathBuf| {
@@ -162,7 +162,8 @@ impl Client {
                 // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
                 // because a pending request of the other backup may supersede it in turn.
                 let configuration = self.configure().await?;
-                self.link.call(self.lease_request(&configuration, request, None)?).await?;
+                let series = self.derived_series(&configuration, request)?;
+                self.link.call(self.lease_request(&configuration, series, None)).await?;
             }
         }
         let lock = lock::take(&self.env, &request.retry_policy.me, progress, cancel).await?;
@@ -232,16 +233,24 @@ impl Client {
         }
     }
 
-    /// Builds a lease request. Its attempt id stays the same across retries.
-    pub(crate) fn lease_request(
+    /// The id that is derived from a request's job and sources alone. `series` decides whether a backup gets it.
+    pub(super) fn derived_series(
         &self,
         configuration: &Configuration,
         request: &BackupRequest,
+    ) -> Result<SeriesId, RepoError> {
+        let keys = self.keys(configuration, &self.enrollment.client)?;
+        Ok(keys.series(&request.series_paths()).in_job(&request.job))
+    }
+
+    /// Builds a lease request. Its attempt id stays the same across retries.
+    pub(super) fn lease_request(
+        &self,
+        configuration: &Configuration,
+        series: SeriesId,
         after: Option<LeaseId>,
-    ) -> Result<wire::Grant, RepoError> {
-        let series =
-            self.keys(configuration, &self.enrollment.client)?.series(&request.series_paths()).in_job(&request.job);
+    ) -> wire::Grant {
         let attempt = AttemptId(self.env.rng.array());
-        Ok(wire::Grant { repository: configuration.storage.repository, series, attempt, after })
+        wire::Grant { repository: configuration.storage.repository, series, attempt, after }
     }
 }

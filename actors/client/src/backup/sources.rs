@@ -189,8 +189,7 @@ impl Sources {
             }
         }
         if self.found.len() > found_before || self.missing.len() > missing_before {
-            // The prefix keeps it apart from the series of the literal path.
-            self.series.push(format!("wildcard:{text}").into());
+            self.series.push(wildcard_name(written));
         }
     }
 }
@@ -201,6 +200,18 @@ pub(super) fn link_name(link: &Path) -> PathBuf {
     let mut name = OsString::from("link:");
     name.push(link);
     name.into()
+}
+
+/// The name in a series of a wildcard. The prefix keeps it apart from the series of the literal path.
+fn wildcard_name(wildcard: &Path) -> PathBuf {
+    let mut name = OsString::from("wildcard:");
+    name.push(wildcard);
+    name.into()
+}
+
+/// The names that a source can have in a series.
+pub(super) fn names_of(source: &Path) -> [PathBuf; 3] {
+    [source.into(), link_name(source), wildcard_name(source)]
 }
 
 /// Resolves symbolic links. Returns None for a missing path, and leaves other I/O errors to the backup.

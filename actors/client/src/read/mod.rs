@@ -422,7 +422,7 @@ fn not_replicated(isolation: Option<&[SnapshotRecord]>) -> Vec<Unlisted> {
 }
 
 /// Asks the orchestrators for the snapshots that the caller may read, oldest first.
-async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
+pub(crate) async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
     let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
     link.list(page).await
 }

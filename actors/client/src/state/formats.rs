@@ -7,10 +7,10 @@ use std::{
     time::Duration,
 };
 
-use control::schedule::Runs;
+use control::{schedule::Runs, series::SeriesNote};
 use protocol::{
     codec::blob::Blob,
-    ids::{LeaseId, MarkerId, OrderId, PublicKey, RepositoryId, SeriesId, SnapshotId},
+    ids::{Hash, LeaseId, MarkerId, OrderId, PublicKey, RepositoryId, SeriesId, SnapshotId},
     job::JobName,
     names::ObjectKey,
     record::{Layer, Selector},
@@ -183,4 +183,22 @@ pub(crate) struct Following {
     pub(crate) series: SeriesId,
     pub(crate) path: Blob,
     pub(crate) expires: UnixMillis,
+}
+
+/// The series that recent backups have joined.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct SeriesChoices {
+    /// The last commit of those backups. The choices hold only while it is the client's newest.
+    pub(crate) newest: Option<SnapshotId>,
+    /// At most one for each series, the oldest first.
+    pub(crate) choices: Vec<ChosenSeries>,
+}
+
+/// The series of one kind of backup.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ChosenSeries {
+    /// The digest of the backup's job, sources, tags and exclusions.
+    pub(crate) query: Hash,
+    pub(crate) series: SeriesId,
+    pub(crate) note: SeriesNote,
 }

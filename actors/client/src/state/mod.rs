@@ -26,7 +26,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
     Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
-    formats::{BackupPolicy, Counts, Following, JobLog, LocalBackup, Memory, RecoveryJob, RunLog, Unconfirmed},
+    formats::{
+        BackupPolicy, Counts, Following, JobLog, LocalBackup, Memory, RecoveryJob, RunLog, SeriesChoices, Unconfirmed,
+    },
 };
 
 /// Defines the statics and lists them in `DECLARED`, so that the list cannot miss one.
@@ -156,6 +158,14 @@ declare! {
         HeldByWriter(BACKUP_LOCK),
         Discard,
         "a restore without a quorum cannot tell that its orchestrator lacks the newest snapshot",
+    );
+
+    /// The series that recent backups have joined.
+    pub(crate) static SERIES: StateFile<SeriesChoices> = StateFile::new(
+        "series",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "the next backup reads earlier snapshots to find its series",
     );
 
     /// The part of the last policy that concerns the machine's users.

@@ -25,6 +25,7 @@ mod parent;
 mod pending_objects;
 mod plan;
 mod protected;
+mod reach;
 mod read_ahead;
 mod reader;
 mod rule_files;

@@ -21,8 +21,8 @@ impl Rules {
             path_rules: self.path_rules.iter().map(|(path, rules)| (blob(path), rules.record())).collect(),
             aliases: self.aliases.iter().map(|(source, alias)| (blob(source), blob(alias))).collect(),
         };
-        let mut extensions = Extensions::default();
-        if codec::encode(&record).len() <= RECORD_BYTES_MAX {
+        let mut extensions = self.series_note.clone();
+        if codec::encode(&record).len() + codec::encode(&extensions).len() <= RECORD_BYTES_MAX {
             extensions.set(Exclusions::TAG, &record);
         }
         extensions

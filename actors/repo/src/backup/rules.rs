@@ -1,11 +1,12 @@
 //! The exclusion rules of a backup, as the command line and the policy give them. `matcher` applies them.
-//!
-//! Exclusions are not part of a series: a backup with other exclusions still builds on the previous one.
 
 use std::io;
 
 use env::{Files, files::Kind};
-use protocol::path::{OsString, Path, PathBuf};
+use protocol::{
+    codec::extensions::Extensions,
+    path::{OsString, Path, PathBuf},
+};
 
 use super::{
     built_in::BuiltIn,
@@ -50,6 +51,10 @@ pub struct Rules {
     pub devices: Vec<PathBuf>,
     /// The names that identify the series in place of the sources, which wildcards may have selected.
     pub series: Option<Vec<PathBuf>>,
+    /// The extensions of the manifest that describe the chosen series.
+    pub series_note: Extensions,
+    /// Whether that series began with fewer sources.
+    pub has_added_sources: bool,
     /// The sources of a policy that were not found. The commit records them, so that retention holds their snapshots.
     pub missing_sources: Vec<PathBuf>,
     /// The default exclusions of a section.
@@ -114,7 +119,7 @@ impl Rules {
     }
 
     /// Describes the rules for display: the patterns, then the other rules as command-line options.
-    pub(crate) fn describe(&self) -> Vec<String> {
+    pub fn describe(&self) -> Vec<String> {
         let mut all = self.patterns.clone();
         let options = [
             (self.one_file_system, "--one-file-system"),

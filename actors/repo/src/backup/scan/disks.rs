@@ -16,6 +16,8 @@ use crate::{backup::rules::Rules, keys::Keys, paths, view::snapshot::Snapshot};
 const TRANSIENT: [&str; 4] = ["/run/user", "/snap", "/var/lib", "/var/snap"];
 /// Directories with these names hold file system snapshots, which a wildcard may match while they are rotated.
 const SNAPSHOTS: [&str; 3] = [".snapshots", ".zfs", "snapshots"];
+/// The name that stands for the sources that were added to a series. No mount point has it, because it is relative.
+const ADDED_SOURCES: &str = "added";
 
 /// The disks of one backup.
 #[derive(Default)]
@@ -116,6 +118,12 @@ impl Scanner {
     pub(super) fn report_missing_mounts(&mut self) {
         for source in self.matcher.rules().missing_sources.clone() {
             self.record_emptied(&source);
+        }
+        // An earlier release can rejoin the series without the added sources. Retention then sees a disk that is missing.
+        if self.matcher.rules().has_added_sources {
+            let mounted = &mut self.disks.coverage.mounted;
+            mounted.truncate(limits::COVERAGE_MAX - 1);
+            mounted.insert(0, digest(&self.keys, Path::new(ADDED_SOURCES)));
         }
         let is_explained = |rest: &Correction| rest.is_explained(self.progress.files.get(), self.progress.bytes.get());
         if !self.disks.has_unread_parent && self.disks.correction.as_ref().is_none_or(is_explained) {

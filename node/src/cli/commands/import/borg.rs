@@ -10,11 +10,9 @@ use std::{
 };
 
 use async_trait::async_trait;
+use control::series::without_dates;
 use env::Env;
-use node_formats::{
-    dates::without_dates,
-    tar_reader::{Archive, problem},
-};
+use node_formats::tar_reader::{Archive, problem};
 use node_session::{
     error::{CliError, Exit},
     terminal::{json_help, output::Output},

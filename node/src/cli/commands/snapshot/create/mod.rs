@@ -73,7 +73,8 @@ pub struct Args {
     /// A description to store with the snapshot.
     #[arg(long, default_value = "", hide_default_value = true)]
     description: String,
-    /// Add a tag to the snapshot. Can be repeated. Tags do not keep a snapshot from expiring; `snapshot pin` does.
+    /// Add a tag to the snapshot. Can be repeated. Backups that take turns under one path are kept apart by their tags.
+    /// To keep one snapshot from expiring, use `snapshot pin`.
     #[arg(long = "tag", value_name = "TAG", value_parser = label)]
     tags: Vec<String>,
     /// Override a policy field for this run, with the syntax of `policy set`.

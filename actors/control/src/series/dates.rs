@@ -1,4 +1,4 @@
-//! Finds the date in the name of an archive.
+//! Finds the date in the name of an archive, in a path or in a tag.
 //!
 //! Borg's users tell their series apart by name. The paths cannot: all archives of `.` or of standard input have the
 //! same. Only the least ambiguous format in a name counts, so that `vm2001` and `web-01` before a date stay as they are.
@@ -20,25 +20,76 @@ const TIME_WORDS: &str = "T Z at am pm AM PM UTC GMT BST WET WEST CET CEST EET E
 /// Replaces each date, with its weekday, time and time zone, by `*`. `made` is the day on which the archive was made.
 pub fn without_dates(name: &str, made: Date) -> String {
     // In `01-03-2024-12-30`, only the archive's own date shows which of the numbers are the date.
-    let near = [Ok(made), made.yesterday(), made.tomorrow()].into_iter().flatten();
-    let exact = near.flat_map(|day| {
-        let year = day.year();
-        let month = day.month();
-        let day = day.day();
-        [year, year % 100].into_iter().flat_map(move |year| {
-            [
-                format!("{year:02}/{month:02}/{day:02}$"),
-                format!("{day:02}/{month:02}/{year:02}$"),
-                format!("{month:02}/{day:02}/{year:02}$"),
-            ]
-        })
-    });
+    let exact = near(made).flat_map(exact_formats);
     // Formats with a full year come first.
     let (long, short): (Vec<_>, Vec<_>) = exact.partition(|format| format.len() > "yy/mm/dd$".len());
     let formats = long.iter().map(String::as_str).chain(CLEAR_FORMATS.split(' '));
     let formats = formats.chain(short.iter().map(String::as_str)).chain(VAGUE_FORMATS.split(' '));
     let year = made.year().unsigned_abs().into();
     formats.map(|format| replace(name, format, year)).find(|it| it != name).unwrap_or_else(|| name.into())
+}
+
+/// Like [`without_dates`], but only for the formats that nothing else has.
+pub(super) fn without_clear_dates(text: &str) -> String {
+    replace_first(text, CLEAR_FORMATS.split(' '))
+}
+
+/// Replaces only the date of `made` itself in a path, because any other date names the data and not the run. With
+/// `or_month`, its year and month count too.
+pub(super) fn without_own_date(path: &str, made: Date, or_month: bool) -> String {
+    let mut path = path.to_owned();
+    let mut formats = vec!["s$".to_owned()];
+    for day in near(made) {
+        path = format!("{path}/").replace(&day.strftime("/%Y/%m/%d/").to_string(), "/*/");
+        path.pop();
+        formats.extend(exact_formats(day));
+        formats.extend(["%Y%m%d", "%d%m%Y$", "%y%m%d$", "%d?b?%Y$"].map(|format| day.strftime(format).to_string()));
+    }
+    // Formats with a full year come first.
+    formats.sort_by_key(|format| std::cmp::Reverse(format.len()));
+    if or_month {
+        formats.extend(near(made).map(|day| day.strftime("%Y/%m$").to_string()));
+    }
+    let names: Vec<String> =
+        path.split('/').map(|name| replace_first(name, formats.iter().map(String::as_str))).collect();
+    names.join("/")
+}
+
+/// Whether a word is a day of the week, or its first three letters.
+pub(super) fn is_weekday(word: &str) -> bool {
+    after_name(word, WEEKDAYS) == Some("")
+}
+
+/// Whether a word is a month, or its first three letters.
+pub(super) fn is_month(word: &str) -> bool {
+    after_name(word, MONTHS) == Some("")
+}
+
+/// The days that `made` can be in some time zone.
+fn near(made: Date) -> impl Iterator<Item = Date> {
+    [Ok(made), made.yesterday(), made.tomorrow()].into_iter().flatten()
+}
+
+/// The formats that match only this day.
+fn exact_formats(day: Date) -> impl Iterator<Item = String> {
+    let year = day.year();
+    let month = day.month();
+    let day = day.day();
+    [year, year % 100].into_iter().flat_map(move |year| {
+        [
+            format!("{year:02}/{month:02}/{day:02}$"),
+            format!("{day:02}/{month:02}/{year:02}$"),
+            format!("{month:02}/{day:02}/{year:02}$"),
+        ]
+    })
+}
+
+/// Applies the first format that matches. None of them may have a year of two unknown digits.
+fn replace_first<'a>(text: &str, formats: impl Iterator<Item = &'a str>) -> String {
+    if !text.contains(|letter: char| letter.is_ascii_digit()) {
+        return text.into();
+    }
+    formats.map(|format| replace(text, format, 0)).find(|replaced| replaced != text).unwrap_or_else(|| text.into())
 }
 
 fn replace(name: &str, format: &str, year: u64) -> String {

@@ -1,0 +1,314 @@
+//! Finds the series of a backup. `control::series` chooses it from the manifests of the client's snapshots.
+//!
+//! A backup that is like the last one of its series reads none of them, because the machine remembers the choice. The
+//! lease names the client's newest commit, which shows whether anything else has been committed since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::series::{self, Choice, Member, NewBackup, Origin, Series, SeriesNote, Survey, Traits};
+use env::run_blocking;
+use protocol::{
+    codec::{self, blob::Blob},
+    failure::Failure,
+    ids::{Hash, SeriesId},
+    job::JobName,
+    path::{OsStrExt as _, OsString, OsStringExt as _, PathBuf},
+    record::Layer,
+    replicated::{Lease, SnapshotRecord},
+};
+use repo::{Context, Kind, Outcome, RepoError, Rules, Snapshot};
+
+use super::{Backup, sources};
+use crate::{
+    BackupRequest, Client, Configuration, policy,
+    read::list_snapshots,
+    state::{
+        self,
+        formats::{ChosenSeries, SeriesChoices},
+    },
+};
+
+/// The choices that are remembered. The file is written at each backup, so it must stay small.
+const CHOICES_MAX: usize = 128;
+/// The series of the same sources that are examined, and the others if the backup may have added a source to one.
+const SERIES_MAX: usize = 256;
+/// The other series that are examined otherwise, in case the policy has extended one to the same sources.
+const OTHER_SERIES_MAX: usize = 16;
+/// The snapshots of a series without labels in which other exclusions and alternating tags are looked for.
+const MEMBERS_MAX: usize = 64;
+/// The manifests that are in memory at once. One can list megabytes of sources.
+const MANIFESTS_AT_ONCE: usize = 16;
+
+/// A backup's question for its series.
+pub(super) struct SeriesQuery {
+    backup: NewBackup,
+    /// The exclusions, as a manifest describes them.
+    excludes: Vec<String>,
+    /// Equal for backups that get the same answer.
+    digest: Hash,
+}
+
+impl SeriesQuery {
+    /// The id that is derived from the job and the sources alone.
+    pub fn derived(&self) -> SeriesId {
+        self.backup.derived
+    }
+
+    fn member(&self, snapshot: &Snapshot) -> Member {
+        let manifest = &snapshot.manifest;
+        let note = SeriesNote::of(manifest);
+        let exclusions = command_line_exclusions(&manifest.excludes);
+        // Earlier releases did not record that `--set` was the origin of an exclusion.
+        let is_like_this_one = self.backup.traits.has_own_exclusions() && manifest.excludes == self.excludes;
+        let has_own_exclusions = match &note {
+            Some(note) => note.has_own_exclusions,
+            None => self.backup.origin != Origin::Stream && (!exclusions.is_empty() || is_like_this_one),
+        };
+        let traits = traits(self.derived(), &manifest.tags, has_own_exclusions.then_some(&exclusions[..]));
+        Member { sequence: snapshot.commit.sequence, traits, note }
+    }
+
+    /// Reads the snapshots that can be read.
+    async fn read(&self, context: &Context, records: &[&SnapshotRecord]) -> Result<Vec<Option<Member>>, RepoError> {
+        let mut members = Vec::new();
+        for some in records.chunks(MANIFESTS_AT_ONCE) {
+            let objects: Vec<_> = some.iter().map(|record| record.commit.object).collect();
+            for shown in repo::show_all(context, &objects).await {
+                match shown {
+                    Ok(snapshot) => members.push(Some(self.member(&snapshot))),
+                    Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
+                        members.push(None);
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(members)
+    }
+
+    /// Reads as much of the series in `records` as the choice needs.
+    async fn read_series(&self, context: &Context, records: &[SnapshotRecord]) -> Result<Vec<Series>, RepoError> {
+        let examined = self.examined(records);
+        let newest: Vec<&SnapshotRecord> = examined.iter().map(|records| records[0]).collect();
+        let newest = self.read(context, &newest).await?;
+
+        let mut known = Vec::new();
+        for (records, newest) in examined.iter().zip(newest) {
+            let mut series = Series { id: records[0].commit.series, members: newest.into_iter().collect() };
+            let has_enough = series.note().is_some() && (self.backup.is_plain() || !series.labels().is_empty());
+            if series.members.is_empty() || series.derived() == self.derived() && !has_enough {
+                let earlier = &records[1..records.len().min(MEMBERS_MAX)];
+                series.members.extend(self.read(context, earlier).await?.into_iter().flatten());
+            }
+            known.push(series);
+        }
+        Ok(known)
+    }
+
+    /// The complete snapshots of each series that the backup might join, or else its partial ones, the newest first.
+    fn examined<'a>(&self, records: &'a [SnapshotRecord]) -> Vec<Vec<&'a SnapshotRecord>> {
+        let derived = self.derived();
+        let mut by_series = BTreeMap::<SeriesId, Vec<&SnapshotRecord>>::new();
+        for record in records.iter().rev() {
+            if record.imported().is_none() && record.commit.series.job() == derived.job() {
+                by_series.entry(record.commit.series).or_default().push(record);
+            }
+        }
+        let mut all: Vec<Vec<&SnapshotRecord>> = by_series.into_values().collect();
+        all.sort_by_key(|records| std::cmp::Reverse((records[0].commit.series == derived, records[0].commit.sequence)));
+        for records in &mut all {
+            if records.iter().any(|record| record.commit.complete) {
+                records.retain(|record| record.commit.complete);
+            }
+        }
+
+        let (mut related, others): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|records| series::is_related(&records[0].commit.series, &derived));
+        let others_max = match self.backup.origin {
+            Origin::Stream => 0,
+            _ if self.backup.can_extend() => SERIES_MAX,
+            _ => OTHER_SERIES_MAX,
+        };
+        related.truncate(SERIES_MAX);
+        related.extend(others.into_iter().take(others_max));
+        related
+    }
+
+    /// Examines the sources in which the backup differs from the series that it might extend.
+    async fn survey(&self, context: &Context, request: &BackupRequest, known: &[Series]) -> Survey {
+        let others = known.iter().filter(|series| series.derived() != self.derived());
+        let unlisted: Vec<Vec<&Blob>> = others.filter_map(|series| self.backup.unlisted_sources(series)).collect();
+        if unlisted.is_empty() {
+            return Survey::default();
+        }
+        let mut reached: BTreeSet<Blob> = unlisted.into_iter().flatten().cloned().collect();
+        // The patterns of a command line are relative to each source, so they mean something else in its parent.
+        if !command_line_exclusions(&self.excludes).is_empty() {
+            reached.clear();
+        }
+
+        let files = context.files.clone();
+        let rules = request.rules.clone();
+        let paths = request.sources.clone();
+        let mut missing = self.backup.sources.clone();
+        let examine = move || {
+            let path = |name: &Blob| PathBuf::from(OsString::from_vec(name.0.clone()));
+            reached.retain(|name| rules.reaches(&*files, &paths, &path(name)));
+
+            let absent = paths.iter().filter(|path| files.stat(path).is_err()).chain(&rules.missing_sources);
+            let absent: BTreeSet<PathBuf> = absent.flat_map(|path| sources::names_of(path)).collect();
+            missing.retain(|name| absent.contains(&path(name)));
+            Survey { reached, missing }
+        };
+        run_blocking(&*context.blocking, examine).await
+    }
+
+    /// Chooses the series. `records` are the client's snapshots in the storage of `context`, oldest first.
+    pub async fn answer(
+        &self,
+        context: &Context,
+        request: &BackupRequest,
+        records: &[SnapshotRecord],
+    ) -> Result<ChosenSeries, RepoError> {
+        let known = self.read_series(context, records).await?;
+        let survey = self.survey(context, request, &known).await;
+        let Choice { continued, note } = self.backup.choose(&known, &survey);
+
+        let salted = |salt: &str| {
+            let mut paths = request.series_paths();
+            paths.push(salt.into());
+            context.keys.series(&paths).in_job(&request.job)
+        };
+        let taken = records.iter().map(|record| record.commit.series).collect();
+        let series = continued.unwrap_or_else(|| series::new_id(&note, &taken, salted));
+        Ok(ChosenSeries { query: self.digest, series, note })
+    }
+}
+
+/// The tag of a named job is left out, because all of its snapshots have it.
+fn traits(series: SeriesId, tags: &[String], exclusions: Option<&[String]>) -> Traits {
+    let job_tag = JobName::of_snapshot(&series, tags).and_then(|job| job.tag());
+    Traits::of(tags.iter().filter(|tag| Some(*tag) != job_tag.as_ref()), exclusions)
+}
+
+/// A manifest describes the policy's exclusions as `[PATH: RULES]`.
+fn command_line_exclusions(excludes: &[String]) -> Vec<String> {
+    excludes.iter().filter(|rule| !rule.starts_with("[/")).cloned().collect()
+}
+
+/// Whether `--set` changes which files a backup selects within its sources.
+fn overrides_exclusions(configuration: &Configuration, request: &BackupRequest) -> bool {
+    let exclusions = |overrides: &Layer| {
+        let layers = configuration.followed.of_run(&request.job, overrides);
+        Rules { path_rules: policy::path_rules(&layers, |resolved| resolved), ..Rules::default() }.describe()
+    };
+    !request.overrides.is_empty()
+        && (!policy::override_patterns(&request.overrides).is_empty()
+            || exclusions(&request.overrides) != exclusions(&Layer::default()))
+}
+
+impl Client {
+    /// The question for the series of a request to which the policy has been applied.
+    pub(super) fn series_query(
+        &self,
+        configuration: &Configuration,
+        request: &BackupRequest,
+    ) -> Result<SeriesQuery, RepoError> {
+        let origin = if request.stream.is_some() {
+            Origin::Stream
+        } else if request.rules.series.is_some() && !request.overrides.settings.contains_key("sources") {
+            Origin::Policy
+        } else {
+            Origin::Paths
+        };
+        let excludes = request.rules.describe();
+        let exclusions = command_line_exclusions(&excludes);
+        let has_own_exclusions =
+            origin != Origin::Stream && (!exclusions.is_empty() || overrides_exclusions(configuration, request));
+
+        let derived = self.derived_series(configuration, request)?;
+        let backup = NewBackup {
+            derived,
+            sources: request.series_paths().iter().map(|path| Blob(path.as_os_str().as_bytes().to_vec())).collect(),
+            origin,
+            traits: traits(derived, &request.tags, has_own_exclusions.then_some(&exclusions[..])),
+        };
+        Ok(SeriesQuery { digest: Hash::of(&codec::encode(&backup)), backup, excludes })
+    }
+}
+
+impl Backup<'_> {
+    /// The series for which a lease is requested. Before the choice is made, that is the likely one.
+    pub(super) fn requested_series(&self) -> SeriesId {
+        let remembered = || self.remembered_choices().choices.into_iter().find(|it| it.query == self.query.digest);
+        let chosen = self.series.get().cloned().or_else(remembered);
+        chosen.map_or(self.query.derived(), |chosen| chosen.series)
+    }
+
+    /// Fixes the series for all parts of the backup, unless that is done. Returns whether the lease is for that series.
+    pub(super) async fn choose_series(&self, lease: &Lease) -> Result<bool, RepoError> {
+        // The importer has sorted its snapshots into series already.
+        if self.request.import_origin().is_some() {
+            return Ok(true);
+        }
+        if self.series.get().is_none() {
+            let SeriesChoices { newest, choices } = self.remembered_choices();
+            let remembered = choices.into_iter().find(|chosen| chosen.query == self.query.digest);
+            let chosen = match remembered.filter(|_| newest == lease.previous) {
+                Some(chosen) => chosen,
+                None => {
+                    let records = if lease.previous.is_some() { self.list_own(lease).await? } else { Vec::new() };
+                    let context = self.upload_context(lease, false).await?;
+                    self.query.answer(&context, &self.request, &records).await?
+                }
+            };
+            self.series.get_or_init(|| chosen);
+        }
+        Ok(self.requested_series() == lease.series)
+    }
+
+    /// The request's rules, with what the commit must record about the chosen series.
+    pub(super) fn rules_in_series(&self) -> Rules {
+        let mut rules = self.request.rules.clone();
+        if let Some(ChosenSeries { note, .. }) = self.series.get() {
+            rules.has_added_sources = note.is_extended;
+            rules.series_note = note.clone().extensions();
+        }
+        rules
+    }
+
+    /// Remembers the choice after a commit. A failure only makes the next backup choose again.
+    pub(super) async fn remember_series(&self, lease: &Lease, committed: &Outcome) {
+        let Some(chosen) = self.series.get() else { return };
+        let add = |remembered: &mut SeriesChoices| {
+            if remembered.newest != lease.previous {
+                remembered.choices.clear();
+            }
+            remembered.newest = Some(committed.snapshot);
+            // Another kind of backup in this series changes the answer for the earlier kind.
+            remembered.choices.retain(|other| other.series != chosen.series && other.query != chosen.query);
+            remembered.choices.push(chosen.clone());
+            remembered.choices.drain(..remembered.choices.len().saturating_sub(CHOICES_MAX));
+        };
+        if let Err(failure) = state::SERIES.change(&self.client.env, add).await {
+            tracing::debug!(%failure, "cannot remember the series of this backup");
+        }
+    }
+
+    fn remembered_choices(&self) -> SeriesChoices {
+        state::SERIES.load(&*self.client.env.disk).unwrap_or_default()
+    }
+
+    /// The client's snapshots in the storage of a lease, from an orchestrator that has a quorum.
+    async fn list_own(&self, lease: &Lease) -> Result<Vec<SnapshotRecord>, RepoError> {
+        let link = &self.client.link;
+        let list = || async {
+            let records = list_snapshots(link).await?;
+            if link.is_listing_isolated() { Err(Failure::retry("the cluster has no quorum")) } else { Ok(records) }
+        };
+        let mut records = self.retry(list).await?;
+        records
+            .retain(|record| record.client == self.client.enrollment.client && record.repository == lease.repository);
+        Ok(records)
+    }
+}

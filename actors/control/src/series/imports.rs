@@ -1,0 +1,202 @@
+//! Sorts the snapshots of another backup program into series, so that each of its jobs has one.
+//!
+//! Tags keep jobs apart as they do for backups. A date or a random part in a path does not. In doubt two snapshots get
+//! different series, because retention then keeps both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{Timestamp, civil::Date, tz::TimeZone};
+use protocol::time::UnixMillis;
+
+use super::{
+    Traits, dates,
+    traits::{Labels, add_returning, replace_tokens},
+};
+
+/// Snapshots that are closer than this, in milliseconds, may come from one loop over several things.
+const BATCH_GAP_MAX: u64 = 30 * 60_000;
+/// A gap of this length, in milliseconds, lies between two runs of such a loop.
+const PAUSE_MIN: u64 = 50 * 60_000;
+/// The shortest random part, which is that of `mktemp NAME.XXXXXX`.
+const RANDOM_LEN_MIN: usize = 6;
+/// The shortest number that counts as a process id.
+const PID_LEN_MIN: usize = 4;
+/// The lengths of the groups of a UUID.
+const UUID_GROUPS: [usize; 5] = [8, 4, 4, 4, 12];
+
+/// A snapshot of the other program.
+#[derive(Debug, Clone, Default)]
+pub struct Original {
+    /// The time at which it was taken.
+    pub at: UnixMillis,
+    /// The machine.
+    pub host: String,
+    /// The name that the other program gives its history, if any.
+    pub name: String,
+    /// Its sources, if the list of snapshots has them.
+    pub paths: Vec<String>,
+    /// Its tags.
+    pub tags: Vec<String>,
+}
+
+/// The things that the snapshots of one series have in common, besides their host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group {
+    /// The name of the history without its random parts, followed by the labels.
+    pub name: String,
+    /// The sources in their order, without their dates and random parts.
+    pub paths: Vec<String>,
+    /// Whether several such snapshots were taken in each run, so that a random part may be all that tells them apart.
+    is_batched: bool,
+}
+
+impl Group {
+    /// Removes the date and the random parts from a source that the list of snapshots did not have.
+    pub fn mask_unlisted(&self, path: &str, at: UnixMillis) -> String {
+        let undated = dates::without_own_date(path, day(at), false);
+        if self.is_batched || !is_temporary(path) { undated } else { without_random_parts(&undated, looks_random) }
+    }
+}
+
+/// The group of each of these snapshots, which have the oldest first.
+pub fn group(originals: &[Original]) -> Vec<Group> {
+    let traits: Vec<Traits> = originals.iter().map(|original| Traits::of(&original.tags, None)).collect();
+    let usage = Usage::of(originals);
+    let mut groups: Vec<Group> = originals.iter().map(|original| usage.mask(original)).collect();
+
+    let alike = positions_by(originals, |index| (groups[index].clone(), traits[index].digests()));
+    for positions in alike {
+        let run: Vec<&Original> = positions.iter().map(|index| &originals[*index]).collect();
+        if is_batched(&run) {
+            for index in positions {
+                let Original { name, paths, .. } = originals[index].clone();
+                groups[index] = Group { name, paths, is_batched: true };
+            }
+        }
+    }
+
+    for positions in positions_by(originals, |index| (groups[index].name.clone(), groups[index].paths.clone())) {
+        let history: Vec<&Traits> = positions.iter().map(|index| &traits[*index]).collect();
+        let is_stream = positions.iter().all(|index| originals[*index].paths == ["/stdin"]);
+        let labels = labels(&history, is_stream);
+        for index in positions {
+            groups[index].name.extend(traits[index].among(&labels).iter().map(|label| format!("\0{label:016x}")));
+        }
+    }
+    groups
+}
+
+/// The positions of the snapshots that have the same host and the same key.
+fn positions_by<K: Ord>(originals: &[Original], key: impl Fn(usize) -> K) -> Vec<Vec<usize>> {
+    let mut positions = BTreeMap::<_, Vec<usize>>::new();
+    for (index, original) in originals.iter().enumerate() {
+        positions.entry((&original.host, key(index))).or_default().push(index);
+    }
+    positions.into_values().collect()
+}
+
+/// The traits that tell these snapshots apart. A single job has none, and so keeps the series of earlier releases.
+fn labels(history: &[&Traits], is_stream: bool) -> Labels {
+    let mut labels: Labels = history.windows(2).flat_map(|pair| pair[0].rival_words(pair[1])).collect();
+    if is_stream {
+        labels.extend(history.iter().flat_map(|traits| traits.words()));
+        labels.retain(|word| history.iter().any(|traits| !traits.words().contains(word)));
+    }
+    add_returning(&mut labels, history);
+    labels
+}
+
+/// Whether snapshots whose paths differ only in their changing parts may be of different things.
+fn is_batched(run: &[&Original]) -> bool {
+    let differing = run.windows(2).filter(|pair| pair[0].paths != pair[1].paths || pair[0].paths.is_empty());
+    let gaps: Vec<u64> = differing.map(|pair| pair[1].at.since(pair[0].at)).collect();
+    let short_gaps = gaps.iter().filter(|gap| **gap < BATCH_GAP_MAX).count();
+    let has_pause = gaps.iter().any(|gap| *gap >= PAUSE_MIN);
+    // Outside a temporary directory, even a single run may be a loop over volumes with random names.
+    let is_in_temporary_directory = run.iter().flat_map(|original| &original.paths).all(|path| is_temporary(path));
+    short_gaps > 0 && short_gaps * 3 >= gaps.len() && (has_pause || !is_in_temporary_directory)
+}
+
+/// The number of snapshots that have each path, and each run of letters and digits in a path or name.
+struct Usage<'a>(BTreeMap<&'a str, usize>);
+
+impl<'a> Usage<'a> {
+    fn of(originals: &'a [Original]) -> Self {
+        let mut counts = BTreeMap::new();
+        for original in originals {
+            let mut used = BTreeSet::new();
+            for text in original.paths.iter().chain([&original.name]) {
+                used.insert(text.as_str());
+                used.extend(text.split(|letter: char| !letter.is_alphanumeric()));
+                used.extend(text.split('/'));
+            }
+            for text in used {
+                *counts.entry(text).or_default() += 1;
+            }
+        }
+        Self(counts)
+    }
+
+    fn is_single(&self, text: &str) -> bool {
+        self.0.get(text).is_none_or(|count| *count == 1)
+    }
+
+    fn mask(&self, original: &Original) -> Group {
+        let mask_random = |text: &str| {
+            let is_pid = |token: &str| token.len() >= PID_LEN_MIN && token.bytes().all(|byte| byte.is_ascii_digit());
+            without_random_parts(text, |part| {
+                self.is_single(part) && (looks_random(part) || is_temporary(text) && is_pid(part))
+            })
+        };
+        let mask_path = |path: &String| {
+            // A directory for each month is a source of its own if it was backed up again and again.
+            mask_random(&dates::without_own_date(path, day(original.at), self.is_single(path)))
+        };
+        let paths = original.paths.iter().map(mask_path).collect();
+        Group { name: mask_random(&original.name), paths, is_batched: false }
+    }
+}
+
+/// Replaces by `?` each UUID, each name of Python's `tempfile` and each other token that `is_random` accepts.
+fn without_random_parts(text: &str, is_random: impl Fn(&str) -> bool) -> String {
+    let mask = |component: &str| {
+        let is_pythons = component.len() == "tmp12345678".len() && component.starts_with("tmp");
+        if is_pythons && !component.contains(['.', '-']) && is_random(component) {
+            return "tmp?".into();
+        }
+        let component = match find_uuid(component).filter(|uuid| is_random(&uuid[uuid.len() - UUID_GROUPS[4]..])) {
+            Some(uuid) => component.replace(uuid, "?"),
+            None => component.into(),
+        };
+        replace_tokens(&component, |token| is_random(token).then_some('?'))
+    };
+    text.split('/').map(mask).collect::<Vec<String>>().join("/")
+}
+
+fn find_uuid(text: &str) -> Option<&str> {
+    let len = UUID_GROUPS.iter().sum::<usize>() + UUID_GROUPS.len() - 1;
+    let is_uuid = |part: &&str| {
+        part.split('-').map(str::len).eq(UUID_GROUPS)
+            && part.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+    };
+    (0..text.len()).filter_map(|start| text.get(start..start + len)).find(is_uuid)
+}
+
+/// Whether a token is neither a word, nor a word with a number after it, nor a number.
+fn looks_random(token: &str) -> bool {
+    let word = token.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    let is_lower = word.chars().skip(1).all(char::is_lowercase) && word.chars().all(char::is_alphabetic);
+    let is_upper = word.chars().all(char::is_uppercase);
+    let has_long_number = !word.is_empty() && token.len() - word.len() > RANDOM_LEN_MIN;
+    token.len() >= RANDOM_LEN_MIN && token.is_ascii() && (!is_lower && !is_upper || has_long_number)
+}
+
+fn is_temporary(path: &str) -> bool {
+    let is_named_so = |name: &str| name.starts_with("tmp") || name.eq_ignore_ascii_case("temp");
+    path.split('/').any(is_named_so) || ["/dev/shm/", "/var/folders/"].iter().any(|above| path.starts_with(above))
+}
+
+fn day(at: UnixMillis) -> Date {
+    let at = i64::try_from(at.0).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
+    TimeZone::UTC.to_datetime(at.unwrap_or_default()).date()
+}

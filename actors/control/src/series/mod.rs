@@ -1,0 +1,245 @@
+//! Chooses the series that a backup joins, from the series that its job has.
+//!
+//! Retention lets a snapshot displace the others of its series, and never expires the last ones of a series. So a backup
+//! must join only a series whose data it has too, and should not leave one behind without need.
+//!
+//! Invariant: the choice depends only on stored snapshots, so a machine that has lost its state makes the same one.
+
+mod dates;
+pub mod imports;
+mod note;
+#[cfg(test)]
+mod tests;
+mod traits;
+
+use std::collections::BTreeSet;
+
+use protocol::{codec::blob::Blob, ids::SeriesId};
+use serde::Serialize;
+
+use self::traits::{Labels, add_returning};
+pub use self::{dates::without_dates, note::SeriesNote, traits::Traits};
+
+/// The way in which a backup got its sources.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub enum Origin {
+    /// They are the policy's.
+    Policy,
+    /// A person has named them.
+    Paths,
+    /// The backup reads a stream, whose name says nothing about its data.
+    Stream,
+}
+
+/// A backup that needs a series.
+#[derive(Debug, Clone, Serialize)]
+pub struct NewBackup {
+    /// The id that is derived from its job and its sources alone.
+    pub derived: SeriesId,
+    /// Its sources as they were written.
+    pub sources: BTreeSet<Blob>,
+    /// The origin of the sources.
+    pub origin: Origin,
+    /// Its tags and its own exclusions.
+    pub traits: Traits,
+}
+
+/// A series of the backup's job.
+#[derive(Debug, Clone)]
+pub struct Series {
+    /// Its id.
+    pub id: SeriesId,
+    /// Its last complete snapshots, or else its partial ones, the newest first. Unreadable ones are left out.
+    pub members: Vec<Member>,
+}
+
+/// A snapshot of a series.
+#[derive(Debug, Clone)]
+pub struct Member {
+    /// Its position in the client's chain.
+    pub sequence: u64,
+    /// Its tags and its own exclusions.
+    pub traits: Traits,
+    /// Its note, unless an earlier release made it.
+    pub note: Option<SeriesNote>,
+}
+
+/// What the machine's files say about sources that two backups do not share.
+#[derive(Debug, Clone, Default)]
+pub struct Survey {
+    /// The sources of earlier backups that lie within the new backup's, and that no exclusion keeps from it.
+    pub reached: BTreeSet<Blob>,
+    /// The new backup's sources that are missing.
+    pub missing: BTreeSet<Blob>,
+}
+
+/// The series of a backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Choice {
+    /// The series that it continues. None means that it begins one.
+    pub continued: Option<SeriesId>,
+    /// The note for its manifest.
+    pub note: SeriesNote,
+}
+
+impl Series {
+    /// Its newest note.
+    pub fn note(&self) -> Option<&SeriesNote> {
+        self.members.iter().find_map(|member| member.note.as_ref())
+    }
+
+    /// The id that is derived from its sources. Earlier releases gave that id to each series.
+    pub fn derived(&self) -> SeriesId {
+        self.note().map_or(self.id, |note| note.derived)
+    }
+
+    /// The labels that it was given.
+    pub fn labels(&self) -> Labels {
+        self.note().map(|note| note.labels.iter().copied().collect()).unwrap_or_default()
+    }
+
+    fn is_of_policy(&self) -> bool {
+        self.note().is_some_and(|note| note.is_of_policy)
+    }
+
+    /// Earlier releases have mixed both kinds in one series. One snapshot with the policy's exclusions then decides.
+    fn has_own_exclusions(&self) -> bool {
+        let noted = self.members.iter().position(|member| member.note.is_some());
+        let mut deciding = self.members.iter().take(noted.map_or(usize::MAX, |position| position + 1));
+        !self.members.is_empty() && deciding.all(|member| member.traits.has_own_exclusions())
+    }
+
+    fn sequence(&self) -> u64 {
+        self.members.first().map_or(0, |newest| newest.sequence)
+    }
+
+    /// Whether the series is for backups with the same `labels` as `traits`.
+    fn is_for(&self, traits: &Traits, labels: &Labels) -> bool {
+        let wanted = traits.among(labels);
+        let is_alike = |member: &Member| member.traits.among(labels) == wanted;
+        let [newest, earlier @ ..] = &self.members[..] else { return wanted.is_empty() };
+        if self.is_of_policy() && !self.has_own_exclusions() {
+            return wanted.is_empty();
+        }
+
+        // One backup by hand, without the usual tag or with other exclusions, does not take over the series.
+        let is_stray =
+            newest.traits.has_only_tags_of(traits) && earlier.iter().all(|member| member.traits != newest.traits);
+        is_alike(newest)
+            || is_stray && earlier.first().is_some_and(is_alike)
+            || self.labels() == wanted && (!wanted.is_empty() || earlier.iter().any(is_alike))
+    }
+}
+
+impl NewBackup {
+    /// Whether it has the policy's sources and exclusions. Its data is then the same whatever its tags are.
+    pub fn is_plain(&self) -> bool {
+        self.origin == Origin::Policy && !self.traits.has_own_exclusions()
+    }
+
+    /// Whether it can continue a series of fewer sources. Paths that a person names belong together only in a named job.
+    pub fn can_extend(&self) -> bool {
+        self.origin == Origin::Policy || self.origin == Origin::Paths && self.derived.job().is_some()
+    }
+
+    /// The sources of a series that this backup must reach from its own to continue it. None if it cannot do so anyway.
+    pub fn unlisted_sources<'a>(&self, series: &'a Series) -> Option<Vec<&'a Blob>> {
+        let note = series.note().filter(|note| self.can_extend() && !note.sources.is_empty())?;
+        let is_same_kind = note.is_of_policy == (self.origin == Origin::Policy);
+        is_same_kind.then(|| note.sources.iter().filter(|source| !self.sources.contains(*source)).collect())
+    }
+
+    /// Whether the backup has all sources of a series, and finds those that it adds. A mistyped one would cause a hold,
+    /// and leave the history behind when it is corrected.
+    fn extends(&self, series: &Series, survey: &Survey) -> bool {
+        let Some((unlisted, note)) = self.unlisted_sources(series).zip(series.note()) else { return false };
+        unlisted.iter().all(|source| survey.reached.contains(*source))
+            && survey.missing.iter().all(|source| note.sources.contains(source))
+    }
+
+    /// Chooses among the series of the backup's job.
+    pub fn choose(&self, known: &[Series], survey: &Survey) -> Choice {
+        let has_same_sources = |series: &Series| series.derived() == self.derived;
+        // The policy's backup has more than the others, so it may take over a series that an earlier release began.
+        let has_same_exclusions = |series: &Series| {
+            series.has_own_exclusions() == self.traits.has_own_exclusions()
+                || self.is_plain() && series.note().is_none()
+        };
+        let mut candidates: Vec<&Series> = known.iter().collect();
+        candidates
+            .retain(|series| (has_same_sources(series) || self.extends(series, survey)) && has_same_exclusions(series));
+
+        let labels = if self.is_plain() { Labels::new() } else { self.labels(&candidates) };
+        let is_fit = |series: &&Series| {
+            if self.is_plain() { series.labels().is_empty() } else { series.is_for(&self.traits, &labels) }
+        };
+        // The same sources come before fewer, or a source that comes and goes would leave a series behind each time.
+        let rank = |series: &&Series| {
+            let is_policys = series.is_of_policy() && self.origin == Origin::Policy;
+            let has_same_traits = series.members.first().is_some_and(|newest| newest.traits == self.traits);
+            (is_policys, has_same_sources(series), has_same_traits && !self.is_plain(), series.sequence())
+        };
+        let continued = candidates.into_iter().filter(is_fit).max_by_key(rank);
+
+        let was_extended = continued.and_then(Series::note).is_some_and(|note| note.is_extended);
+        let is_of_policy = self.origin == Origin::Policy || continued.is_some_and(Series::is_of_policy);
+        let note = SeriesNote {
+            derived: self.derived,
+            sources: self.sources.iter().filter(|_| is_of_policy || self.can_extend()).cloned().collect(),
+            is_of_policy,
+            has_own_exclusions: self.traits.has_own_exclusions(),
+            is_extended: was_extended || continued.is_some_and(|series| !has_same_sources(series)),
+            labels: self.traits.among(&labels).into_iter().take(note::LABELS_MAX).collect(),
+        };
+        Choice { continued: continued.map(|series| series.id), note }
+    }
+
+    /// The traits that tell the backups in these series, and this one, apart.
+    fn labels(&self, candidates: &[&Series]) -> Labels {
+        let mut labels: Labels = candidates.iter().flat_map(|series| series.labels()).collect();
+        if self.origin == Origin::Stream {
+            labels.extend(self.traits.words());
+        }
+
+        let newest = candidates.iter().filter_map(|series| series.members.first());
+        let current: Vec<&Traits> = newest.map(|member| &member.traits).chain([&self.traits]).collect();
+        for (position, one) in current.iter().enumerate() {
+            for other in &current[..position] {
+                labels.extend(one.rival_words(other));
+            }
+        }
+
+        let mut members: Vec<&Member> = candidates.iter().flat_map(|series| &series.members).collect();
+        members.sort_by_key(|member| member.sequence);
+        let history: Vec<&Traits> = members.into_iter().map(|member| &member.traits).chain([&self.traits]).collect();
+        add_returning(&mut labels, &history);
+        labels
+    }
+}
+
+/// The id of a new series. `taken` has the ids in use, and `salted` derives an id from the sources and a salt.
+///
+/// Only a series without labels or exclusions of its own gets the derived id, because an earlier release puts the
+/// policy's backups there. All others end like that id, so that a backup finds them without reading any manifest.
+pub fn new_id(note: &SeriesNote, taken: &BTreeSet<SeriesId>, salted: impl Fn(&str) -> SeriesId) -> SeriesId {
+    let is_ordinary = !note.has_own_exclusions && note.labels.is_empty();
+    if is_ordinary && !taken.contains(&note.derived) {
+        return note.derived;
+    }
+    let labels: String = note.labels.iter().map(|label| format!("{label:016x}")).collect();
+    let with_number = |number: usize| {
+        let mut id = salted(&format!("series\0{}\0{labels}\0{number}", u8::from(note.has_own_exclusions)));
+        id.0[FAMILY_START..].copy_from_slice(&note.derived.0[FAMILY_START..]);
+        id
+    };
+    let is_free = |id: &SeriesId| !taken.contains(id) && *id != note.derived;
+    (0..=taken.len()).map(with_number).find(is_free).unwrap_or_else(|| with_number(usize::MAX))
+}
+
+/// The position from which the ids of the series that began with the same sources are equal.
+const FAMILY_START: usize = 12;
+
+/// Whether a series may have begun with the sources from which `derived` is derived.
+pub fn is_related(id: &SeriesId, derived: &SeriesId) -> bool {
+    id.0[FAMILY_START..] == derived.0[FAMILY_START..]
+}
