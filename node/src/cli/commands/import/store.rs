@@ -13,7 +13,7 @@ use node_session::{
         signals::StopSignals,
     },
 };
-use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome, Progress, Stream};
+use repo::{CancellationToken, EntrySource, ImportOrigin, Outcome, Progress, Rules, Stream};
 
 /// A snapshot that is ready to be read.
 pub struct Import {
@@ -22,6 +22,8 @@ pub struct Import {
     pub host: String,
     /// The absolute paths that it was made from. Without any, they are derived from the entries.
     pub sources: Vec<PathBuf>,
+    /// The paths that determine its series, if those are not its sources.
+    pub series_paths: Option<Vec<PathBuf>>,
     pub tags: Vec<String>,
     pub description: String,
     /// The length of all of its files, if that is known.
@@ -36,10 +38,11 @@ pub async fn store(
     cancel: &CancellationToken,
     output: Output,
 ) -> Result<Outcome, CliError> {
-    let Import { origin, entries, host, sources, tags, description, bytes } = import;
+    let Import { origin, entries, host, sources, series_paths, tags, description, bytes } = import;
     let me = format!("an import in process {}", std::process::id());
     let request = BackupRequest {
         sources,
+        rules: Rules { series: series_paths, ..Rules::default() },
         stream: Some(Stream::import(origin, entries)),
         description,
         tags,

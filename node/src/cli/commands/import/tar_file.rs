@@ -112,7 +112,16 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let host = args.host.unwrap_or_else(host_name);
     let tags = args.tags;
     let description = args.description;
-    let import = Import { origin, entries: Box::new(archive), host, sources, tags, description, bytes: None };
+    let import = Import {
+        origin,
+        entries: Box::new(archive),
+        host,
+        sources,
+        series_paths: None,
+        tags,
+        description,
+        bytes: None,
+    };
     let done =
         until_stopped(output, &cancel, Box::pin(store(&mut session.client, clock, import, &cancel, output))).await;
     let name = if args.file == Path::new("-") { "standard input".into() } else { safe_path(&args.file) };

@@ -6,6 +6,7 @@
 
 mod plan;
 mod report;
+mod series;
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -68,7 +69,7 @@ pub struct OldSnapshot {
     /// The absolute paths that it was made from.
     pub sources: Vec<PathBuf>,
     /// Separates histories that have the same host and sources, so that retention does not keep a snapshot of one in
-    /// place of a snapshot of another. It is usually empty.
+    /// place of a snapshot of another. It is usually empty, and tags do not belong here.
     pub series: String,
     /// Its tags.
     pub tags: Vec<String>,
@@ -116,7 +117,8 @@ pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> R
     let mut session = args.data.open().await?;
     let env = session.env().clone();
     let cancel = CancellationToken::new();
-    let mut driver = Driver { history, args, env, client: &mut session.client, output, cancel: cancel.clone() };
+    let groups = series::Groups::default();
+    let mut driver = Driver { history, args, env, client: &mut session.client, output, cancel: cancel.clone(), groups };
     let done = until_stopped(output, &cancel, Box::pin(driver.import_all())).await;
     let (items, stop) = session.close(done).await?;
     Ok(report::print(history, &items, stop.as_ref(), args.dry_run, output))
@@ -135,6 +137,7 @@ struct Driver<'a> {
     client: &'a mut Client,
     output: Output,
     cancel: CancellationToken,
+    groups: series::Groups,
 }
 
 impl Driver<'_> {
@@ -197,6 +200,7 @@ impl Driver<'_> {
     async fn plan(&mut self) -> Result<Vec<Item>, CliError> {
         self.client.link().require_cluster_version(&*self.env.clock, cluster_version::HISTORY, "an import").await?;
         let listed = self.history.list(&self.env).await?;
+        self.groups = series::Groups::of(&listed);
         let selected = plan::select(listed, self.args)?;
         let earlier = plan::earlier_imports(self.client).await?;
         let mut items = plan::compare(self.history.program(), selected, earlier, !self.args.snapshots.is_empty());
@@ -231,10 +235,11 @@ impl Driver<'_> {
         let opened = self.cancel.run_until_cancelled(self.history.open(&self.env, snapshot)).await;
         let entries = opened.ok_or_else(interrupted)??;
         let program = self.history.program();
-        let OldSnapshot { taken_at, host, sources, series, tags, description, bytes, .. } = snapshot.clone();
-        let series = if series.is_empty() { program.into() } else { format!("{program} {series}") };
+        let OldSnapshot { taken_at, host, sources, tags, description, bytes, .. } = snapshot.clone();
+        let (series, series_paths) = self.groups.series_of(program, snapshot);
         let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series };
-        let import = Import { origin, entries, host, sources, tags, description, bytes };
+        let import =
+            Import { origin, entries, host, sources, series_paths: Some(series_paths), tags, description, bytes };
         store(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await
     }
 
