@@ -11,6 +11,7 @@ use protocol::{
     record::{Channel, Payload, Silence, Subject, Target},
     replicated::{Alert, AlertChange, Condition, IssueKind, Severity},
     time::UnixMillis,
+    wire::JobHealth,
 };
 
 use crate::{Ledger, RecordSet, health::table::describe};
@@ -21,6 +22,8 @@ const OVER_SECS: u64 = 7 * 24 * 3600;
 const WAIT_SECS: std::ops::RangeInclusive<u64> = 60..=24 * 3600;
 /// The limit on the targets that one alert names.
 const NOTIFIED_MAX: usize = 16;
+/// The prefix of the tags that name a condition's jobs.
+const JOB_TAG_PREFIX: &str = "job:";
 
 impl RecordSet {
     /// The silence of a client's alerts, if one is in force at `now`.
@@ -109,6 +112,11 @@ pub fn changes(
             // Never lower the severity: targets that matched the higher one must also get the resolution.
             issue.severity = issue.severity.max(alert.condition.issue.severity);
         }
+        let is_news = |condition: &Condition| has_further_job(condition, alert) && !records.is_silenced(condition, now);
+        if alert.over.is_none() && holds.as_ref().is_some_and(is_news) {
+            // The alert opens anew in the same batch, so its targets are notified again and get no resolution.
+            changes.push(AlertChange::Over(*key));
+        }
         changes.extend(match (holds, alert.over) {
             (Some(same), None) if same == alert.condition => None,
             (Some(condition), _) if records.is_silenced(&condition, now) => None,
@@ -124,6 +132,17 @@ pub fn changes(
     new.sort_by_key(|condition| std::cmp::Reverse(condition.issue.severity));
     changes.extend(new.into_iter().take(room).map(AlertChange::Holds));
     changes
+}
+
+/// The tags by which a machine's condition names the jobs that have this kind of issue.
+pub fn job_tags(jobs: &[JobHealth], kind: &IssueKind) -> Vec<String> {
+    let affected = jobs.iter().filter(|job| job.issues.iter().any(|issue| issue.kind == *kind));
+    affected.map(|job| format!("{JOB_TAG_PREFIX}{}", job.name)).collect()
+}
+
+/// Whether a condition names a job that its open alert does not. A machine has only one alert of each kind.
+fn has_further_job(condition: &Condition, alert: &Alert) -> bool {
+    condition.tags.iter().any(|tag| tag.starts_with(JOB_TAG_PREFIX) && !alert.condition.tags.contains(tag))
 }
 
 /// The change that records that a target was notified of this state of an alert.

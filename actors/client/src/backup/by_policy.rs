@@ -18,7 +18,7 @@ use repo::{
 
 use super::{fs_snapshot::FsSnapshots, hooks, sources::Sources, stall};
 use crate::{
-    BackupRequest, Client, Configuration,
+    BackupRequest, Client, Configuration, Contention,
     runs::{Finished, RunLog, keep_policy_of_backup, torn_files},
 };
 
@@ -63,14 +63,20 @@ impl Client {
     /// an error only if the run did not start.
     ///
     /// It counts as the run that is due, unless it was stopped, or a person has overridden anything. Every run counts
-    /// for a job that has no sources in the policy.
+    /// for a named job with a manual schedule.
     pub async fn run(
         &mut self,
         request: BackupRequest,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<PolicyRun, RepoError> {
-        let _lock = self.take_backup_lock(&request, &progress, &cancel).await?;
+        let _lock = match self.take_backup_lock(&request, &progress, &cancel).await {
+            Err(error) if error.kind == Kind::Busy && request.retry_policy.contention == Contention::Queue => {
+                Box::pin(self.report_unstarted_job(&request.job, Cause::BUSY, &error.full_message())).await;
+                return Err(error);
+            }
+            lock => lock?,
+        };
         let mut configuration = match self.configure_with_retries(&request.retry_policy, &progress, &cancel).await {
             Ok(configuration) => configuration,
             Err(error) => {
@@ -82,7 +88,7 @@ impl Client {
         let env = self.env.clone();
         let is_unchanged =
             request.sources.is_empty() && request.overrides.is_empty() && request.rules == repo::Rules::default();
-        let is_plain = configuration.followed.find_job(&request)?.needs_sources() || is_unchanged;
+        let is_plain = configuration.followed.find_job(&request)?.is_run_by_hand() || is_unchanged;
         let mut job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
         Box::pin(self.check_awaited_path(&job)).await?;
         let mut finished = Finished::at(env.clock.now());

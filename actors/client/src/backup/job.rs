@@ -39,17 +39,22 @@ impl Followed {
 }
 
 impl Client {
-    /// Records and reports that the caller could not find the paths of a job that has no sources in the policy.
-    pub async fn report_missing_paths(&mut self, name: &JobName, why: &str) -> Result<(), RepoError> {
-        let followed = self.configure().await?.followed;
-        let Some(job) = followed.layers.job(name).filter(Job::needs_sources) else { return Ok(()) };
-        if self.check_awaited_path(&job).await.is_err() {
-            return Ok(());
+    /// Records and reports the failure of a job that cron has tried to start. The agent retries its own jobs.
+    pub async fn report_unstarted_job(&mut self, name: &JobName, cause: Cause, why: &str) {
+        let reported = async {
+            let followed = self.configure().await?.followed;
+            let Some(job) = followed.layers.job(name).filter(Job::is_run_by_hand) else { return Ok(()) };
+            if self.check_awaited_path(&job).await.is_err() {
+                return Ok(());
+            }
+            let mut finished = Finished::at(self.env.clock.now());
+            finished.fail(cause, why);
+            self.save_run(&followed, &job, &mut finished, None).await;
+            self.record_runs().await
+        };
+        if let Err(failure) = reported.await {
+            tracing::warn!(%failure, "the failure of the job could not be reported to the orchestrators");
         }
-        let mut finished = Finished::at(self.env.clock.now());
-        finished.fail(Cause::OTHER, why);
-        self.save_run(&followed, &job, &mut finished, None).await;
-        Ok(self.record_runs().await?)
     }
 
     /// Fails while the path that a job waits for is not there.

@@ -21,7 +21,11 @@ use super::{
     lock::{self, Contention},
     sources, throttle,
 };
-use crate::{Client, Configuration, JobLimits, policy, runs::torn_files, state};
+use crate::{
+    Client, Configuration, JobLimits, policy,
+    runs::{JobLog, torn_files},
+    state,
+};
 
 /// The parameters of a backup.
 #[derive(Debug, Clone)]
@@ -147,7 +151,7 @@ impl Client {
 
         match request.retry_policy.contention {
             Contention::Refuse => return Err(lock::busy_error(&self.env)),
-            Contention::Wait if request.job.is_main() => {}
+            Contention::Wait if request.job.is_main() && JobLog::load(&self.env).named.is_empty() => {}
             Contention::Wait | Contention::Queue => {
                 let RetryPolicy { me, contention, timeout, .. } = &request.retry_policy;
                 let lock = tokio::select! {

@@ -11,7 +11,10 @@ use repo::Outcome;
 
 use crate::{
     Client,
-    state::{self, formats::Counts},
+    state::{
+        self,
+        formats::{Counts, JobLog},
+    },
 };
 
 /// The count of a backup of named paths is dropped after this time, because that backup may never be repeated.
@@ -32,7 +35,12 @@ pub(crate) fn series(sources: &[PathBuf]) -> Series {
 
 impl Counts {
     pub(super) fn load(env: &Env, file: &StateFile<Counts>) -> Self {
-        file.load(&*env.disk).unwrap_or_default()
+        let mut counts = file.load(&*env.disk).unwrap_or_default();
+        // No run would ever end the count of a `main` that is off.
+        if counts.by_policy > 0 && JobLog::load(env).is_main_off {
+            counts.by_policy = 0;
+        }
+        counts
     }
 
     /// The largest count of any one backup.

@@ -30,6 +30,7 @@ use std::{
 use protocol::{
     failure::Failure,
     ids::Hash,
+    limits,
     record::Silence,
     replicated::{Cause, ClientReport, Enrollment, HealthIssue, IssueKind, Severity},
     system::System,
@@ -75,7 +76,7 @@ struct Case<'a> {
     report: Option<&'a ClientReport>,
     /// The time of that report.
     reported_at: Option<UnixMillis>,
-    /// Whether one of its jobs is late. It is set once the jobs are judged.
+    /// Whether all its jobs with a limit are late, as when it is off. It is set once the jobs are judged.
     is_late: bool,
     /// Whether its agent has announced a run of any job.
     has_next_run: bool,
@@ -120,11 +121,12 @@ impl Judge {
         let terms = self.terms(selection.as_ref().ok(), system.unwrap_or_default());
         let mut case = self.case(records, ledger, enrollment, &terms, now);
         let mut jobs = case.judge_jobs((records, ledger));
-        case.is_late = jobs.issues.iter().any(|issue| issue.kind == IssueKind::Late);
+        case.is_late = jobs.is_all_late;
         case.protection.is_behind |= jobs.is_behind;
 
         let mut issues = std::mem::take(&mut jobs.issues);
         issues.extend(case.damaged(records));
+        issues.extend(case.too_many_jobs());
         issues.extend(case.outdated());
         issues.extend(case.manual());
         issues.extend(case.reported());
@@ -261,6 +263,14 @@ impl Case<'_> {
             ),
             Some(_) => "Start the agent on the machine with `nuthatch node service install`.".into(),
         }
+    }
+
+    fn too_many_jobs(&self) -> Option<HealthIssue> {
+        let name = self.terms.surplus_job.as_ref()?;
+        let text = format!("The machine has more than {} jobs, so the job {name} does not run.", limits::JOBS_MAX);
+        let advice =
+            format!("Remove a job from one of its policies. {} lists them.", Cure::ExplainPolicy(&self.word()));
+        Some(HealthIssue { severity: Severity::Critical, ..new_issue(IssueKind::Policy, text, advice) })
     }
 
     fn unusable_policy(&self, failure: &Failure) -> HealthIssue {

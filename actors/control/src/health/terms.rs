@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use protocol::job::{JobId, JobName};
+use protocol::{
+    job::{JobId, JobName},
+    limits,
+};
 
 use crate::{
     policy::{FsSnapshot, Job, Layers, Values},
@@ -17,6 +20,8 @@ pub struct Terms {
     pub values: Values,
     /// Its jobs, in the order of `Layers::jobs`.
     pub(super) jobs: Vec<JobTerms>,
+    /// The first job beyond the limit, which the tags of a token can bring about.
+    pub(super) surplus_job: Option<JobName>,
     pub(super) jobs_with_holds: Vec<Option<JobId>>,
     pub(super) check_overdue: Option<Duration>,
     /// For each setting that a client may ignore, the first version that does not report it as not understood.
@@ -46,6 +51,7 @@ impl Terms {
         let job = |Job { name, values, .. }| JobTerms { name, overdue: values.overdue_after(), values };
         Self {
             jobs: layers.jobs().into_iter().map(job).collect(),
+            surplus_job: layers.named_jobs().into_iter().nth(limits::JOBS_MAX).map(|job| job.name),
             jobs_with_holds: JobRules::of(layers).with_holds(),
             check_overdue: values.check_overdue_after(),
             central: central.collect(),

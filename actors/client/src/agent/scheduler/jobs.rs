@@ -160,7 +160,7 @@ impl Scheduler {
                 cause_of_none = Cause::WAITS_FOR_PATH;
                 continue;
             }
-            let performed = self.back_up_to_the_end(plan, job).await?;
+            let performed = self.back_up_to_the_end(job).await?;
             let is_stopped = RunOutcome::of(&performed.finished.run) == RunOutcome::Interrupted;
             match &mut total {
                 Some(total) => total.add(&performed),
@@ -177,14 +177,17 @@ impl Scheduler {
     }
 
     /// Runs a job that somebody has asked for. Scheduled jobs get their turns between its parts.
-    async fn back_up_to_the_end(&self, plan: &Plan, job: &Job) -> Option<Performed> {
+    async fn back_up_to_the_end(&self, job: &Job) -> Option<Performed> {
         loop {
             let performed = self.back_up(job, false).await?;
             if !performed.has_yielded {
                 return Some(performed);
             }
             self.env.clock.sleep(performed.pause).await;
-            for other in self.survey(plan, None).await.ready.into_iter().filter(|other| other.name != job.name) {
+            // The policy may have got a further job since this one began.
+            let followed = self.policy.borrow().clone()?;
+            let plan = Plan::reuse_or_resolve(None, followed);
+            for other in self.survey(&plan, None).await.ready.into_iter().filter(|other| other.name != job.name) {
                 self.back_up(other, true).await;
             }
             if RunLog::load(&self.env).is_paused(self.env.clock.now()) || self.user_backup.is_withdrawn() {

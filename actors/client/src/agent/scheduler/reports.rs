@@ -23,7 +23,9 @@ use crate::{
     runs::{self, Finished, JobRuns, RunLog},
 };
 
-/// The space that the errors of all jobs share in the answer to an order, which must fit into a report.
+/// The longest answer to an order to diagnose. It must fit into a report beside the runs of all jobs.
+const ANSWER_BYTES_MAX: usize = 4400;
+/// The part of it that the errors of all jobs share.
 const DETAILS_BYTES_MAX: usize = 2000;
 
 impl Scheduler {
@@ -133,6 +135,8 @@ impl Scheduler {
             (what, runs.backup, true)
         };
         let mut last_runs: Vec<_> = JobRuns::load_all(&self.env).into_iter().map(of_job).collect();
+        // Failures come first, because the answer may be cut.
+        last_runs.sort_by_key(|(_, last, _)| last.as_ref().is_none_or(|last| last.run.failed.is_none()));
         last_runs.push(("check".into(), log.check.clone(), false));
         let with_details =
             last_runs.iter().filter(|(_, last, _)| last.as_ref().is_some_and(|it| !it.details.is_empty()));
@@ -158,6 +162,7 @@ impl Scheduler {
         if let Some((failed, details)) = runs::upgrades(&*self.env.disk).failure() {
             text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
         }
+        text.truncate(text.floor_char_boundary(ANSWER_BYTES_MAX));
         encryption::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| {
             self.env.rng.fill(bytes)
         })

@@ -134,7 +134,7 @@ impl JobCase<'_> {
         Some(HealthIssue { severity, ..new_issue(IssueKind::Unscheduled, text, advice + ".") })
     }
 
-    /// Whether the machine is known not to have had the job at this time. A rebuild drops the history that shows it.
+    /// Whether the machine did not have the job at this time, as far as the history of the policies shows.
     fn was_added_after(&self, (records, ledger): (&RecordSet, &Ledger), time: UnixMillis) -> bool {
         let index_of = |amendment: &Amendment| -> Option<PolicyIndex> {
             match records.open(amendment.index.clone()).ok()?.payload() {
@@ -142,10 +142,12 @@ impl JobCase<'_> {
                 _ => None,
             }
         };
-        let Some(in_force) = ledger.amendments(0).rev().find(|amendment| ledger.corrected(amendment.at) <= time) else {
-            return ledger.amendments(0).next().and_then(index_of).is_some_and(|oldest| oldest.number == 1);
-        };
-        let Some(index) = index_of(in_force) else { return false };
+        let in_force = ledger.amendments(0).rev().find(|amendment| ledger.corrected(amendment.at) <= time);
+        let Some(index) = in_force.or(ledger.amendments(0).next()).and_then(index_of) else { return false };
+        // A rebuild drops the history, so the oldest known revision may have added a job that has no snapshot.
+        if in_force.is_none() && (index.number == 1 || self.protection.newest.is_none()) {
+            return true;
+        }
         let Ok(selection) = Selection::in_index(records, self.machine.enrollment, Some(&index)) else { return false };
         let system = self.machine.report.and_then(|report| report.system()).unwrap_or_default();
         Layers { system, ..selection.layers() }.job(&self.terms.name).is_none()

@@ -30,12 +30,14 @@ pub(super) struct Judged {
     pub issues: Vec<HealthIssue>,
     /// The state of each, if the machine has named jobs.
     pub named: Vec<JobHealth>,
-    /// The snapshot that stands for the machine: that of `main` if `main` is expected to run, or else the newest.
+    /// The snapshot that stands for the machine: that of `main` if `main` is in use, or else the newest.
     pub leading: Protection,
     /// The age at which that snapshot is overdue.
     pub overdue: Option<Duration>,
     /// Whether the newest snapshot of any job has missing chunks.
     pub is_behind: bool,
+    /// Whether a job is late, and no job with a limit is on time.
+    pub is_all_late: bool,
 }
 
 /// The inputs of one job's health checks.
@@ -63,6 +65,7 @@ impl Case<'_> {
         let mut judged = Judged::default();
         let mut by_kind = BTreeMap::<IssueKind, Vec<(&JobName, HealthIssue)>>::new();
         let mut is_led_by_main = false;
+        let mut is_any_on_time = false;
         for terms in &self.terms.jobs {
             let job = JobCase::new(self, terms, &reports, ledger);
             let lateness = job.lateness((records, ledger));
@@ -71,7 +74,9 @@ impl Case<'_> {
             let issues: Vec<HealthIssue> = lateness.into_iter().chain(job.last_run()).chain(job.torn_files()).collect();
 
             judged.is_behind |= job.protection.is_behind;
-            if terms.name.is_main() && (terms.overdue.is_some() || !terms.is_manual()) {
+            is_any_on_time |= terms.overdue.is_some() && !is_overdue;
+            let is_in_use = terms.overdue.is_some() || !terms.is_manual() || protection.newest.is_some();
+            if terms.name.is_main() && is_in_use {
                 is_led_by_main = true;
                 judged.leading = protection;
                 judged.overdue = terms.overdue;
@@ -86,6 +91,7 @@ impl Case<'_> {
                 by_kind.entry(issue.kind.clone()).or_default().push((&terms.name, issue));
             }
         }
+        judged.is_all_late = by_kind.contains_key(&IssueKind::Late) && !is_any_on_time;
         judged.issues = by_kind.into_values().filter_map(|of_kind| self.merge(of_kind)).collect();
         judged
     }

@@ -1,12 +1,13 @@
 use protocol::{
     ids::SeriesId,
     record::Selector,
-    replicated::{ClientReport, Command, Run},
+    replicated::{ClientReport, Command, Condition, Run},
     wire::Health,
 };
 
 use super::*;
 use crate::{
+    alerts,
     health::{Judge, verdict::MachineVerdict},
     testing::{self, ROOT, apply, back_up_in, client, enrolled, layer_with_jobs, series_id, series_of_job},
 };
@@ -148,4 +149,37 @@ fn backups_of_other_paths_neither_protect_the_sources_nor_end_their_failure() {
 
     machine.back_up(701, series_id(0));
     assert_eq!(MachineVerdict::of(&machine.health(701)).word(), "good");
+}
+
+#[test]
+fn open_alert_is_sent_again_when_a_further_job_becomes_late() {
+    let mut machine = Machine::new(&JOBS);
+    for series in [series_id(0), series_of_job("db"), series_of_job("usb")] {
+        machine.back_up(1, series);
+    }
+    let mut alert_entry_at = |hour: u64| {
+        let health = machine.health(hour);
+        let issue = health.issues[0].clone();
+        let tags = alerts::job_tags(&health.jobs(), &issue.kind);
+        let late = Condition { client: Some(client(0)), about: "a".into(), tags, notify: Vec::new(), issue };
+        let holding = [(late.key(), late)].into();
+        let changes = alerts::changes(&machine.ledger, &machine.records, holding, &[], UnixMillis(hour * HOUR));
+        if !changes.is_empty() {
+            apply(&mut machine.ledger, hour * HOUR, Command::UpdateAlerts { changes }).unwrap();
+        }
+        let (_, alert) = machine.ledger.alerts(None).next().unwrap();
+        assert_eq!(alert.over, None);
+        alert.entry
+    };
+    let [db, same, with_main] = [10, 20, 50].map(&mut alert_entry_at);
+    assert!(db == same && same < with_main);
+}
+
+#[test]
+fn job_beyond_the_limit_is_named() {
+    let settings: Vec<String> = (10..27).map(|number| format!("sources@j{number}=/srv")).collect();
+    let machine = Machine::new(&settings.iter().map(String::as_str).collect::<Vec<_>>());
+    let enrollment = machine.ledger.enrollment(&client(0)).unwrap();
+    let terms = Judge::default().health(&machine.records, &machine.ledger, enrollment, UnixMillis(1)).unwrap().1;
+    assert_eq!((terms.jobs.len(), terms.surplus_job.as_ref().map(JobName::as_str)), (17, Some("j26")));
 }

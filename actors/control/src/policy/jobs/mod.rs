@@ -91,6 +91,11 @@ pub struct Job {
 }
 
 impl Job {
+    /// Whether it is a named job that only `backup --job` or an order starts. Every such run is a run of the job.
+    pub fn is_run_by_hand(&self) -> bool {
+        !self.name.is_main() && self.values.schedule.is_manual()
+    }
+
     /// Whether only `backup --job` with paths or a stream can run it.
     pub fn needs_sources(&self) -> bool {
         !self.name.is_main() && self.values.sources.is_empty()
@@ -130,10 +135,13 @@ impl Layers {
         }
         let own: Vec<(Selector, Layer)> =
             self.layers.iter().map(|(selector, layer)| (selector.clone(), own_settings(layer, job))).collect();
+        let own_fields = || own.iter().flat_map(|(_, layer)| layer.settings.keys());
         // Otherwise a job that is to keep two days would also keep the machine's three years.
-        let has_retention = own.iter().flat_map(|(_, layer)| layer.settings.keys()).any(|name| is_keep(name));
+        let has_retention = own_fields().any(|name| is_keep(name));
+        // The machine's lateness fits the machine's schedule.
+        let has_schedule = own_fields().any(|name| name == "schedule");
         let is_inherited = |name: &str, setting: &Setting| {
-            let is_replaced = name == "overdue" || (has_retention && is_keep(name));
+            let is_replaced = (has_schedule && name == "overdue") || (has_retention && is_keep(name));
             !JobKey::is_one(name) && !OF_MAIN.contains(&name) && (setting.fixed || !is_replaced)
         };
 

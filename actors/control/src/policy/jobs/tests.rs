@@ -22,7 +22,7 @@ fn values(layers: &Layers, name: &str) -> Values {
 }
 
 #[test]
-fn job_inherits_all_but_sources_hooks_and_lateness() {
+fn job_inherits_all_but_sources_and_hooks() {
     let cluster = layer(&["schedule=02:00", "before=stop", "overdue=9d", "keep_daily=7", "exclude+=*.iso"]);
     let layers = layers(cluster, layer(&["sources@db+=/dumps"]));
 
@@ -30,9 +30,16 @@ fn job_inherits_all_but_sources_hooks_and_lateness() {
     assert_eq!(db.sources, [protocol::path::PathBuf::from("/dumps")]);
     assert_eq!((db.schedule.text(), db.keep_daily), ("02:00", 7));
     assert!(db.before.is_empty() && db.exclude.contains(&"*.iso".to_owned()));
-    assert!(db.overdue_after() < Some(Duration::from_secs(2 * 86_400)));
     assert_eq!(values(&layers, "main").before, ["stop"]);
     assert_eq!(layers.resolve().not_understood(), 0);
+}
+
+#[test]
+fn job_inherits_the_lateness_only_together_with_the_schedule() {
+    let own = layer(&["sources@timer=/a", "sources@hourly=/b", "schedule@hourly=every 1h"]);
+    let layers = layers(layer(&["schedule=manual", "overdue=36h"]), own);
+    let limits = ["timer", "hourly"].map(|name| values(&layers, name).overdue_after());
+    assert_eq!(limits, [36, 3].map(|hours| Some(Duration::from_secs(hours * 3600))));
 }
 
 #[test]

@@ -23,7 +23,7 @@ use protocol::{
         Alert, AlertChange, Command, Condition, Enrollment, HealthIssue, IssueKind, Severity, cluster_version,
     },
     time::UnixMillis,
-    wire::Health,
+    wire::{Health, JobHealth},
 };
 use tokio::sync::Mutex;
 
@@ -79,6 +79,7 @@ struct Case<'a> {
     /// The lease of its newest snapshot.
     newest: Option<LeaseId>,
     tags: Vec<String>,
+    jobs: Vec<JobHealth>,
     terms: &'a Terms,
 }
 
@@ -87,7 +88,9 @@ impl Case<'_> {
         let client = Some(self.enrollment.client);
         let about = records.client_name(self.enrollment).to_owned();
         let notify = alerts::notified(records, &self.terms.values.notify);
-        Condition { client, about, tags: self.tags.iter().take(TAGS_MAX).cloned().collect(), notify, issue }
+        let mut tags: Vec<String> = self.tags.iter().take(TAGS_MAX).cloned().collect();
+        tags.extend(alerts::job_tags(&self.jobs, &issue.kind));
+        Condition { client, about, tags, notify, issue }
     }
 }
 
@@ -167,7 +170,11 @@ impl Watch {
                         let tags = std::mem::take(&mut health.tags);
                         let joined = ledger.corrected(enrollment.at);
                         let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
-                        judged(&records, Case { enrollment, joined, newest, tags, terms: &terms }, health);
+                        judged(
+                            &records,
+                            Case { enrollment, joined, newest, tags, jobs: health.jobs(), terms: &terms },
+                            health,
+                        );
                     }
                 }
             }

@@ -37,7 +37,7 @@ use node_session::{
 use protocol::{
     job::JobName,
     record::{Layer, Selector},
-    replicated::Run,
+    replicated::{Cause, Run},
 };
 use repo::{CancellationToken, Outcome, Progress, Rules};
 use schemars::JsonSchema;
@@ -209,11 +209,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let source = match sources(args.source, start, &*session.env().clock, output) {
         Ok(source) => source,
         Err(error) => {
-            if !job.is_main()
-                && !args.dry_run
-                && let Err(failure) = Box::pin(session.client.report_missing_paths(&job, &error.message)).await
-            {
-                tracing::warn!(%failure, "the failure of the job could not be reported to the orchestrators");
+            if !job.is_main() && !args.dry_run {
+                Box::pin(session.client.report_unstarted_job(&job, Cause::OTHER, &error.message)).await;
             }
             return session.close(Err(error)).await;
         }
@@ -396,8 +393,7 @@ fn note_policy(
         });
     }
     let has_path_rules = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
-    // Every run counts for a job that has no sources in the policy.
-    if !job.is_main() && followed.layers.job(job).is_none_or(|job| job.needs_sources()) {
+    if !job.is_main() && followed.layers.job(job).is_none_or(|job| job.is_run_by_hand()) {
         return;
     }
     match !has_paths || !job.is_main() {
