@@ -22,7 +22,7 @@ const OF_FILES: [&str; 3] = ["file_errors", "empty", "failing"];
 /// A warning or a critical health issue.
 pub struct Issue {
     /// The index of its machine, unless it concerns the cluster.
-    machine: Option<usize>,
+    pub machine: Option<usize>,
     pub kind: String,
     pub text: String,
     advice: String,

@@ -177,6 +177,9 @@ impl Household {
         for id in machine.promises.newest.values() {
             Rule::NewestStays.require(standing.keeps(id), format!("snapshot {id} is not kept"))?;
         }
+        for id in &machine.promises.of_removed_jobs {
+            Rule::RemovedJobStays.require(standing.keeps(id), format!("snapshot {id} is not kept"))?;
+        }
         if let Some(id) = &machine.promises.before_attack {
             Rule::AttackIsHeld.require(standing.keeps(id), format!("snapshot {id} is not kept"))?;
         }

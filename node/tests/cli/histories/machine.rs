@@ -10,6 +10,7 @@ use super::{
     claims::Listed,
     files::{Files, is_below_any},
     household::Household,
+    jobs::Job,
     rules::{Checked, Rule},
     shell::{ADMIN, json},
     steps::{Location, Sources},
@@ -26,6 +27,8 @@ pub struct Run {
     pub id: Option<String>,
     started_ms: u64,
     pub backup: Backup,
+    /// Its named job.
+    pub job: Option<String>,
     pub unread: BTreeSet<PathBuf>,
     /// The file of the kit that the machine had then.
     pub kit: String,
@@ -34,8 +37,10 @@ pub struct Run {
 /// The data that retention must keep. Only an admin or an accident ends such a promise.
 #[derive(Default)]
 pub struct Promises {
-    /// The newest snapshot of each series.
-    pub newest: BTreeMap<&'static [&'static str], String>,
+    /// The newest snapshot of each job and set of sources, until a backup with more sources may continue its series.
+    pub newest: BTreeMap<(Option<String>, &'static [&'static str]), String>,
+    /// The snapshots that a job had when it was removed or renamed.
+    pub of_removed_jobs: BTreeSet<String>,
     /// The last snapshot before an attack.
     pub before_attack: Option<String>,
     /// A file that has become unreadable, with the label of its last version in a backup.
@@ -46,6 +51,7 @@ impl Promises {
     /// Ends the promises that depend on a snapshot which may be gone.
     pub fn retain(&mut self, survives: impl Fn(&str) -> bool) {
         self.newest.retain(|_, id| survives(id));
+        self.of_removed_jobs.retain(|id| survives(id));
         self.before_attack.take_if(|id| !survives(id));
         self.unreadable = None;
     }
@@ -56,6 +62,9 @@ pub struct Machine {
     pub name: &'static str,
     pub files: Files,
     pub sources: Sources,
+    pub job: Option<Job>,
+    /// The number of names that its jobs have had.
+    pub job_names: u32,
     /// The number of kits that it has had.
     pub kits: u32,
     pub promises: Promises,
@@ -66,7 +75,17 @@ pub struct Machine {
 impl Machine {
     pub fn new(name: &'static str, files: Files) -> Self {
         let promises = Promises::default();
-        Self { name, files, sources: Sources::Home, kits: 0, promises, runs: Vec::new(), was_attacked: false }
+        Self {
+            name,
+            files,
+            sources: Sources::Home,
+            job: None,
+            job_names: 0,
+            kits: 0,
+            promises,
+            runs: Vec::new(),
+            was_attacked: false,
+        }
     }
 
     /// The file of its current kit.
@@ -82,7 +101,7 @@ impl Machine {
         (number, &self.runs[number])
     }
 
-    fn absolute(&self, sources: Sources) -> Vec<String> {
+    pub fn absolute(&self, sources: Sources) -> Vec<String> {
         sources.paths().iter().map(|path| self.files.root.join(path).display().to_string()).collect()
     }
 
@@ -135,13 +154,22 @@ impl Household {
         self.change_files(index, |files| files.lock(path))
     }
 
+    /// Runs the machine's job, and then backs up the policy's sources.
     pub fn back_up(&mut self, index: usize) -> Checked {
+        if let Some(job) = self.machines[index].job.clone().filter(|job| !job.is_skipped) {
+            let done = self.run_backup(index, self.machines[index].name, Some(job), None);
+            self.check_backup(index, &done)?;
+        }
         self.back_up_paths(index, None)
     }
 
     /// Backs up the named paths, or else the policy's sources.
     pub fn back_up_paths(&mut self, index: usize, named: Option<Sources>) -> Checked {
         let done = self.try_backup(index, self.machines[index].name, named);
+        self.check_backup(index, &done)
+    }
+
+    fn check_backup(&self, index: usize, done: &Done) -> Checked {
         let run = self.machines[index].runs.last().unwrap();
         let has_files = run.backup.tree.values().any(Option::is_some);
         let may_fail = !has_files || self.full == Some(Location::Primary);
@@ -153,13 +181,19 @@ impl Household {
 
     /// Runs a backup of a machine's files with the keys on `host`, and adds it to the model.
     pub fn try_backup(&mut self, index: usize, host: &str, named: Option<Sources>) -> Done {
+        self.run_backup(index, host, None, named)
+    }
+
+    fn run_backup(&mut self, index: usize, host: &str, job: Option<Job>, named: Option<Sources>) -> Done {
         let machine = &mut self.machines[index];
-        let sources = named.unwrap_or(machine.sources).paths();
+        let sources = named.or(job.as_ref().map(|job| job.sources)).unwrap_or(machine.sources).paths();
+        let job = job.map(|job| job.name);
         let backup = Backup { sources, tree: machine.files.below(sources), is_imported: false };
         let started_ms = self.shell.now_ms();
 
         let paths = named.map(|named| machine.absolute(named)).unwrap_or_default();
-        let line = format!("backup --json --retry-for 30s {}", paths.join(" "));
+        let options = job.as_ref().map(|job| format!(" --job {job}")).unwrap_or_default();
+        let line = format!("backup --json --retry-for 30s{options} {}", paths.join(" "));
         let done = if self.full == Some(Location::Primary) {
             self.shell.run_for(host, &line, WAIT_FOR_SPACE)
         } else {
@@ -167,10 +201,19 @@ impl Household {
         };
 
         let id = json(&done)["snapshot"].as_str().map(str::to_owned);
-        machine.promises.newest.remove(sources);
-        machine.promises.newest.extend(id.clone().map(|id| (sources, id)));
+        let is_contained = |path: &&str| sources.iter().any(|source| Path::new(path).starts_with(source));
+        let may_continue = |earlier: &[&str]| earlier == sources || named.is_none() && earlier.iter().all(is_contained);
+        machine.promises.newest.retain(|(of_job, earlier), _| *of_job != job || !may_continue(earlier));
+        machine.promises.newest.extend(id.clone().map(|id| ((job.clone(), sources), id)));
         machine.promises.unreadable.take_if(|(path, _)| !is_below_any(path, &machine.files.locked));
-        machine.runs.push(Run { id, started_ms, backup, unread: machine.files.locked.clone(), kit: machine.kit() });
+        machine.runs.push(Run {
+            id,
+            started_ms,
+            backup,
+            job,
+            unread: machine.files.locked.clone(),
+            kit: machine.kit(),
+        });
         done
     }
 }

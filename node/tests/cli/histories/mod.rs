@@ -9,6 +9,7 @@ mod disks;
 mod draw;
 mod files;
 mod household;
+mod jobs;
 mod machine;
 mod recovery;
 mod rules;

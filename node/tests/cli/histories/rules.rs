@@ -26,6 +26,10 @@ pub enum Rule {
     LostIsLost,
     /// The newest snapshot of each series stays.
     NewestStays,
+    /// Removing or renaming a job expires none of its snapshots.
+    RemovedJobStays,
+    /// A job that has stopped is named as late, however often the machine's other backups run.
+    LateJobIsReported,
     /// The last snapshot before an attack stays until somebody releases it.
     AttackIsHeld,
     /// The last good version of an unreadable file stays.

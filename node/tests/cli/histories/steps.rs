@@ -81,6 +81,21 @@ pub enum Step {
         who: Who,
         sources: Sources,
     },
+    /// Gives the machine a job with a short retention, or changes its sources. It runs before each other backup.
+    Job {
+        who: Who,
+        sources: Sources,
+        /// An existing job gets another name.
+        #[arg(long)]
+        rename: bool,
+    },
+    /// The job does not run for some days, while the machine's other backups do.
+    SkipJob {
+        who: Who,
+    },
+    RemoveJob {
+        who: Who,
+    },
     /// Passes days, each with an edit and a backup on every machine.
     Days {
         count: u64,
@@ -176,6 +191,9 @@ impl Household {
                 self.back_up(index(who))
             }
             Step::BackUp { who, sources } => self.back_up_paths(index(who), Some(*sources)),
+            Step::Job { who, sources, rename } => self.set_job(index(who), *sources, *rename),
+            Step::SkipJob { who } => self.skip_job(index(who)),
+            Step::RemoveJob { who } => self.remove_job(index(who)),
             Step::Days { count } => self.pass_time(*count, 1),
             Step::Away { days } => self.pass_time(1, *days),
             Step::Keep { last } => self.keep_last(*last),

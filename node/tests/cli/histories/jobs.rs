@@ -1,0 +1,68 @@
+//! The steps that add, change, neglect and remove a machine's named job.
+
+use super::{
+    claims::settles,
+    household::Household,
+    rules::{Checked, Rule},
+    shell::ADMIN,
+    steps::Sources,
+};
+
+/// A job is late after this many days.
+const OVERDUE_DAYS: u64 = 2;
+
+/// A job that the machine's cron would run.
+#[derive(Clone)]
+pub struct Job {
+    pub name: String,
+    pub sources: Sources,
+    /// Whether it is left out of the machine's backups at present.
+    pub is_skipped: bool,
+}
+
+impl Household {
+    pub fn set_job(&mut self, index: usize, sources: Sources, rename: bool) -> Checked {
+        if rename {
+            self.remove_job(index)?;
+        }
+        let machine = &mut self.machines[index];
+        machine.job_names += u32::from(machine.job.is_none());
+        let name = format!("job{}", machine.job_names);
+        let line = format!(
+            "policy set client:{} --job {name} schedule=manual overdue={OVERDUE_DAYS}d keep_last=2 sources={}",
+            machine.name,
+            machine.absolute(sources).join(" sources+=")
+        );
+        machine.job = Some(Job { name, sources, is_skipped: false });
+        self.preview(ADMIN, &format!("{line} --dry-run"))?;
+        self.shell.succeed(ADMIN, &line)?;
+        self.back_up(index)
+    }
+
+    pub fn remove_job(&mut self, index: usize) -> Checked {
+        let kept = self.standing(index)?.whole();
+        let machine = &mut self.machines[index];
+        let Some(job) = machine.job.take() else { return Ok(()) };
+        for snapshot in kept {
+            if machine.run_of(&snapshot).1.job.as_ref() == Some(&job.name) {
+                machine.promises.of_removed_jobs.insert(snapshot.id);
+            }
+        }
+        self.shell.succeed(ADMIN, &format!("policy set client:{} --job {} --clear", machine.name, job.name))?;
+        self.back_up(index)
+    }
+
+    pub fn skip_job(&mut self, index: usize) -> Checked {
+        let Some(job) = self.machines[index].job.clone() else { return Ok(()) };
+        self.machines[index].job = Some(Job { is_skipped: true, ..job.clone() });
+        self.pass_time(OVERDUE_DAYS + 1, 1)?;
+
+        let is_reported = settles(|| {
+            let mut issues = self.issues()?.into_iter().filter(|issue| issue.machine == Some(index));
+            Ok(issues.any(|issue| issue.kind == "late" && issue.text.contains(&job.name)))
+        })?;
+        Rule::LateJobIsReported.require(is_reported, format!("no issue says that {} is late", job.name))?;
+        self.machines[index].job = Some(job);
+        self.back_up(index)
+    }
+}
