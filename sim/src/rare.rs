@@ -48,6 +48,14 @@ pub fn allow_early_drops(seed: u64) {
     }
 }
 
+/// From now on, each backup commits a part after so many bytes, as it otherwise does after 45 minutes.
+pub fn shrink_parts(bytes: usize) {
+    probe::shrink(|limit| match limit {
+        Limit::PartBytes => Some(bytes),
+        _ => Some(probe::limit(limit, usize::MAX)),
+    });
+}
+
 fn enable_points(seed: u64, always: Option<Point>) {
     let mut stream = Stream::new(seed, "rare", 0);
     let mut shares: Vec<u32> = Point::ALL.iter().map(|_| share_ppm(&mut stream)).collect();
@@ -72,6 +80,8 @@ fn small(limit: Limit) -> Range<u64> {
         Limit::MarkMemoryBytes => 1..512,
         // Most checks expect the record of every snapshot, so only `allow_early_drops` shortens these.
         Limit::DropAgeSecs | Limit::DropPurgedSecs => u64::from(u32::MAX) - 1..u64::from(u32::MAX),
+        // Most checks expect a backup to make one snapshot, so only `shrink_parts` shortens them.
+        Limit::PartBytes => u64::from(u32::MAX) - 1..u64::from(u32::MAX),
         Limit::JobShareBytes => 1 << 10..64 << 10,
     }
 }

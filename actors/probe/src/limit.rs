@@ -47,5 +47,7 @@ named! {
         DropPurgedSecs,
         /// Bytes of one snapshot that attestation or measuring reads before its client is served alone.
         JobShareBytes,
+        /// Bytes that a backup reads before it commits a part.
+        PartBytes,
     }
 }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use probe::Limit;
 use protocol::{format::manifest::Stats, limits};
 use repo::{Kind, Outcome, RepoError};
 
@@ -28,6 +29,10 @@ pub struct Parts {
 
 impl Parts {
     pub fn new(part_after: Duration, part_bytes: u64) -> Self {
+        let part_bytes = match probe::limit(Limit::PartBytes, usize::MAX) {
+            usize::MAX => part_bytes,
+            shrunk => part_bytes.min(shrunk as u64),
+        };
         let sum = Stats::default();
         let walked = Stats::default();
         Self { sum, walked, read_before: 0, idle_leases: 0, part_after: part_after.min(PART_AFTER_MAX), part_bytes }

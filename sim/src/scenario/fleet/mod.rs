@@ -4,8 +4,9 @@
 //!
 //! Checks: the policies contain every acknowledged change and no refused one (I3). No order runs twice, and no client
 //! follows an incomplete set of policies (I1). Once faults stop, scheduled backups continue (I14) and restore (I15).
-//! The missed backup raises an alert, and its resolution is delivered too.
+//! The missed backup raises an alert, and its resolution is delivered too. On some seeds, `jobs` follows.
 
+mod jobs;
 mod roles;
 mod seams;
 mod week;
@@ -71,6 +72,8 @@ enum Step {
     /// The scheduled client restores.
     Restoring,
     Checked,
+    /// The ordered client gets jobs.
+    Jobs,
 }
 
 /// The state that the machines and the checker share.
@@ -92,6 +95,8 @@ struct Script {
     orders: usize,
     /// The hooks that have run, in order.
     hooks: Redacted<Vec<(Node, String)>>,
+    /// The hook that fails at present.
+    failing_hook: Option<&'static str>,
     /// The orchestrator that is currently sending the alert.
     sending: Option<Node>,
     /// The orchestrator that drops its alerts but reports them as delivered.
@@ -182,10 +187,15 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("restore", |script| script.step == Step::Checked)?;
     tree::compare_restored(&stage.world.files(SCHEDULED).context("a client has files")?)?;
 
-    let script = stage.script();
-    let given = script.orders;
+    let given = stage.script().orders;
     ensure!(begun <= given, "I1: {given} orders were given, and {begun} backups begun");
-    ensure!(script.ran(SCHEDULED, "forbidden") == 0, "I1: a client has followed policies of which one was kept back");
+    let forbidden = stage.script().ran(SCHEDULED, "forbidden");
+    ensure!(forbidden == 0, "I1: a client has followed policies of which one was kept back");
+
+    if stage.world.stream("fleet jobs").chance(jobs::SHARE_PPM) {
+        jobs::prepare(&stage)?;
+        go_on(&mut stage, Step::Jobs)?;
+    }
     Ok(())
 }
 

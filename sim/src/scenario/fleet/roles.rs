@@ -15,7 +15,7 @@ use protocol::{
     wire,
 };
 
-use super::{ORDERED, SCHEDULED, Script, Step, seams};
+use super::{ORDERED, SCHEDULED, Script, Step, jobs, seams};
 use crate::{
     points::sometimes,
     scenario::stage::{Player, admin::set_policy, founding, person, tree},
@@ -43,7 +43,8 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
     let [scheduled, ordered] =
         [SCHEDULED, ORDERED].map(|node| me.wait_for_value(move |script| script.clients.get(&node).copied()));
     let scheduled = Selector::Client(scheduled.await);
-    let ordered = Selector::Client(ordered.await);
+    let ordered_id = ordered.await;
+    let ordered = Selector::Client(ordered_id);
     me.decide(|| set_policy(operator, &scheduled, &["schedule=every 10s"])).await?;
     *me.script().home = Some(founded.home());
     while let Some(round) = next_round(&me, 0).await {
@@ -85,6 +86,10 @@ pub async fn rule(me: Player<Script>) -> anyhow::Result<()> {
         me.until(|script| script.step >= step).await;
         me.script().ruled = Some(step);
     }
+
+    me.until(|script| script.step == Step::Jobs).await;
+    Box::pin(jobs::rule(&me, operator, ordered_id)).await?;
+    me.script().ruled = Some(Step::Jobs);
     Ok(())
 }
 

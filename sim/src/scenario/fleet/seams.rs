@@ -57,7 +57,7 @@ impl Host for Scripted {
     async fn run(&self, action: Hook<'_>) -> Result<(), String> {
         lock(&self.script).hooks.push((self.node, action.name.into()));
         self.clock.sleep(TAKES).await;
-        Ok(())
+        if lock(&self.script).failing_hook == Some(action.name) { Err("it exits with 1".into()) } else { Ok(()) }
     }
     fn scratch(&self) -> io::Result<PathBuf> {
         // Each restore creates its own directory, so none has to be emptied.

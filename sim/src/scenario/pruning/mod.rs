@@ -5,7 +5,8 @@
 //! Orchestrators lose their power in the middle of their storage requests, and clients are paused.
 //!
 //! Invariant: after every deletion, the storage has all data of every snapshot that is not forgotten (I13).
-//! Restores succeed meanwhile. In the end nothing unneeded is left, and no deleted object counts as damage.
+//! Restores succeed meanwhile. In the end nothing unneeded is left, and no deleted object counts as damage. On some seeds
+//! the backups belong to a job, which the admin renames or removes before the last prune. That expires nothing.
 
 pub mod directed;
 mod roles;
@@ -13,7 +14,10 @@ mod roles;
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::Context;
-use protocol::ids::{ClientId, SnapshotId};
+use protocol::{
+    ids::{ClientId, SnapshotId},
+    job::JobName,
+};
 
 use super::{
     Scenario,
@@ -42,6 +46,8 @@ pub const SCENARIO: Scenario = Scenario {
 /// A backup that was interrupted keeps its lease for two hours, and a prune waits for it.
 const DEADLINE: Duration = Duration::from_secs(4 * 3600);
 const FAULTS: std::ops::Range<Duration> = millis(5_000, 70_000);
+/// Of a million runs, so many have a job.
+const JOB_PPM: u32 = 400_000;
 
 const CLIENTS: [&str; 2] = ["first", "second"];
 
@@ -49,6 +55,8 @@ const CLIENTS: [&str; 2] = ["first", "second"];
 #[derive(Debug, Default)]
 struct Script {
     token: Option<String>,
+    /// The job of all backups.
+    job: JobName,
     /// Clients that have made a snapshot.
     clients: BTreeSet<ClientId>,
     /// Snapshots that the admin has begun to forget.
@@ -103,6 +111,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     rare::allow_early_drops(world.seed());
     let mut stage = Stage::<Script>::set(world, &SCENARIO, DEADLINE);
     stage.world.store().allow(&founding::credential(), true);
+    if stage.world.stream("pruning job").chance(JOB_PPM) {
+        stage.script().job = "db".parse().map_err(anyhow::Error::msg)?;
+    }
     stage.orchestrators();
     stage.person("operator", roles::operate);
     for name in CLIENTS {

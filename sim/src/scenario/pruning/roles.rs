@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use env::files::{FileTime, Name};
 use protocol::{
     ids::{ClientId, SnapshotId},
+    record::Selector,
     replicated::{PruneAction, PruneOptions},
     wire,
 };
@@ -23,6 +24,8 @@ const BACKUPS: i64 = 6;
 /// The files of a client, and the contents that they can have.
 const FILES: u8 = 6;
 const POOL: u8 = 20;
+/// The machine's own retention beside a job. It would keep only the newest snapshot.
+const SHORT_RETENTION: [&str; 2] = ["keep_within=1s", "retention_holds=false"];
 
 /// A number below `bound`.
 fn draw(me: &Player<Script>, bound: u8) -> u8 {
@@ -36,6 +39,12 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
     let operator = &founded.operator;
     let repository = founded.domain.repository;
     let token = founded.token(&me, "all", CLIENTS.len() as u32).await?;
+    let job = me.script().job.clone();
+    if !job.is_main() {
+        let jobs = [(job.as_str(), &["schedule=manual", "keep_last=100"][..])];
+        me.decide(|| admin::set_jobs(operator, &Selector::Cluster, &jobs)).await?;
+        me.decide(|| admin::set_policy(operator, &Selector::Cluster, &SHORT_RETENTION)).await?;
+    }
 
     me.script().token = Some(token);
     me.until(|script| !script.clients.is_empty()).await;
@@ -52,9 +61,30 @@ pub async fn operate(me: Player<Script>) -> anyhow::Result<()> {
         }
         admin::await_pruning(&me, operator, admin::is_idle).await?;
     }
+    if !job.is_main() {
+        give_up_job(&me, operator).await?;
+    }
     admin::prune_everything(&me, operator, repository).await?;
     me.script().is_pruned = true;
     founded.operator.close().await;
+    Ok(())
+}
+
+/// Renames or removes the job. Neither the machine's retention nor that of the new name may apply to its snapshots.
+async fn give_up_job(me: &Player<Script>, operator: &Operator) -> anyhow::Result<()> {
+    let renamed = [("dump", &["schedule=manual", "keep_within=1s"][..])];
+    let jobs = if draw(me, 2) == 0 { &renamed[..] } else { &[] };
+    me.decide(|| admin::set_jobs(operator, &Selector::Cluster, jobs)).await?;
+
+    let clients: Vec<ClientId> = me.script().clients.iter().copied().collect();
+    for client in clients {
+        let review = me.retry(|| operator.review_snapshots(client, Some(Vec::new()))).await?;
+        for snapshot in review.snapshots.items.iter().filter(|snapshot| snapshot.record.commit.complete) {
+            let id = snapshot.record.id;
+            let is_kept = snapshot.keep.as_ref().is_some_and(|reasons| !reasons.is_empty());
+            ensure!(is_kept || me.script().forgotten.contains(&id), "I13: {id} expires because its job is gone");
+        }
+    }
     Ok(())
 }
 
@@ -63,7 +93,10 @@ async fn forget_some(me: &Player<Script>, operator: &Operator, client: ClientId)
     let choose = |snapshot: &wire::ReviewedSnapshot| {
         let mut script = me.script();
         let id = snapshot.record.id;
+        // A job keeps some snapshots that retention could expire wrongly.
+        let is_spared = !script.job.is_main() && snapshot.record.commit.sequence.is_multiple_of(2);
         snapshot.disposition.is_none()
+            && !is_spared
             && draw(me, 3) > 0
             && !script.restoring.contains(&id)
             && script.forgotten.insert(id)
@@ -118,13 +151,16 @@ fn change_files(me: &Player<Script>, round: i64) -> anyhow::Result<()> {
 
 async fn back_up(me: &Player<Script>, client: &mut Client) -> anyhow::Result<SnapshotId> {
     let part_bytes = if draw(me, 3) == 0 { 20_000 } else { u64::MAX };
+    let job = me.script().job.clone();
     let outcome = loop {
-        match person::back_up(me, client, RetryPolicy { part_bytes, ..RetryPolicy::default() }).await {
+        let retry_policy = RetryPolicy { part_bytes, ..RetryPolicy::default() };
+        match person::back_up_in_job(me, client, job.clone(), retry_policy).await {
             Err(error) if error.may_retry() => me.pause().await,
             done => break done.context("backup")?,
         }
     };
     ensure!(outcome.problems.count == 0, "backup: {:?}", outcome.problems);
+    ensure!(outcome.facts.series.job() == job.id(), "the series lacks the marker of the job {job}");
     me.script().clients.insert(client.enrollment().client);
     Ok(outcome.snapshot)
 }

@@ -1,14 +1,15 @@
 //! An admin's commands about policies, retention and pruning, with the same calls that the program makes.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use actors_operator::{Operator, Revision};
 use anyhow::bail;
-use control::policy::{Change, Policies};
+use control::policy::{Change, JobKey, Policies};
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId, SnapshotId},
-    record::Selector,
+    job::JobName,
+    record::{Layer, Selector},
     replicated::{Disposition, DispositionAction, Forgotten, ForgottenBy, PruneAction, PruneOptions},
     wire::{DomainPruning, ReviewedSnapshot},
 };
@@ -24,13 +25,36 @@ const POLL: Duration = Duration::from_millis(500);
 const LAST_RUNS_MAX: usize = 6;
 
 /// `policy set`.
-#[allow(clippy::disallowed_methods, reason = "no person reads the preview of this policy change")]
 pub async fn set_policy(operator: &Operator, who: &Selector, changes: &[&str]) -> Result<(), Failure> {
-    let changes =
-        changes.iter().map(|text| Change::parse(text)).collect::<Result<Vec<_>, _>>().map_err(Failure::invalid)?;
+    let changes = parse(changes)?;
+    amend(operator, who, |layer| Change::apply_all(&changes, layer, None, None)).await
+}
+
+/// Replaces the named jobs of a layer by these, each with its settings.
+pub async fn set_jobs(operator: &Operator, who: &Selector, jobs: &[(&str, &[&str])]) -> Result<(), Failure> {
+    let mut settings = BTreeMap::new();
+    for (name, changes) in jobs {
+        let job: JobName = name.parse().map_err(Failure::invalid)?;
+        let mut own = Layer::default();
+        Change::apply_all(&parse(changes)?, &mut own, None, None);
+        settings.extend(own.settings.into_iter().map(|(field, setting)| (JobKey::of(&field, &job), setting)));
+    }
+    let replace = |layer: &mut Layer| {
+        layer.settings.retain(|key, _| !JobKey::is_one(key));
+        layer.settings.extend(settings.clone());
+    };
+    amend(operator, who, replace).await
+}
+
+fn parse(changes: &[&str]) -> Result<Vec<Change>, Failure> {
+    changes.iter().map(|text| Change::parse(text).map_err(Failure::invalid)).collect()
+}
+
+#[allow(clippy::disallowed_methods, reason = "no person reads the preview of this policy change")]
+async fn amend(operator: &Operator, who: &Selector, edit: impl Fn(&mut Layer) + Sync) -> Result<(), Failure> {
     let mut change = |before: &Policies| {
         let mut after = before.clone();
-        Change::apply_all(&changes, after.entry(who.clone()).or_default(), None, None);
+        edit(after.entry(who.clone()).or_default());
         Ok(after)
     };
     operator.amend("", Revision::Of(&mut change), None).await.map(drop)

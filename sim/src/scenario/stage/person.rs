@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use protocol::{
     failure::{Code, Failure},
     ids::{ClientId, ClusterId, RepositoryId, SnapshotId},
+    job::JobName,
     kit_words::KitWords,
     record::{Payload, Record},
     replicated::{Enrollment, SnapshotRecord},
@@ -110,6 +111,16 @@ pub async fn open<S>(me: &Player<S>) -> anyhow::Result<Client> {
 
 /// Backs up the tree.
 pub async fn back_up<S>(me: &Player<S>, client: &mut Client, retry_policy: RetryPolicy) -> Result<Outcome, RepoError> {
+    back_up_in_job(me, client, JobName::main(), retry_policy).await
+}
+
+/// Backs up the tree, as `backup --job` does.
+pub async fn back_up_in_job<S>(
+    me: &Player<S>,
+    client: &mut Client,
+    job: JobName,
+    retry_policy: RetryPolicy,
+) -> Result<Outcome, RepoError> {
     let files = &*me.env.files;
     let digest = me.info.recorder.digest(files, tree::SOURCE.as_ref()).map_err(|error| unread(&error))?;
     keep_keys(me, &client.enrollment().client).map_err(|error| unread(&error))?;
@@ -117,7 +128,7 @@ pub async fn back_up<S>(me: &Player<S>, client: &mut Client, retry_policy: Retry
     let what = |outcome, snapshot| What::Backup { client: who.clone(), outcome, snapshot, digest: digest.clone() };
     let asking = me.info.recorder.ask(what(Done::Unclear, None));
     let request = BackupRequest {
-        job: Default::default(),
+        job,
         sources: vec![PathBuf::from(tree::SOURCE)],
         rules: Rules::default(),
         stream: None,
