@@ -311,6 +311,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_job_has_its_own_series() {
+        let late = HealthIssue {
+            kind: IssueKind::Late,
+            severity: Severity::Critical,
+            text: String::new(),
+            advice: String::new(),
+        };
+        let metrics = Metrics::default();
+        metrics.set("test", move |page| {
+            let who = [("client", "1"), ("name", "a")];
+            for (name, issues) in [("main", vec![]), ("db", vec![late.clone()]), ("usb", vec![late.clone()])] {
+                client_job(who, &JobHealth { name: name.parse().unwrap(), issues, ..JobHealth::default() }, page);
+            }
+        });
+        let text = metrics.text();
+        for (job, value) in [("main", 0), ("db", 1), ("usb", 1)] {
+            assert!(
+                text.contains(&format!(r#"nuthatch_job_late{{client="1",name="a",backup_job="{job}"}} {value}"#)),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn every_kind_has_a_series() {
         let issues = IssueKind::ALL.map(|kind| HealthIssue {
             kind,

@@ -269,3 +269,44 @@ async fn lost_quorum_makes_latest_outdated_only_with_a_known_newer_snapshot() {
     let lacking = Caution::NewerUnreadable { count: 1, obstacle: Obstacle::NotReplicated };
     assert_eq!((selection.cautions, selection.is_outdated), (vec![lacking, Caution::NoQuorum], true));
 }
+
+fn in_series(number: u8, series: u8, job: &str) -> SnapshotRecord {
+    let mut record = snapshot(number);
+    record.commit.series = SeriesId([series; 16]).in_job(&job.parse().unwrap());
+    record
+}
+
+async fn select_among(all: &[SnapshotRecord], text: &str, job: Option<&str>) -> Result<SnapshotId, SelectError> {
+    let filter = SnapshotFilter { job: job.map(|name| name.parse().unwrap()), ..SnapshotFilter::default() };
+    let scope = Scope::of(all).with_filter(filter);
+    Ok(select(&mut FakeReader::default(), &scope, &SnapshotAddress::parse(text), &[]).await?.snapshot.id)
+}
+
+#[tokio::test]
+async fn latest_means_main_and_counts_back_in_its_series() {
+    let history = [(2, "main"), (1, "db"), (1, "main"), (3, "main"), (1, "db"), (1, "main"), (1, "db")];
+    let all: Vec<_> = (1..).zip(history).map(|(number, (series, job))| in_series(number, series, job)).collect();
+    for (text, job, expected) in [
+        ("latest", None, 6),
+        ("latest:/", None, 6),
+        ("latest~1", None, 3),
+        ("latest", Some("main"), 6),
+        ("latest", Some("db"), 7),
+        ("latest~2", Some("db"), 2),
+    ] {
+        assert_eq!(select_among(&all, text, job).await.unwrap(), id(expected), "{text} {job:?}");
+    }
+    assert_eq!(select_among(&all[6..], "latest", None).await.unwrap(), id(7), "main has no snapshot");
+
+    let Err(SelectError::NoMatch(reason)) = select_among(&all, "latest~2", None).await else { panic!("selected") };
+    assert_eq!(reason, NoMatch::TooFewSnapshots { available: 2, older: Some((id(1), UnixMillis(1))) });
+}
+
+#[tokio::test]
+async fn copy_that_lacks_a_snapshot_of_another_job_has_the_true_latest() {
+    let all = [snapshot(1)];
+    let unlisted = vec![Unlisted::of(in_series(2, 1, "db"), Obstacle::NotInCopy("far".into()))];
+    let mut reader = FakeReader { unlisted, ..FakeReader::default() };
+    let selection = select(&mut reader, &Scope::of(&all), &SnapshotAddress::parse("latest"), &[]).await.unwrap();
+    assert_eq!((selection.cautions, selection.is_outdated), (vec![], false));
+}

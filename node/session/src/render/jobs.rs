@@ -112,3 +112,37 @@ impl From<&JobHealth> for JobJson {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use protocol::replicated::{HealthIssue, IssueKind, Severity};
+
+    use super::*;
+
+    const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+    #[test]
+    fn table_gives_each_job_its_own_state() {
+        let job = |name: &str| JobHealth { name: name.parse().unwrap(), ..JobHealth::default() };
+        let late = HealthIssue {
+            kind: IssueKind::Late,
+            severity: Severity::Critical,
+            text: String::new(),
+            advice: String::new(),
+        };
+        let jobs = [
+            JobHealth {
+                newest: Some(UnixMillis(NOW.0 - 10_800_000)),
+                next_run: Some(NOW.plus_secs(7200)),
+                ..job("main")
+            },
+            JobHealth { is_manual: true, issues: vec![late], ..job("db") },
+            JobHealth { next_run: Some(NOW), waits: Some(Cause::WAITS_FOR_PATH), ..job("usb") },
+        ];
+        let text = table(&jobs, None, NOW).split_whitespace().collect::<Vec<_>>().join(" ");
+        let rows = "main 3 hours ago in 2 hours good db never manual late usb never waiting for its disk new";
+        assert_eq!(text, format!("JOB LAST BACKUP NEXT RUN STATE {rows}"));
+        assert_eq!(needing_attention(&jobs), ["db"]);
+        assert_eq!(table(&[], None, NOW), "");
+    }
+}
