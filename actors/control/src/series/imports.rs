@@ -142,18 +142,26 @@ impl<'a> Usage<'a> {
     }
 
     fn mask(&self, original: &Original) -> Group {
-        let mask_random = |text: &str| {
+        // Elsewhere, a name such as `OldLaptop` or `iPhone` looks just as random, and belongs to other data.
+        let mask_random = |text: &str, separators: &[char]| {
+            let is_suffix = |token: &str| separators.iter().any(|before| text.contains(&format!("{before}{token}")));
+            let is_of_uuid = |token: &str| find_uuid(text).is_some_and(|uuid| uuid.ends_with(token));
             let is_pid = |token: &str| token.len() >= PID_LEN_MIN && token.bytes().all(|byte| byte.is_ascii_digit());
             without_random_parts(text, |part| {
-                self.is_single(part) && (looks_random(part) || is_temporary(text) && is_pid(part))
+                let is_random = if is_temporary(text) {
+                    looks_random(part) || is_pid(part)
+                } else {
+                    looks_random(part) && (is_suffix(part) || is_of_uuid(part))
+                };
+                self.is_single(part) && is_random
             })
         };
         let mask_path = |path: &String| {
             // A directory for each month is a source of its own if it was backed up again and again.
-            mask_random(&dates::without_own_date(path, day(original.at), self.is_single(path)))
+            mask_random(&dates::without_own_date(path, day(original.at), self.is_single(path)), &['.'])
         };
         let paths = original.paths.iter().map(mask_path).collect();
-        Group { name: mask_random(&original.name), paths, is_batched: false }
+        Group { name: mask_random(&original.name, &['.', '-', '_']), paths, is_batched: false }
     }
 }
 

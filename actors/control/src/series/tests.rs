@@ -231,6 +231,7 @@ fn imports_keep_different_things_apart_whose_names_look_alike() {
     assert_eq!(imported("10 /v/a3f9c2e7, 11 /v/77b01ffa, 12 /v/a3f9c2e7, 13 /v/77b01ffa"), "ABAB");
     // Each run is a loop over several things.
     assert_eq!(imported("10 /v/a3f9c2e7, 10.1 /v/77b01ffa"), "AB");
+    assert_eq!(imported("1 /mnt/OldLaptop, 2 /mnt/WeddingPhotos, 3 /mnt/2019Taxes"), "ABC");
     assert_eq!(imported("1 /tmp/d.aB3xYz, 1.1 /tmp/d.Zk8LmN, 2 /tmp/d.9fKe2b, 2.1 /tmp/d.Xa81Qz"), "ABCD");
     assert_eq!(imported("10 /b/2025-01-10-101, 10.1 /b/2025-01-10-102"), "AB");
 }
