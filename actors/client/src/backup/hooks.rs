@@ -3,6 +3,8 @@
 //! Invariant: once a `before` hook has started, the `after` hooks run however the backup ends. If this process dies,
 //! the agent runs them, or the next backup does so first. The `after_upload` hooks also run if a backup cannot start.
 
+use std::time::Duration;
+
 use control::{
     policy::{Job, Layers, Values},
     run_outcome::RunOutcome,
@@ -27,8 +29,8 @@ use crate::{
 /// The longest value of `NUTHATCH_SOURCES`. A longer one is left out, because it could keep a hook from starting.
 const SOURCES_BYTES_MAX: usize = 30_000;
 
-/// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if the run log
-/// cannot be updated.
+/// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if any is
+/// still pending, so that only the next backup or the next start of the agent tries again.
 pub(crate) async fn run_pending(env: &Env) -> bool {
     if RunLog::load(env).pending_hooks.names.is_empty() {
         return true;
@@ -131,6 +133,7 @@ pub(super) async fn run_after(
 ) -> Vec<String> {
     let result = if snapshot.is_some() { "stored" } else { "failed" };
     let mut failures = Vec::new();
+    let mut unfinished = Vec::new();
     for name in &pending_hooks.names {
         let mut variables = vec![("NUTHATCH_RESULT", result.to_owned()), ("NUTHATCH_OUTCOME", outcome.name().into())];
         variables.push(job_variable(job));
@@ -139,6 +142,10 @@ pub(super) async fn run_after(
         if let Err(reason) = env.host.run(hook).await {
             tracing::warn!("{reason}");
             failures.push(reason);
+            // During a shutdown, the service that the hook needs may be gone already.
+            if outcome == RunOutcome::Interrupted {
+                unfinished.push(name.clone());
+            }
             // A later hook may report the outcome to a monitor. Without a snapshot, the backup's own error stands.
             if snapshot.is_some() {
                 outcome = RunOutcome::Failed(Cause::AFTER);
@@ -146,8 +153,9 @@ pub(super) async fn run_after(
         }
     }
 
+    let timeout = if unfinished.is_empty() { Duration::ZERO } else { pending_hooks.timeout };
     // If this is lost, they run once more.
-    let _ = RunLog::change(env, |log| log.pending_hooks = PendingHooks::default()).await;
+    let _ = RunLog::change(env, |log| log.pending_hooks = PendingHooks { names: unfinished, timeout }).await;
     failures
 }
 
