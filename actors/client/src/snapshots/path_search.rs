@@ -40,8 +40,8 @@ pub(super) async fn newest_with(
             Some(whole) => whole,
             None => part_of_main(reader, &candidates[position..], path, found.first).await,
         };
-        if position == 0 {
-            caution = passed_over(candidates, path, &found, skipped);
+        if position == 0 || skipped > 0 {
+            caution = passed_over(&candidates[position..], path, &found, skipped).or(caution);
         }
         confirmed = if skipped == 0 { confirmed + 1 } else { 1 };
         position += skipped;
