@@ -3,7 +3,10 @@
 //! A backup that is like the last one of its series reads none of them, because the machine remembers the choice. The
 //! lease names the client's newest commit, which shows whether anything else has been committed since.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind::PermissionDenied,
+};
 
 use control::series::{self, Choice, Member, NewBackup, Origin, Series, SeriesNote, Survey, Traits};
 use env::run_blocking;
@@ -155,9 +158,14 @@ impl SeriesQuery {
             let path = |name: &Blob| PathBuf::from(OsString::from_vec(name.0.clone()));
             reached.retain(|name| rules.reaches(&*files, &paths, &path(name)));
 
-            let absent = paths.iter().filter(|path| files.stat(path).is_err()).chain(&rules.missing_sources);
-            let absent: BTreeSet<PathBuf> = absent.flat_map(|path| sources::names_of(path)).collect();
-            missing.retain(|name| absent.contains(&path(name)));
+            let is_refused = |path: &PathBuf| files.directory(path).is_err_and(|it| it.kind() == PermissionDenied);
+            let is_unreadable = |path: &&PathBuf| files.stat(path).is_err() || is_refused(path);
+            let absent: Vec<&PathBuf> = paths.iter().filter(is_unreadable).chain(&rules.missing_sources).collect();
+            // A path that no source names is the match of a wildcard.
+            let is_named = |it: &&PathBuf| missing.iter().any(|name| sources::names_of(it).contains(&path(name)));
+            let lacks_match = !absent.iter().all(is_named);
+            let absent: BTreeSet<PathBuf> = absent.into_iter().flat_map(|path| sources::names_of(path)).collect();
+            missing.retain(|name| absent.contains(&path(name)) || (lacks_match && sources::is_wildcard_name(&name.0)));
             Survey { reached, missing }
         };
         run_blocking(&*context.blocking, examine).await
@@ -193,7 +201,11 @@ fn traits(series: SeriesId, tags: &[String], exclusions: Option<&[String]>) -> T
 
 /// A manifest describes the policy's exclusions as `[PATH: RULES]`.
 fn command_line_exclusions(excludes: &[String]) -> Vec<String> {
-    excludes.iter().filter(|rule| !rule.starts_with("[/")).cloned().collect()
+    let is_of_policy = |rule: &str| {
+        let is_absolute = matches!(rule.as_bytes(), [b'[', b'/' | b'\\', ..] | [b'[', _, b':', ..]);
+        is_absolute && rule.contains(": ") && rule.ends_with(']')
+    };
+    excludes.iter().filter(|rule| !is_of_policy(rule)).cloned().collect()
 }
 
 /// Whether `--set` changes which files a backup selects within its sources.
@@ -310,5 +322,16 @@ impl Backup<'_> {
         records
             .retain(|record| record.client == self.client.enrollment.client && record.repository == lease.repository);
         Ok(records)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_of_a_policy_are_told_from_patterns_on_every_system() {
+        let excludes = ["[/: *.iso]", r"[C:\Users: AppData]", r"[\\nas\share: tmp]", "[a-z].log", "videos"];
+        assert_eq!(command_line_exclusions(&excludes.map(String::from)), ["[a-z].log", "videos"]);
     }
 }

@@ -19,6 +19,7 @@ use crate::policy::{is_device_name, path_rules};
 
 /// Links that are followed from a source.
 const LINKS_MAX: usize = 8;
+const WILDCARD_PREFIX: &str = "wildcard:";
 
 /// A policy's sources, resolved on this machine.
 #[derive(Default)]
@@ -204,9 +205,14 @@ pub(super) fn link_name(link: &Path) -> PathBuf {
 
 /// The name in a series of a wildcard. The prefix keeps it apart from the series of the literal path.
 fn wildcard_name(wildcard: &Path) -> PathBuf {
-    let mut name = OsString::from("wildcard:");
+    let mut name = OsString::from(WILDCARD_PREFIX);
     name.push(wildcard);
     name.into()
+}
+
+/// Whether a name in a series is that of a wildcard.
+pub(super) fn is_wildcard_name(name: &[u8]) -> bool {
+    name.starts_with(WILDCARD_PREFIX.as_bytes())
 }
 
 /// The names that a source can have in a series.
