@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     agent::eventually,
-    fleet::{Fleet, put},
+    fleet::{Fleet, put, run},
     shared::number,
 };
 
@@ -30,7 +30,7 @@ fn agent_runs_each_job_with_its_own_hooks_disk_and_health() {
     let failing = fleet.shown_once("a", |shown| shown["health"] == "failing" && number(shown, "snapshots") >= 1);
     assert!(issue(&failing, "failing").unwrap().starts_with("Job db: "), "{failing}");
     let status = fleet.client("a", &["schedule", "status"]).well();
-    assert_eq!(status["jobs"][1]["waits"], "the path in `wait_for` is missing or empty", "{status}");
+    assert_eq!(status["jobs"][2]["waits"], "the path in `wait_for` is missing or empty", "{status}");
     fleet.client("a", &["backup", "--job", "usb", "--wait"]).fails(1, "invalid", &["connect and mount"]);
 
     let order = |job: &str| fleet.operator(&["order", "backup", "client:a", "--job", job, "--wait", "2m"]);
@@ -42,7 +42,7 @@ fn agent_runs_each_job_with_its_own_hooks_disk_and_health() {
     order("db").well();
     fleet.shown_once("a", |shown| shown["health"] == "good");
     let status = || fleet.client("a", &["schedule", "status"]).well();
-    eventually(status, |status| status["jobs"][1]["backup"]["outcome"] == "complete");
+    eventually(status, |status| status["jobs"][2]["backup"]["outcome"] == "complete");
 }
 
 #[test]
@@ -50,8 +50,14 @@ fn job_of_cron_reports_each_failure_until_its_own_next_run() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     fleet.set("cluster", &["--job", "shop", "schedule=manual", "overdue=1d"]);
     fleet.enroll("a", &fleet.token(&[])).well();
-    let dump =
-        |job: &str, command: &str| fleet.client("a", &["backup", "--job", job, "--stdin-from-command", "--", command]);
+    let dump = |job: &str, command: &str| {
+        run(fleet.client_command("a", &["backup", "--job", job]).args([
+            "--json",
+            "--stdin-from-command",
+            "--",
+            command,
+        ]))
+    };
     let failure = || issue(&fleet.operator(&["client", "show", "a"]).well(), "failing").map(str::to_owned);
 
     dump("shpo", "date").fails(1, "invalid", &["has no job shpo", "main, shop"]);

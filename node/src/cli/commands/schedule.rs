@@ -43,7 +43,8 @@ Example:
     /// Start the policy's backup now.
     ///
     /// Without root, the agent makes the backup in the background, if the policy's `local_users` allows that. With
-    /// root, this is `nuthatch snapshot create`, and has its output.
+    /// root, this is `nuthatch snapshot create`, and has its output. On a machine with jobs, that
+    /// runs only the job `main`.
     #[command(after_long_help = json_help::with_keys::<local_user::StartReport>("\
 Example:
   nuthatch schedule run"))]
@@ -95,7 +96,7 @@ pub(super) struct StatusReport {
     route: RouteJson,
     /// The reason why the agent cannot reach the cluster.
     unreachable: Option<String>,
-    /// The named jobs. The keys above describe the job `main`.
+    /// The jobs of a machine that has named ones. The keys above describe the job `main`.
     jobs: Vec<JobReport>,
 }
 
@@ -168,7 +169,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
             }
             None => {
                 let session = data.open().await?;
-                let (report, rows) = status(session.env(), &data.path()?);
+                let (report, rows) = status(session.env(), &data.path()?, JobRows::All);
                 output.result_with_advice(report, || human::columns(&rows, &[]));
                 session.close(Ok(Exit::Success)).await
             }
@@ -209,8 +210,16 @@ async fn save_pause(env: &Env, lasts: Option<Duration>) -> Result<Option<UnixMil
     Ok(until)
 }
 
+/// The jobs that get rows in the status.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum JobRows {
+    All,
+    /// Those whose last run has messages, for a caller that prints a table of all jobs.
+    WithErrors,
+}
+
 /// The state of the scheduled runs, for scripts and as the rows of a table.
-pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Vec<Vec<String>>) {
+pub(super) fn status(env: &Env, data_dir: &std::path::Path, job_rows: JobRows) -> (StatusReport, Vec<Vec<String>>) {
     let log = RunLog::load(env);
     let now = env.clock.now();
     let has_agent = is_scheduled(env);
@@ -228,6 +237,9 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
         passed.extend(earlier.map(|run| PassedCheck { at: run.at, scope: None }));
     }
     let mut jobs = JobRuns::load_all(env);
+    if jobs.iter().all(|(name, _)| name.is_main()) {
+        jobs.clear();
+    }
     if !has_agent {
         jobs.iter_mut().for_each(|(_, runs)| runs.outlook = Outlook::default());
     }
@@ -238,7 +250,7 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
         backup: runs.backup.as_ref().map(RunReport::of_backup),
     };
     let report = StatusReport {
-        jobs: jobs.iter().filter(|(name, _)| !name.is_main()).map(job_report).collect(),
+        jobs: jobs.iter().map(job_report).collect(),
         resident: has_agent,
         route: last.route().into(),
         unreachable: last.problem.clone().filter(|_| has_agent),
@@ -277,13 +289,16 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path) -> (StatusReport, Ve
         rows.push(vec!["Next backup".into(), next(outlook)]);
     }
     rows.extend(paused.map(|until| vec!["Paused until".into(), human::time(until)]));
-    for (name, runs) in jobs.iter().filter(|_| has_jobs) {
+    for (name, runs) in &jobs {
         let last = runs.backup.as_ref().map(RunReport::of_backup);
+        if job_rows == JobRows::WithErrors && last.as_ref().is_none_or(|last| last.details.is_empty()) {
+            continue;
+        }
         let summary = last.as_ref().map_or_else(|| "none yet".into(), RunReport::summary);
         rows.push(vec![format!("Job {name}"), format!("last: {summary}")]);
         let details = last.iter().flat_map(|last| last.details.lines());
         rows.extend(details.map(|line| vec![String::new(), text::safe(line).into()]));
-        if has_agent {
+        if has_agent && job_rows == JobRows::All {
             rows.push(vec![String::new(), format!("next: {}", next(runs.outlook))]);
         }
     }

@@ -37,7 +37,7 @@ async fn with_keys(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
     let now = session.env().clock.now();
     let verdict = LocalVerdict::of(&status, now);
     let problems = local_status::issues(&verdict).into_iter().map(String::from).collect();
-    let (report, rows) = schedule::status(session.env(), &data.path()?);
+    let (report, rows) = schedule::status(session.env(), &data.path()?, schedule::JobRows::WithErrors);
     let jobs = jobs::table(&status.jobs(), status.paused(), now);
 
     let exit = MachineStatus { verdict, problems, report, rows, jobs, now }.print_as_check(output);
