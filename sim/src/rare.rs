@@ -51,7 +51,8 @@ pub fn allow_early_drops(seed: u64) {
 /// From now on, each backup commits a part after so many bytes, as it otherwise does after 45 minutes.
 pub fn shrink_parts(bytes: usize) {
     probe::shrink(|limit| match limit {
-        Limit::PartBytes => Some(bytes),
+        // A part ends only with a batch.
+        Limit::PartBytes | Limit::BatchBytes => Some(bytes),
         _ => Some(probe::limit(limit, usize::MAX)),
     });
 }

@@ -26,9 +26,9 @@ pub const SHARE_PPM: u32 = 300_000;
 const FREQUENT: (&str, &[&str]) = ("frequent", &["sources=/data", "schedule=every 8s"]);
 const RARE: (&str, &[&str]) = ("rare", &["sources=/data", "schedule=every 30s", "overdue=50s", "before=dump"]);
 /// A part takes longer than the frequent job's interval.
-const SLOW: (&str, &[&str]) = ("slow", &["sources=/large", "schedule=every 1d", "bandwidth=10kB/s"]);
+const SLOW: (&str, &[&str]) = ("slow", &["sources=/large", "schedule=every 1d", "bandwidth=100kB/s"]);
 const FILES: usize = 5;
-const FILE_BYTES: usize = 150_000;
+const FILE_BYTES: usize = 900_000;
 
 const POLL: Duration = Duration::from_secs(2);
 /// The time in which each change must show.
