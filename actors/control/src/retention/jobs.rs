@@ -11,7 +11,7 @@ use protocol::{
     system::System,
 };
 
-use super::{Keep, wants_holds};
+use super::{HOLDS_FIELD, Keep, wants_holds};
 use crate::policy::{self, JobKey, Layers, Values};
 
 /// The rules of all jobs of one machine.
@@ -40,7 +40,9 @@ impl JobRules {
         }
         for (key, text) in overrides {
             let JobKey { field, job } = JobKey::parse(key)?;
-            for (_, values) in all.iter_mut().filter(|(name, _)| **name == job || field == "time_zone") {
+            // The preview of a release of the holds turns them off, and a release ends those of all jobs.
+            let is_for_all = field == "time_zone" || (key == HOLDS_FIELD && text == "false");
+            for (_, values) in all.iter_mut().filter(|(name, _)| **name == job || is_for_all) {
                 policy::override_value(values, field, text)?;
             }
         }
@@ -94,4 +96,21 @@ fn values_by_job(layers: &Layers) -> BTreeMap<JobName, Values> {
         all.extend(jobs.into_iter().map(|job| (job.name, job.values)));
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::record::Selector;
+
+    use super::*;
+    use crate::testing::layer_with_jobs;
+
+    #[test]
+    fn preview_without_holds_has_none_in_any_job() {
+        let layer = layer_with_jobs(&["keep_last=1", "sources@db=/dumps"]);
+        let layers = Layers { layers: vec![(Selector::Cluster, layer)], ..Layers::default() };
+        assert_eq!(JobRules::of(&layers).with_holds().len(), 2);
+        let released = JobRules::overridden(&layers, &[&(HOLDS_FIELD.into(), "false".into())]).unwrap();
+        assert_eq!(released.with_holds(), []);
+    }
 }
