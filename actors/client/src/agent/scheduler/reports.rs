@@ -10,7 +10,7 @@ use protocol::{
     job::JobName,
     limits,
     record::Task,
-    replicated::{Cause, DETAILS, OrderAnswer, Run},
+    replicated::{Cause, ClientReport, DETAILS, JobReport, OrderAnswer, Run},
     wire,
 };
 
@@ -27,6 +27,10 @@ use crate::{
 const ANSWER_BYTES_MAX: usize = 4400;
 /// The part of it that the errors of all jobs share.
 const DETAILS_BYTES_MAX: usize = 2000;
+
+/// The least time before a report that only says which job waits for which. Each report is an entry in the replicated
+/// log, and takes from the same rate limit as the backups.
+const OUTLOOK_INTERVAL: Duration = Duration::from_secs(20);
 
 impl Scheduler {
     /// Waits for the policy, then sends a status report, retrying until it is accepted.
@@ -50,7 +54,8 @@ impl Scheduler {
     /// Executes instant orders and reports status changes, concurrently with long-running jobs.
     pub(super) async fn report_status(&self) {
         let mut news = self.policy.clone();
-        let mut last_reported = None;
+        let mut last_reported = None::<((ClientReport, _, _), Duration)>;
+        let mut outlooks_from = Duration::ZERO;
         let mut has_changed = false;
         let mut next_poll = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
         loop {
@@ -69,7 +74,10 @@ impl Scheduler {
                     self.attempts.load(Relaxed),
                 );
                 let is_known = last_reported.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
-                if is_time && !is_known && self.is_connected() {
+                let can_wait = now < outlooks_from
+                    && last_reported.as_ref().is_some_and(|(known, _)| differ_only_in_outlooks(&known.0, &state.0));
+                if is_time && !is_known && !can_wait && self.is_connected() {
+                    outlooks_from = now + OUTLOOK_INTERVAL;
                     let done = self.link.call(wire::RecordRuns { report: Box::new(state.0.clone()) }).await;
                     let done = done.inspect_err(
                         |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
@@ -168,6 +176,17 @@ impl Scheduler {
         })
         .ok()
     }
+}
+
+/// Whether two reports of a machine with named jobs differ, but only in when and why the jobs run next.
+fn differ_only_in_outlooks(one: &ClientReport, other: &ClientReport) -> bool {
+    let without_outlooks = |report: &ClientReport| {
+        let bare = |job| JobReport { next_run: None, waits: None, ..job };
+        let jobs: Vec<JobReport> = report.jobs().into_iter().map(bare).collect();
+        ClientReport { next_run: None, waits: None, ..report.clone() }.with_jobs(&jobs)
+    };
+    let has_named_jobs = one.jobs().iter().any(|job| job.job.is_some());
+    has_named_jobs && one != other && without_outlooks(one) == without_outlooks(other)
 }
 
 /// Logs the end of a job. Any backup that is not complete is a warning.
