@@ -236,6 +236,12 @@ impl Plan {
             let all = self.records.iter().zip(&self.snapshots);
             let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
             let Some((_, own)) = from_layer.next().filter(|(_, own)| own.manifest.stats.excluded > 0) else { continue };
+            // The preview of a policy advises excluding the sources of another job.
+            let is_of_other_job = |rule: &str| {
+                let mut others =
+                    self.layers.iter().filter(|it| it.record.commit.series.job() != layer.record.commit.series.job());
+                others.any(|other| other.region.overlaps(protocol::path::Path::new(rule)))
+            };
             let mut series = BTreeSet::new();
             for (record, older) in from_layer {
                 let is_previous = series.insert(record.commit.series);
@@ -244,6 +250,7 @@ impl Plan {
                     && self.choice.leaves_out(record).is_none()
                     && repo::sources(older).any(|source| layer.region.overlaps(&source))
                     && let Some(rule) = new_exclusion(&own.manifest.excludes, &older.manifest.excludes)
+                    && !is_of_other_job(rule)
                     && noted.insert(record.id)
                 {
                     self.notes.push(cautions::excluded(&layer.record, record, rule));
