@@ -122,7 +122,7 @@ pub fn words(cause: Cause) -> (&'static str, Adviser) {
         Cause::WAITS_FOR_PATH => {
             ("the path in `wait_for` is missing or empty", |_| "Connect the disk to the machine, and mount it.".into())
         }
-        Cause::NO_SUCH_JOB => ("the machine has no such job with sources", |client| {
+        Cause::NO_SUCH_JOB => ("the machine has no such job, or only cron can start it", |client| {
             format!("{} lists its jobs.", Cure::ShowClient(client))
         }),
         Cause::FS_SNAPSHOT => ("a file system snapshot could not be taken or became invalid", diagnose),

@@ -138,7 +138,7 @@ pub(super) fn health_cells(client: &ClientStatus, now: UnixMillis) -> [String; 3
     let verdict = MachineVerdict::of(&health);
     let manual = if verdict.is_manual { " (manual)" } else { "" };
     let silenced = if verdict.is_silenced { ", silenced" } else { "" };
-    let jobs = match &jobs::needing_attention(&health.jobs())[..] {
+    let jobs = match &jobs::in_state(&health.jobs(), verdict.word())[..] {
         [] => String::new(),
         [only] => format!(" (job {only})"),
         [first, second] => format!(" (jobs {first}, {second})"),

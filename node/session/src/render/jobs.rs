@@ -62,9 +62,10 @@ pub fn table(jobs: &[JobHealth], paused: Option<UnixMillis>, now: UnixMillis) ->
     format!("\n{}", human::columns(&rows, &[]))
 }
 
-/// The names of the jobs that have a warning or a critical issue.
-pub fn needing_attention(jobs: &[JobHealth]) -> Vec<&str> {
-    jobs.iter().filter(|job| MachineVerdict::of_job(job).needs_attention()).map(|job| job.name.as_str()).collect()
+/// The names of the jobs that need attention, and whose state is this word.
+pub fn in_state<'a>(jobs: &'a [JobHealth], word: &str) -> Vec<&'a str> {
+    let is_in_state = |verdict: MachineVerdict| verdict.needs_attention() && verdict.word() == word;
+    jobs.iter().filter(|job| is_in_state(MachineVerdict::of_job(job))).map(|job| job.name.as_str()).collect()
 }
 
 /// Inserts the column JOB into a table of snapshots, unless all belong to `main`. The first row is the head, and
@@ -142,7 +143,8 @@ mod tests {
         let text = table(&jobs, None, NOW).split_whitespace().collect::<Vec<_>>().join(" ");
         let rows = "main 3 hours ago in 2 hours good db never manual late usb never waiting for its disk new";
         assert_eq!(text, format!("JOB LAST BACKUP NEXT RUN STATE {rows}"));
-        assert_eq!(needing_attention(&jobs), ["db"]);
+        assert_eq!(in_state(&jobs, "late"), ["db"]);
+        assert!(in_state(&jobs, "failing").is_empty());
         assert_eq!(table(&[], None, NOW), "");
     }
 }

@@ -46,6 +46,8 @@ struct Story {
     page: String,
     /// The hours by which the clock is ahead.
     hours: u64,
+    server: Option<Node>,
+    leaps: u32,
 }
 
 impl Story {
@@ -78,7 +80,7 @@ impl Story {
         assert!(!steps.is_empty(), "{heading:?} has no transcript");
         for step in steps {
             let Step::Type { machine, command, shown } = step else { continue };
-            let done = self.type_in(&machine, &format!("exec 2>&1; {command}"));
+            let done = self.type_in(&machine, &format!("exec 2>&1; {}", command.replace("nas:7300", "127.0.0.1:7300")));
             println!("{machine}$ {command}\n{}", done.stdout);
             // `status` reports a broken job by its exit code.
             assert!(done.code == 0 || command == "nuthatch status", "the exit code is {}", done.code);
@@ -89,6 +91,12 @@ impl Story {
         }
     }
 
+    fn restart_server(&mut self) {
+        self.server = None;
+        let config = self.dir.join("home/server.toml");
+        self.server = Some(Node::start_as(self.on("you", nuthatch()), &config, &["serving ", "listening on "]));
+    }
+
     fn set_clock(&mut self, hours: u64) {
         self.hours = hours;
         put(&self.dir.join("clock.new"), &format!("+{hours}h\n"));
@@ -97,6 +105,11 @@ impl Story {
 
     /// Changes the data, moves the clock, and waits until the agent has nothing more to run.
     fn pass(&mut self, hours: u64) {
+        // The rate limit of a client follows the monotonic clock, which does not move. A restart resets it.
+        self.leaps += 1;
+        if self.leaps.is_multiple_of(15) {
+            self.restart_server();
+        }
         let then = self.hours + hours;
         sql(&format!("INSERT INTO orders VALUES ({then})"));
         put(Path::new("/srv/files/diary"), &then.to_string());
@@ -152,7 +165,7 @@ fn page_on_jobs_works_for_forty_days() {
     }
 
     let dir = tempfile::tempdir().unwrap();
-    let mut story = Story { dir: dir.path().into(), page: read(&root().join(PAGE)), hours: 0 };
+    let mut story = Story { dir: dir.path().into(), page: read(&root().join(PAGE)), hours: 0, server: None, leaps: 0 };
     story.set_clock(0);
     system(MACHINE);
     sql("CREATE TABLE orders (hour integer)");
@@ -161,8 +174,7 @@ fn page_on_jobs_works_for_forty_days() {
     let setup = "mkdir disk && umask 077 && echo correct horse battery staple >passphrase && nuthatch setup --dir disk \
                  --no-service --no-run --address 127.0.0.1 --source /srv/files --passphrase-file passphrase --json";
     put(&story.dir.join("token"), story.succeed("you", setup).json()["token"].as_str().unwrap());
-    let server = story.on("you", nuthatch());
-    let _server = Node::start_as(server, &story.dir.join("home/server.toml"), &["serving ", "listening on "]);
+    story.restart_server();
     for (machine, line) in CLUSTER {
         story.succeed(machine, line);
     }
