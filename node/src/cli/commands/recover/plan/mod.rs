@@ -240,7 +240,7 @@ impl Plan {
             let is_of_other_job = |rule: &str| {
                 let mut others =
                     self.layers.iter().filter(|it| it.record.commit.series.job() != layer.record.commit.series.job());
-                others.any(|other| other.region.overlaps(protocol::path::Path::new(rule)))
+                others.any(|other| other.region.overlaps(Path::new(rule)))
             };
             let mut series = BTreeSet::new();
             for (record, older) in from_layer {
