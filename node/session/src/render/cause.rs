@@ -49,6 +49,8 @@ impl Serialize for CauseText {
             | Cause::NOT_SELF_TESTED
             | Cause::STORAGE_FULL
             | Cause::ORIGINAL_DIFFERS
+            | Cause::WAITS_FOR_PATH
+            | Cause::NO_SUCH_JOB
             | Cause::FS_SNAPSHOT => control::health::words(self.0).0,
             _ => "something went wrong on the machine",
         })

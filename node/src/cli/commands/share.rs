@@ -34,7 +34,7 @@ use serde::Serialize;
 #[derive(Debug, clap::Subcommand)]
 #[allow(missing_docs, reason = "the arguments carry the help text")]
 pub enum Command {
-    Create(CreateArgs),
+    Create(Box<CreateArgs>),
     List(ListArgs),
     End(EndArgs),
 }
@@ -128,7 +128,7 @@ impl ShareInfo {
 /// Runs a `share` command.
 pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
-        Command::Create(args) => Box::pin(create(args, output)).await?,
+        Command::Create(args) => Box::pin(create(*args, output)).await?,
         Command::List(args) => Box::pin(list(args, output)).await?,
         Command::End(args) => Box::pin(end(args, output)).await?,
     }
