@@ -139,6 +139,8 @@ pub(crate) fn avoided_packs(env: &Env, repository: RepositoryId) -> impl Iterato
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use protocol::ids::{DomainId, LeaseId, Sha256};
 
     use super::*;
