@@ -180,6 +180,8 @@ fn page_on_jobs_works_for_forty_days() {
     }
 
     story.follow("Define the jobs");
+    // libfaketime fails in a process that changes its user, as the hook does.
+    story.succeed("nas", "sed -i '1a unset LD_PRELOAD' actions/dump-databases");
     let agent = Node::start_as(story.on("nas", nuthatch()), &story.dir.join("nas/client.toml"), &["client "]);
     story.settle();
 
