@@ -32,7 +32,7 @@ Examples:
   nuthatch policy set client:ada --path /home/ada/Videos max_file_size=1GB
   nuthatch policy set cluster min_version=0.1.0 --fixed
   nuthatch policy set tag:web --unset before
-  nuthatch policy set client:nas --job db sources=/var/backups/db schedule='every 1h' keep_within=2d
+  nuthatch policy set client:nas --job db sources=/dumps keep_within=2d
   nuthatch policy set client:nas --job dump schedule=manual overdue=36h
   nuthatch policy set client:nas --job db --clear
 

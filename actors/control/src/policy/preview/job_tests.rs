@@ -113,8 +113,9 @@ fn manual_schedule_without_a_lateness_gets_the_command_that_sets_one() {
     let warnings = |before, after| preview(before, after).warnings.concat();
     assert!(warnings("", "schedule=manual").contains("`nuthatch policy set cluster overdue=36h`"));
     assert!(warnings("schedule=manual overdue=2d", "schedule=manual").contains("never reported as late"));
-    // A job inherits the schedule, but not the lateness.
-    let job = warnings("schedule=manual overdue=2d", "schedule=manual overdue=2d sources@db=/a");
+    // A job inherits the lateness only together with the schedule.
+    assert!(!warnings("schedule=manual overdue=2d", "schedule=manual overdue=2d sources@db=/a").contains("overdue"));
+    let job = warnings("overdue=2d", "overdue=2d schedule@db=manual");
     assert!(job.contains("`nuthatch policy set cluster --job db overdue=36h`"), "{job}");
     for after in ["schedule=manual overdue=2d", "schedule=manual overdue=never", "verify=manual"] {
         assert_eq!(warnings("", after), "", "{after}");
