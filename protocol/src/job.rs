@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(plain.in_job(&JobName::main()), plain);
         assert_eq!(plain.job(), None);
         assert_eq!(plain.in_job(&db).job(), db.id());
-        assert_eq!(plain.in_job(&db).to_string(), "a74a4f42b62baef6070707070707070707");
+        assert_eq!(plain.in_job(&db).to_string(), "a74a4f42b62baef60707070707070707");
     }
 
     #[test]
