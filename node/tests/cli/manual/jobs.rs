@@ -120,7 +120,10 @@ impl Story {
     fn settle(&self) {
         let now: u64 = self.succeed("nas", "date +%s000").stdout.trim().parse().unwrap();
         let has_disk = Path::new("/mnt/usb/photo").exists();
-        let is_idle = |job: &Value| job["next_run_ms"].as_u64() > Some(now) || (job["name"] == "usb" && !has_disk);
+        let is_idle = |job: &Value| {
+            let has_run = !job["backup"].is_null() && job["next_run_ms"].as_u64() > Some(now);
+            has_run || (job["name"] == "usb" && !has_disk)
+        };
         let status = || self.succeed("nas", "nuthatch schedule status --json").json();
         eventually(status, |status| is_idle(status) && status["jobs"].as_array().unwrap().iter().all(is_idle));
     }
@@ -135,7 +138,8 @@ impl Story {
 
     /// Waits until `status` names exactly this job.
     fn expect_named(&self, job: &str) {
-        let names = |text: &String| ["main", "db", "usb"].map(|name| text.contains(&format!("Job {name}: ")));
+        let names =
+            |text: &String| ["main", "db", "usb"].map(|name| text.to_lowercase().contains(&format!("job {name}")));
         let status = || self.type_in("you", "nuthatch status 2>&1").stdout;
         eventually(status, |text| names(text) == ["main", "db", "usb"].map(|name| name == job));
     }
