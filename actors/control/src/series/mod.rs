@@ -64,7 +64,7 @@ pub struct Member {
     pub note: Option<SeriesNote>,
 }
 
-/// What the machine's files say about sources that two backups do not share.
+/// The state on this machine of the sources that two backups do not share.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
     /// The sources of earlier backups that lie within the new backup's, and that no exclusion keeps from it.

@@ -51,7 +51,7 @@ struct Report {
     jobs: Vec<String>,
 }
 
-/// What one job does with a path that is in its sources.
+/// One job's decision about a path that is in its sources.
 struct Verdict {
     job: JobName,
     included: bool,

@@ -35,7 +35,7 @@ pub struct Converted {
     pub findings: ReviewNotes,
 }
 
-/// What becomes of a host's sources if they differ in schedule or retention.
+/// The treatment of a host's sources if they differ in schedule or retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sources {
     /// One run backs up all of them.

@@ -129,7 +129,7 @@ fn install(set: &str, output: Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
-/// What is at the path of a stub.
+/// The entry at the path of a stub.
 enum Found {
     /// The stub, ready to run.
     Stub,

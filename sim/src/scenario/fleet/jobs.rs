@@ -55,7 +55,7 @@ struct Watched<'a> {
     client: ClientId,
 }
 
-/// What the orchestrators say about it at one time.
+/// The orchestrators' view of a job at one time.
 #[derive(Debug)]
 struct State {
     /// The snapshots, oldest first.
