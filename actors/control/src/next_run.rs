@@ -10,7 +10,7 @@ use protocol::{
 /// A scheduled backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NextRun {
-    /// The time at which it is due, by the machine's clock. None if nothing is scheduled.
+    /// The time at which it starts, or since which it is due, by the machine's clock. None if nothing is scheduled.
     pub at: Option<UnixMillis>,
     /// The reason why it has not started although it is due.
     pub waits: Option<Cause>,
@@ -20,12 +20,13 @@ impl NextRun {
     /// The next backup as the orchestrators know it.
     pub fn of_health(health: &Health) -> Self {
         let of_main = health.report.as_ref().map(|(_, report)| Self { at: report.next_run, waits: report.waits });
-        Self::earliest(&health.jobs()).or(of_main).unwrap_or_default()
+        Self::earliest(health.jobs().iter().map(Self::of_job)).or(of_main).unwrap_or_default()
     }
 
     /// The next backup as the machine's agent knows it.
     pub fn of_status(status: &Status) -> Self {
-        Self::earliest(&status.jobs()).unwrap_or(Self { at: status.next_run, waits: status.waits })
+        let of_main = Self { at: status.next_run, waits: status.waits };
+        Self::earliest(status.jobs().iter().map(Self::of_job)).unwrap_or(of_main)
     }
 
     /// The next run of one job.
@@ -33,11 +34,18 @@ impl NextRun {
         Self { at: job.next_run, waits: job.waits }
     }
 
-    /// A job may wait for its disk for weeks, so it counts only if no other is scheduled.
-    fn earliest(jobs: &[JobHealth]) -> Option<Self> {
-        jobs.iter()
-            .map(Self::of_job)
-            .min_by_key(|run| (run.at.is_none(), run.waits == Some(Cause::WAITS_FOR_PATH), run.at))
+    /// The first of these runs. A job may wait for its disk for weeks, so it counts only if no other is scheduled.
+    pub fn earliest(runs: impl Iterator<Item = Self>) -> Option<Self> {
+        runs.min_by_key(|run| (run.at.is_none(), run.waits == Some(Cause::WAITS_FOR_PATH), run.at))
+    }
+
+    /// Applies the pause that is in force, which the agent may not have noticed yet, or its end.
+    pub fn with_pause(self, until: Option<UnixMillis>, now: UnixMillis) -> Self {
+        match until {
+            Some(until) => Self { at: self.at.map(|at| at.max(until)), ..self },
+            None if self.waits == Some(Cause::PAUSED) => Self { at: self.at.map(|at| at.min(now)), waits: None },
+            None => self,
+        }
     }
 }
 
@@ -53,5 +61,14 @@ mod tests {
         assert_eq!(next(&jobs), NextRun::of_job(&jobs[3]));
         assert_eq!(next(&jobs[..2]), NextRun::of_job(&jobs[1]));
         assert_eq!(next(&[]), NextRun::default());
+    }
+
+    #[test]
+    fn pause_and_its_end_show_before_the_agent_has_noticed_them() {
+        let run = |at, waits| NextRun { at: Some(UnixMillis(at)), waits };
+        let now = UnixMillis(10);
+        assert_eq!(run(20, None).with_pause(Some(UnixMillis(30)), now), run(30, None));
+        assert_eq!(run(40, None).with_pause(Some(UnixMillis(30)), now), run(40, None));
+        assert_eq!(run(30, Some(Cause::PAUSED)).with_pause(None, now), run(10, None));
     }
 }

@@ -35,7 +35,7 @@ use self::{scheduler::Scheduler, upgrade::Upgrader};
 use super::{
     Client, Profile,
     policy::Followed,
-    runs::{JobRuns, RunLog},
+    runs::{JobRuns, Outlook, RunLog},
     state,
 };
 
@@ -80,8 +80,9 @@ pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Fai
     let (_, enrollment, _) = Profile::enrolled(&*env.disk)?;
     let (env, measured) = (env.clone(), env.clone());
     settings.metrics.set("client", move |page| {
-        measure(&RunLog::load(&measured), page);
-        measure_jobs(&JobRuns::load_all(&measured), page);
+        let jobs = JobRuns::load_all(&measured);
+        measure(&RunLog::load(&measured), Outlook::of_machine(&jobs), page);
+        measure_jobs(&jobs, page);
     });
     let start: StartRole = Arc::new(move |supervisor| {
         let arguments = (env.clone(), settings.clone());
@@ -247,13 +248,8 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, policy_sender
     }
 }
 
-fn measure(log: &RunLog, page: &mut Page) {
-    page.time(
-        "next_run_timestamp_seconds",
-        "Time at which this machine's next backup is due.",
-        &[],
-        log.outlook.next_run,
-    );
+fn measure(log: &RunLog, outlook: Outlook, page: &mut Page) {
+    page.time("next_run_timestamp_seconds", "Time at which this machine's next backup is due.", &[], outlook.next_run);
     for (kind, last) in [("backup", &log.backup), ("check", &log.check)] {
         let run = last.as_ref().map(|last| last.run);
         let labels = [("kind", kind)];

@@ -1,7 +1,7 @@
 //! The record of each job's runs. That of `main` is in the `runs` file, which older releases read, and that of a named
 //! job is in the `jobs` file.
 
-use control::{policy::Job, run_outcome::RunOutcome};
+use control::{next_run::NextRun, policy::Job, run_outcome::RunOutcome, schedule::Runs};
 use env::Env;
 use protocol::{
     failure::Failure,
@@ -11,7 +11,7 @@ use protocol::{
 };
 use repo::Outcome;
 
-use super::{Finished, Outlook, RunLog, keep_last_complete, last_complete, torn_files};
+use super::{Finished, Outlook, RunLog, keep_last_complete, last_complete, paused_until, torn_files};
 use crate::state::{
     self,
     formats::{JobLog, JobRuns},
@@ -21,8 +21,15 @@ impl JobRuns {
     /// The jobs of the last known policy with their runs, beginning with `main` unless that is off.
     pub fn load_all(env: &Env) -> Vec<(JobName, Self)> {
         let jobs = JobLog::load(env);
-        let main = (!jobs.is_main_off).then(|| (JobName::main(), jobs.main(env, &RunLog::load(env))));
-        main.into_iter().chain(jobs.named).collect()
+        let log = RunLog::load(env);
+        let main = (!jobs.is_main_off).then(|| (JobName::main(), jobs.main(env, &log)));
+        let mut all: Vec<(JobName, Self)> = main.into_iter().chain(jobs.named).collect();
+
+        let paused = paused_until(env, &log);
+        for (_, runs) in &mut all {
+            runs.outlook = NextRun::from(runs.outlook).with_pause(paused, env.clock.now()).into();
+        }
+        all
     }
 
     fn report(&self, job: &JobName) -> JobReport {
@@ -35,6 +42,25 @@ impl JobRuns {
             series: self.series,
             torn_files: self.torn_files,
         }
+    }
+}
+
+impl Outlook {
+    /// The next backup of a machine with these jobs.
+    pub fn of_machine(jobs: &[(JobName, JobRuns)]) -> Self {
+        NextRun::earliest(jobs.iter().map(|(_, runs)| runs.outlook.into())).unwrap_or_default().into()
+    }
+}
+
+impl From<Outlook> for NextRun {
+    fn from(outlook: Outlook) -> Self {
+        Self { at: outlook.next_run, waits: outlook.waits }
+    }
+}
+
+impl From<NextRun> for Outlook {
+    fn from(run: NextRun) -> Self {
+        Self { next_run: run.at, waits: run.waits }
     }
 }
 
@@ -91,6 +117,19 @@ pub(crate) async fn save_outlook(env: &Env, job: &JobName, change: impl FnOnce(&
     let change_job = |log: &mut JobLog| {
         if let Some(runs) = log.named.get_mut(job) {
             change(&mut runs.outlook);
+        }
+    };
+    state::JOBS.change(env, change_job).await
+}
+
+/// Changes the time at which a job is due.
+pub(crate) async fn change_schedule(env: &Env, job: &JobName, change: impl FnOnce(&mut Runs)) -> Result<(), Failure> {
+    if job.is_main() {
+        return RunLog::change(env, |log| change(&mut log.backups)).await;
+    }
+    let change_job = |log: &mut JobLog| {
+        if let Some(runs) = log.named.get_mut(job) {
+            change(&mut runs.schedule);
         }
     };
     state::JOBS.change(env, change_job).await

@@ -14,9 +14,9 @@ pub(crate) mod torn_files;
 use control::upgrade::Upgrades;
 use env::Disk;
 
-pub use self::pause::{end_user_pause, user_pause};
+pub use self::pause::{end_user_pause, paused_until, user_pause};
 pub(crate) use self::{
-    jobs::{follow_jobs, forget_runs, save_outlook, save_run},
+    jobs::{change_schedule, follow_jobs, forget_runs, save_outlook, save_run},
     last_complete::{keep_last_complete, keep_policy_of_backup, last_backup_policy, last_complete, policy_of_backup},
     pause::save_user_pause,
     report::report,

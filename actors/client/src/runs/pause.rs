@@ -4,11 +4,17 @@ use control::local_users;
 use env::Env;
 use protocol::{failure::Failure, time::UnixMillis};
 
+use super::RunLog;
 use crate::state;
 
 /// The end of a user's pause, if one is in force.
 pub fn user_pause(env: &Env) -> Option<UnixMillis> {
     state::USER_PAUSE.load(&*env.disk).filter(|until| local_users::is_paused(*until, env.clock.now()))
+}
+
+/// The end of all pauses that are in force, whether an admin or a user has asked for them.
+pub fn paused_until(env: &Env, log: &RunLog) -> Option<UnixMillis> {
+    log.paused.filter(|_| log.is_paused(env.clock.now())).max(user_pause(env))
 }
 
 pub(crate) async fn save_user_pause(env: &Env, until: UnixMillis) -> Result<(), Failure> {

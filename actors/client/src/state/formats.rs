@@ -38,7 +38,7 @@ pub struct Finished {
 /// The status of the agent's next backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outlook {
-    /// The time at which the next backup is due.
+    /// The time at which the next backup starts, or since which it is due.
     pub next_run: Option<UnixMillis>,
     /// The reason why a due backup has not started.
     pub waits: Option<Cause>,

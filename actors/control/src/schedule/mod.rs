@@ -3,7 +3,8 @@
 //! A schedule has *slots*: the moments at which a run is due. A run covers all slots before its start.
 //!
 //! Invariant: no slot runs twice, and no slot within the windows is skipped silently: one run catches up on all missed
-//! slots and reports their number. An unreliable clock causes an extra run rather than a missed one.
+//! slots and reports their number. An unreliable clock causes an extra run rather than a missed one. A change of the
+//! schedule creates no slots in the past.
 
 mod calendar;
 pub(crate) mod spelling;
@@ -129,20 +130,27 @@ fn instant(zone: &TimeZone, shown: DateTime) -> Option<UnixMillis> {
 /// A machine's persistent state for one schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Runs {
-    /// The start of the last run.
+    /// The slots up to this time need no run. It is the start of the last run, or a later change of the timetable.
     covered: Option<UnixMillis>,
-    /// The schedule at that time. After a change, past slots do not count as missed.
+    /// The schedule that `planned` is from. After a change, past slots do not count as missed.
     schedule: String,
     /// The number of consecutive failures.
     failures: u32,
-    /// The time of the next retry.
-    retry: Option<UnixMillis>,
+    /// The due time of the next run. Releases before 0.6.0 record it only for a retry.
+    planned: Option<UnixMillis>,
 }
 
 impl Runs {
     /// Whether no run has been recorded yet.
     pub fn is_new(&self) -> bool {
         self.covered.is_none()
+    }
+
+    /// Makes the retry of a failed run due now.
+    pub fn retry_now(&mut self, now: UnixMillis) {
+        if self.failures > 0 {
+            self.planned = self.planned.map(|planned| planned.min(now));
+        }
     }
 }
 
@@ -206,7 +214,40 @@ impl Timetable {
             Some(covered) => self.slot_after(covered),
             None => return Some(UnixMillis(0)),
         };
-        slot.into_iter().chain(runs.retry).min()
+        slot.into_iter().chain(runs.planned).min()
+    }
+
+    /// The time to announce for a run that is due at `due`: its start after any pause and within a window. It stays
+    /// `due` if neither keeps the run from starting now.
+    pub fn start(&self, due: UnixMillis, paused_until: Option<UnixMillis>, now: UnixMillis) -> UnixMillis {
+        let earliest = due.max(now).max(paused_until.unwrap_or(now));
+        let start = self.open_from(earliest);
+        if start > now { start } else { due }
+    }
+
+    /// Plans the next run by this timetable, which may differ from that of the last run. A run that is due stays due.
+    pub fn follow(&self, runs: &mut Runs, now: UnixMillis) {
+        let Some(covered) = runs.covered else { return };
+        if runs.planned.is_some_and(|planned| planned <= now) {
+            return;
+        }
+
+        let mut slot = self.slot_after(covered);
+        if slot.is_some_and(|slot| slot <= now && !self.is_missed(slot, runs)) {
+            runs.covered = Some(now);
+            slot = self.slot_after(now);
+        }
+        let retry = runs.planned.filter(|_| runs.failures > 0);
+        runs.planned = slot.into_iter().chain(retry).min();
+        runs.schedule.clone_from(&self.schedule.text);
+    }
+
+    /// Whether a past slot needs a run, although the planned run is still ahead. Another time zone or jitter can move
+    /// that very run into the past, and skipping it would leave a gap of two periods.
+    fn is_missed(&self, slot: UnixMillis, runs: &Runs) -> bool {
+        let is_nearest =
+            |planned: UnixMillis| self.slot_after(slot).is_none_or(|next| planned.since(slot) < next.since(planned));
+        runs.schedule == self.schedule.text && runs.planned.is_none_or(is_nearest)
     }
 
     /// Records a run, and returns the number of missed slots that it catches up on. A failed run passes `retry`, the
@@ -217,14 +258,14 @@ impl Timetable {
         let passed = slots.take_while(|slot| *slot <= began).filter(|slot| self.is_open(*slot)).count();
         let doublings = runs.failures.min(16);
         let pause = retry.map(|first| Backoff::new(first, RETRY_MAX.max(first)).delay(doublings));
+        let covered = runs.covered.filter(|at| at.since(began) <= STEP_BACK_MS).map_or(began, |at| at.max(began));
+        // Bound the end time, in case the clock jumped during the run.
+        let retry_at = pause.map(|pause| ended.min(began.plus_secs(7 * 86_400)).plus_secs(pause.as_secs()));
         *runs = Runs {
-            covered: Some(
-                runs.covered.filter(|covered| covered.since(began) <= STEP_BACK_MS).map_or(began, |at| at.max(began)),
-            ),
+            covered: Some(covered),
             schedule: self.schedule.text.clone(),
             failures: retry.map_or(0, |_| runs.failures.saturating_add(1)),
-            // Bound the end time, in case the clock jumped during the run.
-            retry: pause.map(|pause| ended.min(began.plus_secs(7 * 86_400)).plus_secs(pause.as_secs())),
+            planned: self.slot_after(covered).into_iter().chain(retry_at).min(),
         };
         u32::try_from(passed.saturating_sub(1)).unwrap_or(u32::MAX)
     }

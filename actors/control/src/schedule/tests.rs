@@ -148,6 +148,7 @@ struct Laptop {
 
 impl Laptop {
     fn poll(&mut self, real: UnixMillis, clock: UnixMillis) {
+        self.timetable.follow(&mut self.runs, clock);
         if self.timetable.due(&self.runs, clock).is_some_and(|due| due <= clock) && self.timetable.is_open(clock) {
             self.made.push((real, self.timetable.note(&mut self.runs, (clock, clock), None)));
         }
@@ -202,6 +203,87 @@ fn slots_of_another_schedule_were_not_missed() {
     let now = at("2027-01-01 20:00");
     timetable("daily", &[], 0, 0).note(&mut runs, (then, then), None);
     assert_eq!(timetable("hourly", &[], 0, 0).note(&mut runs, (now, now), None), 0);
+}
+
+/// The record of a run at 02:00 on 1 January, under this schedule.
+fn after_night_run(schedule: &str, retry: Option<Duration>) -> Runs {
+    let mut runs = Runs::default();
+    let night = at("2027-01-01 02:00");
+    timetable(schedule, &[], 0, 0).note(&mut runs, (night, night), retry);
+    runs
+}
+
+fn due_after_change(timetable: &Timetable, runs: &mut Runs, now: &str) -> Option<UnixMillis> {
+    timetable.follow(runs, at(now));
+    timetable.due(runs, at(now))
+}
+
+#[test]
+fn new_schedule_starts_no_run_that_was_not_missed() {
+    for (old, new, expected) in [
+        ("02:00", "03:00", "2027-01-02 03:00"),
+        ("02:00", "01:00", "2027-01-02 01:00"),
+        ("02:00", "18:00", "2027-01-01 18:00"),
+        ("02:00", "hourly", "2027-01-01 13:00"),
+        ("02:00", "weekly", "2027-01-04 00:00"),
+        ("manual", "03:00", "2027-01-02 03:00"),
+    ] {
+        let mut runs = after_night_run(old, None);
+        let new_timetable = timetable(new, &[], 0, 0);
+        // The announced time holds until it has come, and after that.
+        for now in ["2027-01-01 12:10", expected, "2027-01-09"] {
+            assert_eq!(due_after_change(&new_timetable, &mut runs, now), Some(at(expected)), "{old}, {new}, {now}");
+        }
+    }
+
+    let with_jitter = timetable("02:00", &[], 1800, 7);
+    let due = due_after_change(&with_jitter, &mut after_night_run("02:00", None), "2027-01-01 12:00");
+    assert_eq!(due, Some(at("2027-01-02 02:00").plus_secs(with_jitter.delay().as_secs())));
+}
+
+#[test]
+fn change_of_the_timetable_drops_no_missed_run_and_no_retry() {
+    let weekly = timetable("weekly", &[], 0, 0);
+    let missed = due_after_change(&weekly, &mut after_night_run("02:00", None), "2027-01-02 12:00");
+    assert_eq!(missed, Some(at("2027-01-02 02:00")));
+
+    let mut failed = after_night_run("02:00", Some(Duration::from_secs(900)));
+    assert_eq!(due_after_change(&weekly, &mut failed, "2027-01-01 02:05"), Some(at("2027-01-01 02:15")));
+
+    // A flight to the east moves tonight's run into the past.
+    let tokyo = Timetable { zone: time_zone("Asia/Tokyo").unwrap().unwrap(), ..timetable("02:00", &[], 0, 0) };
+    let moved = due_after_change(&tokyo, &mut after_night_run("02:00", None), "2027-01-01 20:00");
+    assert_eq!(moved, Some(at("2027-01-01 18:00")));
+
+    let mut of_older_release = Runs { planned: None, ..after_night_run("02:00", None) };
+    let missed = due_after_change(&timetable("02:00", &[], 0, 0), &mut of_older_release, "2027-01-02 12:00");
+    assert_eq!(missed, Some(at("2027-01-02 02:00")));
+}
+
+#[test]
+fn only_a_failed_run_is_retried_early() {
+    let now = at("2027-01-01 02:05");
+    for (retry, expected) in [(Some(Duration::from_secs(900)), now), (None, at("2027-01-02 02:00"))] {
+        let mut runs = after_night_run("02:00", retry);
+        runs.retry_now(now);
+        assert_eq!(timetable("02:00", &[], 0, 0).due(&runs, now), Some(expected));
+    }
+}
+
+#[test]
+fn announced_start_is_after_the_pause_and_within_a_window() {
+    let nights = timetable("hourly", &["22:00-06:00"], 0, 0);
+    for (due, paused_until, now, expected) in [
+        ("01 23:00", None, "01 22:30", "01 23:00"),
+        ("01 23:00", None, "01 23:30", "01 23:00"),
+        ("01 05:00", None, "01 12:00", "01 22:00"),
+        ("01 23:00", Some("01 22:45"), "01 22:30", "01 23:00"),
+        ("01 23:00", Some("02 01:30"), "01 22:30", "02 01:30"),
+        ("01 23:00", Some("02 09:00"), "01 23:30", "02 22:00"),
+    ] {
+        let time = |text: &str| at(&format!("2027-01-{text}"));
+        assert_eq!(nights.start(time(due), paused_until.map(time), time(now)), time(expected), "{due} at {now}");
+    }
 }
 
 proptest! {

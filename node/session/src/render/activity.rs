@@ -52,8 +52,8 @@ pub fn of_backup(backup: &RunningBackup, now: UnixMillis) -> String {
 
 /// The wait of a backup that was due at the time `at`, or that will start then.
 pub fn waiting(cause: Cause, at: Option<UnixMillis>, now: UnixMillis) -> String {
-    // Only a window has a known end. Any other time in the future comes from a clock that is ahead.
-    let word = if cause == Cause::WINDOW && at > Some(now) { "until" } else { "since" };
+    // Only a window and a pause have a known end. Any other time in the future comes from a clock that is ahead.
+    let word = if matches!(cause, Cause::WINDOW | Cause::PAUSED) && at > Some(now) { "until" } else { "since" };
     let time = at.map(|at| format!(" {word} {}", human::time(at))).unwrap_or_default();
     format!("waiting{time}, because {}", CauseText(cause))
 }
@@ -93,7 +93,7 @@ pub fn paused_until(health: &Health) -> Option<UnixMillis> {
 pub(super) fn next_run(run: NextRun, paused: Option<UnixMillis>, now: UnixMillis) -> String {
     match run.at {
         None => "not scheduled".into(),
-        Some(at) if paused.is_some_and(|until| until > now.max(at)) => "paused".into(),
+        Some(at) if paused.is_some_and(|until| until > now && until >= at) => "paused".into(),
         Some(at) if at > now => format!("in {}", human::roughly(at.since(now))),
         Some(_) if run.waits.is_some() => "waiting".into(),
         Some(_) => "due".into(),

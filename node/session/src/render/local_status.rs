@@ -157,8 +157,8 @@ pub fn activity(status: &Status, now: UnixMillis) -> String {
         return "The backup server cannot be reached. Backups continue when it can.".into();
     }
     // The scheduler notices the end of a pause a few seconds later.
-    let next = NextRun::of_status(status);
-    match (next.at, next.waits.filter(|cause| *cause != Cause::PAUSED)) {
+    let next = NextRun::of_status(status).with_pause(None, now);
+    match (next.at, next.waits) {
         (Some(_), Some(cause)) => format!("The next backup is waiting, because {}.", reason(cause)),
         (Some(at), None) if at <= now => "A backup is starting.".into(),
         (Some(at), None) => format!("The next backup starts in {}.", length(at.since(now))),

@@ -223,8 +223,7 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path, job_rows: JobRows) -
     let log = RunLog::load(env);
     let now = env.clock.now();
     let has_agent = is_scheduled(env);
-    let outlook = if has_agent { log.outlook } else { Default::default() };
-    let paused = log.paused.filter(|_| log.is_paused(now)).max(runs::user_pause(env));
+    let paused = runs::paused_until(env, &log);
     let running = LocalBackup::load(env);
     let last = actors_net::link::LastRoute::load(env);
     let upgrades = runs::upgrades(&*env.disk);
@@ -237,11 +236,12 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path, job_rows: JobRows) -
         passed.extend(earlier.map(|run| PassedCheck { at: run.at, scope: None }));
     }
     let mut jobs = JobRuns::load_all(env);
-    if jobs.iter().all(|(name, _)| name.is_main()) {
-        jobs.clear();
-    }
     if !has_agent {
         jobs.iter_mut().for_each(|(_, runs)| runs.outlook = Outlook::default());
+    }
+    let outlook = Outlook::of_machine(&jobs);
+    if jobs.iter().all(|(name, _)| name.is_main()) {
+        jobs.clear();
     }
     let job_report = |(name, runs): &(JobName, JobRuns)| JobReport {
         name: name.to_string(),

@@ -39,7 +39,7 @@ use self::{files::OwnFiles, inquiry::Answer};
 use super::scheduler::News;
 use crate::{
     LocalBackup,
-    runs::{self, JobRuns, RunLog, end_user_pause, user_pause},
+    runs::{self, JobRuns, Outlook, RunLog, end_user_pause, user_pause},
 };
 
 /// The least time between two changes of the pause, because each is flushed to the disk.
@@ -255,7 +255,7 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
     let leading = all_runs.iter().max_by_key(|(job, runs)| (job.is_main(), runs.last_complete)).map(|(_, runs)| runs);
     let backup = leading.and_then(|runs| runs.backup.as_ref()).map(|last| last.run);
     let last_complete = leading.and_then(|runs| runs.last_complete);
-    let outlook = if is_scheduled { log.outlook } else { Default::default() };
+    let outlook = if is_scheduled { Outlook::of_machine(&all_runs) } else { Default::default() };
     let mut status = Status {
         rights: terms.rights,
         is_scheduled,

@@ -12,8 +12,9 @@ use control::{
     health,
     policy::{Job, Values},
     run_outcome::RunOutcome,
+    schedule::Runs,
 };
-use protocol::{job::JobName, replicated::Cause, time::UnixMillis};
+use protocol::{job::JobName, path::PathBuf, replicated::Cause, time::UnixMillis};
 use repo::Progress;
 
 use super::{
@@ -22,7 +23,7 @@ use super::{
 };
 use crate::{
     policy::Followed,
-    runs::{self, Finished, JobLog, Outlook, RunLog},
+    runs::{self, Finished, JobLog, JobRuns, Outlook, RunLog},
 };
 
 /// A policy with its resolved values, which the scheduler needs at every poll.
@@ -51,6 +52,10 @@ pub(super) struct Turns {
     pub ahead_of_check: BTreeSet<JobName>,
     /// The jobs that have made way for another, with the time and the bytes that they had walked.
     yielded: BTreeMap<JobName, (UnixMillis, u64)>,
+    /// The sources of each job at the last survey.
+    sources: BTreeMap<JobName, Vec<PathBuf>>,
+    /// The time until which scheduled runs wait because the result of a run could not be saved.
+    pub resting_until: Option<UnixMillis>,
 }
 
 /// The state of all jobs at one moment.
@@ -81,18 +86,27 @@ impl Scheduler {
         }
 
         let now = self.env.clock.now();
+        let paused_until = runs::paused_until(&self.env, &log).max(self.turns().resting_until);
+        let with_new_sources = self.find_new_sources(plan);
         let mut survey = Survey::default();
         let mut ready = Vec::new();
         for job in plan.jobs.iter().filter(|job| running.and_then(Work::job) != Some(&job.name)) {
             let runs = job_log.runs_of(&self.env, &log, &job.name);
             let timetable = job.values.backups(&plan.followed.member.client, self.env.host.time_zone());
-            let due = timetable.due(&runs.schedule, now);
-            let mut outlook = Outlook { next_run: due.map(|due| timetable.open_from(due)), waits: None };
+            let follow = |schedule: &mut Runs| {
+                timetable.follow(schedule, now);
+                if with_new_sources.contains(&job.name) {
+                    schedule.retry_now(now);
+                }
+            };
+            let schedule = self.update_schedule(&job.name, &runs.schedule, follow).await;
+            let due = timetable.due(&schedule, now);
+            let mut outlook = Outlook { next_run: due.map(|due| timetable.start(due, paused_until, now)), waits: None };
             if let Some(due) = due.filter(|due| *due <= now) {
                 // A due time of 0 means "immediately". Keep the first timestamp, so that not every poll causes a report.
                 let since = if due.0 > 0 { due } else { runs.outlook.next_run.filter(|at| *at <= now).unwrap_or(now) };
                 let obstacle = self.obstacle(&plan.followed, job).await;
-                outlook.next_run = Some(if obstacle == Some(Cause::WINDOW) { timetable.open_from(now) } else { since });
+                outlook.next_run = Some(timetable.start(since, paused_until, now));
                 outlook.waits = obstacle.or(running.map(Work::cause_of_waiting));
                 match obstacle {
                     None => ready.push((self.waiting_since(&job.name, since), job)),
@@ -113,6 +127,37 @@ impl Scheduler {
         ready.sort_by_key(|(since, _)| *since);
         survey.ready = ready.into_iter().map(|(_, job)| job).collect();
         survey
+    }
+
+    /// The jobs whose sources have changed since the last survey. That may have corrected the cause of a failure.
+    fn find_new_sources(&self, plan: &Plan) -> BTreeSet<JobName> {
+        let current = plan.jobs.iter().map(|job| (job.name.clone(), job.values.sources.clone())).collect();
+        let before = std::mem::replace(&mut self.turns().sources, current);
+        let has_changed = |job: &&Job| before.get(&job.name).is_some_and(|sources| *sources != job.values.sources);
+        plan.jobs.iter().filter(has_changed).map(|job| job.name.clone()).collect()
+    }
+
+    /// Applies a change to a job's schedule, and returns the result even if it cannot be saved.
+    async fn update_schedule(&self, job: &JobName, saved: &Runs, change: impl Fn(&mut Runs)) -> Runs {
+        let mut schedule = saved.clone();
+        change(&mut schedule);
+        if schedule != *saved
+            && let Err(failure) = runs::change_schedule(&self.env, job, change).await
+        {
+            tracing::debug!(%failure, "cannot save the time of the next backup");
+        }
+        schedule
+    }
+
+    /// Gives the reason why due jobs do not start while the agent has not received its policy.
+    pub(super) async fn announce_missing_policy(&self) {
+        let now = self.env.clock.now();
+        let waits = Some(Cause::UNREACHABLE);
+        for (job, JobRuns { outlook, .. }) in JobRuns::load_all(&self.env) {
+            if outlook.next_run.is_some_and(|at| at <= now) && outlook.waits != waits {
+                self.update_outlook(&job, |outlook| outlook.waits = waits).await;
+            }
+        }
     }
 
     fn waiting_since(&self, job: &JobName, due: UnixMillis) -> UnixMillis {

@@ -132,6 +132,8 @@ impl Scheduler {
             };
             if std::mem::take(&mut is_starting) {
                 crate::backup::fs_snapshot::remove_leftovers(&self.env).await;
+            } else if plan.is_none() {
+                self.announce_missing_policy().await;
             }
             let mut pause = match &plan {
                 // Upgrade first, in case this version crashes during backups.
@@ -141,6 +143,7 @@ impl Scheduler {
             };
             if pause >= SAVE_FAILED_DELAY {
                 scheduled_from = self.env.clock.monotonic() + pause;
+                self.turns().resting_until = Some(self.env.clock.now().plus_secs(pause.as_secs()));
                 pause = POLL_INTERVAL;
             }
             tokio::select! {
@@ -234,7 +237,14 @@ impl Scheduler {
         let now = self.env.clock.now();
         let values = &plan.values;
         let verifications = values.verifications(&plan.followed.member.client, self.env.host.time_zone());
-        if verifications.due(&log.verifications, now).is_none_or(|due| due > now) {
+        let mut checks = log.verifications.clone();
+        verifications.follow(&mut checks, now);
+        if checks != log.verifications
+            && let Err(failure) = RunLog::change(&self.env, |log| log.verifications = checks.clone()).await
+        {
+            tracing::debug!(%failure, "cannot save the time of the next check");
+        }
+        if verifications.due(&checks, now).is_none_or(|due| due > now) {
             self.turns().ahead_of_check.clear();
             return None;
         }
@@ -320,7 +330,7 @@ impl Scheduler {
     async fn blocked_by(&self, followed: &Followed, values: &Values) -> Option<Cause> {
         let host = &self.env.host;
         let now = self.env.clock.now();
-        if RunLog::load(&self.env).is_paused(now) || runs::user_pause(&self.env).is_some() {
+        if runs::paused_until(&self.env, &RunLog::load(&self.env)).is_some() {
             Some(Cause::PAUSED)
         } else if !values.backups(&followed.member.client, host.time_zone()).is_open(now) {
             Some(Cause::WINDOW)
