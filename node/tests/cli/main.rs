@@ -94,6 +94,7 @@ mod returns;
 mod roaming;
 mod rotation;
 mod run_outcomes;
+mod running_backups;
 mod saved_files;
 mod schedules;
 mod self_test;

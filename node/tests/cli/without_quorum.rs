@@ -1,13 +1,13 @@
 //! Tests of reading through an orchestrator that has no quorum.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 
 use super::{
-    agent::eventually,
+    agent::{eventually, polls_every},
     cluster::Cluster,
-    fleet::{Done, Fleet, Node, put},
+    fleet::{Done, Fleet, Node, put, run},
     host::isolated,
     kits::words,
     trees::restored_path,
@@ -93,7 +93,17 @@ fn last_orchestrator_serves_restores_and_nothing_else() {
     let backup = ["snapshot", "create", &fleet.file("source"), "--retry-for", "1s"];
     fleet.client("c", &backup).fails(1, "retry", &[]);
 
+    // The wait is shown only after the first request for a lease has failed.
+    let mut patient = fleet.client_command("c", &["backup", &fleet.file("source"), "--retry-for", "10m"]);
+    let patient = std::thread::spawn(move || run(&mut patient));
+    let is_waiting = || !fleet.client("c", &["schedule", "status"]).well()["running"]["waits"].is_null();
+    assert!(
+        polls_every(Duration::from_secs(1), Duration::from_secs(300)).any(|()| is_waiting() || patient.is_finished())
+    );
+
     cluster.again("two");
+    let done = patient.join().unwrap();
+    assert_eq!(done.code, 0, "{done:?}");
     eventually(|| cluster.fleet.client("c", &["snapshot", "list"]).well(), |listed| cautions(listed).is_empty());
 }
 

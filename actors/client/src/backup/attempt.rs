@@ -6,7 +6,15 @@ use std::sync::Arc;
 use protocol::{replicated::cluster_version, time::UnixMillis};
 use repo::{CancellationToken, DamagedObjects, Kind, Outcome, Progress, RepoError};
 
-use super::{Backup, disk_layout, fs_snapshot::FsSnapshots, journal::Journal, stall};
+use super::{
+    Backup, disk_layout,
+    fs_snapshot::FsSnapshots,
+    journal::Journal,
+    policy_change::PolicyChange,
+    readiness::{self, Mode},
+    stall,
+    throttle::PolicyThrottle,
+};
 use crate::{BackupRequest, Client, Configuration, damage, policy::Followed};
 
 /// The maximum number of restarts because the storage has moved.
@@ -14,9 +22,12 @@ const MOVES_MAX: u32 = 4;
 
 impl Client {
     /// Makes one attempt. The caller holds the backup lock, and removes the file system snapshots afterwards.
+    ///
+    /// The run of a job passes the policy by which it has found its sources and has waited until it can upload.
     pub(super) async fn attempt_backup(
         &mut self,
         request: BackupRequest,
+        mut policy: Option<Arc<Followed>>,
         snapshots: &mut FsSnapshots,
         progress: Arc<Progress>,
         cancel: CancellationToken,
@@ -33,18 +44,32 @@ impl Client {
         }
 
         let mut moves = 0;
-        // A backup by policy already has its sources and rules from this one.
-        let mut first_policy = self.followed();
         let result = loop {
-            let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
-            let policy = first_policy.get_or_insert_with(|| configuration.followed.clone());
+            let retry_policy = &request.retry_policy;
+            let timeout = if policy.is_some() { retry_policy.timeout } else { retry_policy.contact_timeout() };
+            let mut configuration = self.configure_with_retries(timeout, &progress, &cancel).await?;
+            if policy.is_none() {
+                let ready = self.until_ready(&mut configuration, &request, Mode::Named, &progress, &cancel);
+                Box::pin(ready).await.map_err(|(_, error)| error)?;
+            }
+
+            let of_run = |followed: &Followed| followed.of_run(&request.job, &request.overrides);
+            let original = of_run(policy.get_or_insert_with(|| configuration.followed.clone()));
+            snapshots.outdated_by = PolicyChange::between(&original, &of_run(&configuration.followed), &request);
+            if snapshots.outdated_by.is_some() {
+                tracing::info!("the policy selects other files now; the backup starts again and keeps its uploads");
+                return Err(RepoError::new(Kind::Retry, "the policy has changed during the backup"));
+            }
+
             let backup =
                 Box::pin(self.prepare_backup(configuration, &request, started, snapshots, &progress, &cancel)).await?;
 
-            let result = backup.run_monitored(policy, snapshots).await;
-            if snapshots.is_outdated {
-                return result;
-            }
+            let Some(result) = backup.run_monitored(snapshots).await else {
+                // The next round fetches the new policy, and finds out how much must be repeated.
+                progress.wait_for(None);
+                progress.walk_again();
+                continue;
+            };
 
             let has_failed =
                 result.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
@@ -93,15 +118,18 @@ impl Client {
 
         let repository = configuration.storage.repository;
         let journal = Journal::open(&self.env, repository).await;
-        let (request, throttle) = self.apply_policy(&configuration, request.clone()).await?;
-        let mode = configuration.followed.of_run(&request.job, &request.overrides).resolve().values().fs_snapshot;
+        self.retry(request.retry_policy.timeout, progress, cancel, || self.report_version(&configuration)).await?;
+        let request = self.apply_policy(&configuration, request.clone()).await;
+        let values = Box::new(configuration.followed.of_run(&request.job, &request.overrides).resolve().values());
+        let throttle = Arc::new(PolicyThrottle::new(&self.env, &values));
+        let mode = values.fs_snapshot;
         let files = Box::pin(snapshots.files(&self.env, mode, &request, progress, cancel)).await?;
         let damaged = Arc::<DamagedObjects>::default();
         damage::load_unconfirmed(&self.env, repository, &damaged);
 
         let query = Box::new(self.series_query(&configuration, &request)?);
         let progress = progress.clone();
-        let cancel = cancel.clone();
+        let cancel = cancel.child_token();
         Ok(Backup {
             client: self,
             configuration,
@@ -120,30 +148,38 @@ impl Client {
 }
 
 impl Backup<'_> {
-    /// Runs the backup until it ends, or until its snapshots, its storage or its `policy` no longer apply.
-    async fn run_monitored(&self, policy: &Followed, snapshots: &mut FsSnapshots) -> Result<Outcome, RepoError> {
-        let env = &self.client.env;
-        let mut is_outdated = false;
+    /// Runs the backup until it ends, or until its snapshots or its storage no longer apply. Returns `None` if it has
+    /// stopped because the policy selects other files.
+    async fn run_monitored(&self, snapshots: &FsSnapshots) -> Option<Result<Outcome, RepoError>> {
+        // The future is boxed because it holds a whole checkpoint.
+        let mut run = Box::pin(self.run());
         let result = tokio::select! {
-            // The future is boxed because it holds a whole checkpoint.
-            result = Box::pin(self.run()) => result,
-            never = Box::pin(self.estimate_size()) => match never {},
-            never = stall::warn(&*env.clock, &self.progress) => match never {},
-            error = snapshots.until_failed(env) => Err(error),
-            () = self.until_storage_moved() => {
-                Err(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
-            }
-            () = Box::pin(self.until_policy_changed(policy)), if self.can_reread_sources() => {
-                is_outdated = true;
-                Err(RepoError::new(Kind::Retry, "the policy has changed while the backup waited for space"))
+            result = &mut run => Some(result),
+            reason = Box::pin(self.until_hindered(snapshots)) => {
+                // A cancelled run closes its lease, which would otherwise hold up a prune.
+                self.cancel.cancel();
+                match run.await {
+                    Err(error) if error.kind == Kind::Cancelled => reason.map(Err),
+                    result => Some(result),
+                }
             }
         };
-
         self.journal.flush().await;
-        if is_outdated {
-            tracing::warn!("the backup starts again, because its policy has changed while it waited for space");
-            snapshots.is_outdated = true;
-        }
         result
+    }
+
+    /// Returns the error that must end the backup, or `None` if the policy selects other files.
+    async fn until_hindered(&self, snapshots: &FsSnapshots) -> Option<RepoError> {
+        let env = &self.client.env;
+        tokio::select! {
+            never = Box::pin(self.estimate_size()) => match never {},
+            never = stall::warn(&*env.clock, &self.progress) => match never {},
+            error = snapshots.until_failed(env) => Some(error),
+            error = readiness::give_up_on_space(&*env.clock, &self.progress), if snapshots.is_pausing() => Some(error),
+            () = self.until_storage_moved() => {
+                Some(RepoError::new(Kind::Retry, "the storage has moved: run the command again"))
+            }
+            () = Box::pin(self.follow_policy()) => None,
+        }
     }
 }

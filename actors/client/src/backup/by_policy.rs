@@ -10,13 +10,18 @@ use env::{Env, run_blocking};
 use protocol::{
     failure::Failure,
     replicated::{Cause, Run},
-    wire,
 };
 use repo::{
     CancellationToken, DryRunListener, DryRunOutcome, Kind, Outcome, Problems, Progress, ProtectedDirs, RepoError,
 };
 
-use super::{fs_snapshot::FsSnapshots, hooks, sources::Sources, stall};
+use super::{
+    fs_snapshot::FsSnapshots,
+    hooks,
+    readiness::{self, Mode},
+    sources::Sources,
+    stall,
+};
 use crate::{
     BackupRequest, Client, Configuration, Contention,
     runs::{Finished, RunLog, keep_policy_of_backup, torn_files},
@@ -77,7 +82,8 @@ impl Client {
             }
             lock => lock?,
         };
-        let mut configuration = match self.configure_with_retries(&request.retry_policy, &progress, &cancel).await {
+        let timeout = request.retry_policy.contact_timeout();
+        let mut configuration = match self.configure_with_retries(timeout, &progress, &cancel).await {
             Ok(configuration) => configuration,
             Err(error) => {
                 let policy = self.followed().map(|followed| followed.of_run(&request.job, &request.overrides));
@@ -89,7 +95,8 @@ impl Client {
         let is_unchanged =
             request.sources.is_empty() && request.overrides.is_empty() && request.rules == repo::Rules::default();
         let is_plain = configuration.followed.find_job(&request)?.is_run_by_hand() || is_unchanged;
-        let mut job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
+        // The run is recorded under this schedule. Under a later one, a slot that passed before the edit would be due.
+        let job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
         Box::pin(self.check_awaited_path(&job)).await?;
         let mut finished = Finished::at(env.clock.now());
         env.host.set_nice(job.values.nice);
@@ -98,7 +105,9 @@ impl Client {
         let mut snapshots = FsSnapshots::default();
         let mut has_yielded = false;
         let made = loop {
-            if let Err(refusal) = self.check_preconditions(&configuration, &job.values, &cancel).await {
+            let ready = Box::pin(self.until_ready(&mut configuration, &request, Mode::Job, &progress, &cancel)).await;
+            let job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
+            if let Err(refusal) = ready {
                 Box::pin(hooks::report_failed_start(&env, &job.name, Some(job.layers.clone()), refusal.0)).await;
                 break Err(refusal);
             }
@@ -117,7 +126,7 @@ impl Client {
             let is_stopped = matches!(made, Err((Cause::INTERRUPTED, _)));
             has_yielded = is_stopped && request.retry_policy.yields_after.is_some() && !cancel.is_cancelled();
             let mut pending = snapshots.pending_hooks.take().unwrap_or_else(|| hooks::after_hooks(&job.values));
-            if has_yielded {
+            if has_yielded || snapshots.outdated_by.is_some() {
                 // The backup has not ended, so a monitor must not get a result.
                 pending.names.truncate(pending.names.len().saturating_sub(job.values.after_upload.len()));
             }
@@ -141,11 +150,14 @@ impl Client {
                 break made;
             }
 
-            configuration = match self.configure_with_retries(&request.retry_policy, &progress, &cancel).await {
+            configuration = match self.configure_with_retries(request.retry_policy.timeout, &progress, &cancel).await {
                 Ok(current) => current,
-                Err(error) => break Err(failed(error)),
+                Err(error) => {
+                    Box::pin(hooks::report_failed_start(&env, &job.name, Some(job.layers.clone()), cause(&error)))
+                        .await;
+                    break Err(failed(error));
+                }
             };
-            *job = configuration.followed.job_of_run(&request.job, &request.overrides);
         };
 
         match &made {
@@ -160,7 +172,8 @@ impl Client {
         let mut finished = with_result(finished, &made, &job.values);
         progress.warnings().iter().for_each(|warning| finished.say(warning));
 
-        let followed = &configuration.followed;
+        // The backup may have taken up a newer policy than that of its hooks.
+        let followed = &self.followed().unwrap_or(configuration.followed);
         let counts_as_due_run = is_plain && RunOutcome::of(&finished.run) != RunOutcome::Interrupted;
         if counts_as_due_run && job.name.is_main() {
             Box::pin(keep_policy_of_backup(&env, &finished.run, &followed.layers)).await;
@@ -179,7 +192,8 @@ impl Client {
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<(DryRunOutcome, Run, Vec<String>), RepoError> {
-        let configuration = self.configure_with_retries(&request.retry_policy, &progress, &cancel).await?;
+        let configuration =
+            self.configure_with_retries(request.retry_policy.contact_timeout(), &progress, &cancel).await?;
         configuration.followed.find_job(&request)?;
         let mut failures = Vec::new();
         let mut file_errors = None;
@@ -193,7 +207,8 @@ impl Client {
             file_errors = Some(layers.resolve().values().file_errors);
         }
 
-        let (request, _) = self.apply_policy(&configuration, request).await?;
+        self.report_version(&configuration).await?;
+        let request = self.apply_policy(&configuration, request).await;
         let owner = (&self.enrollment.client, &configuration.storage.repository);
         let mut context = self.context(&configuration, owner, None)?;
         context.files = outside.unwrap_or(context.files);
@@ -242,22 +257,6 @@ impl Client {
         if RunLog::change(&self.env, record).await? { Ok(()) } else { self.record_runs().await }
     }
 
-    /// Rejects a backup that is bound to fail before any hook runs, because a hook may stop a database.
-    async fn check_preconditions(
-        &self,
-        configuration: &Configuration,
-        values: &Values,
-        cancel: &CancellationToken,
-    ) -> Result<(), Failed> {
-        values.check_version(Some(actors_net::AGENT)).map_err(|refusal| (Cause::OUTDATED, refusal.into()))?;
-        if values.before.is_empty() {
-            return Ok(());
-        }
-        let check = self.link.call_to_scrub(wire::CheckStorage { repository: configuration.storage.repository });
-        let checked = cancel.run_until_cancelled(check).await.ok_or_else(|| failed(RepoError::cancelled()))?;
-        checked.map(drop).map_err(|failure| failed(failure.into()))
-    }
-
     /// Runs the `before` hooks and then backs up. Abandons a backup that has stalled.
     async fn attempt_with_hooks(
         &mut self,
@@ -277,40 +276,53 @@ impl Client {
 
         let cancel = cancel.child_token();
         let _cancel_on_return = cancel.clone().drop_guard();
-        let backup = Box::pin(self.back_up_sources(
-            configuration,
-            &job.layers,
-            request,
-            snapshots,
-            finished,
-            progress.clone(),
-            cancel,
-        ));
+        let backup =
+            Box::pin(self.back_up_sources(configuration, request, snapshots, finished, progress.clone(), cancel));
         tokio::select! {
             made = backup => made,
             error = stall::give_up(&*env.clock, &progress) => Err((Cause::STALLED, error)),
         }
     }
 
+    /// Finds the sources and backs them up. After new exclusions it does both again, without the hooks.
     async fn back_up_sources(
         &mut self,
         configuration: &Configuration,
-        layers: &Layers,
-        mut request: BackupRequest,
+        request: BackupRequest,
         snapshots: &mut FsSnapshots,
         finished: &mut Finished,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
-        if request.sources.is_empty() {
-            let sources = find_sources(&self.env, configuration, layers, &progress, &cancel).await.map_err(failed)?;
-            snapshots.outside.clone_from(&sources.outside);
-            let missing = sources.missing.clone();
-            sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
-            missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
-        }
-        let made = self.attempt_backup(request, snapshots, progress, cancel).await;
-        made.map_err(|error| if snapshots.has_failed() { (Cause::FS_SNAPSHOT, error) } else { failed(error) })
+        let before_attempt = finished.clone();
+        let mut policy = configuration.followed.clone();
+        let made = loop {
+            let mut request = request.clone();
+            if request.sources.is_empty() {
+                let layers = policy.of_run(&request.job, &request.overrides);
+                let sources =
+                    find_sources(&self.env, configuration, &layers, &progress, &cancel).await.map_err(failed)?;
+                snapshots.outside.clone_from(&sources.outside);
+                let missing = sources.missing.clone();
+                sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
+                missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
+            }
+
+            let attempt =
+                self.attempt_backup(request, Some(policy.clone()), snapshots, progress.clone(), cancel.clone());
+            let made = Box::pin(attempt).await;
+            if !snapshots.restart_within_hooks(&self.env, &progress).await {
+                break made;
+            }
+            finished.clone_from(&before_attempt);
+            policy = self.followed().unwrap_or(policy);
+        };
+
+        made.map_err(|error| match error.kind {
+            _ if snapshots.has_failed() => (Cause::FS_SNAPSHOT, error),
+            Kind::Denied if readiness::waits_for_space(&progress) => (Cause::STORAGE_FULL, error),
+            _ => failed(error),
+        })
     }
 }
 

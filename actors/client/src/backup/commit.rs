@@ -68,7 +68,7 @@ impl Backup<'_> {
             lease: lease.id,
             timeout: self.request.retry_policy.timeout,
             progress: self.progress.clone(),
-            throttle: self.throttle.clone(),
+            throttle: Some(self.throttle.clone()),
         };
         let owner = (&client.enrollment.client, &lease.repository);
         let mut context = client.context(&self.configuration, owner, Some(settings))?;

@@ -11,7 +11,7 @@ use repo::{Context, RepoError, Segments};
 use crate::{BackupRequest, Client, Configuration, Reader as _};
 
 /// A lease that is older than any real one.
-const BEFORE_ALL: LeaseId = LeaseId { incarnation: 0, index: 0 };
+pub(super) const BEFORE_ALL: LeaseId = LeaseId { incarnation: 0, index: 0 };
 
 impl Client {
     /// Fails if the backup would be refused. Returns its series, and its base commits with their index.
@@ -23,7 +23,7 @@ impl Client {
     ) -> Result<Option<(SeriesId, Vec<ObjectName>, Segments)>, RepoError> {
         let query = self.series_query(configuration, request)?;
         let repository = configuration.storage.repository;
-        self.check_quota(configuration, self.lease_request(configuration, query.derived(), Some(BEFORE_ALL))).await?;
+        self.check_quota(configuration, query.derived()).await?;
         self.link.call_to_scrub(wire::CheckStorage { repository }).await?;
 
         let mut snapshots = self.snapshots().await?;
@@ -40,7 +40,7 @@ impl Client {
 
     /// Only orchestrators know the usage, and they check it first when a lease is requested. A request to follow
     /// [`BEFORE_ALL`] is then refused as superseded, unless the client has never had a lease that it could displace.
-    async fn check_quota(&self, configuration: &Configuration, lease_request: wire::Grant) -> Result<(), RepoError> {
+    pub(super) async fn check_quota(&self, configuration: &Configuration, series: SeriesId) -> Result<(), RepoError> {
         let values = configuration.followed.layers.resolve().values();
         if values.quota.or(values.domain_quota).is_none() {
             return Ok(());
@@ -49,7 +49,7 @@ impl Client {
             // The orchestrators know this program's version only from a report.
             self.record_runs().await?;
         }
-        match self.link.call(lease_request).await {
+        match self.link.call(self.lease_request(configuration, series, Some(BEFORE_ALL))).await {
             Ok(lease) => Ok(self.link.call(wire::Close { lease: lease.id }).await?),
             Err(failure) if matches!(failure.code, Code::Superseded | Code::Fenced) => Ok(()),
             Err(failure) => Err(failure.into()),

@@ -13,7 +13,7 @@ use control::policy::{FsSnapshot, Job};
 use env::{Env, Files, run_blocking};
 use repo::{CancellationToken, Kind, Progress, RepoError, SnapshotFiles, SnapshotPlan};
 
-use super::{hooks, stall};
+use super::{hooks, policy_change::PolicyChange, stall};
 use crate::{BackupRequest, runs::PendingHooks, state};
 
 /// The interval at which a running backup checks that its snapshots have not run out of space.
@@ -30,8 +30,8 @@ pub(super) struct FsSnapshots {
     losses: u32,
     /// Whether this attempt has lost an optional snapshot.
     is_lost: bool,
-    /// Whether this attempt was given up for a newer policy. Only an admin can cause that, so it needs no limit.
-    pub is_outdated: bool,
+    /// The change of policy for which this attempt was given up. Only an admin can cause one, so it needs no limit.
+    pub outdated_by: Option<PolicyChange>,
     /// The files of the host, if this is a backup by policy in a container.
     pub outside: Option<Arc<dyn Files>>,
     /// The job whose `before` hooks have run, and may have paused a database.
@@ -142,7 +142,7 @@ impl FsSnapshots {
     /// Removes the attempt's snapshots. Returns whether the backup must start again, because it has lost one or its
     /// policy is outdated.
     pub async fn end_attempt(&mut self, env: &Env, progress: &Progress) -> bool {
-        let must_restart = self.is_lost || self.is_outdated;
+        let must_restart = self.is_lost || self.outdated_by.is_some();
         *self = Self { losses: self.losses + u32::from(self.is_lost), ..Self::default() };
         if must_restart {
             // The removal at the end repeats any warning of this one.
@@ -153,6 +153,23 @@ impl FsSnapshots {
             remove(env, progress).await;
         }
         must_restart
+    }
+
+    /// Ends an attempt that was given up for new exclusions, if the next one can run under the same `before` hooks.
+    /// Returns whether it did.
+    pub async fn restart_within_hooks(&mut self, env: &Env, progress: &Progress) -> bool {
+        if self.outdated_by != Some(PolicyChange::Exclusions) || self.pending_hooks.is_some() {
+            return false;
+        }
+        let paused_by = self.paused_by.take();
+        self.end_attempt(env, progress).await;
+        self.paused_by = paused_by;
+        true
+    }
+
+    /// Whether `after` hooks have yet to resume what the `before` hooks have paused.
+    pub fn is_pausing(&self) -> bool {
+        self.paused_by.is_some() && self.pending_hooks.is_none()
     }
 
     /// Whether a missing or invalid snapshot has failed the backup.

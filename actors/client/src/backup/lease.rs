@@ -10,7 +10,7 @@ use protocol::{
 };
 use repo::{CancellationToken, Kind, RepoError};
 
-use super::{Backup, LEASE_CHECK_INTERVAL, lock::Contention, parts::Standstill};
+use super::{Backup, LEASE_CHECK_INTERVAL, parts::Standstill};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -53,22 +53,9 @@ impl Backup<'_> {
         Ok(suspects == wire::SuspectSummary::of(&lease.view) && self.choose_series(lease).await?)
     }
 
-    /// Requests a lease. The first request is retried only if the backup would also wait for the lock, so that an
-    /// interactive user learns of an outage at once.
     async fn request_lease(&self, last: Option<LeaseId>) -> Result<Lease, RepoError> {
         let lease_request = self.client.lease_request(&self.configuration, self.requested_series(), last);
-        let lease = async {
-            match last {
-                None if self.request.retry_policy.contention != Contention::Wait => {
-                    Ok(self.client.link.call(lease_request).await?)
-                }
-                _ => self.call_with_retries(lease_request).await,
-            }
-        };
-        let lease: Lease = tokio::select! {
-            lease = lease => lease?,
-            () = self.cancel.cancelled() => return Err(RepoError::cancelled()),
-        };
+        let lease: Lease = self.call_with_retries(lease_request).await?;
 
         match lease.view.more.understood("lease", &[]) {
             Ok(()) => Ok(lease),

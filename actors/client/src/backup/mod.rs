@@ -1,8 +1,8 @@
 //! Runs a backup as a chain of parts, each under its own lease. The walk continues from one part to the next, even
 //! within a file or stream.
 //!
-//! A backup passes through `by_policy` or `request`, then `attempt`, and then `Backup::run`, which alternates between
-//! `lease` and `commit`.
+//! A backup passes through `by_policy` or `request`, then `readiness` and `attempt`, and then `Backup::run`, which
+//! alternates between `lease` and `commit`.
 //!
 //! Invariant: a process rereads source data only if chunks that it relied on were lost, and never repeats an upload. A
 //! part that finishes in time is committed; otherwise the next part adopts its packs from the journal. Only this
@@ -20,6 +20,8 @@ mod journal;
 mod lease;
 pub(super) mod lock;
 mod parts;
+mod policy_change;
+mod readiness;
 mod reconfiguration;
 pub(super) mod request;
 mod running;
@@ -35,9 +37,9 @@ use std::{
     time::Duration,
 };
 
-use env::{Files, store::Throttle};
+use env::Files;
 use protocol::{
-    failure::{Code, Failure},
+    failure::Failure,
     ids::{LeaseId, RepositoryId},
     replicated::Lease,
     time::UnixMillis,
@@ -49,6 +51,7 @@ use self::{
     journal::Journal,
     parts::{Parts, Standstill},
     series::SeriesQuery,
+    throttle::PolicyThrottle,
 };
 use super::{
     BackupRequest, Client, Configuration, damage,
@@ -77,7 +80,7 @@ pub struct Backup<'a> {
     series: OnceLock<ChosenSeries>,
     /// The files to read, which may be in file system snapshots.
     pub files: Arc<dyn Files>,
-    pub throttle: Option<Arc<dyn Throttle>>,
+    pub throttle: Arc<PolicyThrottle>,
     pub journal: Journal,
     pub progress: Arc<Progress>,
     pub started: UnixMillis,
@@ -168,7 +171,7 @@ impl Backup<'_> {
                 // The orchestrators know this program's version only from a report.
                 Err(error) if error.kind == Kind::Denied && chain.may_seem_outdated => {
                     chain.may_seem_outdated = false;
-                    self.client.record_runs().await?;
+                    self.retry(|| self.client.record_runs()).await?;
                 }
                 lease => return lease,
             }
@@ -268,21 +271,6 @@ impl Backup<'_> {
     where
         A: Future<Output = Result<T, Failure>>,
     {
-        let clock = &self.client.env.clock;
-        let deadline = clock.monotonic() + self.request.retry_policy.timeout;
-        loop {
-            match call().await {
-                Err(failure)
-                    if matches!(failure.code, Code::Retry | Code::Unavailable) && clock.monotonic() < deadline =>
-                {
-                    self.progress.wait_for(Some(failure.message));
-                    clock.sleep(RETRY_PAUSE).await;
-                }
-                done => {
-                    self.progress.wait_for(None);
-                    return Ok(done?);
-                }
-            }
-        }
+        self.client.retry(self.request.retry_policy.timeout, &self.progress, &self.cancel, call).await
     }
 }

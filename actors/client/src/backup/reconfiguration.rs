@@ -1,34 +1,57 @@
-//! Notices changes of the configuration that make a backup start again: a moved storage, new keys, and a policy that
-//! selects other files than those for which the backup is waiting for space.
-//!
-//! An admin frees space by excluding files. A backup that kept its old rules would fill the storage with them again.
+//! Follows the configuration while a backup runs. A new bandwidth limit applies in place. A moved storage, new keys and
+//! a policy that selects other files make the backup start again, and the journal keeps its uploads.
 
-use control::policy::Layers;
-use protocol::{replicated::Cause, wire};
+use std::time::Duration;
 
-use super::{Backup, LEASE_CHECK_INTERVAL};
-use crate::{
-    Configuration, Need,
-    policy::{self, Followed},
-};
+use protocol::{failure::Code, ids::Hash, wire};
+
+use super::{Backup, LEASE_CHECK_INTERVAL, policy_change::PolicyChange};
+use crate::{Configuration, Need, WATCH_TIMEOUT};
+
+/// The delay before each request for a new policy. A short backup makes none.
+const WATCH_PAUSE: Duration = Duration::from_secs(3);
 
 impl Backup<'_> {
-    /// Returns once the backup has waited for space, and the sources or exclusions differ from those of `before`.
-    pub(super) async fn until_policy_changed(&self, before: &Followed) {
-        let mut was_waiting = false;
+    /// Applies new bandwidth limits, and returns once the policy selects other files.
+    pub(super) async fn follow_policy(&self) {
+        let request = &self.request;
+        let original = self.configuration.followed.of_run(&request.job, &request.overrides);
+        let mut number = self.configuration.followed.number;
+        let mut seen = self.client.seen;
         loop {
-            self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
-            let is_waiting = self.progress.waiting().is_some() && self.progress.wait_cause() == Cause::STORAGE_FULL;
-            // The policy may have changed, and the space may have been freed, within one interval.
-            if (is_waiting || was_waiting)
-                && let Some(current) = self.current_configuration().await
-            {
-                let of_run = |policy: &Followed| policy.of_run(&self.request.job, &self.request.overrides);
-                if !select_same_files(&of_run(before), &of_run(&current.followed)) {
-                    return;
-                }
+            self.client.env.clock.sleep(WATCH_PAUSE).await;
+            let Some(current) = self.next_configuration(&mut seen).await else { continue };
+            // An orchestrator that lags must not bring an earlier policy back.
+            if current.followed.number <= number {
+                continue;
             }
-            was_waiting = is_waiting;
+            number = current.followed.number;
+
+            let layers = current.followed.of_run(&request.job, &request.overrides);
+            self.throttle.follow(&layers.resolve().values());
+            if PolicyChange::between(&original, &layers, request).is_some() {
+                return;
+            }
+        }
+    }
+
+    /// Long-polls for a configuration of another edition than `seen`, and advances that.
+    async fn next_configuration(&self, seen: &mut Hash) -> Option<Configuration> {
+        let known = *seen;
+        let watch =
+            self.client.link.once(|peer| async move { peer.call(wire::Watch { seen: known }, WATCH_TIMEOUT).await });
+        match watch.await {
+            Ok(news) => {
+                let (current, edition) = self.client.read_answer(news?, Need::Policy).ok()?;
+                *seen = edition;
+                Some(current)
+            }
+            Err(failure) if failure.code == Code::Retry => None,
+            // The orchestrator is too old for the call.
+            Err(_) => {
+                self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
+                self.current_configuration().await
+            }
         }
     }
 
@@ -59,10 +82,4 @@ impl Backup<'_> {
         let signed = self.client.link.call(wire::Configure {}).await.ok()?;
         self.client.read_answer(signed, Need::Policy).ok().map(|(current, _)| current)
     }
-}
-
-fn select_same_files(one: &Layers, other: &Layers) -> bool {
-    let sources = |layers: &Layers| layers.resolve().values().sources;
-    let rules = |layers: &Layers| policy::path_rules(layers, |resolved| resolved);
-    sources(one) == sources(other) && rules(one) == rules(other)
 }

@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use actors_net::AGENT;
 use control::policy::Resolved;
-use env::{disk::Guard, store::Throttle};
+use env::disk::Guard;
 use protocol::{
-    failure::Code,
+    failure::{Code, Failure},
     ids::{AttemptId, LeaseId, SeriesId},
     job::JobName,
     path::PathBuf,
@@ -19,7 +19,7 @@ use super::{
     RETRY_PAUSE,
     fs_snapshot::{self, FsSnapshots},
     lock::{self, Contention},
-    sources, throttle,
+    sources,
 };
 use crate::{
     Client, Configuration, JobLimits, policy,
@@ -86,6 +86,9 @@ pub struct RetryPolicy {
     pub contention: Contention,
     /// The time to wait for an unreachable storage or cluster.
     pub timeout: Duration,
+    /// Whether the timeout also applies before any orchestrator has answered. Otherwise only a backup that would wait
+    /// for the lock waits then, so that a wrong address is reported soon.
+    pub waits_for_contact: bool,
     /// The time after which a part is committed and the next one starts.
     pub part_after: Duration,
     /// The same, by bytes read.
@@ -101,11 +104,19 @@ impl Default for RetryPolicy {
             me: "a process".into(),
             contention: Contention::Refuse,
             timeout: Duration::from_secs(3600),
+            waits_for_contact: false,
             // A lease lasts two hours, which leaves time for uploads in flight.
             part_after: Duration::from_secs(45 * 60),
             part_bytes: u64::MAX,
             yields_after: None,
         }
+    }
+}
+
+impl RetryPolicy {
+    /// The time to wait for the first answer of an orchestrator. A machine may wake up before its network.
+    pub(super) fn contact_timeout(&self) -> Duration {
+        if self.waits_for_contact || self.contention == Contention::Wait { self.timeout } else { Duration::ZERO }
     }
 }
 
@@ -124,7 +135,7 @@ impl Client {
 
         let mut snapshots = FsSnapshots::default();
         let result = loop {
-            let attempt = self.attempt_backup(request.clone(), &mut snapshots, progress.clone(), cancel.clone());
+            let attempt = self.attempt_backup(request.clone(), None, &mut snapshots, progress.clone(), cancel.clone());
             let result = Box::pin(attempt).await;
             if !snapshots.end_attempt(&self.env, &progress).await {
                 break result;
@@ -165,13 +176,25 @@ impl Client {
             Contention::TakeOver => {
                 // This lease only supersedes the other backup, which stops when it notices. It is not used for writing,
                 // because a pending request of the other backup may supersede it in turn.
-                let configuration = self.configure().await?;
+                let retry_policy = &request.retry_policy;
+                let configuration =
+                    self.configure_with_retries(retry_policy.contact_timeout(), progress, cancel).await?;
                 let series = self.derived_series(&configuration, request)?;
-                self.link.call(self.lease_request(&configuration, series, None)).await?;
+                let grant = self.lease_request(&configuration, series, None);
+                self.retry(retry_policy.timeout, progress, cancel, || self.link.call(grant.clone())).await?;
             }
         }
         let lock = lock::take(&self.env, &request.retry_policy.me, progress, cancel).await?;
         Ok(self.publish_progress(lock, progress.clone()))
+    }
+
+    /// Fails if the policy demands a newer program. Orchestrators need to know this one's version to grant a lease.
+    pub(super) async fn report_version(&self, configuration: &Configuration) -> Result<(), Failure> {
+        let values = configuration.followed.layers.resolve().values();
+        if values.least_version.is_some() {
+            self.record_runs().await?;
+        }
+        values.check_version(Some(AGENT))
     }
 
     /// Applies the policy to a request. Default exclusions do not apply to explicitly named paths.
@@ -179,16 +202,9 @@ impl Client {
         &self,
         configuration: &Configuration,
         mut request: BackupRequest,
-    ) -> Result<(BackupRequest, Option<Arc<dyn Throttle>>), RepoError> {
+    ) -> BackupRequest {
         let layers = configuration.followed.of_run(&request.job, &request.overrides);
         let resolved = layers.resolve();
-        let values = resolved.values();
-        if values.least_version.is_some() {
-            // Orchestrators need this program's version before they grant a lease.
-            self.record_runs().await?;
-            values.check_version(Some(AGENT))?;
-        }
-
         if request.rules.path_rules.is_empty() && request.import_origin().is_none() {
             request.rules.path_rules = policy::path_rules(&layers, Resolved::without_default_exclusions);
         }
@@ -204,21 +220,49 @@ impl Client {
         request.tags.extend(request.job.tag().filter(|tag| !request.tags.contains(tag)));
         let overriding = policy::override_patterns(&request.overrides);
         request.rules.path_rules.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
+        request.rules.policy_revision = Some(configuration.followed.number);
         request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
         request.limits.transfers = policy::transfers(&resolved).or(request.limits.transfers);
-        Ok((request, throttle::of(&self.env, &values)))
+        request
     }
 
-    /// Fetches the configuration. A backup that would wait for the lock also waits for orchestrators, because a machine
-    /// may wake up before its network.
+    /// Repeats a call to the orchestrators while they do not answer or have no quorum, until the timeout.
+    pub(super) async fn retry<T, A>(
+        &self,
+        timeout: Duration,
+        progress: &Progress,
+        cancel: &CancellationToken,
+        call: impl Fn() -> A,
+    ) -> Result<T, RepoError>
+    where
+        A: Future<Output = Result<T, Failure>>,
+    {
+        let clock = &self.env.clock;
+        let deadline = clock.monotonic() + timeout;
+        loop {
+            match cancel.run_until_cancelled(call()).await.ok_or_else(RepoError::cancelled)? {
+                Err(failure)
+                    if matches!(failure.code, Code::Retry | Code::Unavailable) && clock.monotonic() < deadline =>
+                {
+                    progress.wait_for(Some(failure.message));
+                    clock.sleep(RETRY_PAUSE).await;
+                }
+                done => {
+                    progress.wait_for(None);
+                    return Ok(done?);
+                }
+            }
+        }
+    }
+
+    /// Fetches the configuration, and waits for the orchestrators until the timeout.
     pub(crate) async fn configure_with_retries(
         &mut self,
-        retry_policy: &RetryPolicy,
+        timeout: Duration,
         progress: &Progress,
         cancel: &CancellationToken,
     ) -> Result<Configuration, RepoError> {
         let clock = self.env.clock.clone();
-        let timeout = if retry_policy.contention == Contention::Wait { retry_policy.timeout } else { Duration::ZERO };
         let deadline = clock.monotonic() + timeout;
         loop {
             match self.configure().await {

@@ -1,40 +1,56 @@
 //! Limits uploads to the rate that the policy allows at the current time of day.
 
-use std::sync::Arc;
-
-use actors_net::throttle::Pacer;
+use actors_net::{shared::Shared, throttle::Pacer};
 use async_trait::async_trait;
 use control::{
     policy::{Bandwidth, Values},
     schedule,
 };
-use env::{Clock, Env, store::Throttle};
+use env::{Env, store::Throttle};
 use jiff::tz::TimeZone;
 
-struct ByTheHour {
-    clock: Arc<dyn Clock>,
-    zone: TimeZone,
-    bandwidth: Vec<Bandwidth>,
+/// The limit of one backup. It can change while uploads are running.
+pub struct PolicyThrottle {
+    env: Env,
+    /// None if the policy sets no limit.
+    limits: Shared<Option<(TimeZone, Vec<Bandwidth>)>>,
     pacer: Pacer,
 }
 
-/// None if the policy sets no limit.
-pub fn of(env: &Env, values: &Values) -> Option<Arc<dyn Throttle>> {
-    let bandwidth = Some(values.bandwidth.clone()).filter(|all| !all.is_empty())?;
-    let zone = values.time_zone.clone().unwrap_or_else(|| env.host.time_zone());
-    Some(Arc::new(ByTheHour { clock: env.clock.clone(), zone, bandwidth, pacer: Pacer::default() }))
+impl PolicyThrottle {
+    pub fn new(env: &Env, values: &Values) -> Self {
+        let throttle = Self { env: env.clone(), limits: Shared::new(None), pacer: Pacer::default() };
+        throttle.follow(values);
+        throttle
+    }
+
+    /// Replaces the limits with those of this policy.
+    pub fn follow(&self, values: &Values) {
+        let zone = || values.time_zone.clone().unwrap_or_else(|| self.env.host.time_zone());
+        let current = (!values.bandwidth.is_empty()).then(|| (zone(), values.bandwidth.clone()));
+        self.limits.write(|limits| *limits = current);
+    }
+
+    fn rate(&self) -> Option<u64> {
+        let limits = self.limits.read();
+        let (zone, bandwidth) = limits.as_ref()?;
+        Bandwidth::at(bandwidth, schedule::civil(zone, self.env.clock.now()))
+    }
 }
 
 #[async_trait]
-impl Throttle for ByTheHour {
+impl Throttle for PolicyThrottle {
     async fn admit(&self, bytes: usize) {
-        let Some(rate) = Bandwidth::at(&self.bandwidth, schedule::civil(&self.zone, self.clock.now())) else { return };
-        self.pacer.admit(&*self.clock, bytes, rate).await;
+        if let Some(rate) = self.rate() {
+            self.pacer.admit(&*self.env.clock, bytes, rate).await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[tokio::test]
@@ -45,7 +61,9 @@ mod tests {
         {
             let env = testkit::env(Arc::default());
             let bandwidth = limits.map(|text| Bandwidth::parse(text).unwrap()).into();
-            let throttle = of(&env, &Values { bandwidth, ..Values::default() }).unwrap();
+            let throttle = PolicyThrottle::new(&env, &Values::default());
+            throttle.admit(100_000_000).await;
+            throttle.follow(&Values { bandwidth, ..Values::default() });
             for _ in 0..100 {
                 throttle.admit(100_000).await;
             }

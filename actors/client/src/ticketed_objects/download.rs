@@ -79,6 +79,15 @@ impl TicketedObjects {
         self.retry_within(budget, || self.get_once(key, range.clone())).await.map_err(AttemptError::error)
     }
 
+    /// Fails if the storage does not answer this machine. Any answer counts, so the object need not exist.
+    pub async fn check_reachable(&self, key: &ObjectKey) -> Result<(), RepoError> {
+        let ticket = self.read_ticket(key).await?;
+        match self.ticketed.get(&ticket, Some(0..1)).await {
+            Err(error @ StoreError::Unclear { .. }) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     async fn get_once(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, AttemptError> {
         // The semaphore is never closed.
         let _permit = self.downloads.acquire().await;

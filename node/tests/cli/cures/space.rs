@@ -73,6 +73,29 @@ fn a_waiting_backup_starts_again_without_the_files_that_were_just_excluded() {
 
 #[test]
 #[ignore = "needs root"]
+fn services_keep_running_while_the_storage_is_full() {
+    let (fleet, _disk) = fleet_on_small_disk();
+    let fleet = fleet.with_source(&["before=stop", "after=start"]);
+    imitate_setup(&fleet);
+    fleet.install_hook("stop", "");
+    fleet.install_hook("start", "");
+    plant(&fleet.path("source/videos"), 52, 1);
+    let _agent = fleet.start_agent("c");
+    let status = || fleet.client("c", &["schedule", "status"]).well();
+    eventually(status, |status| status["backup"]["failed"] == "the storage is full");
+
+    fleet.operator(&["order", "back-up", "client:c"]).well();
+    eventually(status, |status| status["running"]["waits"] == "the storage is full");
+    assert_eq!(fleet.hooks_run(), ["stop", "start failed"]);
+
+    fleet.set("cluster", &["exclude+=videos"]);
+    fleet.operator(&["storage", "free", "--yes"]).well();
+    assert_backs_up_without_videos(&fleet);
+    assert_eq!(fleet.hooks_run()[2..], ["stop", "start stored"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn advice_frees_the_partial_snapshots_of_a_backup_that_did_not_fit() {
     let (fleet, _disk) = fleet_on_small_disk();
     let fleet = fleet.with_source(&[]);

@@ -126,7 +126,7 @@ fn retry_policy(part_bytes: u64, contention: Contention) -> RetryPolicy {
         timeout: Duration::from_secs(60),
         part_after: Duration::from_secs(20),
         part_bytes,
-        yields_after: None,
+        ..RetryPolicy::default()
     }
 }
 

@@ -43,10 +43,7 @@ use repo::{CancellationToken, Outcome, Progress, Rules};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::{
-    sources::{SourceArgs, sources},
-    stream::Start,
-};
+use self::sources::{SourceArgs, sources};
 use super::{
     describe::{DetailedStats, contents_text},
     readings::{self, ReadingInfo},
@@ -155,9 +152,10 @@ struct RetryArgs {
     /// Stop another running backup of this machine, and resume from the data that it has stored.
     #[arg(long)]
     take_over: bool,
-    /// How long to keep retrying when the storage or the orchestrators do not respond.
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
-    retry_for: Duration,
+    /// How long to keep retrying when the storage or the orchestrators do not respond, or there is no quorum. Without
+    /// this option, that is 1h once an orchestrator has answered.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    retry_for: Option<Duration>,
     /// Commit a partial snapshot after this much time.
     #[arg(long, value_name = "DURATION", default_value = "45m", value_parser = duration, hide = true)]
     part_after: Duration,
@@ -204,9 +202,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let overrides = overrides(&args)?;
     let mut session = args.data.open().await?;
     let job = args.job.unwrap_or_default();
-    // The command of a job must start after the job's hooks, and only once the job has its turn.
-    let start = if job.is_main() { Start::Now } else { Start::AtFirstRead };
-    let source = match sources(args.source, start, &*session.env().clock, output) {
+    let source = match sources(args.source, &*session.env().clock, output) {
         Ok(source) => source,
         Err(error) => {
             if !job.is_main() && !args.dry_run {
@@ -236,7 +232,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let clock = session.env().clock.clone();
     let progress = Arc::new(Progress::new(!output.is_json() && !args.quiet));
     let cancel = CancellationToken::new();
-    session.client.link().try_for(args.retry.retry_for);
+    session.client.link().try_for(request.retry_policy.timeout);
     if args.dry_run {
         let done = Box::pin(dry_run::run(&mut session.client, clock, request, args.quiet, output)).await;
         return session.close(done).await;
@@ -418,7 +414,8 @@ fn retry_policy(args: &RetryArgs, job: &JobName) -> RetryPolicy {
     RetryPolicy {
         me: format!("process {}", std::process::id()),
         contention,
-        timeout: args.retry_for,
+        timeout: args.retry_for.unwrap_or(RetryPolicy::default().timeout),
+        waits_for_contact: args.retry_for.is_some(),
         part_after: args.part_after,
         part_bytes: args.part_size.unwrap_or(u64::MAX),
         yields_after: None,

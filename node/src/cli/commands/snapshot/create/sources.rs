@@ -108,8 +108,8 @@ pub struct Sources {
     pub stream: Option<Stream>,
 }
 
-/// Checks and converts the options. The command of --stdin-from-command starts only after all checks have passed.
-pub fn sources(args: SourceArgs, start: stream::Start, clock: &dyn Clock, output: Output) -> Result<Sources, CliError> {
+/// Checks and converts the options. The command of --stdin-from-command does not start yet.
+pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<Sources, CliError> {
     let StreamArgs { stdin, stdin_from_command, stdin_filename } = args.stream;
     if !stdin && !stdin_from_command {
         if stdin_filename.is_some() {
@@ -154,7 +154,7 @@ pub fn sources(args: SourceArgs, start: stream::Start, clock: &dyn Clock, output
     let source = match &args.paths[..] {
         [command, more @ ..] if stdin_from_command => {
             let more: Vec<&OsStr> = more.iter().map(|arg| arg.as_os_str()).collect();
-            stream::output_of(command.as_os_str(), &more, start, clock, args.allow_empty)?
+            stream::output_of(command.as_os_str(), &more, clock, args.allow_empty)
         }
         _ if io::stdin().is_terminal() => {
             return Err(CliError::usage("standard input is a terminal").hint(

@@ -15,7 +15,6 @@ use env::{
     files::{FileTime, Kind, Metadata, SourceFile, Xattr},
 };
 use node_host::{os, text};
-use node_session::error::CliError;
 
 /// The permissions of the file that a stream becomes. They are private, because a stream has none of its own.
 const MODE: u32 = 0o600;
@@ -49,15 +48,6 @@ impl Running {
         let output = child.stdout.take().ok_or_else(|| cannot_run("it has no output".into()))?;
         Ok(Self { name, child, output })
     }
-}
-
-/// The moment at which the command of a stream starts.
-#[derive(Clone, Copy)]
-pub enum Start {
-    /// At once, so that a wrong command is reported before anything else happens.
-    Now,
-    /// When the backup first reads its output.
-    AtFirstRead,
 }
 
 /// A command that starts at the first read.
@@ -109,21 +99,12 @@ pub fn stdin(clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
     stream(Box::new(Stdin), clock, allow_empty)
 }
 
-/// The standard output of a command, which inherits this process's standard error.
-pub fn output_of(
-    command: &OsStr,
-    args: &[&OsStr],
-    start: Start,
-    clock: &dyn Clock,
-    allow_empty: bool,
-) -> Result<Box<dyn SourceFile>, CliError> {
+/// The standard output of a command, which inherits this process's standard error. The command starts at the first
+/// read, when the backup has its turn and its hooks have run.
+pub fn output_of(command: &OsStr, args: &[&OsStr], clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
     let mut process = Command::new(command);
     process.args(args).stdin(Stdio::null()).stdout(Stdio::piped());
-    let origin: Box<dyn Origin> = match start {
-        Start::Now => Box::new(Running::start(&mut process).map_err(|error| CliError::invalid(error.to_string()))?),
-        Start::AtFirstRead => Box::new(Deferred { process, running: None }),
-    };
-    Ok(stream(origin, clock, allow_empty))
+    stream(Box::new(Deferred { process, running: None }), clock, allow_empty)
 }
 
 fn stream(origin: Box<dyn Origin>, clock: &dyn Clock, allow_empty: bool) -> Box<dyn SourceFile> {
@@ -194,9 +175,7 @@ mod tests {
     }
 
     fn shell(script: &str) -> Box<dyn SourceFile> {
-        output_of("sh".as_ref(), &["-c", script].map(OsStr::new), Start::Now, &SystemClock::default(), false)
-            .ok()
-            .unwrap()
+        output_of("sh".as_ref(), &["-c", script].map(OsStr::new), &SystemClock::default(), false)
     }
 
     #[test]
@@ -206,6 +185,7 @@ mod tests {
         assert_eq!(well.metadata().unwrap().len, 9);
         let error = read(&mut *shell("printf half; exit 3")).unwrap_err();
         assert!(error.to_string().contains("sh failed: exit status: 3"), "{error}");
-        assert!(output_of("/no/such/command".as_ref(), &[], Start::Now, &SystemClock::default(), false).is_err());
+        let mut absent = output_of("/no/such/command".as_ref(), &[], &SystemClock::default(), false);
+        assert!(read(&mut *absent).unwrap_err().to_string().contains("cannot run /no/such/command"));
     }
 }

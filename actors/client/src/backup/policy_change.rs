@@ -1,0 +1,122 @@
+//! Decides whether a new policy makes a running backup select other files.
+//!
+//! Invariant: a change that cannot affect the backup's sources is no change, so it disturbs neither walk nor hooks.
+
+use std::collections::BTreeSet;
+
+use control::policy::Layers;
+use protocol::path::PathBuf;
+use repo::Rules;
+
+use crate::{BackupRequest, policy};
+
+/// A change of the files that a backup selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PolicyChange {
+    /// The sources are the same, so the work of the hooks stands.
+    Exclusions,
+    /// The hooks must run again, because they prepare the sources.
+    Sources,
+}
+
+impl PolicyChange {
+    /// Compares two policies of a run, for a request whose sources are known.
+    pub fn between(before: &Layers, after: &Layers, request: &BackupRequest) -> Option<Self> {
+        if before == after || request.stream.is_some() {
+            return None;
+        }
+        let has_policy_sources = request.rules.series.is_some();
+        let written =
+            |layers: &Layers| -> BTreeSet<PathBuf> { layers.resolve().values().sources.into_iter().collect() };
+        if has_policy_sources && written(before) != written(after) {
+            return Some(Self::Sources);
+        }
+
+        let mut sources: BTreeSet<PathBuf> = request.sources.iter().cloned().collect();
+        sources.extend(request.rules.aliases.iter().map(|(_, link)| link.clone()));
+        if has_policy_sources {
+            // An exclusion may have kept a match of a wildcard from becoming a source.
+            sources.extend(written(before));
+        }
+        // No rule applies within a device.
+        sources.retain(|source| !request.rules.devices.contains(source));
+        let sources: Vec<Vec<String>> = sources.iter().map(|path| literal_names(&path.to_string_lossy())).collect();
+        (exclusions(before, &sources) != exclusions(after, &sources)).then_some(Self::Exclusions)
+    }
+}
+
+/// The rules that can exclude something in these sources.
+fn exclusions(layers: &Layers, sources: &[Vec<String>]) -> Vec<(PathBuf, Rules)> {
+    let touches_source = |path: &str| {
+        let names = literal_names(path);
+        sources.iter().any(|source| source.starts_with(&names) || names.starts_with(source))
+    };
+    let can_match = |pattern: &String| {
+        let pattern = pattern.strip_prefix('!').unwrap_or(pattern);
+        !pattern.starts_with('/') || touches_source(pattern)
+    };
+
+    let mut sections = policy::path_rules(layers, |resolved| resolved);
+    sections.retain(|(path, _)| touches_source(&path.to_string_lossy()));
+    for (_, rules) in &mut sections {
+        rules.patterns.retain(can_match);
+        rules.overriding.retain(can_match);
+        rules.always_read.clear();
+        rules.allow_inconsistent.clear();
+    }
+    sections
+}
+
+/// The names in a path up to its first wildcard. They are in lower case, because some systems ignore the case.
+fn literal_names(path: &str) -> Vec<String> {
+    let names = path.split('/').filter(|name| !name.is_empty());
+    let is_literal = |name: &&str| !name.contains(['*', '?', '[', '{', '\\']);
+    names.take_while(is_literal).map(|name| name.trim_end().to_lowercase()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use control::policy::Change;
+    use protocol::record::{Layer, Selector};
+
+    use super::{PolicyChange::*, *};
+
+    /// The effect of one change, in the section of a path or outside all sections.
+    fn effect(request: &BackupRequest, section: Option<&str>, change: &str) -> Option<PolicyChange> {
+        let layers = |layer: &Layer| Layers { layers: vec![(Selector::Cluster, layer.clone())], ..Layers::default() };
+        let mut layer = Layer::default();
+        let settings = ["sources=/home/ada", "sources+=/srv/*/data", "exclude+=*.tmp"];
+        Change::apply_all(&settings.map(|text| Change::parse(text).unwrap()), &mut layer, None, None);
+        let before = layers(&layer);
+        Change::apply_all(&[Change::parse(change).unwrap()], &mut layer, section, None);
+        PolicyChange::between(&before, &layers(&layer), request)
+    }
+
+    #[test]
+    fn only_a_change_that_can_reach_the_sources_counts() {
+        let named = BackupRequest { sources: vec!["/home/ada".into()], ..BackupRequest::by_policy("host".into()) };
+        let mut by_policy = named.clone();
+        by_policy.rules.series = Some(Vec::new());
+        for (section, change, of_policy, of_named) in [
+            (None, "keep_last=3", None, None),
+            (None, "bandwidth=1MB", None, None),
+            (None, "before+=stop", None, None),
+            (None, "always_read+=*.db", None, None),
+            (None, "exclude+=/home/bob/videos", None, None),
+            (Some("/var"), "exclude+=*.iso", None, None),
+            (None, "exclude+=*.iso", Some(Exclusions), Some(Exclusions)),
+            (None, "exclude+=/home/*/videos", Some(Exclusions), Some(Exclusions)),
+            (None, "exclude+=!/home/ada/keep.tmp", Some(Exclusions), Some(Exclusions)),
+            (Some("/home"), "largest_file=1GB", Some(Exclusions), Some(Exclusions)),
+            (None, "exclude+=/srv/shop", Some(Exclusions), None),
+            (None, "sources+=/etc", Some(Sources), None),
+        ] {
+            assert_eq!(effect(&by_policy, section, change), of_policy, "{change}");
+            assert_eq!(effect(&named, section, change), of_named, "{change} with named paths");
+        }
+
+        let mut device = named.clone();
+        device.rules.devices = named.sources;
+        assert_eq!(effect(&device, None, "exclude+=*.iso"), None);
+    }
+}
