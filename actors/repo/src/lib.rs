@@ -25,7 +25,6 @@ mod objects;
 mod own_files;
 pub mod packs;
 mod paths;
-mod patterns;
 mod problems;
 mod progress;
 mod region;
@@ -36,6 +35,7 @@ pub mod spool;
 mod sqlite_names;
 mod verify;
 pub mod view;
+mod wildcard;
 mod window;
 
 pub use backup::{
@@ -61,16 +61,16 @@ pub use ls::{ListJob, MeasuredVisitor, ls, ls_measured};
 pub use objects::{ExpectedObject, Objects, not_found};
 pub use own_files::{LocalUser, Relay, encrypted_chunks};
 pub use paths::{drive_directory, resolve_parents, with_drive_directory};
-pub use patterns::{Expansion, Wildcard, escape_pattern};
+pub use patterns::{Misspelling, escape_pattern};
 pub use problems::{Problem, Problems};
 pub use progress::{Access, Progress, Tally};
 pub use region::Region;
 pub use restore::{
     ACCOUNTS, Affected, CloudOnlyItems, Continuation, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore, Left,
     Limitations, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome,
-    Selection, StaleJournal,
+    Selection, StaleJournal, Superseded, Withdrawal,
     hard_links::{Links as HardLinks, Relation as LinkRelation},
-    is_device_path, plan_deletion, restore,
+    is_device_path, plan_deletion, restore, withdraw,
 };
 pub use sizes::{Largest, Size, Sizes};
 pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
@@ -85,3 +85,4 @@ pub use view::{
     trees::{DirectoryStream, TreeReader},
     walk::{Event, Walk},
 };
+pub use wildcard::{Expansion, Wildcard};

@@ -98,3 +98,26 @@ async fn anchored_pattern_that_would_match_deeper_gets_a_warning_and_excludes_no
     assert_eq!(warnings.matches("To exclude").count(), 1, "{warnings}");
     assert_eq!(back_up(&mut world, &["/src"], &patterns(&["**/.cache/pip"])).await.0.stats.files, 2);
 }
+
+#[tokio::test]
+async fn system_pattern_that_hits_a_source_is_named_with_an_exception_that_works() {
+    let files = ["/src/dev/f", "/src/media/f", "/src/build/f", "/src/tmp/f", "/src/data/f", "/data/f", "/src/sys"];
+    let mut world = world_with(&files);
+    let list = ["/dev", "/media/*", "/build", "/tmp", "tmp", "/data", "/sys"];
+    let (outcome, warnings) = back_up(&mut world, &["/src"], &patterns(&list)).await;
+    let exceptions: Vec<&str> = warnings.lines().filter_map(|line| line.split('\'').nth(3)).collect();
+    assert_eq!((outcome.stats.files, &exceptions[..]), (0, &["!/src/data", "!/src/dev", "!/src/media/*"][..]));
+
+    let (outcome, warnings) = back_up(&mut world, &["/src"], &patterns(&[&list[..], &exceptions].concat())).await;
+    assert_eq!((outcome.stats.files, &*warnings), (3, ""));
+}
+
+#[tokio::test]
+async fn options_and_ignore_files_get_the_same_review() {
+    let mut world = world_with(&["/src/video/family/f", "/other/f"]);
+    world.files.write("/src/.nuthatchignore", "/video\n!/video/family\n");
+    let (_, warnings) = back_up(&mut world, &["/src", "/other"], &patterns(&["#recycle", "/other/*"])).await;
+    for words in ["'/video/*', '!/video/family'", "'#recycle' is dropped", "leaves nothing of /other."] {
+        assert!(warnings.contains(words), "{warnings}");
+    }
+}

@@ -8,18 +8,11 @@
 use std::borrow::Cow;
 
 use env::Files;
+use patterns::{ANY_NAME, IsDirectory, Pattern, Patterns, below_root};
 use protocol::path::{OsStr, OsString, Path, PathBuf};
 
 use super::{rule_files::CACHE_TAG, rules::Rules};
-use crate::{
-    error::RepoError,
-    paths,
-    patterns::{IsDirectory, Pattern, Patterns, below_root},
-    spelling,
-};
-
-/// A name that is matched only by patterns that match every name.
-pub const ANY_NAME: &str = "\u{1}\u{2}\u{1}\u{2}\u{1}";
+use crate::{error::RepoError, paths, spelling};
 
 /// Compiled rules.
 pub struct Matcher {
@@ -40,7 +33,8 @@ impl FilePatterns {
         if lists.clone().all(<[String]>::is_empty) {
             return Ok(Self(Vec::new()));
         }
-        lists.map(|list| Patterns::parse(list, rules.ignores_case)).collect::<Result<_, _>>().map(Self)
+        let compiled: Result<_, String> = lists.map(|list| Patterns::parse(list, rules.ignores_case)).collect();
+        compiled.map(Self).map_err(RepoError::invalid)
     }
 }
 
@@ -66,12 +60,14 @@ impl Matcher {
             .path_rules
             .iter()
             .map(|(_, scoped)| Patterns::parse(&scoped.patterns, rules.ignores_case))
-            .collect::<Result<_, _>>()?;
+            .collect::<Result<_, String>>()
+            .map_err(RepoError::invalid)?;
         let command_line = if rules.ignores_case {
-            Patterns::parse(&[&rules.patterns[..], &rules.caseless_patterns[..]].concat(), true)?
+            Patterns::parse(&[&rules.patterns[..], &rules.caseless_patterns[..]].concat(), true)
         } else {
-            Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)?
+            Patterns::parse_mixed(&rules.patterns, &rules.caseless_patterns)
         };
+        let command_line = command_line.map_err(RepoError::invalid)?;
         let always_read = FilePatterns::new(rules, |scoped| &scoped.always_read)?;
         let allow_inconsistent = FilePatterns::new(rules, |scoped| &scoped.allow_inconsistent)?;
         Ok(Self { rules: rules.clone(), command_line, path_patterns, always_read, allow_inconsistent })
@@ -85,6 +81,12 @@ impl Matcher {
     /// The patterns of the command line.
     pub fn command_line(&self) -> &Patterns {
         &self.command_line
+    }
+
+    /// The patterns that the policy has for the whole machine.
+    pub fn machine_patterns(&self) -> Option<&Patterns> {
+        let (path, _) = self.rules.path_rules.first()?;
+        self.path_patterns.first().filter(|_| path.parent().is_none())
     }
 
     /// Makes the rules apply under the real path of a source as well, if a parent of it is a symbolic link. Blocks.
@@ -130,20 +132,56 @@ impl Matcher {
         ignore_file: Option<&'a Pattern>,
     ) -> Option<&'a Pattern> {
         let matches = self.command_line_matches(path, is_dir, &sources.first()?.path);
+        self.decide_among(&matches, path, is_dir, sources, ignore_file)
+    }
+
+    /// Whether a path would be included if a leading slash on the command line stood only for the root directory.
+    pub fn is_included_without_anchors(
+        &self,
+        path: &Path,
+        is_dir: IsDirectory<'_>,
+        sources: &[Source],
+        ignore_file: Option<&Pattern>,
+    ) -> bool {
+        let Some(outermost) = sources.first() else { return false };
+        let mut matches = self.command_line_matches(path, is_dir, &outermost.path);
+        matches.retain(|it| it.is_absolute || !self.command_line.list()[it.index].is_rooted);
+        self.decide_among(&matches, path, is_dir, sources, ignore_file).is_none_or(|pattern| pattern.is_negated)
+    }
+
+    /// The pattern of the policy that excludes a directory, unless an ignore file could not include it again.
+    pub fn exclusion_by_policy(&self, directory: &Path) -> Option<String> {
+        let (is_overriding, pattern) = self.decide_by_policy(directory, &|| true)?;
+        (!is_overriding && !pattern.is_negated).then(|| pattern.text.clone())
+    }
+
+    fn decide_among<'a>(
+        &'a self,
+        matches: &[Match],
+        path: &Path,
+        is_dir: IsDirectory<'_>,
+        sources: &[Source],
+        ignore_file: Option<&'a Pattern>,
+    ) -> Option<&'a Pattern> {
         let applying = matches.iter().filter(|it| sources.iter().all(|source| !source.overruled.contains(it)));
         if let Some(pattern) = self.command_line.decide(applying.map(|it| it.index)) {
             return Some(pattern);
         }
+        match self.decide_by_policy(path, is_dir) {
+            Some((true, pattern)) => Some(pattern),
+            policy => ignore_file.or(policy.map(|(_, pattern)| pattern)),
+        }
+    }
+
+    /// The pattern of the policy that decides on a path, and whether it overrides ignore files.
+    fn decide_by_policy(&self, path: &Path, is_dir: IsDirectory<'_>) -> Option<(bool, &Pattern)> {
         let path_matches = self.path_rules_at(path).filter_map(|index| {
             let patterns = &self.path_patterns[index];
             let matches = self.spellings(path).flat_map(|path| patterns.matches(below_root(&path), is_dir));
             let pattern = patterns.decide(matches)?;
             Some((self.rules.path_rules[index].1.overriding.contains(&pattern.text), pattern))
         });
-        match path_matches.max_by_key(|(is_overriding, pattern)| (*is_overriding, !pattern.is_negated)) {
-            Some((true, pattern)) => Some(pattern),
-            policy => ignore_file.or(policy.map(|(_, pattern)| pattern)),
-        }
+        path_matches.max_by_key(|(is_overriding, pattern)| (*is_overriding, !pattern.is_negated))
     }
 
     /// All rules that apply at a path. For rules other than patterns, any of them can exclude it.
@@ -190,11 +228,6 @@ impl Matcher {
             file.ancestors().find_map(decide).is_some_and(|pattern| !pattern.is_negated)
         };
         !lists.is_empty() && self.path_rules_at(file).any(|index| is_selected_by(&lists[index]))
-    }
-
-    /// The path patterns of the command line that have matched nothing so far.
-    pub fn unmatched(&self) -> Option<String> {
-        self.command_line.unmatched(Pattern::is_path)
     }
 
     fn command_line_matches(&self, path: &Path, is_dir: IsDirectory<'_>, source: &Path) -> Vec<Match> {

@@ -6,16 +6,14 @@
 use std::io::{self, Read as _};
 
 use env::files::{Directory, Kind, Metadata, Name, Names, SourceFile, Xattr};
+use patterns::{Dialect, Finding, IsDirectory, Pattern, Patterns};
 use protocol::{
     limits,
     path::{OsStr, OsString, Path, PathBuf},
 };
 
 use super::{matcher::Matcher, rules::Rules};
-use crate::{
-    paths,
-    patterns::{Dialect, IsDirectory, Pattern, Patterns},
-};
+use crate::paths;
 
 /// The name of a file whose lines are patterns for the directory that it is in.
 const IGNORE_FILE: &str = ".nuthatchignore";
@@ -32,7 +30,8 @@ pub struct IgnoreFile {
     pub name: OsString,
     /// The length of the file in bytes.
     pub len: usize,
-    patterns: Patterns,
+    /// Its patterns.
+    pub patterns: Patterns,
 }
 
 impl IgnoreFile {
@@ -110,11 +109,9 @@ impl IgnoreFile {
         self.patterns.decide(self.patterns.matches(paths::below(path, &self.directory), is_dir))
     }
 
-    /// The first pattern that is written as a shell path. As in git, such a pattern is taken literally.
-    pub fn shell_path(&self) -> Option<&str> {
-        let mut texts = self.patterns.list().iter().map(|pattern| &*pattern.text);
-        let starts = ["./", "../", "~/", "$HOME/"];
-        texts.find(|text| starts.iter().any(|start| text.trim_start_matches('!').starts_with(start)))
+    /// The warning for a finding about one of its patterns.
+    pub fn warning(&self, finding: &Finding) -> String {
+        format!("{}: {finding}", self.path().display())
     }
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use env::{Files, files};
 use protocol::{limits, path::PathBuf};
 
-use super::{matcher::Matcher, protected::Identities, rules::Rules, scan::describe};
+use super::{matcher::Matcher, protected::Identities, review, rules::Rules, scan::describe};
 use crate::{
     error::{Kind, RepoError},
     progress::Progress,
@@ -14,7 +14,7 @@ use crate::{
 /// The manifest lists the sources. The rest of its space is for exclusions, problems, volumes and owners.
 const SOURCES_BYTES_MAX: usize = limits::MANIFEST_BYTES_MAX / 2;
 
-/// Compiles the rules for these sources, and identifies the protected directories.
+/// Compiles and reviews the rules for these sources, and identifies the protected directories.
 pub fn prepare(
     files: &dyn Files,
     sources: &[PathBuf],
@@ -27,6 +27,7 @@ pub fn prepare(
         matcher.resolve_links(files, source);
     }
     progress.access(None);
+    review::before_walk(&matcher, sources).into_iter().for_each(|warning| progress.warn(warning));
     Ok((matcher, identify(files, rules)?))
 }
 

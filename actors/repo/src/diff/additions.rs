@@ -5,13 +5,13 @@
 
 use std::cmp::Reverse;
 
+use patterns::escape_pattern;
 use protocol::path::{Path, PathBuf};
 
 use super::{Change, compare};
 use crate::{
     error::RepoError,
     paths,
-    patterns::escape_pattern,
     sizes::Largest,
     view::{View, snapshot::Snapshot},
 };

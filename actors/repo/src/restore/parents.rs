@@ -4,13 +4,13 @@
 //! file is written. An interrupted restore therefore leaves none that its owner cannot enter.
 
 use env::files::{Attributes, Directory, Kind};
+use patterns::below_root;
 use protocol::path::Path;
 
 use super::{RestoreJob, RestoreOutcome, SETGID, owners::Owners, prepare::Prepared, toctou_guard::EntrySwapRisk};
 use crate::{
     context::Context,
     error::RepoError,
-    patterns::below_root,
     view::{View, snapshot::Snapshot},
 };
 

@@ -11,11 +11,11 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use patterns::{Finding, Pattern, Patterns, Review, Route, Usage, WalkReview, below_root, quoted};
 use protocol::path::{Component, Path, PathBuf};
 
 use crate::{
     error::{Kind, RepoError},
-    patterns::{Dialect, Pattern, Patterns, Route, below_root},
     progress::Progress,
     region::Region,
     spelling,
@@ -130,25 +130,46 @@ impl Chooser {
         )))
     }
 
-    /// After the walk: fails if the include patterns selected nothing, and warns of patterns that matched nothing.
+    /// Whether the directory at which the restore starts is selected itself, and does not only lead to a selection.
+    pub fn selects_start(&self) -> bool {
+        let start = Path::new("");
+        self.include.list().is_empty() && self.by_path(start, true).min(self.by_region(start, true)) == Verdict::In
+    }
+
+    /// After the walk: fails if the include patterns selected nothing, and warns of the findings of the review.
     pub fn conclude(&self, progress: &Progress) -> Result<(), RepoError> {
-        let unmatched = self.include.unmatched(|pattern| !pattern.is_negated);
-        if !self.include.list().is_empty() && !self.has_selected.load(Ordering::Relaxed) {
-            let patterns = unmatched.map(|patterns| format!(" {patterns}")).unwrap_or_default();
+        let unmatched = self.include.unused().filter(|(_, pattern)| !pattern.is_negated);
+        let unmatched: Vec<String> = unmatched.map(|(_, pattern)| pattern.text.clone()).collect();
+        let has_selected = self.has_selected.load(Ordering::Relaxed);
+        if !self.include.list().is_empty() && !has_selected {
+            let option = format!("--include {}", quoted(&unmatched));
             let message = format!(
-                "nothing was restored: --include{patterns} selects nothing below {} in the snapshot. Compare it with \
-                 `nuthatch snapshot ls`; --path takes a name that contains [, * or ? literally",
+                "nothing was restored: {} selects nothing below {} in the snapshot. Compare it with `nuthatch snapshot \
+                 ls`; --path takes a name that contains [, * or ? literally",
+                option.trim_end(),
                 self.start.display()
             );
             return Err(RepoError::new(Kind::NotFound, message));
         }
-        self.exclude.mistakes().for_each(|warning| progress.warn(warning));
-        for (option, patterns) in [("include", unmatched), ("exclude", self.exclude.unmatched(Pattern::is_path))] {
-            if let Some(patterns) = patterns {
-                progress.warn(format!("Nothing in the restored part of the snapshot matches --{option} {patterns}."));
-            }
+        if !unmatched.is_empty() {
+            let patterns = quoted(&unmatched);
+            progress.warn(format!("Nothing in the restored part of the snapshot matches --include {patterns}."));
         }
+        self.review(has_selected).iter().for_each(|finding| progress.warn(finding.to_string()));
         Ok(())
+    }
+
+    /// The findings about the exclusions.
+    fn review(&self, has_selected: bool) -> Vec<Finding> {
+        let is_target = |path: &Path| path == self.target;
+        let mut findings =
+            Review { is_source: &is_target, ..Review::new(&self.exclude, Usage::Restore, &self.start) }.findings();
+        findings.extend(WalkReview::default().findings(&self.exclude, Usage::Restore));
+        if !has_selected && let Some(pattern) = self.exclude.used().find(|pattern| !pattern.is_negated) {
+            let directory = self.start.display().to_string();
+            findings.push(Finding::LeavesNothing { pattern: pattern.text.clone(), directory });
+        }
+        findings
     }
 
     fn decide<'a>(&self, patterns: &'a Patterns, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
@@ -215,8 +236,9 @@ fn check_start(exclude: &[String], start: Option<&Path>, ignores_case: bool) -> 
 }
 
 fn compile(texts: &[String], ignores_case: bool) -> Result<Patterns, RepoError> {
-    match texts.iter().find(|text| matches!(Pattern::parse(text, Dialect::Option), Ok(None))) {
-        None => Patterns::parse(texts, ignores_case),
+    let patterns = Patterns::parse(texts, ignores_case).map_err(RepoError::invalid)?;
+    match patterns.dropped().first() {
+        None => Ok(patterns),
         Some(text) => Err(RepoError::invalid(format!(
             "the pattern {text:?} matches nothing: it is empty or a comment (write \\# for a name that starts with #)"
         ))),
@@ -326,6 +348,17 @@ mod tests {
             let made = Chooser::new(&selection, Some("/d/thesis".as_ref()), "/d/thesis".as_ref(), false);
             assert_eq!(made.is_err(), is_refused, "{text}");
         }
+    }
+
+    #[test]
+    fn exclusions_get_the_review_of_a_backup() {
+        let chooser = chooser(&[], &[], &["/video", "!/video/family"]);
+        assert_eq!(dir(&chooser, "video"), Verdict::Out);
+        let progress = Progress::default();
+        chooser.conclude(&progress).unwrap();
+        let [exception, nothing] = &progress.warnings()[..] else { panic!("{:?}", progress.warnings()) };
+        assert!(exception.ends_with("'/video/*', '!/video/family'."), "{exception}");
+        assert_eq!(nothing, "The pattern '/video' leaves nothing of /d.");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use protocol::{
     record::{Layer, Value},
     system::System,
 };
-use repo::escape_pattern;
+use repo::{Misspelling, escape_pattern};
 
 use crate::error::CliError;
 
@@ -40,10 +40,7 @@ pub fn with_slashes(pattern: &str, system: System) -> String {
 /// it has no working directory or home directory.
 pub fn check_policy(layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
     let existing = before.map(policy_patterns).unwrap_or_default();
-    let is_shell_path = |(_, text): &&(&str, &str)| {
-        let first = text.trim_start_matches('!').split('/').next();
-        matches!(first, Some("." | ".." | "$HOME" | "${HOME}"))
-    };
+    let is_shell_path = |(_, text): &&(&str, &str)| Misspelling::of(text) == Some(Misspelling::ShellPath);
     match policy_patterns(layer).difference(&existing).find(is_shell_path) {
         None => Ok(()),
         Some((key, text)) => Err(format!(

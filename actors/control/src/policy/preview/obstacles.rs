@@ -1,11 +1,11 @@
 //! Finds the settings of an effective policy that keep a machine from backing up.
 
 use jiff::tz::TimeZone;
-use protocol::{job::JobName, path::Path, system::System};
+use protocol::{job::JobName, system::System};
 use semver::Version;
 
-use super::{Effect, Effective, EffectiveJob, reported_agent};
-use crate::policy::{FsSnapshot, JOBS_SINCE, Origin, check_version_for, is_older};
+use super::{Effect, Effective, EffectiveJob, exclusions::emptying, reported_agent};
+use crate::policy::{FsSnapshot, JOBS_SINCE, check_version_for, is_older};
 
 /// A reason why a machine or one of its jobs makes no backups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,19 +68,6 @@ impl Obstacle {
     }
 }
 
-impl EffectiveJob {
-    /// Whether a pattern matches every name in a source, and no later pattern includes anything again.
-    fn excludes_all_of(&self, source: &str) -> bool {
-        let matches_all = |pattern: &str| {
-            let rest = pattern.strip_prefix(source.trim_end_matches('/'));
-            matches!(pattern, "*" | "**" | "**/*" | "/**") || matches!(rest, Some("/*" | "/**"))
-        };
-        let resolved = self.layers.resolve_at(Path::new(source));
-        let written = resolved.items("exclude").iter().filter(|item| item.origin != Origin::Default);
-        written.rev().take_while(|item| !item.text.starts_with('!')).any(|item| matches_all(&item.text))
-    }
-}
-
 impl Effective<'_> {
     /// Every obstacle that stops all of the machine's backups, or may stop them.
     pub(super) fn obstacles(&self) -> Vec<Effect> {
@@ -96,7 +83,7 @@ impl Effective<'_> {
 
         if job.sources().is_empty() {
             found.push(Effect::Stops(Obstacle::NoSources));
-        } else if job.sources().iter().all(|source| job.excludes_all_of(&source.text)) {
+        } else if job.sources().iter().all(|source| emptying(&job.layers, &source.text).is_some()) {
             found.push(Effect::Stops(Obstacle::AllExcluded));
         }
 

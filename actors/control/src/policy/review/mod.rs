@@ -6,6 +6,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use patterns::{Misspelling, unexpanded_variable};
 use protocol::{
     codec, limits,
     record::{Layer, Setting, Value},
@@ -141,24 +142,6 @@ fn displaced_sources(setting: &Setting, previous: &Setting) -> Option<String> {
     })
 }
 
-/// Whether a backslash in a pattern seems meant to separate directories.
-fn has_backslash_separator(pattern: &str) -> bool {
-    // The patterns that Nuthatch suggests are absolute paths, in which backslashes and asterisks are escaped.
-    let pattern = if pattern.starts_with('/') { pattern.replace(r"\\", "").replace(r"\*", "") } else { pattern.into() };
-    let looks_like_name =
-        |rest: &str| rest.starts_with(char::is_alphanumeric) || rest.starts_with(['*', '.', '$', '_']);
-    pattern.split('\\').skip(1).any(looks_like_name)
-}
-
-/// Returns the name of a `%VARIABLE%` that takes the place of a whole name in a path.
-pub fn unexpanded_variable(path: &str) -> Option<&str> {
-    let is_variable = |name: &&str| {
-        name.starts_with(|first: char| first.is_ascii_alphabetic())
-            && name.chars().all(|character| character.is_ascii_alphanumeric() || "_()".contains(character))
-    };
-    path.split(['\\', '/', ':', '=']).filter_map(|name| name.strip_prefix('%')?.strip_suffix('%')).find(is_variable)
-}
-
 fn pitfall(field: &str, text: &str) -> Option<&'static str> {
     let is_list = Field::named(field).is_some_and(|field| field.is_list);
     match field {
@@ -168,13 +151,11 @@ fn pitfall(field: &str, text: &str) -> Option<&'static str> {
         "schedule" | "verify" if text.split(';').any(has_times_after_day) => Some(
             "after a day, a comma separates minutes, as in systemd. For two times of day, write mon 08:00; mon 20:00.",
         ),
-        _ if (field == "sources" || Field::has_patterns(field)) && unexpanded_variable(text).is_some() => {
+        _ if Field::has_patterns(field) => Misspelling::of(text).map(Misspelling::advice),
+        "sources" if unexpanded_variable(text).is_some() => {
             Some("a policy does not expand variables. Write the path in full, with * for the name of each user.")
         }
         "sources" if text.contains("**") => Some("in a source, ** matches one name only, as * does."),
-        _ if Field::has_patterns(field) && has_backslash_separator(text) => {
-            Some("a backslash escapes the next character. Separate directories with /.")
-        }
         "sources" if systems::is_windows(text) && text.matches(':').count() > 1 => {
             Some("this is one path with two drives in it. To set several sources, give each one separately.")
         }

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use env::files::{Directory, Kind, Metadata, Name};
+use patterns::ANY_NAME;
 use protocol::path::{Path, PathBuf};
 
 use super::{Scanner, exclusions::TOO_LARGE};
-use crate::backup::matcher::ANY_NAME;
 
 /// The number of paths that the warning for one exclusion names. The rest are counted.
 const NAMED_MAX: usize = 10;

@@ -6,6 +6,7 @@
 use std::{cell::LazyCell, io, sync::Arc};
 
 use env::files::{Directory, Kind, Metadata, Name, Names};
+use patterns::{Finding, IsDirectory, Pattern, Usage};
 use protocol::{
     limits,
     path::{OsStr, Path},
@@ -16,12 +17,12 @@ use crate::{
     backup::{
         matcher::Source,
         protected::Protection,
+        review,
         rule_files::{self, IgnoreFile},
         tool_data,
     },
     data_dirs::DataDir,
     paths,
-    patterns::{IsDirectory, Pattern},
 };
 
 /// The total length of the ignore files that apply at one path. Compiled patterns take ten times as much memory.
@@ -133,11 +134,9 @@ impl Scanner {
             }
             Ok((file, errors)) => {
                 errors.into_iter().for_each(|reason| self.problem(&path, reason));
-                if let Some(text) = file.shell_path() {
-                    self.progress.warn(format!(
-                        "{}: the pattern '{text}' is taken literally. Write /NAME for an entry of this directory.",
-                        path.display()
-                    ));
+                let is_in_source = self.sources.last().is_some_and(|source| source.path == above);
+                for warning in review::of_ignore_file(&self.matcher, &file, is_in_source) {
+                    self.progress.warn(warning);
                 }
                 self.ignore_files.push((self.stack.len() + 1, Arc::new(file)));
             }
@@ -160,7 +159,7 @@ impl Scanner {
         }
         let Some(Exclusion { reason, default }) = self.excluding_pattern(here, path, &self.sources) else {
             let relative = paths::below(path, &self.sources.first()?.path);
-            self.deeper_matches.test(path, relative, &|| frame.waiting.names().may_be_directory(name));
+            self.review.walk.passed(path, relative, &|| frame.waiting.names().may_be_directory(name));
             return None;
         };
         let Some(pattern) = default else { return Some(reason) };
@@ -186,12 +185,8 @@ impl Scanner {
         if let Some(((file, overruled), decided)) = ignored.zip(decided)
             && overruled.is_negated != decided.is_negated
         {
-            self.progress.warn(format!(
-                "{}: the pattern '{}' is overruled by '{}' from the command line or a fixed policy.",
-                file.path().display(),
-                overruled.text,
-                decided.text
-            ));
+            let finding = Finding::Overruled { pattern: overruled.text.clone(), by: decided.text.clone() };
+            self.progress.warn(file.warning(&finding));
         }
 
         let pattern = decided.filter(|pattern| !pattern.is_negated)?;
@@ -199,6 +194,7 @@ impl Scanner {
         let reason = match ignored.filter(|(_, own)| std::ptr::eq(*own, pattern)) {
             Some((file, _)) => format!("it matches '{}' in {}", pattern.text, file.path().display()),
             None if self.matcher.command_line().list().iter().any(|own| std::ptr::eq(own, pattern)) => {
+                self.report_anchored(path, &|| *is_dir, sources, pattern, ignored.map(|(_, pattern)| pattern));
                 format!("it matches '{}' on the command line", pattern.text)
             }
             None => {
@@ -291,12 +287,36 @@ impl Scanner {
         protection.inspect(|protection| self.problem(path, protection.reason())).is_some()
     }
 
+    /// Warns if the command line leaves nothing of a directory that is about to be entered as an outermost source.
+    pub(super) fn report_emptied_source(&self, source: &Path) {
+        if self.sources.is_empty()
+            && let Some(warning) = review::of_source(&self.matcher, source)
+        {
+            self.progress.warn(warning);
+        }
+    }
+
+    /// Warns if a pattern of the command line that is meant for the system has excluded a directory in a source.
+    fn report_anchored(
+        &self,
+        path: &Path,
+        is_dir: IsDirectory<'_>,
+        sources: &[Source],
+        pattern: &Pattern,
+        ignored: Option<&Pattern>,
+    ) {
+        if pattern.is_rooted
+            && self.matcher.is_included_without_anchors(path, is_dir, sources, ignored)
+            && let Some(warning) = self.review.of_anchored(&*self.files, pattern, path, is_dir)
+        {
+            self.progress.warn(warning);
+        }
+    }
+
     /// Warns of patterns on the command line that the whole walk has not matched, if they name a path or look mistaken.
     pub(super) fn report_unmatched(&self) {
-        self.matcher.command_line().mistakes().for_each(|warning| self.progress.warn(warning));
-        self.deeper_matches.warnings(self.matcher.command_line()).for_each(|warning| self.progress.warn(warning));
-        if let Some(patterns) = self.matcher.unmatched() {
-            self.progress.warn(format!("Nothing in the sources matches the exclude pattern {patterns}."));
+        for finding in self.review.walk.findings(self.matcher.command_line(), Usage::Backup) {
+            self.progress.warn(finding.to_string());
         }
     }
 }

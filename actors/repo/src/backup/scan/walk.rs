@@ -3,6 +3,7 @@
 use std::{io, ops::ControlFlow, sync::Arc};
 
 use env::files::{Directory, Kind, Metadata, Name, Xattr};
+use patterns::ANY_NAME;
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -21,7 +22,7 @@ use super::{
     xattrs_len,
 };
 use crate::{
-    backup::{batch::Item, matcher::ANY_NAME, parent::Before, plan::Plan},
+    backup::{batch::Item, parent::Before, plan::Plan},
     paths,
 };
 
@@ -265,6 +266,9 @@ impl Scanner {
             }
             // `/name/*` leaves out all of it as well.
             let is_apart = is_left_out || self.is_ignored(&path.join(ANY_NAME), true);
+            if metadata.kind == Kind::Directory && plan.names.is_empty() {
+                self.report_emptied_source(&path);
+            }
             self.enter_source(&path, metadata.device, is_apart);
             self.visit(here, path, name, plan, metadata, before, Detail::None);
             // If no directory was entered, the source ends here.

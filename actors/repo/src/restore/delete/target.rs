@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use env::{Files, files::Directory};
+use patterns::below_root;
 use protocol::path::{OsStr, Path, PathBuf};
 
-use crate::{error::RepoError, paths, patterns::below_root};
+use crate::{error::RepoError, paths};
 
 /// Opens the directory from which the relative path `below` leads to the target, if there is one.
 pub fn parent(files: &dyn Files, target: &Path, below: &Path) -> Option<Arc<dyn Directory>> {

@@ -4,12 +4,12 @@ use std::io;
 
 use env::Files;
 use globset::GlobMatcher;
+use patterns::{Dialect, Pattern, candidate};
 use protocol::{
     path::{OsString, Path, PathBuf},
     system::System,
 };
 
-use super::{Dialect, Pattern, candidate};
 use crate::spelling;
 
 /// The most paths that one source may match. A snapshot lists each of them in its manifest.
@@ -53,7 +53,7 @@ impl Wildcard {
                 .contains(['*', '?', '['])
                 .then(|| Pattern::parse_cased(&format!("/{name}"), Dialect::Option, ignores_case));
             match pattern {
-                Some(Ok(Some(pattern))) => components.push(Component::Glob(pattern.glob.compile_matcher())),
+                Some(Ok(Some(pattern))) => components.push(Component::Glob(pattern.glob().compile_matcher())),
                 _ if components.is_empty() => base.push(name),
                 _ => components.push(Component::Literal(name.into())),
             }
@@ -117,5 +117,22 @@ impl Wildcard {
         // A directory that changes while it is read may list a name twice.
         paths.dedup();
         Expansion { paths, errors }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcard_covers_its_matches_and_their_contents() {
+        assert!(Wildcard::parse("/home/ann").is_none());
+        let wildcard = Wildcard::parse("/home/*/Doc[su]").unwrap();
+        assert_eq!(wildcard.base(), Path::new("/home"));
+        for (path, expected) in
+            [("/home/ann/Docs", true), ("/home/.x/Docu/a", true), ("/home/ann", false), ("/home/a/b/Docs", false)]
+        {
+            assert_eq!(wildcard.covers(path.as_ref()), expected, "{path}");
+        }
     }
 }

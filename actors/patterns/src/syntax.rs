@@ -35,6 +35,8 @@ pub struct Pattern {
     pub is_negated: bool,
     /// Whether it starts with `/`.
     pub is_rooted: bool,
+    /// The text without the sign, a final slash and trailing blanks.
+    pub(super) body: String,
     pub(super) is_directory_only: bool,
     ignores_case: bool,
     pub(super) glob: Glob,
@@ -70,7 +72,15 @@ impl Pattern {
         }
         let glob = compile_cased(&glob, ignores_case)?;
         let is_rooted = body.starts_with('/');
-        Ok(Some(Self { text: text.into(), is_negated, is_rooted, is_directory_only, ignores_case, glob }))
+        Ok(Some(Self {
+            text: text.into(),
+            is_negated,
+            is_rooted,
+            body: body.into(),
+            is_directory_only,
+            ignores_case,
+            glob,
+        }))
     }
 
     /// Whether it names a place, as `/tmp` and `docs/old` do, instead of matching at any depth.
@@ -86,16 +96,9 @@ impl Pattern {
         Self::parse_cased(&format!("**/{}", self.text), Dialect::Option, self.ignores_case).ok()?
     }
 
-    /// Explains a spelling that is valid, but means something else in other programs.
-    pub fn pitfall(&self) -> Option<&'static str> {
-        let mut letters = self.text.chars();
-        while let Some(letter) = letters.next() {
-            if letter == '\\' && letters.next().is_some_and(|next| next.is_alphanumeric() || "*._".contains(next)) {
-                return Some("a backslash escapes the next character; separate directories with /");
-            }
-        }
-        let is_list = self.text.contains([',', ';']) && !self.text.contains('{');
-        is_list.then_some("commas and semicolons do not separate patterns; give each pattern separately")
+    /// The compiled form, for matching one pattern by itself.
+    pub fn glob(&self) -> &Glob {
+        &self.glob
     }
 
     /// Whether it spells out an absolute directory, without wildcards, and continues below it.

@@ -1,13 +1,12 @@
-//! Lists of gitignore patterns. Backups, restores, policies and ignore files all match paths through this module.
+//! Lists of gitignore patterns. Backups, restores, policies and ignore files all match paths through this crate.
 //!
 //! The last pattern that matches a path decides. A pattern that starts with `/` is anchored at the directory that the
 //! list belongs to; on the command line it is also tried as an absolute path.
 
-mod deeper;
+mod review;
 mod syntax;
 #[cfg(test)]
 mod tests;
-mod wildcard;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,14 +17,15 @@ use protocol::{
 };
 
 pub use self::{
-    deeper::DeeperMatches,
+    review::{
+        DeadExceptions, Finding, Misspelling, Review, Usage, WalkReview, quoted, system_pattern_in_source,
+        unexpanded_variable,
+    },
     syntax::{Dialect, Pattern, Route, escape_pattern},
-    wildcard::{Expansion, Wildcard},
 };
-use crate::error::RepoError;
 
-/// The number of unmatched patterns that one warning names.
-const UNMATCHED_NAMED_MAX: usize = 10;
+/// A name that is matched only by patterns that match every name.
+pub const ANY_NAME: &str = "\u{1}\u{2}\u{1}\u{2}\u{1}";
 
 /// Reports whether the path being matched is a directory. It is called only if a pattern ends with a slash, so that
 /// other patterns exclude a path without a system call.
@@ -35,8 +35,10 @@ pub type IsDirectory<'a> = &'a dyn Fn() -> bool;
 pub struct Patterns {
     list: Vec<Pattern>,
     globs: GlobSet,
-    /// Whether each pattern has matched a path in [`Self::decide`].
-    matched: Vec<AtomicBool>,
+    /// Whether each pattern has matched a path in [`Self::decide`], or has been named by a review.
+    used: Vec<AtomicBool>,
+    /// The texts that were blank or comments.
+    dropped: Vec<String>,
 }
 
 impl Patterns {
@@ -47,33 +49,43 @@ impl Patterns {
             builder.add(pattern.glob.clone());
         }
         let globs = builder.build().map_err(|error| error.kind().to_string())?;
-        Ok(Self { matched: list.iter().map(|_| AtomicBool::new(false)).collect(), list, globs })
+        Ok(Self { used: list.iter().map(|_| AtomicBool::new(false)).collect(), list, globs, dropped: Vec::new() })
     }
 
     /// Compiles patterns from the command line or a policy. Blank lines and comments are skipped.
-    pub fn parse(texts: &[String], ignores_case: bool) -> Result<Self, RepoError> {
+    pub fn parse(texts: &[String], ignores_case: bool) -> Result<Self, String> {
         if ignores_case { Self::parse_mixed(&[], texts) } else { Self::parse_mixed(texts, &[]) }
     }
 
     /// Compiles patterns that respect letter case, followed by patterns that ignore it.
-    pub fn parse_mixed(exact: &[String], caseless: &[String]) -> Result<Self, RepoError> {
+    pub fn parse_mixed(exact: &[String], caseless: &[String]) -> Result<Self, String> {
         let texts = [exact, caseless].concat();
         let count_max = limits::EXCLUDES_MAX;
         let bytes_max = limits::EXCLUDES_BYTES_MAX;
         if texts.len() > count_max || texts.iter().map(String::len).sum::<usize>() > bytes_max {
-            return Err(RepoError::invalid(format!("there are more than {count_max} patterns or {bytes_max} bytes")));
+            return Err(format!("there are more than {count_max} patterns or {bytes_max} bytes"));
         }
         let mut list = Vec::new();
+        let mut dropped = Vec::new();
         for (index, text) in texts.iter().enumerate() {
-            let refuse = |reason| RepoError::invalid(format!("the pattern {text:?} cannot be used: {reason}"));
-            list.extend(Pattern::parse_cased(text, Dialect::Option, index >= exact.len()).map_err(refuse)?);
+            let refuse = |reason| format!("the pattern {text:?} cannot be used: {reason}");
+            match Pattern::parse_cased(text, Dialect::Option, index >= exact.len()).map_err(refuse)? {
+                Some(pattern) => list.push(pattern),
+                None => dropped.push(text.clone()),
+            }
         }
-        Self::new(list).map_err(|reason| RepoError::invalid(format!("the patterns cannot be used: {reason}")))
+        let patterns = Self::new(list).map_err(|reason| format!("the patterns cannot be used: {reason}"))?;
+        Ok(Self { dropped, ..patterns })
     }
 
     /// The patterns, in order.
     pub fn list(&self) -> &[Pattern] {
         &self.list
+    }
+
+    /// The texts that were skipped, because they are blank or comments.
+    pub fn dropped(&self) -> &[String] {
+        &self.dropped
     }
 
     /// The indexes of the patterns that match a path relative to the directory of this list.
@@ -97,35 +109,27 @@ impl Patterns {
 
     /// The pattern that decides among those that matched one path. All of them count as used.
     pub fn decide(&self, matches: impl IntoIterator<Item = usize>) -> Option<&Pattern> {
-        let last = matches.into_iter().inspect(|index| self.matched[*index].store(true, Ordering::Relaxed)).max();
+        let last = matches.into_iter().inspect(|index| self.count_as_used(*index)).max();
         last.map(|index| &self.list[index])
     }
 
-    fn has_matched(&self, index: usize) -> bool {
-        self.matched[index].load(Ordering::Relaxed)
+    fn count_as_used(&self, index: usize) {
+        self.used[index].store(true, Ordering::Relaxed);
     }
 
-    /// A warning for each pattern that has not matched any path and is probably written in another program's syntax.
-    pub fn mistakes(&self) -> impl Iterator<Item = String> {
-        let unused = self.list.iter().zip(&self.matched).filter(|(_, matched)| !matched.load(Ordering::Relaxed));
-        unused.filter_map(|(it, _)| Some(format!("The pattern '{}' matches nothing: {}.", it.text, it.pitfall()?)))
+    /// The patterns that have matched a path.
+    pub fn used(&self) -> impl Iterator<Item = &Pattern> {
+        self.list.iter().zip(&self.used).filter(|(_, used)| used.load(Ordering::Relaxed)).map(|(pattern, _)| pattern)
     }
 
-    /// The quoted texts of the selected patterns that have not matched any path, or `None` if there are none.
-    pub fn unmatched(&self, is_selected: fn(&Pattern) -> bool) -> Option<String> {
-        let unused = self.list.iter().zip(&self.matched).filter(|(_, matched)| !matched.load(Ordering::Relaxed));
-        let unused: Vec<&Pattern> = unused.map(|(pattern, _)| pattern).filter(|pattern| is_selected(pattern)).collect();
-        let named: Vec<_> = unused.iter().take(UNMATCHED_NAMED_MAX).map(|it| format!("'{}'", it.text)).collect();
-        match unused.len() - named.len() {
-            _ if unused.is_empty() => None,
-            0 => Some(named.join(", ")),
-            more => Some(format!("{} and {more} more", named.join(", "))),
-        }
+    /// The patterns that have not matched any path, with their indexes.
+    pub fn unused(&self) -> impl Iterator<Item = (usize, &Pattern)> {
+        self.list.iter().enumerate().filter(|(index, _)| !self.used[*index].load(Ordering::Relaxed))
     }
 }
 
 /// A stored path or name in the form that `globset` matches.
-fn candidate(path: &OsStr) -> Candidate<'_> {
+pub fn candidate(path: &OsStr) -> Candidate<'_> {
     Candidate::from_bytes(path.as_encoded_bytes())
 }
 

@@ -1,6 +1,6 @@
 use super::*;
 
-fn patterns(texts: &[&str]) -> Result<Patterns, RepoError> {
+fn patterns(texts: &[&str]) -> Result<Patterns, String> {
     Patterns::parse(&texts.iter().map(ToString::to_string).collect::<Vec<_>>(), false)
 }
 
@@ -55,7 +55,7 @@ fn escaped_path_matches_only_itself() {
 
 #[test]
 fn malformed_and_oversized_patterns_are_refused() {
-    assert!(patterns(&["fine", "a{b"]).err().unwrap().message.contains("a{b"));
+    assert!(patterns(&["fine", "a{b"]).err().unwrap().contains("a{b"));
     assert!(patterns(&["x"; limits::EXCLUDES_MAX + 1]).is_err());
     assert!(patterns(&[&"x".repeat(limits::EXCLUDES_BYTES_MAX + 1)]).is_err());
     let nested = |depth| format!("{}a{}", "{b,".repeat(depth), "}".repeat(depth));
@@ -64,13 +64,6 @@ fn malformed_and_oversized_patterns_are_refused() {
         assert!(Pattern::parse(&nested(33), dialect).is_err() && Pattern::parse(&nested(500_000), dialect).is_err());
         assert!(Pattern::parse(&"{a,b}".repeat(100), dialect).is_ok());
     }
-}
-
-#[test]
-fn unmatched_path_patterns_are_named() {
-    let list = patterns(&["/a", "/b", "c/d", "*.tmp", "!/a"]).unwrap();
-    excludes(&list, "a");
-    assert_eq!(list.unmatched(Pattern::is_path).unwrap(), "'/b', 'c/d'");
 }
 
 #[test]
@@ -85,26 +78,5 @@ fn caseless_patterns_ignore_case_and_come_last() {
         ("KEEP.O", Some(false)),
     ] {
         assert_eq!(excludes(&list, path), expected, "{path}");
-    }
-}
-
-#[test]
-fn foreign_syntax_is_reported_if_it_matches_nothing() {
-    let list = patterns(&["docs\\a.txt", "*.tmp,*.iso", "Smith, J", "*.{a,b}", "my\\ file", "\\#x"]).unwrap();
-    excludes(&list, "Smith, J");
-    let mistakes: Vec<String> = list.mistakes().collect();
-    assert_eq!(mistakes.len(), 2, "{mistakes:?}");
-    assert!(mistakes[0].contains("backslash") && mistakes[1].contains("commas"), "{mistakes:?}");
-}
-
-#[test]
-fn wildcard_covers_its_matches_and_their_contents() {
-    assert!(Wildcard::parse("/home/ann").is_none());
-    let wildcard = Wildcard::parse("/home/*/Doc[su]").unwrap();
-    assert_eq!(wildcard.base(), Path::new("/home"));
-    for (path, expected) in
-        [("/home/ann/Docs", true), ("/home/.x/Docu/a", true), ("/home/ann", false), ("/home/a/b/Docs", false)]
-    {
-        assert_eq!(wildcard.covers(path.as_ref()), expected, "{path}");
     }
 }

@@ -1,0 +1,210 @@
+//! Applies the review of patterns to the effective exclusions of each machine, and keeps what a change has caused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use patterns::{ANY_NAME, DeadExceptions, Finding, Patterns, Review, Usage};
+use protocol::{
+    job::JobName,
+    path::Path,
+    record::{Layer, Selector, Value},
+    system::System,
+};
+
+use super::{Fleet, coverage::covers, warnings::set_command};
+use crate::policy::{Item, Layers, Origin, Resolved};
+
+const FIELD: &str = "exclude";
+
+/// One effective list of exclusions: that of a machine, of one of its jobs, or of one of its paths.
+struct List {
+    job: JobName,
+    section: Option<String>,
+    resolved: Resolved,
+}
+
+/// The findings for each set of patterns, sources and case rule. Most machines of a fleet have the same.
+type Reviewed = BTreeMap<(Vec<String>, Vec<String>, bool), Vec<Finding>>;
+
+/// The warnings for machines that are given by their layers before and after a change.
+pub(super) fn warnings<'a>(machines: impl Iterator<Item = &'a [Layers; 2]>, fleet: Option<&Fleet<'_>>) -> Vec<String> {
+    let mut reviewed = Reviewed::new();
+    let mut warnings = BTreeSet::new();
+    for [old, new] in machines.filter(|[old, new]| old != new) {
+        let known = findings(old, fleet, &mut reviewed);
+        let found = findings(new, fleet, &mut reviewed);
+        warnings.extend(found.into_iter().filter(|(finding, _)| !known.contains_key(finding)).map(|(_, text)| text));
+        warnings.extend(displaced(old, new).map(|finding| finding.to_string()));
+    }
+    warnings.into_iter().collect()
+}
+
+/// The pattern that excludes the whole content of a source.
+pub(super) fn emptying(layers: &Layers, source: &str) -> Option<String> {
+    // Compiling takes too long for each machine of a fleet, so only the patterns that can matter are compiled.
+    let depth = source.split_terminator('/').count();
+    let may_match_all = |pattern: &String| {
+        let ends_with_any_name = matches!(pattern.rsplit('/').next(), Some("*" | "**"));
+        ends_with_any_name && (pattern.contains("**") || pattern.matches('/').count() <= depth)
+    };
+    let mut texts = layers.resolve_at(Path::new(source)).values().exclude;
+    texts.retain(|pattern| pattern.starts_with('!') || may_match_all(pattern));
+    if texts.last().is_none_or(|last| last.starts_with('!')) {
+        return None;
+    }
+
+    let patterns = Patterns::parse(&texts, layers.system.ignores_case()).ok()?;
+    let example = source.replace('*', ANY_NAME);
+    let review = Review::new(&patterns, Usage::Policy, Path::new("/"));
+    review.emptying(Path::new(&example)).map(|pattern| pattern.text.clone())
+}
+
+/// The findings for one machine, each with its wording.
+fn findings(layers: &Layers, fleet: Option<&Fleet<'_>>, reviewed: &mut Reviewed) -> BTreeMap<Finding, String> {
+    let mut found = BTreeMap::new();
+    let mut sources = Vec::new();
+    let mut lists = vec![List { job: JobName::main(), section: None, resolved: layers.resolve() }];
+    for job in layers.jobs() {
+        let resolved = job.layers.resolve();
+        for source in resolved.texts("sources") {
+            if let Some(pattern) = emptying(&job.layers, &source) {
+                let finding = Finding::LeavesNothing { pattern, directory: crate::policy::shown_value(&source) };
+                found.insert(finding.clone(), finding.to_string());
+            }
+            sources.push(source);
+        }
+        lists.push(List { job: job.name, section: None, resolved });
+    }
+    for path in layers.paths() {
+        let section = Some(path.to_string_lossy().into_owned());
+        lists.push(List { job: JobName::main(), section, resolved: layers.resolve_at(&path) });
+    }
+
+    // The machine's list comes first, so that a mistake which the others inherit is corrected there.
+    for list in lists {
+        let starts = list.section.clone().map_or_else(|| sources.clone(), |section| vec![section]);
+        let key = (list.resolved.values().exclude, starts, layers.system.ignores_case());
+        for finding in reviewed.entry(key).or_insert_with_key(|(texts, starts, _)| review(texts, starts, layers.system))
+        {
+            found.entry(finding.clone()).or_insert_with(|| list.wording(finding, fleet));
+        }
+    }
+    found
+}
+
+/// Reviews a list that applies below the directories `starts`, which may have wildcards.
+fn review(texts: &[String], starts: &[String], system: System) -> Vec<Finding> {
+    if !texts.iter().any(|text| text.starts_with('!')) {
+        return Vec::new();
+    }
+    // A change with a malformed pattern is refused.
+    let Ok(patterns) = Patterns::parse(texts, system.ignores_case()) else { return Vec::new() };
+    let is_source = |path: &Path| {
+        let path = path.to_string_lossy();
+        let depth = path.split_terminator('/').count();
+        starts.iter().any(|start| start.split_terminator('/').count() == depth && covers(start, &path, system))
+    };
+    Review { is_source: &is_source, ..Review::new(&patterns, Usage::Policy, Path::new("/")) }.findings()
+}
+
+impl List {
+    fn wording(&self, finding: &Finding, fleet: Option<&Fleet<'_>>) -> String {
+        match finding {
+            Finding::DeadExceptions(dead) => format!("{} {}", dead.problem(), self.advice(dead, fleet)),
+            other => other.to_string(),
+        }
+    }
+
+    /// The command that corrects the list. Adding a pattern again moves it to the end.
+    fn advice(&self, dead: &DeadExceptions, fleet: Option<&Fleet<'_>>) -> String {
+        let items = self.resolved.items(FIELD);
+        let compiled = self.resolved.values().exclude;
+        let item = |pattern: &String| compiled.iter().position(|text| text == pattern).and_then(|at| items.get(at));
+        let written = |pattern: &String| item(pattern).map_or_else(|| pattern.clone(), |item| item.text.clone());
+        if item(&dead.exclusion).is_some_and(|item| item.fixed) {
+            return "That exclusion is fixed. To back up a path in spite of it, add the path to the sources.".into();
+        }
+
+        let involved = dead.exceptions.iter().chain([&dead.exclusion]).filter_map(item);
+        let selector = involved.filter_map(selector_of).max().unwrap_or(&Selector::Cluster);
+        let mut words: Vec<String> = self.section.iter().flat_map(|path| ["--path".into(), path.clone()]).collect();
+        if dead.is_replaced {
+            words.push(format!("{FIELD}-={}", written(&dead.exclusion)));
+        }
+        words.extend(dead.correction().iter().map(|pattern| format!("{FIELD}+={}", written(pattern))));
+        format!("To correct that, run {}.", set_command(fleet, selector, &self.job, &words))
+    }
+}
+
+fn selector_of(item: &Item) -> Option<&Selector> {
+    match &item.origin {
+        Origin::Policy(selector, _) => Some(selector),
+        Origin::Default | Origin::Token => None,
+    }
+}
+
+/// The inherited patterns that a machine loses because a policy has begun to replace the list with its own.
+fn displaced(old: &Layers, new: &Layers) -> Option<Finding> {
+    let replaces = |layer: &Layer| {
+        let value = layer.settings.get(FIELD).map(|setting| &setting.value);
+        matches!(value, Some(Value::List { replace: true, add, .. }) if !add.is_empty())
+    };
+    let (selector, _) = new.layers.iter().rfind(|(_, layer)| replaces(layer))?;
+    if old.layers.iter().any(|(of, layer)| of == selector && replaces(layer)) {
+        return None;
+    }
+
+    let remaining = new.resolve().texts(FIELD);
+    let resolved = old.resolve();
+    let inherited = resolved.items(FIELD).iter().filter(|item| selector_of(item) < Some(selector));
+    // The patterns that an admin has written come first, because the sentence names only a few.
+    let patterns: Vec<String> =
+        inherited.rev().map(|item| item.text.clone()).filter(|it| !remaining.contains(it)).collect();
+    (!patterns.is_empty()).then_some(Finding::Displaced { patterns })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::Change;
+
+    /// A machine with the source `/src`, and with these settings for the cluster and for its tag.
+    fn machine(cluster: &str, tag: &str) -> Layers {
+        let layer = |settings: &str| {
+            let changes: Vec<Change> = settings.split_whitespace().map(|text| Change::parse(text).unwrap()).collect();
+            let mut layer = Layer::default();
+            Change::apply_all(&changes, &mut layer, None, None);
+            layer
+        };
+        let cluster = layer(&format!("sources=/src {cluster}"));
+        Layers {
+            layers: vec![(Selector::Cluster, cluster), (Selector::Tag("a".into()), layer(tag))],
+            ..Layers::default()
+        }
+    }
+
+    fn warned(old: Layers, new: Layers) -> Vec<String> {
+        warnings([[old, new]].iter(), None)
+    }
+
+    #[test]
+    fn dead_exception_is_named_once_with_a_command_that_corrects_it() {
+        let cluster = "exclude+=/src/v";
+        let tag = "exclude+=!/src/v/a";
+        let [warning] = &warned(machine(cluster, ""), machine(cluster, tag))[..] else { panic!() };
+        let (_, settings) = warning.trim_end_matches("`.").split_once("`nuthatch policy set tag:a ").unwrap();
+        let corrected = machine(cluster, &format!("{tag} {}", settings.replace(['\'', '"'], "")));
+        assert!(corrected.resolve().texts(FIELD).ends_with(&["/src/v/*".into(), "!/src/v/a".into()]), "{warning}");
+        assert_eq!(warned(machine("", ""), corrected), [""; 0]);
+        assert_eq!(warned(machine(cluster, tag), machine(cluster, &format!("{tag} nice=1"))), [""; 0]);
+    }
+
+    #[test]
+    fn emptied_sources_and_displaced_patterns_are_named() {
+        let emptied = warned(machine("", ""), machine("", "sources+=/home/*/doc exclude+=/home/*/doc/*"));
+        assert_eq!(emptied, ["The pattern '/home/*/doc/*' leaves nothing of /home/*/doc."]);
+
+        let displaced = warned(machine("exclude+=*.iso", ""), machine("exclude+=*.iso", "exclude=*.tmp"));
+        assert!(displaced.concat().contains("which drops '*.iso', "), "{displaced:?}");
+        assert_eq!(warned(machine("", ""), machine("", "exclude=")), [""; 0]);
+    }
+}
