@@ -33,4 +33,5 @@ mod support;
 mod unindexed;
 mod unreadable;
 mod verify;
+mod way;
 mod windows;

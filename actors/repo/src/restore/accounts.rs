@@ -40,5 +40,5 @@ pub async fn are_restored(
     let wanted = prepared.rights.attributes(Kind::File, &entry.attributes, 0, Vec::new(), &mut Left::default());
     // An interrupted restore may have written it already.
     let is_same = found.len == len && found.mtime == wanted.mtime;
-    Ok(is_same || !job.options.overwrite.keeps(&found, &wanted))
+    Ok(is_same || !job.options.overwrite.keeps_file(&found, &wanted, len))
 }

@@ -211,13 +211,19 @@ pub fn in_the_way(error: io::Error) -> io::Error {
 }
 
 /// Returns the metadata of a path relative to `directory`, without following symbolic links.
-pub fn stat_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result<Metadata> {
+pub fn stat_below(directory: Arc<dyn Directory>, below: &Path) -> io::Result<Metadata> {
+    let (parent, name) = parent_below(directory, below)?;
+    parent.stat(name)
+}
+
+/// Opens the parent of such a path, and returns it with the last name.
+pub fn parent_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result<(Arc<dyn Directory>, Name<'_>)> {
     if let Some(way) = below.parent() {
         for name in way {
             directory = directory.directory(Name::new(name)?)?;
         }
     }
-    directory.stat(Name::last_of(below)?)
+    Ok((directory, Name::last_of(below)?))
 }
 
 /// Whether `held`, whose metadata is `found`, has the `wanted` attributes.

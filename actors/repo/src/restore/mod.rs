@@ -33,6 +33,7 @@ mod privileges;
 mod read_only;
 mod select;
 mod steps;
+mod superseded;
 mod survey;
 mod toctou_guard;
 mod torn_files;
@@ -61,6 +62,7 @@ pub use self::{
     older::OlderEntries,
     privileges::Left,
     select::Selection,
+    superseded::{Superseded, Withdrawal, withdraw},
     survey::Continuation,
 };
 use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress};
@@ -116,7 +118,7 @@ pub enum RestoreAction {
     Made,
     /// The existing entry differs and is replaced.
     Replaced,
-    /// Only its attributes differ, and are set.
+    /// Only its attributes differ, and are set. The mtime of a directory does not count.
     Adjusted,
     /// The existing entry is kept.
     Kept,

@@ -217,7 +217,7 @@ impl Planner {
         let mut kept = None;
         let mut is_given_away = false;
         if found.as_ref().is_none_or(|entry| !matches!(entry.what, What::Directory { .. })) {
-            prepared.check_owner(None, options, target)?;
+            prepared.check_owner(None, false, options, target)?;
             prepared.set_own_mode(options);
         }
 
@@ -230,8 +230,9 @@ impl Planner {
                     let flags = entry.flags_on(rights.platform.target);
                     let mut left = Left::default();
                     let wanted = rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut left);
-                    prepared.check_owner(Some(&wanted), options, target)?;
-                    kept = prepared.keep(&wanted, job.path.as_deref(), options, target)?;
+                    let is_selected = chooser.selects_start();
+                    prepared.check_owner(Some(&wanted), is_selected, options, target)?;
+                    kept = prepared.keep(&wanted, job.path.as_deref(), is_selected, options, target)?;
                     is_given_away = kept.is_none() && rights.gives_away(&wanted);
                     let stays = kept.as_ref().is_some_and(|kept| kept.problem.is_none());
                     Start::Directory(walk, (!stays).then_some(wanted))

@@ -56,6 +56,7 @@ impl Prepared {
     pub fn check_owner(
         &self,
         wanted: Option<&Attributes>,
+        is_selected: bool,
         options: &RestoreOptions,
         target: &Path,
     ) -> Result<(), RepoError> {
@@ -66,7 +67,8 @@ impl Prepared {
         let reason = if self.is_anybodys && is_foreign && !options.trust_directories {
             "belongs to another user, and any user could have created it. Restore to a new directory or, if nobody \
              else is working there, add --trust-directories"
-        } else if !self.is_empty
+        } else if is_selected
+            && !self.is_empty
             && !options.overwrite.keeps_all()
             && found.mode & EVERYBODYS == EVERYBODYS
             && wanted.is_some_and(|wanted| wanted.mode & EVERYBODYS != EVERYBODYS)
@@ -80,11 +82,13 @@ impl Prepared {
     }
 
     /// Returns the attributes that the target keeps instead of `wanted`, those of the snapshot's directory `from`.
-    /// `None` means that it gets `wanted`; root then restricts access before anything is written.
+    /// `None` means that it gets `wanted`; root then restricts access before anything is written. `is_selected` is
+    /// false if the target only leads to the selected entries.
     pub fn keep(
         &self,
         wanted: &Attributes,
         from: Option<&Path>,
+        is_selected: bool,
         options: &RestoreOptions,
         target: &Path,
     ) -> Result<Option<Kept>, RepoError> {
@@ -105,13 +109,20 @@ impl Prepared {
             kept.problem = Some(ANOTHER);
         }
 
+        if let Some(found) = found.filter(|_| !is_selected)
+            && let Some(own) =
+                Kept::on_the_way(held, &self.rights, found, target).map_err(|error| refused(target, error))?
+        {
+            kept = Some(own);
+        }
+
         match (&kept, &options.dry_run) {
-            (Some(_), None) if stays => {
+            (Some(_), None) if stays || !is_selected => {
                 found.into_iter().for_each(|it| toctou_guard::warn_if_exposed(it, wanted, target))
             }
             (Some(_), _) => {}
             (None, Some(listing)) => {
-                let differs = |found: &Metadata| !has_same_owner_and_mode(found, wanted);
+                let differs = |found| !toctou_guard::has_access_of(held, &self.rights, found, wanted).unwrap_or(false);
                 if found.is_some_and(differs) {
                     listing.report(RestoreAction::Adjusted, target);
                 }

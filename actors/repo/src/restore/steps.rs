@@ -9,13 +9,13 @@ use protocol::{
     path::PathBuf,
 };
 
-use super::{RestoreOutcome, destination::Destination, hard_links::First, partial::PartialFile};
+use super::{RestoreOutcome, destination::Destination, hard_links::First, partial::PartialFile, select::Verdict};
 use crate::{error::RepoError, view::fetch::Fetched};
 
 /// One step of restoring, in the order of the walk.
 pub enum Step {
-    /// Go into a directory, and make it if it is not there.
-    Enter(PathBuf, Attributes),
+    /// Go into a directory, and make it if it is not there. The verdict says whether it is selected itself.
+    Enter(PathBuf, Attributes, Verdict),
     /// Make a symbolic link, pipe, socket or device.
     Make(PathBuf, What, Option<LinkKind>, Attributes, Option<Arc<First>>),
     /// Write a file, or a part of it.
@@ -30,6 +30,8 @@ pub enum Step {
 pub struct HardLink {
     pub first: Arc<First>,
     pub attributes: Attributes,
+    /// The length of the file, or 0 for another kind of entry.
+    pub len: u64,
 }
 
 /// A file, or the part of it that is in this wave.

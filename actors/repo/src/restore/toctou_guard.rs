@@ -102,9 +102,8 @@ impl SwapRisk {
         };
 
         let only_owner_can_swap = self == Self::One(found.uid) && owner == found.uid;
-        let ignoring_mtime = Metadata { mtime: wanted.mtime, ..found.clone() };
         if only_owner_can_swap
-            || destination::has_attributes(held, rights, &ignoring_mtime, wanted)?
+            || has_access_of(held, rights, &found, wanted)?
             || super::is_begun(&found) && found.uid == rights.own.0 && is_begun_at(held, path)?
         {
             return if stays { kept(None) } else { Ok(None) };
@@ -126,6 +125,11 @@ impl SwapRisk {
     }
 }
 
+/// Whether a directory has the `wanted` attributes, except for its mtime, which follows its entries.
+pub fn has_access_of(held: &dyn Directory, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<bool> {
+    destination::has_attributes(held, rights, &Metadata { mtime: wanted.mtime, ..found.clone() }, wanted)
+}
+
 /// As root, sets the attributes of an empty directory before it is filled. Errors are reported when the attributes are
 /// set again at the end.
 pub fn set_attributes_early(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
@@ -139,8 +143,7 @@ pub fn set_attributes_early(held: &dyn Directory, rights: &Rights, wanted: &Attr
 /// directories for their own during the restore.
 pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
     let (Some((uid, gid)), Ok(found)) = (wanted.owner.filter(|_| rights.all), held.metadata()) else { return };
-    let ignoring_mtime = Metadata { mtime: wanted.mtime, ..found.clone() };
-    if destination::has_attributes(held, rights, &ignoring_mtime, wanted).unwrap_or(false) {
+    if has_access_of(held, rights, &found, wanted).unwrap_or(false) {
         return;
     }
 
@@ -186,6 +189,22 @@ pub struct Kept {
     pub attributes: Attributes,
     /// The problem to report, if any.
     pub problem: Option<&'static str>,
+}
+
+impl Kept {
+    /// The attributes of an existing directory that only leads to the selected entries. `None` if a restore has left it
+    /// unfinished, so that it gets those of the snapshot.
+    pub fn on_the_way(
+        held: &dyn Directory,
+        rights: &Rights,
+        found: &Metadata,
+        path: &Path,
+    ) -> io::Result<Option<Self>> {
+        if super::is_begun(found) || rights.all && is_begun_at(held, path).unwrap_or(false) {
+            return Ok(None);
+        }
+        Ok(Some(Self { attributes: attributes(held, found, rights)?, problem: None }))
+    }
 }
 
 /// Reads the current attributes of a directory.

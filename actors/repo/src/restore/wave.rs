@@ -68,6 +68,7 @@ struct DirectoryFrame {
     path: PathBuf,
     attributes: files::Attributes,
     left: Left,
+    verdict: Verdict,
     /// Whether the patterns include it.
     chosen: bool,
     /// Whether its `Step::Enter` has been emitted.
@@ -221,7 +222,15 @@ impl WaveReader {
         let mut left = Left::default();
         let flags = entry.flags_on(self.rights.platform.target);
         let attributes = self.rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut left);
-        self.levels.push(DirectoryFrame { path, attributes, left, chosen, is_entered: false, is_refused: false });
+        self.levels.push(DirectoryFrame {
+            path,
+            attributes,
+            left,
+            verdict,
+            chosen,
+            is_entered: false,
+            is_refused: false,
+        });
         if verdict == Verdict::In && !self.enter_pending(filling) {
             self.skip_directory();
         }
@@ -251,7 +260,7 @@ impl WaveReader {
             level.is_entered = true;
             filling.walked.outcome.left.merge(level.left);
             filling.len += weight(&level.path, &level.attributes);
-            filling.walked.steps.push(Step::Enter(path, level.attributes.clone()));
+            filling.walked.steps.push(Step::Enter(path, level.attributes.clone(), level.verdict));
         }
         true
     }
@@ -293,13 +302,14 @@ impl WaveReader {
         let attributes = self.rights.attributes(kind, &entry.attributes, flags, entry.xattrs, left);
         filling.len += weight(&path, &attributes);
 
+        let len = if let What::File { len, .. } = entry.what { len } else { 0 };
         let mut first_name = None;
-        if entry.attributes.links > 1 && !self.is_kept(&path, &attributes).await {
+        if entry.attributes.links > 1 && !self.is_kept(&path, &attributes, len).await {
             match self.links.relate(&path, &entry.attributes, &entry.what) {
                 Relation::Alone => {}
                 Relation::First(first) => first_name = Some(first),
                 Relation::Further(first) => {
-                    filling.walked.steps.push(Step::HardLink(path, HardLink { first, attributes }));
+                    filling.walked.steps.push(Step::HardLink(path, HardLink { first, attributes, len }));
                     return;
                 }
             }
@@ -317,14 +327,14 @@ impl WaveReader {
     }
 
     /// Whether the existing entry at `path` is kept, in which case later entries must not be linked to it.
-    async fn is_kept(&self, path: &Path, attributes: &files::Attributes) -> bool {
+    async fn is_kept(&self, path: &Path, attributes: &files::Attributes, len: u64) -> bool {
         if !self.overwrite.may_keep() {
             return false;
         }
         let Some(target) = self.directory.clone() else { return false };
         let below = path.strip_prefix(&self.target).unwrap_or(path).to_path_buf();
         let found = self.context.run(move || destination::stat_below(target, &below)).await;
-        found.is_ok_and(|found| self.overwrite.keeps(&found, attributes))
+        found.is_ok_and(|found| self.overwrite.keeps_file(&found, attributes, len))
     }
 
     async fn part(
@@ -383,7 +393,8 @@ pub fn weight(path: &Path, attributes: &files::Attributes) -> usize {
     path.as_os_str().len() + attributes.xattrs.iter().map(Xattr::len).sum::<usize>()
 }
 
-fn kind_of(what: &What) -> Option<Kind> {
+/// The kind of entry that a restore creates, unless this release does not know it.
+pub fn kind_of(what: &What) -> Option<Kind> {
     Some(match what {
         What::File { .. } => Kind::File,
         What::Directory { .. } => Kind::Directory,

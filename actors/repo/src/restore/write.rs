@@ -125,7 +125,7 @@ impl Target {
         if let (Some(_), Some(parent)) = (&found, destination.path.parent()) {
             self.linked_in.entry(parent.to_path_buf()).or_default().check(destination)?;
         }
-        if found.as_ref().is_some_and(|found| self.overwrite.keeps(found, &link.attributes)) {
+        if found.as_ref().is_some_and(|found| self.overwrite.keeps_file(found, &link.attributes, link.len)) {
             self.outcome.kept += 1;
             return Ok(());
         }

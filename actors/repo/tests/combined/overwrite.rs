@@ -136,11 +136,13 @@ impl Pair {
     }
 
     /// Whether the mode promises to leave the bytes of the target's file as they are.
-    fn is_kept(&self, mode: Overwrite, same_len: bool) -> bool {
+    fn is_kept(&self, mode: Overwrite, len: std::cmp::Ordering) -> bool {
+        let is_cut = len.is_lt() && self.newer == 0;
         match mode {
-            Overwrite::Refuse | Overwrite::Never => true,
-            Overwrite::IfNewer => self.newer >= 0,
-            Overwrite::IfChanged => same_len && self.newer == 0,
+            Overwrite::Refuse => true,
+            Overwrite::Never => !is_cut,
+            Overwrite::IfNewer => self.newer >= 0 && !is_cut,
+            Overwrite::IfChanged => len.is_eq() && self.newer == 0,
             Overwrite::Always | Overwrite::Continue(_) => false,
         }
     }
@@ -158,8 +160,8 @@ async fn restore_in_every_mode(pairs: &[Pair]) {
         let mut expected = Vec::new();
         for (number, (pair, wanted)) in pairs.iter().zip(&sources).enumerate() {
             let found =
-                pair.found().map(|found| found.write(&world, &format!("{target}/{number}"), MTIME + pair.newer));
-            let kept = found.filter(|found| pair.is_kept(mode, found.len() == wanted.len()));
+                pair.found().map(|found| found.write(&world, &format!("{target}/{number}"), MTIME + 60 * pair.newer));
+            let kept = found.filter(|found| pair.is_kept(mode, found.len().cmp(&wanted.len())));
             let bytes = kept.or_else(|| (!is_refused).then(|| wanted.clone()));
             expected.extend(bytes.map(|bytes| (PathBuf::from(number.to_string()), bytes)));
         }

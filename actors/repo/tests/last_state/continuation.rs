@@ -61,3 +61,24 @@ async fn file_from_before_the_first_run_follows_the_policy() {
         assert_eq!(world.files.read("/out/home/file"), expected.as_bytes());
     }
 }
+
+#[tokio::test]
+async fn restore_without_a_known_first_run_repairs_only_cut_files() {
+    for overwrite in [Overwrite::Never, Overwrite::IfNewer] {
+        let mut world = World::new();
+        for name in ["container", "cut", "edited"] {
+            world.files.write(format!("/home/{name}"), "stored");
+        }
+        world.files.hard_link("/home/cut".as_ref(), "/home/link".as_ref()).unwrap();
+        world.backup(&["/home"]).await;
+        world.restore(None, "/out").await.unwrap();
+        write_later(&world, "/out/home/container", "secret", true);
+        write_later(&world, "/out/home/cut", "sto", true);
+        write_later(&world, "/out/home/edited", "new", false);
+
+        world.restore_over(None, "/out", overwrite).await;
+        let content = |name| String::from_utf8(world.files.read(format!("/out/home/{name}"))).unwrap();
+        assert_eq!(["container", "cut", "link", "edited"].map(content), ["secret", "stored", "stored", "new"]);
+        assert_eq!(world.files.metadata("/out/home/link".as_ref()).unwrap().links, 2);
+    }
+}

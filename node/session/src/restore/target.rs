@@ -104,11 +104,10 @@ pub async fn refuse_collisions(
     let cancel = CancellationToken::new();
     let found = collisions.clone();
     let enough = cancel.clone();
-    let target = request.target.clone();
     request.options.overwrite = Overwrite::Never;
     request.options.dry_run = Some(Listing::new(move |deed, path| {
-        // The target itself is listed if an interrupted restore has created it.
-        if deed == RestoreAction::Made || path == target {
+        // Only what an interrupted restore has created is adjusted.
+        if matches!(deed, RestoreAction::Made | RestoreAction::Adjusted) {
             return;
         }
         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);

@@ -26,7 +26,7 @@ use crate::{
     page::{Page, render},
 };
 
-/// The overwritten paths that the page names. The rest are counted, and `--dry-run` lists all.
+/// The changed paths of one kind that the page names. The rest are counted, and `--dry-run` lists all.
 const PATHS_LISTED_MAX: usize = 100;
 
 #[derive(Template)]
@@ -59,6 +59,8 @@ struct Changes {
     replaced_sum: u128,
     created: u64,
     adjusted: u64,
+    /// The first of the paths whose attributes are reset.
+    adjusted_paths: Vec<String>,
     warnings: Vec<String>,
     has_withheld: bool,
 }
@@ -76,7 +78,12 @@ impl Changes {
                 }
             }
             RestoreAction::Made => self.created += 1,
-            RestoreAction::Adjusted => self.adjusted += 1,
+            RestoreAction::Adjusted => {
+                self.adjusted += 1;
+                if self.adjusted_paths.len() < PATHS_LISTED_MAX {
+                    self.adjusted_paths.push(safe_path(path));
+                }
+            }
             _ => {}
         }
     }
@@ -92,6 +99,10 @@ impl Changes {
 
     fn unlisted(&self) -> u64 {
         self.replaced - self.replaced_paths.len() as u64
+    }
+
+    fn unlisted_adjusted(&self) -> u64 {
+        self.adjusted - self.adjusted_paths.len() as u64
     }
 
     /// Describes the changes that overwrite no content.

@@ -4,7 +4,8 @@
 //! the snapshot's mtime before it removes the mark of an unfinished file, whereas an edit sets the current time.
 //!
 //! Invariant: a file that an earlier run may have written is compared byte by byte, and one that was edited since the
-//! first run began is kept.
+//! first run began is kept. A restore that knows of no first run repairs a file with that mtime only if it is too short,
+//! because some programs keep the mtime of a file that they change in place.
 
 use env::files::{Attributes, FileTime, Kind, Metadata};
 use protocol::time::UnixMillis;
@@ -55,8 +56,14 @@ impl Overwrite {
         matches!(self, Self::Never | Self::Continue(Continuation { earlier: Earlier::Absent | Earlier::Kept, .. }))
     }
 
+    /// Whether the existing entry is kept in place of a file of `len` bytes. One that a power failure has cut never is.
+    pub(in crate::restore) fn keeps_file(self, found: &Metadata, wanted: &Attributes, len: u64) -> bool {
+        let is_cut = looks_restored(found, wanted) && found.len < len;
+        !is_cut && self.keeps(found, wanted)
+    }
+
     /// Whether an earlier run may have created this entry.
-    pub(super) fn may_have_made(self, found: &Metadata) -> bool {
+    pub(in crate::restore) fn may_have_made(self, found: &Metadata) -> bool {
         matches!(self, Self::Continue(continuation) if continuation.may_have_made(found))
     }
 }
@@ -68,7 +75,7 @@ impl Continuation {
             return false;
         }
         if found.kind != Kind::Directory {
-            if found.kind == wanted.kind && is_same_time(found.mtime, wanted.mtime) && self.may_have_made(found) {
+            if looks_restored(found, wanted) && self.may_have_made(found) {
                 return false;
             }
             if found.mtime >= self.since && self.has_changed(found) {
@@ -92,8 +99,13 @@ impl Continuation {
     }
 }
 
+/// Whether an entry has the kind and the mtime that a restore gives it.
+fn looks_restored(found: &Metadata, wanted: &Attributes) -> bool {
+    found.kind == wanted.kind && is_same_time(found.mtime, wanted.mtime)
+}
+
 /// Whether a stored time is the wanted one, as far as the file system can represent it.
-fn is_same_time(stored: FileTime, wanted: FileTime) -> bool {
+pub fn is_same_time(stored: FileTime, wanted: FileTime) -> bool {
     let is_rounded = match stored.nanos {
         0 => stored.secs.abs_diff(wanted.secs) <= ROUNDING_SECS,
         nanos if nanos.is_multiple_of(ROUNDING_NANOS) => {

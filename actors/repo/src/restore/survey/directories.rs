@@ -1,4 +1,6 @@
 //! The survey of directories: opens or creates each one, and tracks who could swap its entries.
+//!
+//! Invariant: a directory that only leads to the selected entries gets attributes only if a restore has created it.
 
 use std::io;
 
@@ -12,14 +14,15 @@ use crate::restore::{
     destination::Destination,
     journals::Journals,
     read_only::OWNER_BITS,
+    select::Verdict,
     steps::After,
     toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk},
 };
 
 impl Survey {
     /// Enters a directory. If it cannot be opened or created, its subtree is skipped.
-    pub(super) fn enter(&mut self, path: PathBuf, wanted: &Attributes) {
-        let (state, kept, within) = self.open_or_create(&path, wanted).unwrap_or_else(|error| {
+    pub(super) fn enter(&mut self, path: PathBuf, wanted: &Attributes, verdict: Verdict) {
+        let (state, kept, within) = self.open_or_create(&path, wanted, verdict).unwrap_or_else(|error| {
             self.outcome.failed(&path, &error, "nothing in it was restored: ");
             (DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)
         });
@@ -55,12 +58,13 @@ impl Survey {
         &mut self,
         path: &Path,
         wanted: &Attributes,
+        verdict: Verdict,
     ) -> io::Result<(DirectoryState, Option<Kept>, EntrySwapRisk)> {
         let mut action = RestoreAction::Made;
         let destination = match self.inspect(path, None)? {
             Inspection::Blocked => return Ok((DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)),
             Inspection::Taken(destination, found) if found.kind == Kind::Directory => {
-                return self.open_existing(&destination, wanted);
+                return self.open_existing(&destination, wanted, verdict);
             }
             Inspection::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
                 self.report_if_dry_run(RestoreAction::Kept, path);
@@ -102,6 +106,7 @@ impl Survey {
         &mut self,
         destination: &Destination,
         wanted: &Attributes,
+        verdict: Verdict,
     ) -> io::Result<(DirectoryState, Option<Kept>, EntrySwapRisk)> {
         let path = &destination.path;
         let mut directory = destination.directory.directory(destination.name()?)?;
@@ -111,11 +116,22 @@ impl Survey {
         let swap_risk = self.swap_risk_here().of(&found);
         let within = if self.rights.all { swap_risk.within(&*directory, &found) } else { EntrySwapRisk::NOBODY };
         let keeps = toctou_guard::keeps_attributes(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
-        let kept = swap_risk.keep(&*directory, &self.rights, wanted, path, keeps)?;
+        let guarded = swap_risk.keep(&*directory, &self.rights, wanted, path, keeps)?;
+        let on_the_way = match verdict {
+            Verdict::Way => Kept::on_the_way(&*directory, &self.rights, &found, path)?,
+            Verdict::In | Verdict::Out => None,
+        };
+        let stays = keeps || on_the_way.is_some();
+        let kept = on_the_way.or(guarded);
         match (&kept, &self.dry_run) {
             (None, None) => toctou_guard::close(&*directory, &self.rights, wanted, path),
-            (Some(_), None) if keeps => toctou_guard::warn_if_exposed(&found, wanted, path),
-            _ => {}
+            (None, Some(listing)) => {
+                if !toctou_guard::has_access_of(&*directory, &self.rights, &found, wanted).unwrap_or(false) {
+                    listing.report(RestoreAction::Adjusted, path);
+                }
+            }
+            (Some(_), None) if stays => toctou_guard::warn_if_exposed(&found, wanted, path),
+            (Some(_), _) => {}
         }
 
         // It must be writable for as long as something is restored into it; root needs no permission.

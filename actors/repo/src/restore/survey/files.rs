@@ -14,9 +14,6 @@ use crate::restore::{
     steps::{Part, PlannedPart, TargetState},
 };
 
-/// A file whose write-back was interrupted ends at a multiple of this size.
-const PAGE_BYTES: u64 = 4096;
-
 impl Survey {
     /// Plans a part of a file. Returns `None` if the file is skipped.
     pub(super) fn plan_part(&mut self, path: PathBuf, part: Part) -> Option<PlannedPart> {
@@ -76,7 +73,8 @@ impl Survey {
             Inspection::Taken(file, found) => {
                 // A database that an earlier run has restored may be in use, so the journal beside it is its own.
                 let is_restored = self.overwrite.keeps_all() && found.len == part.len && !is_begun(found);
-                let kept = (is_restored || keeps_file(self.overwrite, found, part)).then_some(found);
+                let kept =
+                    (is_restored || self.overwrite.keeps_file(found, &part.attributes, part.len)).then_some(found);
                 journals.admit(file, kept, part)
             }
             Inspection::Free(Some(file)) => journals.admit(file, None, part),
@@ -91,7 +89,7 @@ impl Survey {
         found: Metadata,
     ) -> io::Result<Option<TargetState>> {
         let wanted = &part.attributes;
-        if keeps_file(self.overwrite, &found, part) {
+        if self.overwrite.keeps_file(&found, wanted, part.len) {
             self.keep(&destination.path, part.len);
             return Ok(None);
         }
@@ -118,14 +116,4 @@ impl Survey {
         }
         Ok(Some(TargetState::Amend(Box::new(found))))
     }
-}
-
-/// Whether the entry `found` stays in place of a file of the snapshot.
-fn keeps_file(overwrite: Overwrite, found: &Metadata, part: &Part) -> bool {
-    // After a power failure, a restored file may have the right mtime but be truncated.
-    let is_truncated = found.kind == Kind::File
-        && found.len < part.len
-        && found.len.is_multiple_of(PAGE_BYTES)
-        && found.mtime == part.attributes.mtime;
-    !is_truncated && overwrite.keeps(found, &part.attributes)
 }

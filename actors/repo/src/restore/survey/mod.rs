@@ -18,7 +18,7 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-pub use self::continuation::Continuation;
+pub use self::continuation::{Continuation, is_same_time};
 use super::{
     Listing, Overwrite, RestoreAction, RestoreOutcome,
     case_sensitivity::CaseSensitivity,
@@ -135,7 +135,7 @@ impl Survey {
         let mut wave = Wave::default();
         for step in steps {
             match step {
-                Step::Enter(path, wanted) => self.enter(path, &wanted),
+                Step::Enter(path, wanted, verdict) => self.enter(path, &wanted, verdict),
                 Step::Make(path, what, link, wanted, first) => {
                     let made = self.create_special(&path, &what, link, &wanted, first.as_deref());
                     self.record_failure(&path, made);
@@ -216,7 +216,7 @@ impl Survey {
 
         let action = match inspection {
             Ok(Inspection::Blocked) => return None,
-            Ok(Inspection::Taken(_, found)) if self.overwrite.keeps(&found, &link.attributes) => {
+            Ok(Inspection::Taken(_, found)) if self.overwrite.keeps_file(&found, &link.attributes, link.len) => {
                 self.keep(&path, 0);
                 return None;
             }
