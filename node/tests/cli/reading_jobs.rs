@@ -107,6 +107,12 @@ fn recovery_restores_or_names_the_newest_of_each_job() {
     fleet.assert_restored("source", "back");
     assert!(!has("back", "usb") && !has("back", "attic"));
 
+    // The advice adds a job to the finished recovery, and leaves the other files alone.
+    fs::write(fleet.path("back/stdin"), "edited").unwrap();
+    assert_eq!(values(&recover_to("back", &["--with-job", "usb"]).well()["planned"], "job"), json!(["usb"]));
+    assert!(has("back", "usb/file") && !has("back", "attic"));
+    assert_eq!(fs::read_to_string(fleet.path("back/stdin")).unwrap(), "edited");
+
     let done = recover_to("all", &["--with-job", "usb", "--with-job", "old"]).well();
     assert_eq!(values(&done["cautions"], "kind"), json!(["same_stream"]));
     assert!(has("all", "usb/file") && has("all", "attic/file"));

@@ -75,8 +75,10 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
         (0..300).for_each(|number| put(&fleet.path(&format!("source/papers/{number}")), content));
         fleet.back_up("a").well();
     };
+    put(&fleet.path("source/papers/deleted/draft"), "older");
     edit_papers("older");
     let earlier = objects(&fleet, "/pack/");
+    fs::remove_dir_all(fleet.path("source/papers/deleted")).unwrap();
     edit_papers("newest");
     let mut lost = objects(&fleet, "/pack/");
     lost.retain(|pack| !earlier.contains(pack));
@@ -87,14 +89,17 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
     let filled = recover_to("back");
     assert!(filled.code == 3 && caution_kinds(&filled.json()).contains(&"filled_from_older"), "{filled:?}");
     let papers = files_below(&restored_path(&fleet.path("source/papers"), &fleet.path("back")));
-    assert_eq!(papers.len(), 300);
+    assert!(papers.len() >= 300);
     assert!(papers.iter().any(|paper| fs::read(paper).unwrap() == b"older"));
 
     lost.iter().zip(contents).for_each(|(pack, bytes)| fs::write(pack, bytes).unwrap());
-    let repeated = recover_to("back");
-    assert!(repeated.code == 3 && caution_kinds(&repeated.json()).contains(&"older_files"), "{repeated:?}");
-    recover_to("empty").well();
-    fleet.assert_restored("source", "empty");
+    let edited = restored_path(&fleet.path("source/papers/7"), &fleet.path("back"));
+    put(&edited, "edited");
+    let repeated = recover_to("back").well();
+    assert_eq!(caution_kinds(&repeated), ["edits_kept"]);
+    assert!(repeated["cautions"][0]["message"].as_str().unwrap().contains("kept 1 file"), "{repeated}");
+    put(&fleet.path("source/papers/7"), "edited");
+    assert_same_content(&fleet.path("source"), &restored_path(&fleet.path("source"), &fleet.path("back")));
 }
 
 /// An ext4 file system in an image file.

@@ -117,8 +117,8 @@ pub fn filled(damaged: &SnapshotRecord, filler: &Layer) -> Wording {
 }
 
 pub fn older_files() -> Wording {
-    let text = "An earlier run took files from older snapshots, and the newer ones can be read now. The destination may \
-                still hold older files. To get the last state, repeat this command with an empty directory after --to.";
+    let text = "An earlier run took files from older snapshots, and this run could not replace all of them. The \
+                destination may still hold older files. To get the last state, repeat this command with an empty directory after --to.";
     warning("older_files", text.into())
 }
 

@@ -7,7 +7,7 @@ use node_session::{
     options::args::DataArgs,
     terminal::output::Output,
 };
-use protocol::time::UnixMillis;
+use protocol::{ids::SnapshotId, time::UnixMillis};
 
 use super::{
     Report,
@@ -22,6 +22,11 @@ impl StoredJob {
     pub fn new(unfinished: Option<RecoveryJob>, plan: &Plan, now: UnixMillis) -> Self {
         let new = || RecoveryJob { started: now, candidates: plan.candidates.clone(), used: Vec::new() };
         Self(unfinished.unwrap_or_else(new))
+    }
+
+    /// The snapshots that its runs have read.
+    pub fn used(&self) -> &[SnapshotId] {
+        &self.0.used
     }
 
     /// Stores the job before it reads these layers.

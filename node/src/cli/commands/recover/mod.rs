@@ -13,6 +13,8 @@ mod resume;
 mod secret;
 mod takeover;
 
+use std::collections::BTreeSet;
+
 use actors_client::{Client, RecoveryJob};
 use control::escrow::Consent;
 use env::Env;
@@ -41,6 +43,7 @@ use self::{
     files::{Files, RestoredSnapshot},
     job::StoredJob,
     plan::{Layer, Plan, PlannedSnapshot},
+    resume::Resume,
     secret::Secret,
     takeover::{Takeover, take_over},
 };
@@ -229,12 +232,13 @@ async fn restore(
     for job in &args.with_jobs {
         require_job(client, Some(job)).await?;
     }
-    let plan = Box::pin(Plan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
+    let mut plan = Box::pin(Plan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
     new_system::check(args, &plan.layers)?;
     let shrunk = losses::warn(client, &plan.layers, &reporter).await?;
     plan.notes.iter().chain(&plan.unreadable).for_each(|caution| reporter.show_worded(caution.clone()));
     let is_all_drives = args.to.as_deref().is_some_and(target::is_all_drives);
     let destination = Destination::new(target, is_all_drives, &plan.layers);
+    let restored_before = skip_restored(env, args, &destination, &mut plan, output).await;
     if super::running_system::is_at_risk(target, args.overwrite, &args.exclude) {
         super::running_system::warn(|file| plan.layers.iter().any(|layer| layer.region.contains(file)), output);
     }
@@ -261,6 +265,7 @@ async fn restore(
     let mut job = StoredJob::new(unfinished, &plan, env.clock.now());
     let mut files = Box::pin(Files::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
     job.save(files.client(), &plan.layers).await;
+    Box::pin(files.supersede(job.used())).await?;
     let mut back = files.first(&args.first).await?;
     let images = leave_out_images(&plan, args, target, &reporter);
     back.extend_from_slice(&images);
@@ -268,6 +273,10 @@ async fn restore(
     let (restored, exit) = Box::pin(files.all(&back, &mut job)).await?;
     let exit = if images.is_empty() { exit } else { Exit::FileErrors };
     job::conclude(client, exit, output).await;
+    if exit == Exit::Success && !plan.jobs_left_out.is_empty() {
+        let jobs = restored_before.into_iter().chain(plan.layers.iter().map(Layer::job_name));
+        Resume::save_restored(env, &destination, jobs).await;
+    }
     new_system::install_keys(args, client, output)?;
 
     let caveat = caveat(&shrunk, &plan);
@@ -277,6 +286,24 @@ async fn restore(
         _ => format!("Some of its files could not be restored to {}.{caveat}", destination.text()),
     });
     Ok(Some(exit))
+}
+
+/// Leaves out the jobs that an earlier recovery has restored, if this run only adds others. Returns their names.
+async fn skip_restored(
+    env: &Env,
+    args: &Args,
+    destination: &Destination,
+    plan: &mut Plan,
+    output: Output,
+) -> BTreeSet<String> {
+    if args.with_jobs.is_empty() || args.overwrite.is_some() {
+        return BTreeSet::new();
+    }
+    let skipped = Resume::skip_restored(env, destination, &mut plan.layers).await;
+    for job in &skipped {
+        output.note(&format!("The job {job} was restored by an earlier run, so its files stay as they are."));
+    }
+    skipped
 }
 
 /// Recalls the cautions about missing files, which may have scrolled away during the restore.

@@ -3,11 +3,18 @@
 //! Invariant: a path that was announced as ready is not written again while it exists, because its owner may have
 //! edited it since.
 
+use std::collections::BTreeSet;
+
 use actors_client::state::RECOVERY;
 use env::{Env, run_blocking};
 use node_host::{read_json_or_warn, text::safe_path};
-use protocol::{path::Path, time::UnixMillis};
+use protocol::{
+    path::{Path, PathBuf},
+    time::UnixMillis,
+};
 use serde::{Deserialize, Serialize};
+
+use super::{destination::Destination, plan::Layer};
 
 /// The progress of a restore. Paths are stored as they are shown.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -23,6 +30,9 @@ pub struct Resume {
     /// Whether a run has taken files from older snapshots because of damage.
     #[serde(default)]
     pub has_older_files: bool,
+    /// The jobs that a finished recovery has restored, if it left out others.
+    #[serde(default)]
+    restored_jobs: Vec<String>,
 }
 
 impl Resume {
@@ -32,6 +42,27 @@ impl Resume {
         let read = move || read_json_or_warn::<Self>(&*disk, RECOVERY.name, "an unfinished recovery starts again");
         let saved = run_blocking(&*env.blocking, read).await.filter(|saved| saved.destination == destination);
         saved.unwrap_or(Self { destination, ..Self::default() })
+    }
+
+    /// Drops the layers that a finished recovery has restored and that are still there, so that a run with `--with-job`
+    /// adds only the other jobs. Returns the names of their jobs.
+    pub async fn skip_restored(env: &Env, destination: &Destination, layers: &mut Vec<Layer>) -> BTreeSet<String> {
+        let restored_jobs = Self::load(env, destination.text()).await.restored_jobs;
+        let mut skipped = BTreeSet::new();
+        for layer in layers.iter().filter(|layer| restored_jobs.contains(&layer.job_name())) {
+            let roots: Vec<PathBuf> = layer.region.roots().map(|root| destination.of(root)).collect();
+            let files = env.files.clone();
+            if run_blocking(&*env.blocking, move || roots.iter().any(|root| files.stat(root).is_ok())).await {
+                skipped.insert(layer.job_name());
+            }
+        }
+        layers.retain(|layer| !skipped.contains(&layer.job_name()));
+        skipped
+    }
+
+    /// Records the jobs of a recovery that has finished without some others.
+    pub async fn save_restored(env: &Env, destination: &Destination, jobs: impl Iterator<Item = String>) {
+        Self { destination: destination.text(), restored_jobs: jobs.collect(), ..Self::default() }.save(env).await;
     }
 
     pub fn is_ready(&self, path: &Path) -> bool {

@@ -1,6 +1,7 @@
 //! The restore of a recovered client's files from the layers of its last state, with urgent paths first.
 
 mod fill;
+mod supersede;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -63,7 +64,7 @@ pub struct Files<'a> {
     options: RestoreOptions,
     output: Output,
     reporter: &'a Reporter,
-    /// Ordered so that a directory that several snapshots have ends with the attributes from the newest.
+    /// The newest first, so that a directory on the way to several of them is created with the newest attributes.
     jobs: Vec<Arc<Job>>,
     /// Whether something was left out because its drive does not exist.
     lacks_drive: bool,
@@ -72,6 +73,8 @@ pub struct Files<'a> {
     filling: Overwrite,
     /// Whether each file that the policy keeps has changed since an earlier run.
     keeps_only_edits: bool,
+    /// Whether files may be left that an earlier run has taken from older snapshots because of damage.
+    has_older_files: bool,
 }
 
 impl<'a> Files<'a> {
@@ -98,14 +101,12 @@ impl<'a> Files<'a> {
             resume: Resume::load(env, destination.text()).await,
             filling: Overwrite::Never,
             keeps_only_edits: false,
+            has_older_files: false,
         };
         for layer in &plan.layers {
             for route in destination.routes(&layer.region) {
                 files.add_job(Job { layer: layer.clone(), route }).await;
             }
-        }
-        if !matches!(files.options.overwrite, Overwrite::Refuse | Overwrite::Never) {
-            files.jobs.reverse();
         }
         files.begin_or_continue().await?;
         files.agree_on_owners().await?;
@@ -132,6 +133,7 @@ impl<'a> Files<'a> {
             self.options.overwrite = Overwrite::Never;
         }
         self.resume.began.get_or_insert(now);
+        self.has_older_files = self.resume.has_older_files;
         self.resume.has_older_files |= !self.plan.unreadable.is_empty();
         self.resume.save(self.env).await;
         Ok(())
@@ -229,8 +231,11 @@ impl<'a> Files<'a> {
             if problems > 0 {
                 tracing::warn!("{} was not restored completely; it will be retried with the rest", safe_path(path));
             } else if is_found {
-                self.resume.set_ready(path);
-                self.resume.save(self.env).await;
+                // A later run may find a newer version.
+                if self.plan.unreadable.is_empty() {
+                    self.resume.set_ready(path);
+                    self.resume.save(self.env).await;
+                }
                 self.output.note(&format!("{} is restored and ready to use.", safe_path(&self.destination.of(path))));
                 back.extend(unit);
             } else {
@@ -327,10 +332,11 @@ impl<'a> Files<'a> {
         for warning in common_warnings.unwrap_or_default() {
             self.output.note(&format!("Warning: {}", safe(&warning)));
         }
-        if kept > 0 && self.keeps_only_edits {
+        // An older file that is left would be mistaken for an edit.
+        if kept > 0 && self.keeps_only_edits && !self.has_older_files {
             self.reporter.show_worded(cautions::edits_kept(kept, &kept_paths));
         }
-        if is_complete && self.resume.has_older_files {
+        if is_complete && self.has_older_files {
             self.reporter.show_worded(cautions::older_files());
             is_complete = false;
         }

@@ -50,6 +50,11 @@ impl Layer {
         format!("{} from {}{}", listed(self.region.roots()), named(&self.record), job.unwrap_or_default())
     }
 
+    /// The name of the snapshot's job.
+    pub fn job_name(&self) -> String {
+        self.job.clone().unwrap_or_else(JobName::main).to_string()
+    }
+
     pub fn json(&self) -> PlannedSnapshot {
         PlannedSnapshot {
             snapshot: self.record.id.to_string(),
@@ -123,6 +128,18 @@ impl Plan {
         Ok(with_records(layers, records, snapshots))
     }
 
+    /// Whether a snapshot is a candidate whose manifest can be read.
+    pub fn can_read(&self, snapshot: &SnapshotId) -> bool {
+        self.records.iter().any(|record| record.id == *snapshot)
+    }
+
+    /// The readable snapshots that are older than a layer, except for those of jobs that are left out.
+    pub fn older_than(&self, layer: &Layer) -> impl Iterator<Item = &SnapshotRecord> {
+        let id = layer.record.id;
+        let older = self.records.iter().skip_while(move |record| record.id != id).skip(1);
+        older.filter(|record| self.choice.leaves_out(record).is_none())
+    }
+
     /// The older snapshots that have what a layer has lost to damaged directories.
     pub async fn fillers(&self, client: &mut Client, damaged: &Layer) -> Result<Vec<Layer>, RepoError> {
         let Some(index) = self.records.iter().position(|record| record.id == damaged.record.id) else {
@@ -131,13 +148,18 @@ impl Plan {
         let view = view_of(client, &damaged.record).await?;
         let lost = view.unreadable_paths(&self.snapshots[index], &damaged.region).await?;
 
-        let older = &self.records[index + 1..];
-        let state = LastState::filling(&self.snapshots[index + 1..], &lost);
-        let (layers, mut failures) = Box::pin(search(client, state, older)).await;
+        // The files were restored after an attack, so the snapshots from its time have the wrong ones.
+        let is_restored = !damaged.record.findings().looks_attacked;
+        let all = self.records.iter().zip(&self.snapshots).skip(index + 1);
+        let usable = all.filter(|(record, _)| !(is_restored && record.looks_attacked()));
+        let (older, snapshots): (Vec<_>, Vec<_>) = usable.map(|(record, it)| (record.clone(), it.clone())).unzip();
+
+        let state = LastState::filling(&snapshots, &lost);
+        let (layers, mut failures) = Box::pin(search(client, state, &older)).await;
         // After an outage, a still older version would take the place of the right one.
         match failures.pop().filter(|(index, error)| is_outage(&older[*index], &self.records[0], error)) {
             Some((_, error)) => Err(error),
-            None => Ok(with_records(layers, older, &self.snapshots[index + 1..])),
+            None => Ok(with_records(layers, &older, &snapshots)),
         }
     }
 
@@ -159,9 +181,13 @@ impl Plan {
         all.retain(|record| candidates.contains(&record.id));
         if all.is_empty() {
             return Err(CliError::not_found(
-                "the snapshots of the unfinished recovery are gone, so nothing was restored",
+                "the snapshots of the unfinished recovery were forgotten, so nothing was restored",
             )
-            .hint(format!("To restore from later snapshots, run {} and repeat this.", Cure::AbandonRecovery)));
+            .hint(format!(
+                "An admin can bring them back for seven days with `nuthatch snapshot undelete`; `nuthatch snapshot list \
+                 --forgotten` shows them. To restore from later snapshots instead, run {} and repeat this.",
+                Cure::AbandonRecovery
+            )));
         }
         if all.len() < count {
             self.notes.push(cautions::later_unused(job, count - all.len()));

@@ -1,0 +1,83 @@
+//! Takes back the files that an earlier run has restored from older snapshots, once the newer ones can be read.
+//!
+//! Invariant: a file that was edited since stays. The recovery is unfinished while an older file may be left.
+
+use std::sync::Arc;
+
+use actors_client::Reader as _;
+use env::run_blocking;
+use node_host::human;
+use node_session::{error::CliError, render::job_result, restore::summary};
+use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
+use repo::{Change, Kind, Overwrite, Region, RestoreOutcome, Superseded, Withdrawal};
+
+use super::{Files, Job};
+use crate::cli::commands::recover::cautions;
+
+impl Files<'_> {
+    /// Replaces or removes the untouched files of the snapshots in `used` that a layer has superseded.
+    pub async fn supersede(&mut self, used: &[SnapshotId]) -> Result<(), CliError> {
+        if !self.has_older_files {
+            return Ok(());
+        }
+        let plan = self.plan;
+        let mut is_settled = used.iter().all(|id| plan.can_read(id));
+        for job in self.jobs.clone() {
+            for older in plan.older_than(&job.layer).filter(|record| used.contains(&record.id)) {
+                is_settled &= Box::pin(self.supersede_one(older, &job)).await?;
+            }
+        }
+        self.has_older_files = !is_settled;
+        Ok(())
+    }
+
+    /// Returns whether nothing of the older snapshot is left in the paths of the job.
+    async fn supersede_one(&mut self, older: &SnapshotRecord, job: &Job) -> Result<bool, CliError> {
+        let (entries, is_compared) = self.differences(older, job).await?;
+        let files = self.env.files.clone();
+        let target = job.route.target.clone();
+        let continued = self.filling;
+        let withdraw = move || repo::withdraw(&*files, &target, continued, entries);
+        let Withdrawal { outdated, removed, problems } = run_blocking(&*self.env.blocking, withdraw).await;
+
+        let mut outcome = RestoreOutcome::default();
+        if !outdated.is_empty() {
+            let mut request = self.request(job, Vec::new(), &[]);
+            request.options.selection.region = Some(Arc::new(Region::of(outdated)));
+            request.options.overwrite = Overwrite::Always;
+            outcome = self.restore(request).await?.outcome;
+        }
+        let replaced = outcome.files + outcome.unchanged + outcome.others;
+        if replaced + removed > 0 {
+            self.output.note(&format!(
+                "An earlier run took files from {}. This run has replaced {} with newer versions, and removed {removed} \
+                 that had been deleted since.",
+                cautions::named(older),
+                human::counted(replaced, "item")
+            ));
+        }
+        summary::finish(&outcome, self.output);
+        job_result::finish(&problems, "could not be removed", self.output);
+        Ok(is_compared && outcome.problems.count + problems.count == 0)
+    }
+
+    /// The entries of the older snapshot that the job's layer has superseded, and whether all could be compared.
+    async fn differences(&mut self, older: &SnapshotRecord, job: &Job) -> Result<(Vec<Superseded>, bool), CliError> {
+        let destination = self.destination;
+        let mut entries = Vec::new();
+        let mut visit = |change: &Change<'_>| {
+            if job.layer.region.contains(change.path)
+                && let Ok(restored) = destination.of(change.path).strip_prefix(&job.route.target)
+            {
+                entries.extend(Superseded::of(change, restored));
+            }
+            true
+        };
+        match self.client.diff(older, &job.layer.record, "/".into(), &mut visit).await {
+            Ok(_) => Ok((entries, true)),
+            // One of them is still damaged, or they are in different storages.
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => Ok((entries, false)),
+            Err(error) => Err(CliError::from(error).hint("Run the same command again to continue.")),
+        }
+    }
+}
