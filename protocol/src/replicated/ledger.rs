@@ -142,6 +142,8 @@ pub enum Item {
         /// The summary.
         summary: SeriesSummary,
     },
+    /// A client whose retention is paused after a recovery, or whose recovery is unfinished. Cluster version 10.
+    Recovered(ClientId),
 }
 
 impl Item {
@@ -157,6 +159,10 @@ impl Item {
     /// Whether it needs cluster version 9.
     pub fn is_about_dropped_records(&self) -> bool {
         matches!(self, Self::Floor { .. } | Self::Summary { .. })
+    }
+
+    pub(super) fn is_about_recovery(&self) -> bool {
+        matches!(self, Self::Recovered(_))
     }
 
     /// Whether it needs cluster version 6.

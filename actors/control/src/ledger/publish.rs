@@ -182,6 +182,7 @@ impl Reuse {
             Item::Client { .. }
             | Item::Tenure(..)
             | Item::Custody(..)
+            | Item::Recovered(_)
             | Item::Disposition { .. }
             | Item::Pruned { .. }
             | Item::Floor { .. }

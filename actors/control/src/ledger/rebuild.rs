@@ -14,6 +14,7 @@ use protocol::{
     replicated::{
         Disposition, Forgotten, ForgottenBy,
         audit::Act,
+        cluster_version,
         ledger::{self, Charter, EMPTY_DIGEST, Item},
     },
     time::UnixMillis,
@@ -176,6 +177,11 @@ impl Ledger {
             }
             Item::Tenure(client, tenure) => self.put_tenure(client, tenure.clone()).ok_or_else(unknown)?,
             Item::Custody(client, custody) => self.holder(client)?.custody = Some(*custody),
+            // Reports are not imported, so only the pause keeps the snapshots of a recovery until the next report.
+            Item::Recovered(client) => {
+                let now = self.cluster_time();
+                self.holder(client)?.holds.recovered = Some(now);
+            }
             Item::Disposition { client, repository, sequence, disposition } => {
                 let disposition = imported(*disposition, self.cluster_time());
                 let chain = self.holder(client)?.chains.get_mut(repository);
@@ -208,6 +214,14 @@ impl Ledger {
         chain.ok_or_else(|| Failure::invalid("a floor or summary was imported before the snapshots of its client"))
     }
 
+    /// Whether a client's snapshots are kept for a recovery. A ledger backup follows new keys at once, but not a report.
+    fn may_be_recovering(&self, client: &ClientId) -> bool {
+        let pause_ends = self.recovered(client).map(|at| at.plus_secs(limits::RECOVERY_HOLD_SECS));
+        let is_paused = pause_ends.is_some_and(|end| self.corrected(self.cluster_time()) < end);
+        let is_unfinished = self.reported(client).is_some_and(|last| last.report.unfinished_recovery().is_some());
+        self.cluster_version() >= cluster_version::JOBS && (is_paused || is_unfinished)
+    }
+
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
     pub fn items(&self) -> impl Iterator<Item = Item> {
         let clients = self.clients.iter().flat_map(|(id, client)| {
@@ -233,7 +247,8 @@ impl Ledger {
 
             let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
             let custody = client.custody.map(|custody| Item::Custody(*id, custody));
-            std::iter::once(first).chain(tenures).chain(custody).chain(rest)
+            let recovered = self.may_be_recovering(id).then_some(Item::Recovered(*id));
+            std::iter::once(first).chain(tenures).chain(custody).chain(recovered).chain(rest)
         });
 
         let reuse = self.reuse.iter().flat_map(|((repository, domain), reuse)| reuse.items(*repository, *domain));

@@ -57,6 +57,8 @@ struct Inputs {
     counts: Counts,
     statements: u64,
     missing_data: usize,
+    /// The number of snapshots that an unfinished recovery keeps.
+    recovering: usize,
 }
 
 impl Inputs {
@@ -69,6 +71,10 @@ impl Inputs {
             counts,
             statements: ledger.statements(client),
             missing_data: ledger.lacking_snapshots(client).len(),
+            recovering: ledger
+                .reported(client)
+                .and_then(|it| it.report.unfinished_recovery())
+                .map_or(0, |ids| ids.len()),
         }
     }
 

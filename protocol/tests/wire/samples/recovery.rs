@@ -9,7 +9,7 @@ use protocol::{
     reader::ReaderCredential,
     record::{EscrowExport, Payload, RecoveryTerms, Revoked, TokenTerms},
     recovery_token::RecoveryToken,
-    replicated::{Command, Succession},
+    replicated::{Command, Succession, ledger::Item},
     time::UnixMillis,
     wire::{self, Reply, Request},
 };
@@ -79,6 +79,7 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("recovery token", token().to_text().into_bytes()),
         ("certificate by a recovery token", codec::encode(&certificate)),
+        ("item of a recovered client", codec::encode(&Item::Recovered(CLIENT))),
         ("recovery key", KitWords::recovery_key([7; 16]).words().join(" ").into_bytes()),
     ]
 }

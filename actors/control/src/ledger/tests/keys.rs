@@ -269,6 +269,26 @@ fn key_history_survives_a_rebuild() {
 }
 
 #[test]
+fn rebuild_renews_the_pause_of_a_recent_or_unfinished_recovery() {
+    let is_paused_after_rebuild = |old: &Ledger| {
+        let mut new = admitted();
+        raise(&mut new);
+        super::rebuild::begin(&mut new, &old.items().collect::<Vec<_>>());
+        [0, 1].map(|number| new.recovered(&client(number)).is_some())
+    };
+    let mut old = ledger();
+    decide(&mut old, deposit(0, 1, Some(1))).unwrap();
+    decide(&mut old, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
+    assert_eq!(is_paused_after_rebuild(&old), [true, false]);
+
+    let report = Box::new(protocol::replicated::ClientReport::default().with_unfinished_recovery(Some(Vec::new())));
+    for day in 1..=31 {
+        apply(&mut old, day * 86_400_000, Command::RecordRuns { client: client(1), report: report.clone() }).unwrap();
+    }
+    assert_eq!(is_paused_after_rebuild(&old), [false, true]);
+}
+
+#[test]
 fn lagging_orchestrator_cannot_commit_for_replaced_keys() {
     let mut ledger = ledger();
     decide(&mut ledger, deposit(0, 1, None)).unwrap();
