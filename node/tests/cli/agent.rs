@@ -106,11 +106,11 @@ impl Fleet {
 
     /// The paths below `source` in a client's newest snapshot.
     pub fn stored(&self, name: &str) -> Vec<String> {
-        let listed = self.client(name, &["snapshot", "ls", "latest", &self.file("source"), "--recursive"]);
+        let listed = self.client(name, &["snapshot", "ls", "latest", "--recursive"]);
         let entries = listed.stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let paths =
             entries.filter(|entry| entry["kind"] == "file").map(|entry| entry["path"].as_str().unwrap().to_owned());
-        paths.map(|path| path[self.file("source/").len()..].to_owned()).collect()
+        paths.filter_map(|path| path.strip_prefix(&self.file("source/")).map(str::to_owned)).collect()
     }
 }
 
