@@ -57,6 +57,40 @@ pub fn share(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
     shares
 }
 
+/// How a file that is too short compares with the start of the snapshot's file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// Each whole piece has the snapshot's bytes, or the zeros that a power failure leaves.
+    Same,
+    /// It was edited.
+    Different,
+    /// It is shorter than the first chunk, or cannot be read.
+    Unknown,
+}
+
+/// Compares a file that is too short with the pieces that it is long enough for. Blocks.
+pub fn compare_start(keys: Arc<Keys>, destination: &Destination, found: &Metadata, pieces: &[PieceAt]) -> Start {
+    let Some(mut source) = open_as_found(destination, found) else { return Start::Unknown };
+    let mut comparer = Comparer { keys, buffer: Vec::new(), encryptor: None };
+    let mut start = Start::Unknown;
+    for at in pieces.iter().take_while(|at| at.offset < found.len) {
+        let mut at = at.clone();
+        if let Piece::Bytes(bytes) = &mut at.piece {
+            bytes.0.truncate(usize::try_from(found.len - at.offset).unwrap_or(usize::MAX));
+        }
+        let end = at.offset.saturating_add(at.piece.len());
+        if end > found.len {
+            break;
+        }
+        let is_same = comparer.is_same(&mut *source, &at).unwrap_or(false);
+        if !is_same && !comparer.is_zero(&mut *source, at.offset, end).unwrap_or(false) {
+            return Start::Different;
+        }
+        start = Start::Same;
+    }
+    start
+}
+
 struct Comparer {
     keys: Arc<Keys>,
     buffer: Vec<u8>,

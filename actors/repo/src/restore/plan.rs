@@ -243,8 +243,15 @@ impl Planner {
 
         let sets_target_mode = kept.is_none() && matches!(start, Start::Directory(_, Some(_)));
         let listing = options.dry_run.clone();
-        let survey =
-            Survey::new(target.clone(), (kept, is_given_away), prepared, options.overwrite, listing, progress.clone());
+        let survey = Survey::new(
+            target.clone(),
+            (kept, is_given_away),
+            prepared,
+            context.keys.clone(),
+            options.overwrite,
+            listing,
+            progress.clone(),
+        );
         let dry = options.dry_run.clone().map(|listing| DryRun { listing, rights, is_reported: false });
         Ok(Self {
             reader: WaveReader::new(

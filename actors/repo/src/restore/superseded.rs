@@ -3,7 +3,7 @@
 //! Invariant: only an entry that is still as that run wrote it is removed or replaced, so the older snapshot has
 //! everything that is lost. No symbolic link below the target is followed.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use env::{
     Files,
@@ -15,7 +15,7 @@ use protocol::{
 };
 
 use super::{Overwrite, destination, read_only::Unlocked, survey::is_same_time, wave::kind_of};
-use crate::{diff::Change, problems::Problems};
+use crate::{diff::Change, last_state::journals, problems::Problems};
 
 /// An entry of an older snapshot that a newer one lacks, or has in another version.
 #[derive(Debug, Clone)]
@@ -78,9 +78,13 @@ pub fn withdraw(files: &dyn Files, target: &Path, continued: Overwrite, entries:
     let mut withdrawal = Withdrawal::default();
     // The restore reports a target that cannot be opened.
     let Ok(root) = files.directory(target) else { return withdrawal };
+    let in_use = databases_in_use(&root, &entries);
     for entry in entries.into_iter().rev() {
         let Ok((parent, name)) = destination::parent_below(root.clone(), &entry.restored) else { continue };
         if !parent.stat(name).is_ok_and(|found| entry.is(&found) && continued.may_have_made(&found)) {
+            continue;
+        }
+        if in_use.iter().any(|database| entry.restored == *database || journals(database).contains(&entry.restored)) {
             continue;
         }
         if entry.has_successor {
@@ -98,6 +102,17 @@ pub fn withdraw(files: &dyn Files, target: &Path, continued: Overwrite, entries:
         }
     }
     withdrawal
+}
+
+/// The files beside which a program has written a journal. Their edits may be there, although they look untouched.
+fn databases_in_use(root: &Arc<dyn Directory>, entries: &[Superseded]) -> Vec<PathBuf> {
+    let by_path: BTreeMap<&Path, &Superseded> = entries.iter().map(|entry| (&*entry.restored, entry)).collect();
+    let is_written = |journal: &PathBuf| {
+        let found = destination::stat_below(root.clone(), journal);
+        found.is_ok_and(|found| by_path.get(&**journal).is_none_or(|restored| !restored.is(&found)))
+    };
+    let files = entries.iter().filter(|entry| entry.kind == Kind::File);
+    files.filter(|file| journals(&file.restored).iter().any(is_written)).map(|file| file.restored.clone()).collect()
 }
 
 fn remove(parent: &Arc<dyn Directory>, name: Name<'_>) -> io::Result<()> {

@@ -66,7 +66,7 @@ async fn file_from_before_the_first_run_follows_the_policy() {
 async fn restore_without_a_known_first_run_repairs_only_cut_files() {
     for overwrite in [Overwrite::Never, Overwrite::IfNewer] {
         let mut world = World::new();
-        for name in ["container", "cut", "edited"] {
+        for name in ["container", "cut", "edited", "stripped"] {
             world.files.write(format!("/home/{name}"), "stored");
         }
         world.files.hard_link("/home/cut".as_ref(), "/home/link".as_ref()).unwrap();
@@ -75,8 +75,10 @@ async fn restore_without_a_known_first_run_repairs_only_cut_files() {
         write_later(&world, "/out/home/container", "secret", true);
         write_later(&world, "/out/home/cut", "sto", true);
         write_later(&world, "/out/home/edited", "new", false);
+        write_later(&world, "/out/home/stripped", "red", true);
 
         world.restore_over(None, "/out", overwrite).await;
+        assert_eq!(world.files.read("/out/home/stripped"), b"red");
         let content = |name| String::from_utf8(world.files.read(format!("/out/home/{name}"))).unwrap();
         assert_eq!(["container", "cut", "link", "edited"].map(content), ["secret", "stored", "stored", "new"]);
         assert_eq!(world.files.metadata("/out/home/link".as_ref()).unwrap().links, 2);

@@ -4,8 +4,8 @@
 //! the snapshot's mtime before it removes the mark of an unfinished file, whereas an edit sets the current time.
 //!
 //! Invariant: a file that an earlier run may have written is compared byte by byte, and one that was edited since the
-//! first run began is kept. A restore that knows of no first run repairs a file with that mtime only if it is too short,
-//! because some programs keep the mtime of a file that they change in place.
+//! first run began is kept. A restore that knows of no first run repairs a file with that mtime only if it is too short
+//! and begins like the snapshot's, because some programs keep the mtime of a file that they change.
 
 use env::files::{Attributes, FileTime, Kind, Metadata};
 use protocol::time::UnixMillis;
@@ -56,7 +56,7 @@ impl Overwrite {
         matches!(self, Self::Never | Self::Continue(Continuation { earlier: Earlier::Absent | Earlier::Kept, .. }))
     }
 
-    /// Whether the existing entry is kept in place of a file of `len` bytes. One that a power failure has cut never is.
+    /// Whether the existing entry is kept in place of a file of `len` bytes. One that a power failure may have cut is not.
     pub(in crate::restore) fn keeps_file(self, found: &Metadata, wanted: &Attributes, len: u64) -> bool {
         let is_cut = looks_restored(found, wanted) && found.len < len;
         !is_cut && self.keeps(found, wanted)

@@ -8,11 +8,26 @@ use protocol::path::{Path, PathBuf};
 use super::{DirectoryFrame, DirectoryState, Inspection, Survey};
 use crate::restore::{
     Overwrite, RestoreAction,
+    compare::{Start, compare_start},
     destination::{self, Destination},
     is_begun,
     partial::PartialFile,
     steps::{Part, PlannedPart, TargetState},
 };
+
+/// A file whose write-back was interrupted often ends at a multiple of this size.
+const PAGE_BYTES: u64 = 4096;
+const MAY_BE_CUT: &str = "it is kept, but it is shorter than in the snapshot although it has the same modification time; \
+                          if a power failure has cut it, delete it and restore it again";
+
+/// The fate of an existing entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Existing {
+    Kept,
+    /// It is kept, although it may be the cut file of an earlier restore.
+    Doubtful,
+    Replaced,
+}
 
 impl Survey {
     /// Plans a part of a file. Returns `None` if the file is skipped.
@@ -38,7 +53,11 @@ impl Survey {
     /// Returns a file's destination and its state, or `None` if nothing needs to be written.
     fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
         let inspection = self.inspect(path, part.first_name.as_deref())?;
-        if !self.admit(&inspection, part) {
+        let existing = match &inspection {
+            Inspection::Taken(destination, found) => self.judge(destination, found, part),
+            Inspection::Free(_) | Inspection::Blocked => Existing::Replaced,
+        };
+        if !self.admit(&inspection, existing, part) {
             self.keep(path, part.len);
             return Ok(None);
         }
@@ -46,7 +65,7 @@ impl Survey {
         match inspection {
             Inspection::Blocked => Ok(None),
             Inspection::Taken(destination, found) => {
-                let target_state = self.target_state_of(&destination, part, found)?;
+                let target_state = self.target_state_of(&destination, part, found, existing)?;
                 if target_state.is_none() && !part.last && self.dry_run.is_none() {
                     // No later restore would resume or remove the large temporary file of an interrupted one.
                     let _ = destination.temporary().remove();
@@ -64,8 +83,24 @@ impl Survey {
         }
     }
 
+    /// Some programs keep the mtime of a file that they shorten, so only its content shows that a file was cut.
+    fn judge(&self, destination: &Destination, found: &Metadata, part: &Part) -> Existing {
+        if self.overwrite.keeps_file(found, &part.attributes, part.len) {
+            return Existing::Kept;
+        }
+        if !self.overwrite.keeps(found, &part.attributes) {
+            return Existing::Replaced;
+        }
+        match compare_start(self.keys.clone(), destination, found, &part.pieces) {
+            Start::Same => Existing::Replaced,
+            Start::Different => Existing::Kept,
+            Start::Unknown if found.len.is_multiple_of(PAGE_BYTES) => Existing::Replaced,
+            Start::Unknown => Existing::Doubtful,
+        }
+    }
+
     /// Tracks databases and their journals. Returns false for a journal that must not be restored.
-    fn admit(&mut self, inspection: &Inspection, part: &Part) -> bool {
+    fn admit(&mut self, inspection: &Inspection, existing: Existing, part: &Part) -> bool {
         let Some(DirectoryFrame { state: DirectoryState::Found(_), journals, .. }) = self.stack.last_mut() else {
             return true;
         };
@@ -73,8 +108,7 @@ impl Survey {
             Inspection::Taken(file, found) => {
                 // A database that an earlier run has restored may be in use, so the journal beside it is its own.
                 let is_restored = self.overwrite.keeps_all() && found.len == part.len && !is_begun(found);
-                let kept =
-                    (is_restored || self.overwrite.keeps_file(found, &part.attributes, part.len)).then_some(found);
+                let kept = (is_restored || existing != Existing::Replaced).then_some(found);
                 journals.admit(file, kept, part)
             }
             Inspection::Free(Some(file)) => journals.admit(file, None, part),
@@ -87,9 +121,13 @@ impl Survey {
         destination: &Destination,
         part: &Part,
         found: Metadata,
+        existing: Existing,
     ) -> io::Result<Option<TargetState>> {
         let wanted = &part.attributes;
-        if self.overwrite.keeps_file(&found, wanted, part.len) {
+        if existing == Existing::Doubtful {
+            return Err(io::Error::other(MAY_BE_CUT));
+        }
+        if existing == Existing::Kept {
             self.keep(&destination.path, part.len);
             return Ok(None);
         }

@@ -32,12 +32,13 @@ use super::{
     steps::{After, HardLink, Step, TargetState, Walked, Wave},
     toctou_guard::{EntrySwapRisk, Kept},
 };
-use crate::{paths, progress::Progress};
+use crate::{keys::Keys, paths, progress::Progress};
 
 /// The state of the survey, which persists between waves.
 pub struct Survey {
     rights: Rights,
     overwrite: Overwrite,
+    keys: Arc<Keys>,
     protected: DataDirGuard,
     /// Set in a dry run.
     dry_run: Option<Listing>,
@@ -85,6 +86,7 @@ impl Survey {
         target: PathBuf,
         (kept, is_given_away): (Option<Kept>, bool),
         prepared: &Prepared,
+        keys: Arc<Keys>,
         overwrite: Overwrite,
         dry_run: Option<Listing>,
         progress: Arc<Progress>,
@@ -96,6 +98,7 @@ impl Survey {
         };
         Self {
             rights: prepared.rights,
+            keys,
             overwrite,
             protected: prepared.protected.clone(),
             dry_run,
