@@ -130,6 +130,11 @@ impl Progress {
         }
     }
 
+    /// Drops all warnings but these, because the next attempt has other rules.
+    pub fn keep_warnings(&self, kept: &[String]) {
+        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).retain(|warning| kept.contains(warning));
+    }
+
     /// The warnings so far, as complete sentences.
     pub fn warnings(&self) -> Vec<String> {
         self.warnings.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()

@@ -126,7 +126,7 @@ impl Client {
             let is_stopped = matches!(made, Err((Cause::INTERRUPTED, _)));
             has_yielded = is_stopped && request.retry_policy.yields_after.is_some() && !cancel.is_cancelled();
             let mut pending = snapshots.pending_hooks.take().unwrap_or_else(|| hooks::after_hooks(&job.values));
-            if has_yielded || snapshots.outdated_by.is_some() {
+            if has_yielded {
                 // The backup has not ended, so a monitor must not get a result.
                 pending.names.truncate(pending.names.len().saturating_sub(job.values.after_upload.len()));
             }
@@ -295,6 +295,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
         let before_attempt = finished.clone();
+        let earlier_warnings = progress.warnings();
         let mut policy = configuration.followed.clone();
         let made = loop {
             let mut request = request.clone();
@@ -315,6 +316,7 @@ impl Client {
                 break made;
             }
             finished.clone_from(&before_attempt);
+            progress.keep_warnings(&earlier_warnings);
             policy = self.followed().unwrap_or(policy);
         };
 

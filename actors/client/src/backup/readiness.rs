@@ -111,10 +111,13 @@ impl Client {
 
         self.check_access(configuration, request).await.map_err(failed)?;
         if self.is_storage_full(configuration).await {
-            let message = format!(
-                "the storage {} is full: enlarge it, or run `nuthatch storage free` on the server",
-                configuration.storage.name
-            );
+            let enlarge = match configuration.storage.capacity() {
+                Some(_) => "enlarge it and raise its stated capacity",
+                None => "enlarge it",
+            };
+            let name = &configuration.storage.name;
+            let message =
+                format!("the storage {name} is full: {enlarge}, or run `nuthatch storage free` on the server");
             return Err((Cause::STORAGE_FULL, RepoError::new(Kind::Denied, message)));
         }
         Ok(())

@@ -226,14 +226,19 @@ impl Timetable {
     }
 
     /// Plans the next run by this timetable, which may differ from that of the last run. A run that is due stays due.
-    pub fn follow(&self, runs: &mut Runs, now: UnixMillis) {
+    /// So does a past slot if the next one is more than `overdue` after the last run, because the machine would be late.
+    pub fn follow(&self, runs: &mut Runs, overdue: impl Fn() -> Option<Duration>, now: UnixMillis) {
         let Some(covered) = runs.covered else { return };
         if runs.planned.is_some_and(|planned| planned <= now) {
             return;
         }
 
         let mut slot = self.slot_after(covered);
-        if slot.is_some_and(|slot| slot <= now && !self.is_missed(slot, runs)) {
+        let is_too_late = || {
+            let next = self.slot_after(now).map(|next| self.open_from(next));
+            next.zip(overdue()).is_some_and(|(next, overdue)| next > covered.plus_secs(overdue.as_secs()))
+        };
+        if slot.is_some_and(|slot| slot <= now && !self.is_missed(slot, runs) && !is_too_late()) {
             runs.covered = Some(now);
             slot = self.slot_after(now);
         }

@@ -148,7 +148,7 @@ struct Laptop {
 
 impl Laptop {
     fn poll(&mut self, real: UnixMillis, clock: UnixMillis) {
-        self.timetable.follow(&mut self.runs, clock);
+        self.timetable.follow(&mut self.runs, || None, clock);
         if self.timetable.due(&self.runs, clock).is_some_and(|due| due <= clock) && self.timetable.is_open(clock) {
             self.made.push((real, self.timetable.note(&mut self.runs, (clock, clock), None)));
         }
@@ -214,7 +214,7 @@ fn after_night_run(schedule: &str, retry: Option<Duration>) -> Runs {
 }
 
 fn due_after_change(timetable: &Timetable, runs: &mut Runs, now: &str) -> Option<UnixMillis> {
-    timetable.follow(runs, at(now));
+    timetable.follow(runs, || None, at(now));
     timetable.due(runs, at(now))
 }
 
@@ -239,6 +239,19 @@ fn new_schedule_starts_no_run_that_was_not_missed() {
     let with_jitter = timetable("02:00", &[], 1800, 7);
     let due = due_after_change(&with_jitter, &mut after_night_run("02:00", None), "2027-01-01 12:00");
     assert_eq!(due, Some(at("2027-01-02 02:00").plus_secs(with_jitter.delay().as_secs())));
+}
+
+#[test]
+fn new_schedule_starts_a_run_if_waiting_would_make_the_machine_late() {
+    let overdue = || Some(Duration::from_secs(36 * 3600));
+    for (old, now, expected) in
+        [("02:00", "2027-01-01 12:00", "2027-01-02 03:00"), ("weekly", "2027-01-03 12:00", "2027-01-01 03:00")]
+    {
+        let mut runs = after_night_run(old, None);
+        let nightly = timetable("03:00", &[], 0, 0);
+        nightly.follow(&mut runs, overdue, at(now));
+        assert_eq!(nightly.due(&runs, at(now)), Some(at(expected)));
+    }
 }
 
 #[test]

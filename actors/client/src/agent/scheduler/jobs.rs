@@ -94,7 +94,7 @@ impl Scheduler {
             let runs = job_log.runs_of(&self.env, &log, &job.name);
             let timetable = job.values.backups(&plan.followed.member.client, self.env.host.time_zone());
             let follow = |schedule: &mut Runs| {
-                timetable.follow(schedule, now);
+                timetable.follow(schedule, || job.values.overdue_after(), now);
                 if with_new_sources.contains(&job.name) {
                     schedule.retry_now(now);
                 }

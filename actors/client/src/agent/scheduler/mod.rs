@@ -238,7 +238,7 @@ impl Scheduler {
         let values = &plan.values;
         let verifications = values.verifications(&plan.followed.member.client, self.env.host.time_zone());
         let mut checks = log.verifications.clone();
-        verifications.follow(&mut checks, now);
+        verifications.follow(&mut checks, || values.check_overdue_after(), now);
         if checks != log.verifications
             && let Err(failure) = RunLog::change(&self.env, |log| log.verifications = checks.clone()).await
         {
