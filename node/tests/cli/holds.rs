@@ -30,7 +30,7 @@ fn is_reported(fleet: &Fleet) -> bool {
 }
 
 #[test]
-fn a_mistaken_exclusion_is_held_until_an_admin_releases_it() {
+fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
     let fleet = fleet(&["source"]);
     plant(&fleet.path("source/first"), 3, 1);
     plant(&fleet.path("source/other"), 1, 2);
@@ -40,7 +40,7 @@ fn a_mistaken_exclusion_is_held_until_an_admin_releases_it() {
     fleet.client("a", &["backup"]).well();
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, true], false));
 
-    admin(&fleet, "policy set cluster exclude+=photos").well();
+    put(&fleet.path("source/.nuthatchignore"), "photos\n");
     (0..2).for_each(|_| _ = fleet.client("a", &["backup"]).well());
     assert_eq!(kept(&fleet, "--release-holds"), [false, false, false, true]);
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, true, false, true], true));
@@ -48,6 +48,26 @@ fn a_mistaken_exclusion_is_held_until_an_admin_releases_it() {
     eventually(|| admin(&fleet, "policy set cluster retention_holds=off --dry-run").well(), |it| it["expiring"] == 1);
     admin(&fleet, "snapshot retention a --release-holds --yes").well();
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, false, true], false));
+}
+
+#[test]
+fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it() {
+    let fleet = fleet(&["source/*"]);
+    plant(&fleet.path("source/videos"), 3, 1);
+    plant(&fleet.path("source/site"), 1, 2);
+    for number in 0..40 {
+        put(&fleet.path(&format!("source/site/node_modules/{number}/index.js")), &number.to_string());
+    }
+    (0..2).for_each(|_| _ = fleet.client("a", &["backup"]).well());
+
+    admin(&fleet, "policy set cluster exclude+=node_modules exclude+=videos").well();
+    (0..2).for_each(|_| _ = fleet.client("a", &["backup"]).well());
+    eventually(|| kept(&fleet, ""), |kept| *kept == [false, true, false, true]);
+    assert!(!is_reported(&fleet));
+    // The first snapshot without the files has expired, and the next one still accounts for them.
+    eventually(|| fleet.client("a", &["snapshots"]).well(), |it| it["snapshots"].as_array().unwrap().len() == 2);
+    let restored = fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
+    assert_eq!(restored["larger_snapshots"], serde_json::json!([]));
 }
 
 #[test]

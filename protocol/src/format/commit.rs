@@ -18,7 +18,7 @@ use crate::{
     ids::{ChunkId, ClientId, DomainId, LeaseId, PublicKey, RepositoryId, SeriesId, SnapshotId},
     limits,
     names::ObjectName,
-    replicated::{Coverage, FileCounts},
+    replicated::{Coverage, Excluded, FileCounts},
     time::UnixMillis,
 };
 
@@ -149,6 +149,39 @@ impl CommitBody {
     /// The same commit with these counts, if there are any.
     pub fn with_file_counts(mut self, counts: Option<FileCounts>) -> Self {
         counts.iter().for_each(|counts| self.more.set(Self::FILE_COUNTS, counts));
+        self
+    }
+
+    /// The extension, empty, of a backup whose `FileCounts` leave out the files that only a rotation has made new.
+    const COUNTS_ACROSS_ROTATIONS: u32 = 8;
+
+    /// Whether the count of encrypted files holds after a rotation too. Clients before 0.6.0 count a file with the same
+    /// content again.
+    pub fn counts_across_rotations(&self) -> bool {
+        self.more.get(Self::COUNTS_ACROSS_ROTATIONS).is_some()
+    }
+
+    /// The same commit with that statement, if it is to be made.
+    pub fn with_counts_across_rotations(mut self, is_stated: bool) -> Self {
+        if is_stated {
+            self.more.set(Self::COUNTS_ACROSS_ROTATIONS, &());
+        }
+        self
+    }
+
+    /// The extension that holds an `Excluded`.
+    const EXCLUDED: u32 = 10;
+
+    /// The part of its predecessor that the policy newly excludes, by the client's word.
+    pub fn excluded(&self) -> Option<Excluded> {
+        self.more.read(MAGIC.name, Self::EXCLUDED).ok().flatten()
+    }
+
+    /// The same commit with that part, if there is one.
+    pub fn with_excluded(mut self, excluded: Option<&Excluded>) -> Self {
+        if let Some(excluded) = excluded {
+            self.more.set(Self::EXCLUDED, excluded);
+        }
         self
     }
 

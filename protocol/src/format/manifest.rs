@@ -24,6 +24,25 @@ use crate::{
 const WHAT: &str = "manifest";
 /// The extension that dates a backup independently of the client's clock.
 const GRANTED_TAG: u32 = 60;
+/// The extension that holds the `ExcludedFiles`, unless there are none.
+const EXCLUDED_TAG: u32 = 64;
+
+/// The files that changes of the policy have taken out of a series since its first backup. The totals only grow, so
+/// any two snapshots show what was excluded between them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExcludedFiles {
+    /// Their number.
+    pub files: u64,
+    /// Their total length.
+    pub bytes: u64,
+}
+
+impl ExcludedFiles {
+    /// The part that was added after an `earlier` total.
+    pub fn since(self, earlier: Self) -> Self {
+        Self { files: self.files.saturating_sub(earlier.files), bytes: self.bytes.saturating_sub(earlier.bytes) }
+    }
+}
 
 /// A snapshot's metadata and root directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,6 +231,18 @@ impl Manifest {
     /// Records the cluster time at which the backup's lease was granted.
     pub fn set_granted(&mut self, granted: UnixMillis) {
         self.more.set(GRANTED_TAG, &granted);
+    }
+
+    /// The files that changes of the policy have taken out of the series.
+    pub fn excluded_files(&self) -> ExcludedFiles {
+        self.more.read(WHAT, EXCLUDED_TAG).ok().flatten().unwrap_or_default()
+    }
+
+    /// Records those files.
+    pub fn set_excluded_files(&mut self, excluded: ExcludedFiles) {
+        if excluded != ExcludedFiles::default() {
+            self.more.set(EXCLUDED_TAG, &excluded);
+        }
     }
 
     /// The nodes of the root directory.

@@ -17,6 +17,7 @@
 //! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, `RecordComparison`, `AlertChange::ReportSent`, `PruneStep::Drop`,
 //!   floors in `ImportItems`, larger prune batches, and the terms of recovery tokens.
 //! - Level 10: policies with jobs. Retention follows the job of each series, and a job's failure marks its day.
+//!   `RecordFindings`.
 
 use std::fmt;
 
@@ -52,6 +53,8 @@ pub const COMPARISONS: u8 = 9;
 pub const FLOORS: u8 = 9;
 /// The level from which policies have jobs.
 pub const JOBS: u8 = 10;
+/// The level from which the record of a snapshot has the findings of its measurement.
+pub const FINDINGS: u8 = 10;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlertChange, Attest, ClientReport, Clones, Comparison, CopyRequest, CopyStep, Enrollment, Expiry, Extent, Lease,
-    LedgerBackup, Measurement, Presence, PruneStep, Publication, Suspect, cluster_version, ledger::Item,
+    AlertChange, Attest, ClientReport, Clones, Comparison, CopyRequest, CopyStep, Enrollment, Expiry, Extent, Findings,
+    Lease, LedgerBackup, Measurement, Presence, PruneStep, Publication, Suspect, cluster_version, ledger::Item,
 };
 use crate::{
     codec::{self, blob::Blob},
@@ -361,6 +361,21 @@ pub enum Command {
         /// Its comparison with earlier snapshots.
         comparison: Comparison,
     },
+    /// A `RecordComparison` that also adds findings to the snapshot's record. Cluster version 10.
+    RecordFindings {
+        /// The client.
+        client: ClientId,
+        /// The repository.
+        repository: RepositoryId,
+        /// The snapshot's sequence number.
+        sequence: u64,
+        /// Its extent.
+        extent: Extent,
+        /// Its comparison with earlier snapshots.
+        comparison: Comparison,
+        /// The findings.
+        findings: Findings,
+    },
 }
 
 impl Command {
@@ -383,6 +398,7 @@ impl Command {
     pub fn level(&self) -> u8 {
         match self {
             Self::Prune { step: PruneStep::Drop { .. }, .. } => cluster_version::FLOORS,
+            Self::ImportItems { items, .. } if items.iter().any(Item::is_about_recovery) => cluster_version::JOBS,
             Self::ImportItems { items, .. } if items.iter().any(Item::is_about_dropped_records) => {
                 cluster_version::FLOORS
             }
@@ -400,6 +416,7 @@ impl Command {
             | Self::Reindexed { .. } => cluster_version::RETENTION,
             Self::RequestCopy { .. } | Self::ClaimLocation { .. } | Self::Copy { .. } => cluster_version::COPIES,
             Self::ReplaceKeysByToken { .. } | Self::AdmitReader { .. } => cluster_version::RECOVERY,
+            Self::RecordFindings { .. } => cluster_version::FINDINGS,
             Self::RecordComparison { .. } => cluster_version::COMPARISONS,
             Self::UpdateAlerts { changes } if changes.iter().any(AlertChange::is_about_report) => {
                 cluster_version::RECOVERY

@@ -60,6 +60,8 @@ kinds! {
     Quota = "quota",
     /// A hold keeps data that later backups lack.
     Held = "held",
+    /// A change of the policy has excluded nearly all of a machine's data.
+    MostlyExcluded = "mostly_excluded",
     /// A machine's recovery has not restored all of its files yet.
     Recovering = "recovering",
     /// The scheduled backup is overdue, and later snapshots were made by hand.

@@ -52,8 +52,8 @@ pub use self::{
     },
     report::{Cause, ClientReport, DETAILS, FailedUpgrade, OrderAnswer, Run},
     retention::{
-        Amount, Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Expiry, Extent, FileCounts,
-        Forgotten, ForgottenBy, Loss, Measure, TreeSize,
+        Amount, Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Excluded, Expiry, Extent,
+        FileCounts, Findings, Forgotten, ForgottenBy, Loss, Measure, TreeSize,
     },
     share::{Offer, Share},
     snapshot::SnapshotRecord,

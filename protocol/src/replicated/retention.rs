@@ -155,6 +155,18 @@ pub struct TreeSize {
     pub bytes: u64,
 }
 
+impl TreeSize {
+    /// The difference by each measure, which is at least zero.
+    pub fn minus(self, other: Self) -> Self {
+        Self { chunks: self.chunks.saturating_sub(other.chunks), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+
+    /// The smaller value by each measure.
+    pub fn at_most(self, other: Self) -> Self {
+        Self { chunks: self.chunks.min(other.chunks), bytes: self.bytes.min(other.bytes) }
+    }
+}
+
 /// The data of earlier snapshots of its series that a snapshot lacks, as an orchestrator measured it. Level 9.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
@@ -231,6 +243,38 @@ pub struct Loss {
     pub base: u64,
     /// The amount, without tree nodes.
     pub size: TreeSize,
+}
+
+/// The part of its predecessor that a backup lacks because the signed policy has come to exclude it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Excluded {
+    /// The sequence number of the predecessor.
+    pub base: u64,
+    /// The number of the policy revision that excludes it.
+    pub revision: u64,
+    /// The file chunks.
+    pub data: TreeSize,
+    /// The tree nodes, which also hold the smallest files.
+    pub nodes: TreeSize,
+    /// The mount points, as digests of the predecessor's `Coverage`.
+    #[serde(deserialize_with = "codec::at_most::<{ limits::COVERAGE_MAX }, _, _>")]
+    pub mounts: Vec<u64>,
+}
+
+impl Excluded {
+    /// The rest of a snapshot of this size.
+    pub fn rest_of(&self, size: TreeSize) -> TreeSize {
+        size.minus(self.data).minus(self.nodes)
+    }
+}
+
+/// The facts that an orchestrator establishes when it measures a snapshot. Nothing changes them later. Level 10.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Findings {
+    /// The part of the client's statement that the signed policies and the measured loss bear out.
+    pub excluded: Option<Excluded>,
+    /// Whether its files look encrypted, or it lacks most of the data of a snapshot that is held for that reason.
+    pub looks_attacked: bool,
 }
 
 /// The disks that a backup has read or missed. Each path is given as a keyed digest, which reveals no name.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Findings;
 use crate::{
     codec::extensions::Extensions,
     format::commit::CommitFacts,
@@ -40,6 +41,23 @@ impl SnapshotRecord {
     pub const HELD: u32 = 60;
     /// The extension, empty, that a snapshot has in that answer if an admin has released the holds that it causes.
     pub const LOSS_CONFIRMED: u32 = 62;
+    /// The extension that holds the `Findings`, unless there are none. Cluster version 10.
+    const FINDINGS: u32 = 64;
+
+    /// The facts that an orchestrator established when it measured the snapshot.
+    pub fn findings(&self) -> Findings {
+        self.more.read("snapshot", Self::FINDINGS).ok().flatten().unwrap_or_default()
+    }
+
+    /// Records those facts.
+    pub fn set_findings(&mut self, findings: &Findings) {
+        self.more.set(Self::FINDINGS, findings);
+    }
+
+    /// Whether a listed snapshot looks attacked, and no admin has confirmed that its changes were intended.
+    pub fn looks_attacked(&self) -> bool {
+        self.findings().looks_attacked && !self.is_loss_confirmed()
+    }
 
     /// The original time of the backup, if it was imported from elsewhere.
     pub fn imported(&self) -> Option<UnixMillis> {

@@ -284,6 +284,7 @@ impl Backup<'_> {
         let mut rules = self.request.rules.clone();
         if let Some(ChosenSeries { note, .. }) = self.series.get() {
             rules.has_added_sources = note.is_extended;
+            rules.policy_revision.take_if(|_| note.has_own_exclusions);
             rules.series_note = note.clone().extensions();
         }
         rules

@@ -2,12 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control::snapshots::{Caution, Contents, Loss, LossKind, ShrinkageSearch, last_before_replacement, series_up_to};
-use protocol::{
-    format::{manifest::Stats, tree::What},
-    path::Path,
-    replicated::{FileCounts, SnapshotRecord},
+use control::snapshots::{
+    Caution, Contents, Loss, LossKind, ShrinkageSearch, Totals, last_before_replacement, series_up_to,
 };
+use protocol::{format::tree::What, path::Path, replicated::SnapshotRecord};
 use repo::{Kind, RepoError, Snapshot, View};
 
 use super::Scope;
@@ -19,15 +17,17 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The parts of a manifest that are compared.
 struct Figures {
     contents: Contents,
-    stats: Stats,
-    counts: FileCounts,
+    totals: Totals,
 }
 
 impl Figures {
     fn of(shown: &Result<Snapshot, RepoError>) -> Option<Self> {
         let Snapshot { manifest, commit, .. } = shown.as_ref().ok()?;
         let counts = commit.file_counts().unwrap_or_default();
-        Some(Self { contents: Contents::of(manifest), stats: manifest.stats, counts })
+        Some(Self {
+            contents: Contents::of(manifest),
+            totals: Totals { stats: manifest.stats, counts, excluded: manifest.excluded_files() },
+        })
     }
 }
 
@@ -90,8 +90,20 @@ async fn read_sizes(
 
 /// The findings of a search. It finds holds even if it has got no manifest.
 fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Vec<Loss> {
+    let kind_of = |earlier: &SnapshotRecord| {
+        if earlier.is_held() {
+            LossKind::Held
+        } else if selected.looks_attacked()
+            && !earlier.looks_attacked()
+            && earlier.commit.series == selected.commit.series
+        {
+            LossKind::Attacked
+        } else {
+            LossKind::Shrank
+        }
+    };
     let loss = |earlier: &SnapshotRecord| Loss {
-        kind: if earlier.is_held() { LossKind::Held } else { LossKind::Shrank },
+        kind: kind_of(earlier),
         earlier: earlier.clone(),
         later: selected.id,
         before: search.contents(earlier).cloned(),
@@ -110,8 +122,8 @@ async fn replacement(
 ) -> Result<Option<Loss>, RepoError> {
     let records = series_up_to(earlier.to_vec(), selected);
     let figures = read_figures(reader, scope, &records, selected).await?;
-    let readable = records.into_iter().zip(figures).filter_map(|(record, figures)| Some((record, figures?)));
-    let series: Vec<_> = readable.map(|(record, figures)| (record, figures.stats, figures.counts)).collect();
+    let readable = records.into_iter().zip(figures).filter_map(|(record, figures)| Some((record, figures?.totals)));
+    let series: Vec<_> = readable.collect();
 
     let earlier = last_before_replacement(&series).cloned();
     Ok(earlier.map(|earlier| Loss {

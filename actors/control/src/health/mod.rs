@@ -51,7 +51,6 @@ use crate::{
     damage::Rescue,
     ledger::{Protection, Reported},
     policy::{self, Layers, Selection},
-    retention,
 };
 
 /// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
@@ -133,8 +132,9 @@ impl Judge {
         issues.extend(case.checks(ledger));
         let with_holds = &terms.jobs_with_holds;
         let held = (!with_holds.is_empty()).then(|| self.summaries.held((records, ledger), client, with_holds));
-        let held = held.as_deref().unwrap_or_default();
-        issues.extend(case.held(ledger, held));
+        let held = held.unwrap_or_default();
+        issues.extend(case.held((records, ledger), &held));
+        issues.extend(case.mostly_excluded(ledger, &held));
         issues.extend(case.without_kit(records, ledger));
         issues.extend(case.unfinished_recovery());
         issues.extend(case.cloned(ledger));
@@ -164,8 +164,8 @@ impl Judge {
             report: case.reported_at.zip(report),
             more: Default::default(),
         };
-        if let Some(last_good) = held.iter().min_by_key(|snapshot| snapshot.reason != retention::Reason::BeforeChange) {
-            health.more.set(verdict::BEFORE_CHANGE, &ledger.corrected(last_good.at));
+        if let Some(last_good) = held.last_good(ledger, health.newest) {
+            health.more.set(verdict::BEFORE_CHANGE, &last_good);
         }
         crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
         let locations = &self.observed.copies;

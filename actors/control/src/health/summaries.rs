@@ -12,7 +12,7 @@ use std::{
 use protocol::{
     ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
     job::JobId,
-    replicated::{CopyRound, ForgottenBy},
+    replicated::{CopyRound, ForgottenBy, Measure, SnapshotRecord},
     time::UnixMillis,
     wire::{Activity, StorageCopies},
 };
@@ -27,7 +27,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub struct Summaries {
     totals: Cache<(), Arc<Totals>>,
-    held: Cache<HoldInputs, Arc<[Held]>>,
+    held: Cache<HoldInputs, Arc<HeldSnapshots>>,
     activity: Cache<ActivityInputs, Activity>,
     copied: Cache<CopyInputs, Option<UnixMillis>>,
 }
@@ -45,6 +45,15 @@ pub struct Totals {
     pub(super) forgotten_by_owner: Vec<UnixMillis>,
 }
 
+/// The holds of a client.
+#[derive(Debug, Default)]
+pub(crate) struct HeldSnapshots {
+    /// The held snapshots, oldest first.
+    pub held: Vec<Held>,
+    /// As in `Holds`.
+    pub attacked: Vec<(UnixMillis, UnixMillis)>,
+}
+
 /// A held snapshot.
 #[derive(Debug)]
 pub(crate) struct Held {
@@ -53,6 +62,8 @@ pub(crate) struct Held {
     pub job: Option<JobId>,
     pub reason: Reason,
     pub is_damaged: bool,
+    /// The time of the next backup of its series, unless that has files which look encrypted.
+    pub plain_successor: Option<UnixMillis>,
 }
 
 /// The inputs of `Holds::of_jobs` that a stamp does not cover.
@@ -101,13 +112,13 @@ impl Summaries {
         self.activity.get(ledger, client, inputs, || ledger.activity(client, now))
     }
 
-    /// A client's held snapshots in these jobs, oldest first.
+    /// A client's held snapshots in these jobs.
     pub(crate) fn held(
         &self,
         (records, ledger): (&RecordSet, &Ledger),
         client: &ClientId,
         jobs: &[Option<JobId>],
-    ) -> Arc<[Held]> {
+    ) -> Arc<HeldSnapshots> {
         let inputs = HoldInputs {
             jobs: jobs.to_vec(),
             cluster_version: ledger.cluster_version(),
@@ -116,15 +127,21 @@ impl Summaries {
             removed_storages: ledger.repositories_of(client).filter(|it| records.is_storage_removed(it)).collect(),
         };
         self.held.get(ledger, client, inputs, || {
-            let reasons = Holds::of_jobs((records, ledger), client, jobs).held;
+            let holds = Holds::of_jobs((records, ledger), client, jobs);
+            let reasons = &holds.held;
             let history = if reasons.is_empty() { Vec::new() } else { ledger.history(client) };
             let damaged = ledger.lacking_snapshots(client);
-            let held = history.into_iter().filter_map(|snapshot| {
-                let reason = *reasons.get(&snapshot.id)?;
-                let job = snapshot.commit.series.job();
-                Some(Held { id: snapshot.id, at: snapshot.at, job, reason, is_damaged: damaged.contains(&snapshot.id) })
+            let held = history.iter().enumerate().filter_map(|(index, snapshot)| {
+                Some(Held {
+                    reason: *reasons.get(&snapshot.id)?,
+                    id: snapshot.id,
+                    at: snapshot.at,
+                    job: snapshot.commit.series.job(),
+                    is_damaged: damaged.contains(&snapshot.id),
+                    plain_successor: plain_successor(ledger, &history, index),
+                })
             });
-            held.collect()
+            Arc::new(HeldSnapshots { held: held.collect(), attacked: holds.attacked })
         })
     }
 
@@ -146,6 +163,13 @@ impl Summaries {
         let find = || copies::newest_copied(storages, ledger, client).map(|snapshot| snapshot.taken_at());
         self.copied.get(ledger, client, inputs, find)
     }
+}
+
+fn plain_successor(ledger: &Ledger, history: &[&SnapshotRecord], index: usize) -> Option<UnixMillis> {
+    let series = history[index].commit.series;
+    let next = history[index + 1..].iter().find(|it| it.commit.series == series && it.commit.complete)?;
+    let encrypted = ledger.comparison(next).map_or(0, |comparison| comparison.amount(Measure::EncryptedFiles).unusual);
+    (encrypted == 0).then_some(next.at)
 }
 
 /// The time of the snapshot that a client's report is about, if several complete ones of `main` followed it.

@@ -63,6 +63,10 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::Held => row(Warning, "Older snapshots of {} are held, because later ones lack their data")
             .never_silenced()
             .for_user(HELD),
+        IssueKind::MostlyExcluded => row(Warning, "The policy of {} has come to exclude nearly all of its data")
+            .for_user(
+                "The backup settings have changed, and now leave out most files. Ask your admin if that is meant.",
+            ),
         IssueKind::Recovering => row(Warning, "The recovery of {} has not finished")
             .for_user("The recovery of this computer has not finished, so files may be missing. Tell your admin."),
         IssueKind::Unscheduled => row(Warning, "The scheduled backup of {} is overdue")

@@ -128,11 +128,14 @@ impl Ledger {
             }
             Command::ExpireSnapshots { expiry } => self.expire(expiry).map(|()| Applied::Noted),
             Command::RecordExtent { client, repository, sequence, extent } => {
-                self.record_extent(client, repository, *sequence, extent, None).map(|()| Applied::Noted)
+                self.record_extent(client, repository, *sequence, extent, None, None).map(|()| Applied::Noted)
             }
-            Command::RecordComparison { client, repository, sequence, extent, comparison } => {
-                self.record_extent(client, repository, *sequence, extent, Some(comparison)).map(|()| Applied::Noted)
-            }
+            Command::RecordComparison { client, repository, sequence, extent, comparison } => self
+                .record_extent(client, repository, *sequence, extent, Some(comparison), None)
+                .map(|()| Applied::Noted),
+            Command::RecordFindings { client, repository, sequence, extent, comparison, findings } => self
+                .record_extent(client, repository, *sequence, extent, Some(comparison), Some(findings))
+                .map(|()| Applied::Noted),
             Command::RequestCopy { repository, slot, request } => {
                 self.request_copy(repository, *slot, *request).map(Applied::CopyRequested)
             }

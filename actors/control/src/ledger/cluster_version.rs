@@ -106,6 +106,7 @@ impl Ledger {
                     | Command::RecordAttest { .. }
                     | Command::RecordExtent { .. }
                     | Command::RecordComparison { .. }
+                    | Command::RecordFindings { .. }
                     | Command::RecordRuns { .. }
                     | Command::UpdateAlerts { .. }
                     | Command::RecordUsage { .. }

@@ -9,10 +9,19 @@
 use protocol::{
     format::kit::KeyCertificate,
     ids::{Hash, PublicKey},
-    replicated::{Enrollment, SnapshotRecord, Tenure, cluster_version},
+    replicated::{Enrollment, Findings, SnapshotRecord, Tenure, cluster_version},
 };
 
 use super::{Client, Ledger};
+
+/// Whether a record differs from its earlier state only by a corrected time, and by the findings of its measurement.
+fn is_later_state(now: &SnapshotRecord, then: &SnapshotRecord) -> bool {
+    let mut expected = SnapshotRecord { at: now.at.min(then.at), ..then.clone() };
+    if then.findings() == Findings::default() && now.findings() != Findings::default() {
+        expected.set_findings(&now.findings());
+    }
+    *now == expected
+}
 
 impl Ledger {
     /// Describes the differences from `earlier` that no log entries could have caused.
@@ -67,7 +76,7 @@ impl Client {
         let is_there = |then: &SnapshotRecord| {
             let Some(chain) = self.chains.get(&then.repository) else { return false };
             match chain.snapshots.get(&then.commit.sequence) {
-                Some(now) => now == then || now.at < then.at && *now == SnapshotRecord { at: now.at, ..then.clone() },
+                Some(now) => now == then || is_later_state(now, then),
                 // `disposition_contradiction` checks that it can have been purged.
                 None => chain.floor.is_some_and(|floor| floor.covers(then.commit.lease)),
             }

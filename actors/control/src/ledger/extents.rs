@@ -1,11 +1,11 @@
-//! The measured extents (level 7) and comparisons (level 9) of snapshots, from which retention derives its holds.
+//! The extents (level 7), comparisons (level 9) and findings (level 10) from which retention derives its holds.
 
 use std::borrow::Cow;
 
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
-    replicated::{Comparison, Disposition, Extent, SnapshotRecord},
+    replicated::{Comparison, Disposition, Extent, Findings, SnapshotRecord},
 };
 
 use super::{Ledger, lease::Chain};
@@ -54,6 +54,7 @@ impl Ledger {
         sequence: u64,
         extent: &Extent,
         comparison: Option<&Comparison>,
+        findings: Option<&Findings>,
     ) -> Result<(), Failure> {
         let chain = self.holder(client)?.chains.get_mut(repository).filter(|it| it.snapshots.contains_key(&sequence));
         let chain = chain.ok_or_else(|| Failure::invalid("the measured snapshot does not exist"))?;
@@ -61,6 +62,11 @@ impl Ledger {
         if !is_purged && !chain.extents.contains_key(&sequence) {
             chain.extents.insert(sequence, extent.clone());
             chain.comparisons.extend(comparison.map(|comparison| (sequence, comparison.clone())));
+            if let Some((findings, record)) =
+                findings.filter(|it| **it != Findings::default()).zip(chain.snapshots.get_mut(&sequence))
+            {
+                record.set_findings(findings);
+            }
         }
         Ok(())
     }

@@ -8,6 +8,7 @@
 mod change;
 mod exclusions;
 mod fields;
+mod history;
 mod jobs;
 pub mod preview;
 mod resolved;
@@ -25,6 +26,7 @@ use std::{
 };
 
 use jiff::tz::TimeZone;
+pub use patterns::unexpanded_variable;
 use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, Hash},
@@ -38,11 +40,12 @@ pub use self::{
     change::{Change, apply_preset},
     exclusions::KeptDirectory,
     fields::{FIELDS, Field, Scope, Values},
+    history::excluding_revisions,
     jobs::{
         Job, JobKey, adds_job_settings, check_job_limits, check_job_names, divide_for_job, job_section, set_job_section,
     },
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
-    review::{abbreviate, normalize, normalize_path, unexpanded_variable},
+    review::{abbreviate, normalize, normalize_path},
     rollout::Rollout,
     systems::{shown_value, windows_pattern},
     values::{Bandwidth, Battery, FileErrors, FsSnapshot, Overdue, action, percent},
@@ -311,6 +314,9 @@ impl Values {
 
 /// The first release whose clients run named jobs.
 pub const JOBS_SINCE: semver::Version = semver::Version::new(0, 6, 0);
+
+/// The first release whose clients state how much a change of the policy has excluded.
+pub const EXCLUSIONS_STATED_SINCE: semver::Version = semver::Version::new(0, 6, 0);
 
 /// Whether the version in an agent string is unknown or older than `than`.
 pub fn is_older(agent: Option<&str>, than: &semver::Version) -> bool {

@@ -12,19 +12,19 @@ use std::collections::BTreeSet;
 use protocol::{
     codec::{self, blob::Blob},
     ids::LeaseId,
-    replicated::{Amount, Comparison, Loss, Measure, SeriesSummary, TreeSize},
+    replicated::{Amount, Comparison, Coverage, Excluded, Loss, Measure, SeriesSummary, TreeSize},
     time::UnixMillis,
 };
 
 use super::{
-    PartialChange, thresholds,
+    PartialChange, exclusions, thresholds,
     tracker::{Base, DAY_MS, LOSS_MEMORY_MS, Memory, RUN_MS, Tracker},
 };
 
 /// The time after a rotation of the domain in which files may be read again, and so be stored under new ids.
 const ROTATION_MS: u64 = 7 * DAY_MS;
-/// The time for which a snapshot stays after large directories of it were replaced.
-const WIPED_MS: u64 = 30 * DAY_MS;
+/// The time for which a snapshot stays after large directories of it were replaced, or a part of it was excluded.
+const STAY_MS: u64 = 30 * DAY_MS;
 
 /// A measured snapshot of a series.
 #[derive(Debug, Clone, Copy)]
@@ -39,8 +39,8 @@ pub struct Step<'a> {
     pub comparison: Option<&'a Comparison>,
     /// Whether an admin has confirmed its losses by releasing the holds.
     pub is_released: bool,
-    /// Whether it can show that lost data is back: a snapshot that is neither damaged nor forgotten has its data.
-    pub is_good: bool,
+    /// The part of its predecessor that the policy has excluded.
+    pub excluded: Option<&'a Excluded>,
     /// Whether new default exclusions explain its losses.
     pub is_correction: bool,
 }
@@ -48,6 +48,10 @@ pub struct Step<'a> {
 impl Step<'_> {
     pub(super) fn losses(&self) -> &[Loss] {
         self.comparison.map_or(&[], Comparison::of_snapshots)
+    }
+
+    pub(super) fn excluded_data(&self) -> TreeSize {
+        self.excluded.map(|excluded| excluded.data).unwrap_or_default()
     }
 
     fn amount(&self, measure: Measure) -> Amount {
@@ -68,24 +72,32 @@ struct Seen {
     size: TreeSize,
     generation: Option<u32>,
     is_compared: bool,
+    /// The data of its predecessor that it lacks, unless the policy has excluded it.
+    lost: TreeSize,
     encrypted_files: u64,
     wiped_chunks: u64,
     /// Its predecessor, if large directories of that were replaced.
     wiped: Option<u64>,
+    /// Its predecessor, if the policy has excluded a notable part of that.
+    excluded_from: Option<u64>,
 }
 
 impl Seen {
-    fn of(step: &Step<'_>) -> Self {
+    fn of(step: &Step<'_>, before: Option<Self>) -> Self {
         let predecessor = step.losses().first().map(|loss| loss.base);
+        let is_notable = |(excluded, before): (&Excluded, Self)| exclusions::is_notable(excluded, before.size);
+        let has_excluded = !step.is_released && step.excluded.zip(before).is_some_and(is_notable);
         Self {
             sequence: step.sequence,
             at: step.at,
             size: step.size,
             generation: step.comparison.map(|comparison| comparison.generation),
             is_compared: predecessor.is_some(),
+            lost: step.losses().first().map(|loss| loss.size.minus(step.excluded_data())).unwrap_or_default(),
             encrypted_files: step.amount(Measure::EncryptedFiles).seen,
             wiped_chunks: step.amount(Measure::WipedChunks).seen,
             wiped: predecessor.filter(|_| step.has_replaced(Measure::WipedChunks)),
+            excluded_from: predecessor.filter(|_| has_excluded),
         }
     }
 
@@ -104,6 +116,10 @@ pub struct Changes {
     trackers: [Tracker; 2],
     /// The last sequence number that the trackers knew from a summary.
     summarized: u64,
+    /// Whether a snapshot so far has the default exclusions of release 0.4.0.
+    pub(super) has_corrected_defaults: bool,
+    /// The snapshots that began or continued a hold. Those measured below cluster version 10 have no stored finding.
+    pub(super) attacked: BTreeSet<u64>,
 }
 
 impl Default for Changes {
@@ -111,6 +127,8 @@ impl Default for Changes {
         Self {
             seen: Vec::new(),
             summarized: 0,
+            has_corrected_defaults: false,
+            attacked: BTreeSet::new(),
             trackers: [Tracker::new(|size| size.bytes), Tracker::new(|size| size.chunks)],
         }
     }
@@ -119,7 +137,7 @@ impl Default for Changes {
 impl Changes {
     /// Continues from a summary. `released` is the last lease whose losses an admin has confirmed by now.
     pub(super) fn resume(summary: &SeriesSummary, released: Option<LeaseId>) -> Option<Self> {
-        let memories: [Memory; 2] = codec::decode("summary of a series", &summary.changes.0).ok()?;
+        let (memories, rest): ([Memory; 2], _) = codec::decode_first(&summary.changes.0)?;
         let mut changes = Self { summarized: summary.through, ..Self::default() };
         for (tracker, memory) in changes.trackers.iter_mut().zip(memories) {
             tracker.resume(memory, summary.at);
@@ -127,22 +145,39 @@ impl Changes {
                 tracker.release();
             }
         }
+        let excluded: Vec<u64> = codec::decode("summary of a series", rest).unwrap_or_default();
+        let bases = changes.trackers.iter_mut().flat_map(|tracker| &mut tracker.bases);
+        for (base, excluded) in bases.zip(excluded) {
+            base.excluded = excluded;
+        }
         Some(changes)
     }
 
     /// The `changes` of a summary that ends with the last snapshot that was added.
     pub(super) fn encode(self) -> Blob {
-        Blob(codec::encode(&self.trackers.map(Tracker::into_memory)))
+        let excluded: Vec<u64> = self.bases().map(|base| base.excluded).collect();
+        let mut bytes = codec::encode(&self.trackers.map(Tracker::into_memory));
+        // Release 0.5.0 refuses further bytes, and exclusions are recorded only once no orchestrator runs it.
+        if excluded.iter().any(|amount| *amount > 0) {
+            codec::append(&excluded, &mut bytes);
+        }
+        Blob(bytes)
     }
 
     /// Adds the next snapshot.
     pub fn add(&mut self, step: &Step<'_>) {
+        let loss = step.losses().first();
+        let before = loss.and_then(|loss| self.find(loss.base));
         if step.sequence > self.summarized
-            && let Some(loss) = step.losses().first()
-            && let Some(before) = self.find(loss.base)
+            && let Some((loss, before)) = loss.zip(before)
         {
+            let rest = step.excluded.map_or(before.size, |excluded| excluded.rest_of(before.size));
+            let loss = &Loss { base: loss.base, size: loss.size.minus(step.excluded_data()) };
             for tracker in &mut self.trackers {
-                tracker.add(step, before.size, loss);
+                if step.excluded.is_some() {
+                    tracker.continue_in_rest(before.at, before.lost, rest);
+                }
+                tracker.add(step, rest, loss);
             }
             // The first chunk of a large file is few of its bytes, so the chunks show best when the files are back.
             let [_, by_chunks] = &mut self.trackers;
@@ -150,7 +185,10 @@ impl Changes {
                 by_chunks.hold_part(step, loss, step.amount(Measure::EncryptedFiles).unusual);
             }
         }
-        self.seen.push(Seen::of(step));
+        if step.sequence > self.summarized && self.is_holding() {
+            self.attacked.insert(step.sequence);
+        }
+        self.seen.push(Seen::of(step, before));
     }
 
     /// The sequence numbers of the snapshots to hold.
@@ -166,8 +204,32 @@ impl Changes {
 
     /// The snapshots of which large directories were replaced in the 30 days before the last backup.
     pub fn wiped(&self) -> BTreeSet<u64> {
-        let Some(last) = self.seen.last() else { return BTreeSet::new() };
-        self.seen.iter().filter(|seen| last.at.since(seen.at) <= WIPED_MS).filter_map(|seen| seen.wiped).collect()
+        self.recent().filter_map(|seen| seen.wiped).collect()
+    }
+
+    /// The snapshots of which the policy has excluded a notable part in those 30 days.
+    pub fn before_exclusions(&self) -> BTreeSet<u64> {
+        self.recent().filter_map(|seen| seen.excluded_from).collect()
+    }
+
+    fn recent(&self) -> impl Iterator<Item = &Seen> {
+        let last = self.seen.last().map(|last| last.at).unwrap_or_default();
+        self.seen.iter().filter(move |seen| last.since(seen.at) <= STAY_MS)
+    }
+
+    /// Whether the next snapshot, which has this coverage, is the first with the default exclusions of release 0.4.0.
+    pub fn is_corrected_by(&self, coverage: &Coverage) -> bool {
+        !self.has_corrected_defaults && coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
+    }
+
+    /// Whether the next snapshot begins or continues a hold.
+    pub fn looks_attacked(mut self, step: &Step<'_>) -> bool {
+        self.add(step);
+        self.is_holding()
+    }
+
+    pub(super) fn is_holding(&self) -> bool {
+        self.bases().any(Base::is_held)
     }
 
     /// The amounts to record for the next snapshot, which is committed `at` that time.
@@ -189,10 +251,11 @@ impl Changes {
 
     /// The earlier snapshots to compare the next one with, given its size and what it lacks of its predecessor. The
     /// most important come first. There are none after an ordinary backup, so that it costs only one comparison.
-    pub fn further_bases(&self, size: TreeSize, loss: &Loss) -> Vec<u64> {
+    /// However small an exclusion is, each of them must learn how much of it was its own.
+    pub fn further_bases(&self, size: TreeSize, loss: &Loss, has_exclusion: bool) -> Vec<u64> {
         let Some(before) = self.find(loss.base) else { return Vec::new() };
         let changed = self.trackers.iter().flat_map(|tracker| tracker.changed_bases(before.size, size, loss));
-        let mut bases: Vec<&Base> = changed.collect();
+        let mut bases: Vec<&Base> = if has_exclusion { self.bases().collect() } else { changed.collect() };
         bases.sort_by_key(|base| base.rank());
         let mut named = BTreeSet::from([loss.base]);
         bases.into_iter().map(|base| base.sequence).filter(|sequence| named.insert(*sequence)).collect()

@@ -12,9 +12,10 @@ use protocol::{
 };
 
 use super::{
-    Changes, Holds, SUDDEN_BACKUPS,
-    holds::Measured,
-    thresholds::{TINY, has_halved, is_about_as_large},
+    Changes,
+    holds::{bytes_with_disk_back, cause_of_shrinking},
+    measured::{Measured, Measurements, with_expected_sizes},
+    thresholds::is_about_as_large,
 };
 use crate::{Ledger, RecordSet};
 
@@ -37,7 +38,7 @@ pub fn unneeded(
     for snapshot in ledger.history_in(client, repository).filter(|it| droppable.contains(&it.commit.sequence)) {
         candidates.entry(snapshot.commit.series).or_default().insert(snapshot.commit.sequence);
     }
-    let mut measured = Holds::default().measured_series(ledger, client);
+    let mut measured = Measurements::of((records, ledger), client).series;
     let each = candidates.into_iter().filter_map(|(id, snapshots)| {
         let series = measured.remove(&(*repository, id)).unwrap_or_default();
         unneeded_in((records, ledger), &series, snapshots)
@@ -75,28 +76,42 @@ fn unneeded_in(
     Some(Unneeded { snapshots, summary })
 }
 
-/// For each loss after an unpurged snapshot, the first purged one that shows that the data came back. An unpurged one
-/// would not do, because a person can still forget it.
+/// For each loss after an unpurged snapshot, the first later one that shows that the data came back. Also those with an
+/// exclusion since then, because they explain why later snapshots are smaller.
 fn recoveries(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
     let is_purged = |snapshot: &Measured<'_>| ledger.disposition_of(snapshot.record).is_some_and(|it| it.is_purged());
+    let before_exclusions: BTreeSet<u64> = series.iter().filter_map(|it| Some(it.excluded.as_ref()?.base)).collect();
     let mut needed = Vec::new();
-    for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| !is_purged(snapshot)) {
-        let size = before.extent.size;
-        let later = &series[index + 1..];
-        let good_from = |start: usize| later[start..].iter().filter(|it| it.is_good && is_purged(it));
-
-        if let Some(cause) = later.iter().take(SUDDEN_BACKUPS).position(|it| has_halved(size, it.extent.size)) {
-            needed.extend(good_from(cause).find(|it| is_about_as_large(size, it.extent.size)).map(Measured::sequence));
+    for index in (0..series.len()).filter(|index| !is_purged(&series[*index])) {
+        if let Some(cause) = cause_of_shrinking(series, index) {
+            let later = with_expected_sizes(series, index).skip(cause);
+            let back = later.filter(|(it, expected)| is_about_as_large(*expected, it.extent.size));
+            needed.extend(witnesses(back.map(|(it, _)| it), is_purged));
         }
-        if let Some(after) = later.first()
-            && after.extent.coverage != before.extent.coverage
-            && size.bytes.saturating_sub(after.extent.size.bytes) >= TINY.bytes
-        {
-            let half_back = size.bytes.midpoint(after.extent.size.bytes);
-            needed.extend(good_from(1).find(|it| it.extent.size.bytes >= half_back).map(Measured::sequence));
+        if let Some(bytes) = bytes_with_disk_back(series, index) {
+            needed.extend(witnesses(series[index + 2..].iter().filter(|it| it.extent.size.bytes >= bytes), is_purged));
+        }
+        if before_exclusions.contains(&series[index].sequence()) {
+            let size = series[index].extent.size;
+            let back = series[index + 1..].iter().filter(|it| is_about_as_large(size, it.extent.size));
+            needed.extend(witnesses(back, is_purged));
         }
     }
+    let since_unpurged = series.iter().skip_while(|snapshot| is_purged(snapshot));
+    needed.extend(since_unpurged.filter(|it| it.excluded.is_some()).map(Measured::sequence));
     needed
+}
+
+/// The first of these snapshots, which has ended a hold. Also the first purged one that was good to the end: an unpurged
+/// one would not do, because the earlier snapshot must stay if a person forgets it.
+fn witnesses<'s, 'a: 's>(
+    back: impl Iterator<Item = &'s Measured<'a>>,
+    is_purged: impl Fn(&Measured<'a>) -> bool,
+) -> Vec<u64> {
+    let mut back = back.filter(|it| !it.is_skipped).peekable();
+    let first = back.peek().copied();
+    let lasting = back.find(|it| it.is_good && is_purged(it));
+    first.into_iter().chain(lasting).map(Measured::sequence).collect()
 }
 
 /// The first backup with the corrected default exclusions, and the one before it. Without them a later backup would

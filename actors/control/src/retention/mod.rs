@@ -8,8 +8,10 @@
 
 mod changes;
 mod evidence;
+mod exclusions;
 mod holds;
 mod jobs;
+mod measured;
 mod partial;
 mod rules;
 #[cfg(test)]
@@ -31,6 +33,7 @@ use protocol::{
 
 pub use self::{
     changes::{Changes, Step},
+    exclusions::confirm_exclusion,
     holds::Holds,
     jobs::JobRules,
     partial::PartialChange,
@@ -78,7 +81,7 @@ pub fn depends_on(name: &str) -> bool {
 }
 
 /// Whether a policy asks for holds. Without rules nothing expires, so nothing needs one.
-fn wants_holds(values: &Values) -> bool {
+pub(crate) fn wants_holds(values: &Values) -> bool {
     values.retention_holds && !Keep::of(values).is_off()
 }
 
@@ -202,6 +205,9 @@ impl History {
                 Some(signed) if !signed.is_empty() => _ = reasons.insert(Reason::ClientClock),
                 Some(_) if by_disk.contains(&snapshot.id) => _ = reasons.insert(Reason::HasMissingSource),
                 Some(_) if self.holds.at_risk.contains(&snapshot.id) => _ = reasons.insert(Reason::AtRisk),
+                Some(_) if self.holds.before_exclusion.contains(&snapshot.id) => {
+                    reasons.insert(Reason::BeforeExclusion);
+                }
                 Some(_) if self.pause.is_some() && disposition.is_none() => _ = reasons.insert(Reason::Paused),
                 Some(_) if self.holds.pending.contains(&snapshot.id) => _ = reasons.insert(Reason::Unmeasured),
                 Some(_) => {}

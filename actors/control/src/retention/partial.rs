@@ -18,8 +18,7 @@ const WIPED_CHUNKS: u64 = 200;
 pub struct PartialChange {
     /// The client's counts of the snapshot's files.
     pub files: FileCounts,
-    /// Whether the client's count can be unusual. It cannot be if the predecessor has none, or if a rotation makes all
-    /// data new.
+    /// Whether the client's count can be unusual. It cannot be if the predecessor has none.
     pub is_count_comparable: bool,
     /// The predecessor's file chunks that the snapshot lacks.
     pub lost: u64,

@@ -82,6 +82,10 @@ pub enum Reason {
     BeforeMissingSource,
     /// It is held, because its series then lost most of its data or had files encrypted, and that is unusual.
     BeforeChange,
+    /// It is held, because a change of the policy then excluded nearly all of its data.
+    MostlyExcluded,
+    /// A change of the policy has excluded a part of it in the last 30 days, which causes no alert.
+    BeforeExclusion,
     /// Its series has lost a quarter of its data or whole directories in an unusual way, which causes no alert.
     AtRisk,
     /// The rules keep it among the snapshots that have a source or disk which later ones lack.
@@ -133,6 +137,8 @@ impl fmt::Display for Reason {
             Self::BeforeShrinking => "held: later backups shrank to less than half",
             Self::BeforeMissingSource => "held: later backups lack a source or disk",
             Self::BeforeChange => "held: later backups lack most of its data",
+            Self::MostlyExcluded => "held: the policy now excludes nearly all of its data",
+            Self::BeforeExclusion => "has files that the policy now excludes",
             Self::AtRisk => "later backups lack much of its data",
             Self::HasMissingSource => "has a source or disk that later backups lack",
             Self::Unmeasured => "not yet compared with the next backup",

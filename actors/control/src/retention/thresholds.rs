@@ -8,6 +8,8 @@ use protocol::replicated::TreeSize;
 pub const TINY: TreeSize = TreeSize { chunks: 20, bytes: 100_000 };
 /// A loss is sudden if it happens within this many backups, because one may run in the middle of a deletion.
 pub const SUDDEN_BACKUPS: usize = 3;
+/// A change of less than one part in this many is ignored.
+pub(super) const NOTABLE_PARTS: u64 = 20;
 
 /// Whether a snapshot is too small for the replacement of its data to be notable.
 pub fn is_tiny(size: TreeSize) -> bool {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Step,
-    thresholds::{self, is_similar},
+    thresholds::{self, NOTABLE_PARTS, is_similar},
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -25,8 +25,6 @@ pub(super) const LOSS_MEMORY_MS: u64 = 70 * DAY_MS;
 const GROWTH_MEMORY_MS: u64 = 15 * DAY_MS;
 /// A loss that follows a similar one within this time continues it, even if hourly backups lie between them.
 pub(super) const RUN_MS: u64 = 36 * HOUR_MS;
-/// A change of less than one part in this many is ignored.
-const NOTABLE_PARTS: u64 = 20;
 /// The changes that are remembered, which bounds the work for each snapshot.
 const CHANGES_MAX: usize = 64;
 /// The watched snapshots, and the passed ones, for each measure. Each may cost a comparison after a backup.
@@ -83,6 +81,9 @@ pub(super) struct Base {
     /// How much of its data the last comparison missed.
     missing: u64,
     state: State,
+    /// How much of its data the policy has excluded since. It is no part of `missing`. A summary stores it apart.
+    #[serde(skip)]
+    pub excluded: u64,
 }
 
 impl Base {
@@ -187,9 +188,19 @@ impl Tracker {
             return;
         }
         self.bases.retain(|base| base.sequence != loss.base);
+        let mut base = self.predecessor(step, loss, size, State::Held { first: loss.base });
+        // The excluded amount is too large if files were moved out of an excluded directory. The part is lost anyway.
+        let overstated = size.saturating_sub(base.missing).min(base.excluded);
+        base.excluded -= overstated;
+        base.missing += overstated;
+        self.bases.push(base);
+    }
+
+    /// The base for the predecessor of a snapshot.
+    fn predecessor(&self, step: &Step<'_>, loss: &Loss, size: u64, state: State) -> Base {
         let missing = (self.measure)(loss.size);
-        let state = State::Held { first: loss.base };
-        self.bases.push(Base { sequence: loss.base, left_at: step.at, size, missing, state });
+        let excluded = (self.measure)(step.excluded_data());
+        Base { sequence: loss.base, left_at: step.at, size, missing, state, excluded }
     }
 
     /// Confirms all losses so far.
@@ -209,13 +220,40 @@ impl Tracker {
         Change { before, lost, gained: (self.measure)(after).saturating_sub(before - lost) }
     }
 
-    /// How much of a base's data a snapshot lacks, if the two were compared.
+    /// How much of a base's data a snapshot lacks although the policy does not exclude it, if the two were compared.
     fn missing(measure: fn(TreeSize) -> u64, step: &Step<'_>, base: &Base) -> Option<u64> {
-        step.losses().iter().find(|loss| loss.base == base.sequence).map(|loss| measure(loss.size))
+        let loss = step.losses().iter().find(|loss| loss.base == base.sequence)?;
+        Some(measure(loss.size).saturating_sub(base.excluded))
     }
 
+    /// Updates how much of each base's data the policy excludes.
+    fn note_exclusion(&mut self, step: &Step<'_>) {
+        let excluded = (self.measure)(step.excluded_data());
+        for base in &mut self.bases {
+            let Some(loss) = step.losses().iter().find(|loss| loss.base == base.sequence) else { continue };
+            let lacking = (self.measure)(loss.size);
+            if lacking.saturating_add(base.size / 10) < base.excluded {
+                // Excluded data is back, as after a rollback, and must not pass for the data that was lost.
+                base.excluded = lacking.saturating_sub(base.missing);
+            }
+            // The base need not have the newly excluded data, so only what it has lost in this very backup can be that.
+            base.excluded += excluded.min(lacking.saturating_sub(base.excluded).saturating_sub(base.missing));
+        }
+    }
+
+    /// An exclusion can make a daily dump most of a series, so the last loss counts in proportion to the `rest`.
+    pub fn continue_in_rest(&mut self, at: UnixMillis, lost: TreeSize, rest: TreeSize) {
+        let before = (self.measure)(rest);
+        let change = Change { before, lost: (self.measure)(lost).min(before), gained: 0 };
+        if change.is_notable_loss() {
+            self.run = Some((at, change));
+        }
+    }
+
+    /// Adds a snapshot. The size of its predecessor and its loss are given without what the policy has excluded.
     pub fn add(&mut self, step: &Step<'_>, before: TreeSize, loss: &Loss) {
         self.drop_old_bases(step);
+        self.note_exclusion(step);
         if step.is_correction {
             self.bases.retain(|base| !matches!(base.state, State::Watched(_)));
             return;
@@ -226,8 +264,7 @@ impl Tracker {
         if change.is_notable_loss() && !thresholds::is_tiny(before) {
             let state = if is_return || !self.has_history { Some(State::Passed) } else { self.watch(step, change) };
             if let Some(state) = state {
-                let size = change.before;
-                self.add_base(Base { sequence: loss.base, left_at: step.at, size, missing: change.lost, state });
+                self.add_base(self.predecessor(step, loss, change.before, state));
             }
         }
         self.update_bases(step, change);
@@ -296,7 +333,7 @@ impl Tracker {
             if let State::Watched(watch) = &mut base.state {
                 watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual)).min(missing);
             }
-            if step.is_good && missing <= base.size / 10 {
+            if missing <= base.size / 10 {
                 back.push(base.sequence);
             }
         }

@@ -90,6 +90,8 @@ pub enum LossKind {
     Shrank,
     /// The backup after the earlier snapshot stored most of the data anew.
     Replaced,
+    /// The later snapshot looks attacked, and the earlier one is the last that does not.
+    Attacked,
 }
 
 impl Caution {
@@ -117,6 +119,7 @@ impl Loss {
     /// Whether no source, no file and little data seems to be gone, so that only replaced data explains the loss.
     pub fn has_kept_its_size(&self) -> bool {
         let Some((before, after)) = self.before.as_ref().zip(self.after.as_ref()) else { return false };
+        let before = before.not_excluded_until(after);
         after.sources == before.sources && after.files >= before.files && !is_lost(before.bytes, after.bytes)
     }
 }

@@ -4,7 +4,7 @@
 //! but it misses data that is replaced in slices.
 
 use protocol::{
-    format::manifest::Stats,
+    format::manifest::{ExcludedFiles, Stats},
     replicated::{FileCounts, SnapshotRecord, TreeSize},
 };
 
@@ -30,6 +30,17 @@ pub fn series_up_to<'a>(
     series
 }
 
+/// The totals of a snapshot, from its commit.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Totals {
+    /// Its statistics.
+    pub stats: Stats,
+    /// The client's count of its files.
+    pub counts: FileCounts,
+    /// The files that changes of the policy have taken out of its series so far.
+    pub excluded: ExcludedFiles,
+}
+
 /// The backup that followed a complete snapshot.
 struct Step<'a> {
     from: &'a SnapshotRecord,
@@ -38,21 +49,21 @@ struct Step<'a> {
 }
 
 /// The last snapshot before a recent and unusual replacement, given the statistics of [`series_up_to`].
-pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Stats, FileCounts)]) -> Option<&'a SnapshotRecord> {
+pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Option<&'a SnapshotRecord> {
     let now = series.last()?.0.taken_at();
     let mut steps = Vec::new();
     let mut previous = None;
     let mut bytes_new = 0_u64;
-    for (snapshot, stats, counts) in series {
-        bytes_new = bytes_new.saturating_add(stats.bytes_new);
+    for (snapshot, totals) in series {
+        bytes_new = bytes_new.saturating_add(totals.stats.bytes_new);
         if !snapshot.commit.complete {
             continue;
         }
         if let Some((from, before)) = previous {
             let is_recent = now < snapshot.taken_at().plus_secs(RECENT_SECS);
-            steps.push(Step { from, is_replacement: is_replaced(before, stats, *counts, bytes_new), is_recent });
+            steps.push(Step { from, is_replacement: is_replaced(before, totals, bytes_new), is_recent });
         }
-        previous = Some((*snapshot, stats));
+        previous = Some((*snapshot, totals));
         bytes_new = 0;
     }
 
@@ -66,9 +77,12 @@ pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Stats, FileCou
 }
 
 /// Whether many files were encrypted, or less than half of the earlier data can be left although the size has not halved.
-fn is_replaced(before: &Stats, after: &Stats, counts: FileCounts, bytes_new: u64) -> bool {
-    let size = TreeSize { chunks: before.files, bytes: before.bytes_source };
+fn is_replaced(before: &Totals, after: &Totals, bytes_new: u64) -> bool {
+    let excluded = after.excluded.since(before.excluded);
+    let Totals { stats: after, counts, .. } = after;
+    let whole = TreeSize { chunks: before.stats.files, bytes: before.stats.bytes_source };
+    let size = whole.minus(TreeSize { chunks: excluded.files, bytes: excluded.bytes });
     let bytes_old = after.bytes_source.saturating_sub(bytes_new);
     let is_mostly_new = !is_tiny(size) && !is_lost(size.bytes, after.bytes_source) && is_lost(size.bytes, bytes_old);
-    is_mostly_new || size.bytes >= TINY.bytes && counts.encrypted >= notable_encrypted_files(counts.all)
+    is_mostly_new || whole.bytes >= TINY.bytes && counts.encrypted >= notable_encrypted_files(counts.all)
 }

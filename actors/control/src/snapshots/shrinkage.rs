@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
-    format::manifest::Manifest,
+    format::manifest::{ExcludedFiles, Manifest},
     ids::{SeriesId, SnapshotId},
     limits,
     path::{OsStr, OsStrExt as _, Path, PathBuf},
@@ -29,13 +29,26 @@ pub struct Contents {
     pub bytes: u64,
     /// The source paths.
     pub sources: Vec<PathBuf>,
+    /// The files that changes of the policy have taken out of its series so far.
+    pub excluded: ExcludedFiles,
 }
 
 impl Contents {
     /// The contents according to a manifest.
     pub fn of(manifest: &Manifest) -> Self {
         let sources = manifest.paths.iter().map(|path| Path::new(OsStr::from_bytes(&path.0)).to_path_buf());
-        Self { files: manifest.stats.files, bytes: manifest.stats.bytes_source, sources: sources.collect() }
+        Self {
+            files: manifest.stats.files,
+            bytes: manifest.stats.bytes_source,
+            sources: sources.collect(),
+            excluded: manifest.excluded_files(),
+        }
+    }
+
+    /// These contents without the files that the policy has excluded until a `later` snapshot of the same series.
+    pub fn not_excluded_until(&self, later: &Self) -> Self {
+        let ExcludedFiles { files, bytes } = later.excluded.since(self.excluded);
+        Self { files: self.files.saturating_sub(files), bytes: self.bytes.saturating_sub(bytes), ..self.clone() }
     }
 
     /// Whether `later` is blank, or has less than half of the files or bytes.
@@ -134,8 +147,13 @@ impl<'a> ShrinkageSearch<'a> {
         (covers_all || covers_some && has_ended) && before.shrinks_to(after)
     }
 
+    /// The ages of the snapshots that are held, or that were held when the chosen one was made.
     fn held(&self) -> impl Iterator<Item = usize> {
-        (1..self.series.len()).filter(|age| self.series[*age].is_held())
+        // The hold has ended if the files were restored later, but the chosen snapshot is no better for that.
+        let is_attacked = self.series.first().is_some_and(|chosen| chosen.looks_attacked());
+        let has_hold = self.series.iter().skip(1).any(|snapshot| snapshot.is_held());
+        let last_good = self.series.iter().position(|it| !it.looks_attacked()).filter(|_| is_attacked && !has_hold);
+        (1..self.series.len()).filter(move |age| self.series[*age].is_held() || Some(*age) == last_good)
     }
 
     /// The age of the newest snapshot that is much larger than the chosen one, then the same for that one, and so on.
@@ -146,7 +164,7 @@ impl<'a> ShrinkageSearch<'a> {
 
     fn has_shrunk(&self, from: usize, to: usize) -> bool {
         let both = self.contents(self.series[from]).zip(self.contents(self.series[to]));
-        both.is_some_and(|(before, after)| before.shrinks_to(after))
+        both.is_some_and(|(before, after)| before.not_excluded_until(after).shrinks_to(after))
     }
 
     fn has_unconfirmed_loss_after(&self, age: usize) -> bool {

@@ -208,7 +208,7 @@ fn forgetting_selects_only_snapshots_whose_disposition_would_change() {
 }
 
 fn sized(files: u64, source: &str) -> Option<Contents> {
-    Some(Contents { files, bytes: files * 10, sources: vec![source.into()] })
+    Some(Contents { files, bytes: files * 10, sources: vec![source.into()], excluded: Default::default() })
 }
 
 /// Searches for the last of `all`. Returns the numbers of the snapshots that are found, and the count of manifests read.
@@ -249,8 +249,11 @@ fn before_replacement(all: &[SnapshotRecord], sizes: &[(u64, u64)]) -> Option<u6
         ..Stats::default()
     };
     let series = series_up_to(all, all.last().unwrap());
-    let series: Vec<_> =
-        series.into_iter().zip(sizes).map(|(record, size)| (record, stats(size), FileCounts::default())).collect();
+    let series: Vec<_> = series
+        .into_iter()
+        .zip(sizes)
+        .map(|(record, size)| (record, Totals { stats: stats(size), ..Totals::default() }))
+        .collect();
     last_before_replacement(&series).map(|snapshot| snapshot.commit.sequence)
 }
 
@@ -282,8 +285,9 @@ fn encrypted_files_name_the_last_snapshot_before_them_however_small_they_are() {
     let all: Vec<_> = (0..4).map(snapshot).collect();
     let stats = Stats { files: 1000, bytes_source: 1 << 30, bytes_new: 1 << 20, ..Stats::default() };
     let named = |encrypted: [u64; 4]| {
-        let series =
-            all.iter().zip(encrypted).map(|(record, encrypted)| (record, stats, FileCounts { all: 1000, encrypted }));
+        let series = all.iter().zip(encrypted).map(|(record, encrypted)| {
+            (record, Totals { stats, counts: FileCounts { all: 1000, encrypted }, ..Totals::default() })
+        });
         last_before_replacement(&series.collect::<Vec<_>>()).map(|snapshot| snapshot.commit.sequence)
     };
     assert_eq!(named([0, 0, 30, 0]), Some(1));
@@ -338,7 +342,12 @@ fn other_series_counts_only_if_the_chosen_snapshot_covers_its_sources() {
 #[test]
 fn series_with_more_sources_counts_unless_it_continues() {
     let found = |all: &[SnapshotRecord], source: &str| {
-        let both = Contents { files: 100, bytes: 1000, sources: vec!["/data".into(), "/home".into()] };
+        let both = Contents {
+            files: 100,
+            bytes: 1000,
+            sources: vec!["/data".into(), "/home".into()],
+            excluded: Default::default(),
+        };
         search_shrinkage(all, |number| if number < 10 { Some(both.clone()) } else { sized(1, source) }).0
     };
     let old = |number| in_series(snapshot(number), 2);

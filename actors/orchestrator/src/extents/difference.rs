@@ -12,7 +12,7 @@ use protocol::{
     failure::Failure,
     format::node::Needs,
     ids::ChunkId,
-    replicated::{FileCounts, TreeSize},
+    replicated::{Excluded, FileCounts, TreeSize},
 };
 
 use crate::damage::{
@@ -33,6 +33,10 @@ const SAMPLE_CHUNKS: usize = 4;
 pub struct Tree {
     pub roots: Vec<ChunkId>,
     pub files: Option<FileCounts>,
+    /// Whether those counts hold after a rotation too.
+    pub counts_across_rotations: bool,
+    /// The part of its predecessor that the policy has excluded, by the client's word.
+    pub excluded: Option<Excluded>,
 }
 
 /// The trees of one client's snapshots in one repository.
@@ -64,6 +68,10 @@ pub struct Compared {
     pub size: TreeSize,
     /// The file data of the base that it lacks.
     pub lost: TreeSize,
+    /// The tree nodes of the base that it lacks.
+    pub lost_nodes: TreeSize,
+    /// The file chunks of the base whose ids it lacks. Moved data can count too.
+    pub lost_ids: u64,
     /// The lost chunks of those directories and large files that have lost all their data.
     pub wiped: u64,
     /// The file chunks that the base lacks.
@@ -169,6 +177,8 @@ struct Totals {
     chunks: Difference,
     size: TreeSize,
     balance: Balance,
+    lost_nodes: TreeSize,
+    lost_ids: u64,
 }
 
 impl Totals {
@@ -188,8 +198,13 @@ impl Totals {
             self.size.chunks = self.size.chunks.saturating_add_signed(i64::from(*references));
             self.size.bytes = self.size.bytes.saturating_add_signed(i64::from(*references) * i64::from(*length));
         }
-        self.nodes.0.clear();
+        for (id, references) in std::mem::take(&mut self.nodes.0) {
+            let lost = u64::from(references.min(0).unsigned_abs());
+            self.lost_nodes.chunks = self.lost_nodes.chunks.saturating_add(lost);
+            self.lost_nodes.bytes = self.lost_nodes.bytes.saturating_add(lost * u64::from(lengths[&id]));
+        }
         for (id, references) in std::mem::take(&mut self.chunks.0) {
+            self.lost_ids = self.lost_ids.saturating_add(references.min(0).unsigned_abs().into());
             self.balance.add(&id, lengths[&id], references);
         }
         Ok(true)
@@ -205,7 +220,14 @@ pub async fn compare(
     identity: Identity,
 ) -> Result<Option<Compared>, Failure> {
     let balance = Balance::new(identity, BALANCE_MAX);
-    let mut totals = Totals { nodes: Difference::default(), chunks: Difference::default(), size: base_size, balance };
+    let mut totals = Totals {
+        nodes: Difference::default(),
+        chunks: Difference::default(),
+        size: base_size,
+        balance,
+        lost_nodes: TreeSize::default(),
+        lost_ids: 0,
+    };
     let mut replaced = Vec::new();
     let mut level = Difference::default();
     level.add(roots, 1);
@@ -238,10 +260,10 @@ pub async fn compare(
         return Ok(None);
     }
 
-    let Totals { size, balance, .. } = totals;
+    let Totals { size, balance, lost_nodes, lost_ids, .. } = totals;
     let lost = balance.lost();
     let wiped: u64 = replaced.iter().filter(|node| balance.is_wiped(node)).map(|node| node.chunks).sum();
-    Ok(Some(Compared { size, lost, wiped: wiped.min(lost.chunks), gained: balance.gained() }))
+    Ok(Some(Compared { size, lost, lost_nodes, lost_ids, wiped: wiped.min(lost.chunks), gained: balance.gained() }))
 }
 
 #[cfg(test)]

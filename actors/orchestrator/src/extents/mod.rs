@@ -7,13 +7,15 @@ mod tests;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use control::retention::{Changes, PartialChange, is_judged};
+use control::retention::{Changes, PartialChange, Step, confirm_exclusion, is_judged};
 use protocol::{
     failure::{Code, Failure},
     format::commit::CommitBody,
     ids::{ChunkId, ClientId},
     limits,
-    replicated::{Command, Comparison, Extent, Loss, Measure, SnapshotRecord, TreeSize, cluster_version},
+    replicated::{
+        Command, Comparison, Excluded, Extent, Findings, Loss, Measure, SnapshotRecord, TreeSize, cluster_version,
+    },
     time::UnixMillis,
 };
 
@@ -34,6 +36,13 @@ struct Predecessor {
     size: TreeSize,
 }
 
+/// The result of measuring a snapshot.
+struct Measurement {
+    size: TreeSize,
+    comparison: Comparison,
+    excluded: Option<Excluded>,
+}
+
 /// The trees of one chain in the storage.
 struct StoredTrees<'a> {
     context: &'a Context,
@@ -44,7 +53,12 @@ struct StoredTrees<'a> {
 }
 
 fn tree_of(commit: &CommitBody) -> Tree {
-    Tree { roots: commit.nodes.clone(), files: commit.file_counts() }
+    Tree {
+        roots: commit.nodes.clone(),
+        files: commit.file_counts(),
+        counts_across_rotations: commit.counts_across_rotations(),
+        excluded: commit.excluded(),
+    }
 }
 
 #[async_trait]
@@ -116,20 +130,41 @@ async fn record(
     let Some(commit) = read_commit(context, snapshot, trees.reads).await.or_else(skip_if_permanent)? else {
         return Ok(None);
     };
+    let mut tree = tree_of(&commit);
+    let version = context.log.ledger().read().cluster_version();
     // The ledger has the comparison of the predecessor, because a proposal returns only after this node has applied it.
-    let changes = {
+    let (changes, released) = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
-        Changes::before((&records, &ledger), snapshot)
+        let stated = tree.excluded.take().filter(|_| version >= cluster_version::FINDINGS);
+        tree.excluded = stated.and_then(|stated| confirm_exclusion((&records, &ledger), snapshot, stated));
+        (Changes::before((&records, &ledger), snapshot), records.released_holds(&snapshot.client))
     };
-    let measured = measure(trees, &tree_of(&commit), snapshot.at, predecessor, &changes, generation).await;
-    let Some((size, comparison)) = measured.or_else(skip_if_permanent)? else { return Ok(None) };
+    let measured = measure(trees, &tree, snapshot.at, predecessor, &changes, generation).await;
+    let Some(Measurement { size, comparison, excluded }) = measured.or_else(skip_if_permanent)? else {
+        return Ok(None);
+    };
 
-    let SnapshotRecord { client, repository, .. } = *snapshot;
+    let SnapshotRecord { client, repository, at, .. } = *snapshot;
     let sequence = snapshot.commit.sequence;
     let extent = Extent { size, coverage: commit.coverage() };
-    let version = context.log.ledger().read().cluster_version();
-    let command = if version >= cluster_version::COMPARISONS {
+    let step = Step {
+        sequence,
+        at,
+        size,
+        comparison: Some(&comparison),
+        is_released: Some(snapshot.commit.lease) <= released,
+        excluded: excluded.as_ref(),
+        is_correction: changes.is_corrected_by(&extent.coverage),
+    };
+    let findings = Findings { looks_attacked: changes.looks_attacked(&step), excluded };
+    if let Some(Excluded { revision, data, .. }) = &findings.excluded {
+        tracing::info!(%client, sequence, revision, bytes = data.bytes, "a change of the policy has excluded data");
+    }
+
+    let command = if version >= cluster_version::FINDINGS && findings != Findings::default() {
+        Command::RecordFindings { client, repository, sequence, extent, comparison, findings }
+    } else if version >= cluster_version::COMPARISONS {
         Command::RecordComparison { client, repository, sequence, extent, comparison }
     } else {
         Command::RecordExtent { client, repository, sequence, extent }
@@ -155,18 +190,26 @@ async fn measure(
     predecessor: Option<Predecessor>,
     changes: &Changes,
     generation: u32,
-) -> Result<Option<(TreeSize, Comparison)>, Failure> {
+) -> Result<Option<Measurement>, Failure> {
     let identity = |base| if changes.is_rotated_since(base, generation) { Identity::Length } else { Identity::Id };
     let roots = &tree.roots;
     let mut first = None;
+    let mut excluded = None;
     if let Some(Predecessor { sequence, size }) = predecessor
         && let Some(base) = trees.tree(sequence).await?
         && let Some(compared) = compare(trees, roots, &base.roots, size, identity(sequence)).await?
     {
+        excluded = tree.excluded.clone().filter(|stated| stated.base == sequence).map(|stated| Excluded {
+            data: stated.data.at_most(compared.lost),
+            nodes: stated.nodes.at_most(compared.lost_nodes),
+            ..stated
+        });
+        // Matching by length misses a photo that was encrypted in place. An older client's count needs it nevertheless.
+        let has_own_check = tree.counts_across_rotations && changes.is_rotated_since(sequence, generation);
         let change = PartialChange {
             files: tree.files.unwrap_or_default(),
-            is_count_comparable: base.files.is_some() && !changes.is_rotated_since(sequence, generation),
-            lost: compared.lost.chunks,
+            is_count_comparable: base.files.is_some(),
+            lost: if has_own_check { compared.lost_ids } else { compared.lost.chunks },
             wiped: compared.wiped,
             gained: compared.gained,
         };
@@ -174,11 +217,12 @@ async fn measure(
     }
     let Some((size, loss, change)) = first else {
         let whole = compare(trees, roots, &[], TreeSize::default(), Identity::Id).await?;
-        return Ok(whole.map(|whole| (whole.size, Comparison { generation, losses: Vec::new() })));
+        let comparison = Comparison { generation, losses: Vec::new() };
+        return Ok(whole.map(|whole| Measurement { size: whole.size, comparison, excluded: None }));
     };
 
     let mut losses = vec![loss];
-    for sequence in changes.further_bases(size, &loss) {
+    for sequence in changes.further_bases(size, &loss, excluded.is_some()) {
         if losses.len() + Measure::ALL.len() == limits::LOSSES_MAX {
             break;
         }
@@ -195,5 +239,5 @@ async fn measure(
     for (measure, amount) in changes.judge_parts(&change, committed_at) {
         comparison.add_amount(measure, amount);
     }
-    Ok(Some((size, comparison)))
+    Ok(Some(Measurement { size, comparison, excluded }))
 }

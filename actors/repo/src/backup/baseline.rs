@@ -38,6 +38,8 @@ pub struct Baseline {
     pub cloud_counts: Option<CloudCounts>,
     /// The files that look encrypted in a partial parent of this series. The walk does not read them again.
     pub encrypted_files: u64,
+    /// The complete parent, if it is of this series.
+    pub predecessor: Option<Box<Snapshot>>,
     /// The newest commit that is built upon.
     pub newest: Option<ObjectName>,
     /// Chunks that may have been lost since. Files that need them are read and stored again.
@@ -91,6 +93,9 @@ impl Baseline {
                     }
                     baseline.oldest_at = Some(files_at(&snapshot));
                     baseline.roots.push(snapshot.manifest.directory());
+                    if snapshot.commit.complete && snapshot.commit.series == job.lease.series {
+                        baseline.predecessor = Some(Box::new(snapshot));
+                    }
                 }
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
                     tracing::warn!(%error, "cannot read a parent snapshot; reading its files again");

@@ -177,7 +177,10 @@ impl Work {
                 }
                 None => {
                     self.learned.push(number);
-                    self.seal_one(keys, number, under, key)?
+                    let mut chunk = self.seal_one(keys, number, under, key)?;
+                    let plain = &self.batch.data[self.batch.chunks[number].clone()];
+                    chunk.looks_encrypted = chunk.looks_encrypted && !known.had_before_rotation(keys, under, plain);
+                    chunk
                 }
             };
             self.chunks.push(chunk);

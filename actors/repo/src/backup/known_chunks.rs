@@ -6,16 +6,18 @@
 
 use std::{
     borrow::Borrow,
-    collections::HashSet,
+    collections::{BTreeSet, HashSet},
     hash::{BuildHasherDefault, Hash, Hasher},
     sync::{Mutex, PoisonError},
 };
 
 use probe::Limit;
 use protocol::{
-    format::chunk::{ChunkRef, MessageKey},
+    format::chunk::{ChunkRef, MessageKey, Under},
     limits,
 };
+
+use crate::keys::Keys;
 
 /// A chunk that was encrypted before.
 #[derive(Debug, Clone, Copy)]
@@ -71,12 +73,28 @@ type Half = HashSet<ByKey, BuildHasherDefault<FirstWord>>;
 #[derive(Default)]
 pub struct KnownChunks {
     halves: Mutex<[Half; 2]>,
+    /// The secrets under which the parents have stored the files that are read again.
+    secrets: Mutex<BTreeSet<Under>>,
 }
 
 impl KnownChunks {
     pub fn get(&self, key: &MessageKey) -> Option<Known> {
         let halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         halves.iter().find_map(|half| half.get(key)).map(|found| found.0)
+    }
+
+    /// Notes the secret of a parent's chunk.
+    pub fn note_secret(&self, under: Under) {
+        self.secrets.lock().unwrap_or_else(PoisonError::into_inner).insert(under);
+    }
+
+    /// Whether a parent has this plaintext under an earlier secret than `under`, from before a rotation.
+    pub fn had_before_rotation(&self, keys: &Keys, under: Under, plain: &[u8]) -> bool {
+        let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_earlier =
+            |other: &Under| std::mem::discriminant(other) == std::mem::discriminant(&under) && *other < under;
+        let mut earlier = secrets.into_iter().filter(is_earlier).filter_map(|other| keys.chunk_key(other).ok());
+        earlier.any(|key| self.get(&key.of(plain)).is_some())
     }
 
     pub fn insert(&self, reference: ChunkRef, is_suspect: bool) {

@@ -21,6 +21,7 @@ mod journal;
 mod known_chunks;
 mod matcher;
 mod memory;
+mod newly_excluded;
 mod parent;
 mod pending_objects;
 mod plan;
@@ -28,6 +29,7 @@ mod protected;
 mod reach;
 mod read_ahead;
 mod reader;
+mod review;
 mod rule_files;
 mod rule_record;
 pub(crate) mod rule_replay;
@@ -66,6 +68,7 @@ use self::{
     baseline::Baseline,
     known_chunks::KnownChunks,
     memory::Memory,
+    newly_excluded::Predecessor,
     plan::Plan,
     reader::{Part, ReaderArguments},
     scan::{Disks, Scanner, ScannerArguments, Volumes},
@@ -221,6 +224,7 @@ async fn run(
     let trees = TreeReader::new(context.clone(), index.clone());
     let suspects = baseline.suspects;
     let parent_commit = baseline.newest;
+    let predecessor = Predecessor::new(baseline.predecessor, &job.rules);
     let cloud_counts = baseline.cloud_counts;
     let warnings = progress.clone();
     let is_resumed = checkpoint.is_some();
@@ -262,6 +266,7 @@ async fn run(
             unstored,
             recovered,
             parent: parent_commit,
+            predecessor,
             progress,
             root,
         }),

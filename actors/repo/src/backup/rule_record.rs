@@ -44,6 +44,14 @@ impl Rules {
         }))
     }
 
+    /// Whether an earlier backup had the same rules. A description omits what a section takes out of its parent's rules.
+    pub(super) fn are_those_of(&self, manifest: &Manifest) -> bool {
+        let sections =
+            |rules: &Self| Vec::from_iter(rules.path_rules.iter().map(|(path, it)| (path.clone(), it.record())));
+        let recorded = Self::of_manifest(manifest).ok().flatten();
+        manifest.excludes == self.describe() && recorded.is_none_or(|recorded| sections(&recorded) == sections(self))
+    }
+
     fn record(&self) -> ExclusionRules {
         let blobs = |names: &[OsString]| names.iter().map(|name| paths::blob(name)).collect();
         ExclusionRules {

@@ -3,6 +3,7 @@
 use std::io;
 
 use env::{Files, files::Kind};
+use patterns::Pattern;
 use protocol::{
     codec::extensions::Extensions,
     path::{OsString, Path, PathBuf},
@@ -13,7 +14,7 @@ use super::{
     matcher::{Matcher, Source},
     protected::ProtectedDirs,
 };
-use crate::{error::RepoError, patterns::Pattern, spelling::Speller};
+use crate::{error::RepoError, spelling::Speller};
 
 /// The exclusion rules of a backup, or of one path section in a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,7 +54,9 @@ pub struct Rules {
     pub series: Option<Vec<PathBuf>>,
     /// The extensions of the manifest that describe the chosen series.
     pub series_note: Extensions,
-    /// Whether that series began with fewer sources.
+    /// The number of the revision whose exclusions are in `path_rules`. None if the run has exclusions of its own.
+    pub policy_revision: Option<u64>,
+    /// Whether the series began with fewer sources.
     pub has_added_sources: bool,
     /// The sources of a policy that were not found. The commit records them, so that retention holds their snapshots.
     pub missing_sources: Vec<PathBuf>,

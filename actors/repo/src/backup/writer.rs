@@ -28,6 +28,7 @@ use crate::{
         assembly::{Assembled, Assembly, Owners},
         batch::EncryptedBatch,
         journal::StoredPack,
+        newly_excluded::Predecessor,
         pending_objects::{Ready, ReadyKind},
         segments::{self, PackContents},
         supervisor::{Ended, RootMessage},
@@ -75,6 +76,7 @@ pub struct WriterArguments {
     pub recovered: Recovered,
     /// The newest commit that is built upon.
     pub parent: Option<ObjectName>,
+    pub predecessor: Predecessor,
     pub progress: Arc<Progress>,
     pub root: ActorRef<RootMessage>,
 }
@@ -103,6 +105,7 @@ pub struct WriterState {
     /// The number of segments written for adopted packs.
     adopted_segments: usize,
     parent: Option<ObjectName>,
+    predecessor: Predecessor,
     bytes_stored: u64,
     /// Packs that no commit names yet, and how many of them were there at the start.
     packs: Vec<StoredPack>,
@@ -135,6 +138,7 @@ impl Actor for Writer {
             unstored,
             recovered,
             parent,
+            predecessor,
             progress,
             root,
         } = arguments;
@@ -173,6 +177,7 @@ impl Actor for Writer {
             adopted_segments: recovered.segments.len(),
             segments: recovered.segments,
             parent,
+            predecessor,
             bytes_stored: recovered.bytes_stored,
             adopted_packs: recovered.packs.len(),
             packs: recovered.packs,
@@ -377,6 +382,12 @@ impl WriterState {
             stats.problems += 1;
         }
 
+        let (excluded, excluded_files) = if complete {
+            Box::pin(self.predecessor.excluded(&self.context, &self.job)).await?
+        } else {
+            Default::default()
+        };
+
         self.index.check_sample().await?;
         self.index.check_trust()?;
         self.recheck_uploads().await?;
@@ -415,6 +426,7 @@ impl WriterState {
             root,
         };
         manifest.set_granted(job.lease.granted);
+        manifest.set_excluded_files(excluded_files);
         manifest.set_readings(&readings);
         if import.is_none() {
             manifest.set_origin(self.context.files.system(), not_stored);
@@ -447,6 +459,8 @@ impl WriterState {
         .with_coverage(&coverage)
         .with_stored_key(keys.stored_key.as_ref())
         .with_file_counts(import.is_none().then_some(file_counts))
+        .with_counts_across_rotations(import.is_none() && keys.domain.generation > 0)
+        .with_excluded(excluded.as_ref())
         .with_imported(import.map(|import| import.origin.taken_at));
 
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));

@@ -16,13 +16,15 @@ pub const CONSEQUENCE: &str =
 
 /// Whether a review gives a hold as a reason for keeping this snapshot.
 pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
-    [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange].iter().any(|it| it.keeps(snapshot))
+    let holds = [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange, Reason::MostlyExcluded];
+    holds.iter().any(|it| it.keeps(snapshot))
 }
 
 /// The held snapshots of a review in words, if there are any. Those at risk count too, because a release ends their
 /// watch. Otherwise only a later backup would, which a full disk may never take.
 pub fn counted(review: &SnapshotReview) -> Option<String> {
-    let count = review.snapshots.items.iter().filter(|it| is_held(it) || Reason::AtRisk.keeps(it)).count();
+    let is_watched = |it: &ReviewedSnapshot| Reason::AtRisk.keeps(it) || Reason::BeforeExclusion.keeps(it);
+    let count = review.snapshots.items.iter().filter(|it| is_held(it) || is_watched(it)).count();
     (count > 0).then(|| human::counted(count as u64, "hold"))
 }
 

@@ -135,6 +135,7 @@ impl Wording {
         let (kind, reason) = match loss.kind {
             LossKind::Held => ("held", "is held, because it has data that later ones lack"),
             LossKind::Shrank => ("shrank", "is much larger"),
+            LossKind::Attacked => ("replaced", "is the last one before files were encrypted or lost"),
             LossKind::Replaced => (
                 "replaced",
                 "is the last one before many files were stored anew, as after ransomware or a domain rotation",
@@ -151,7 +152,7 @@ impl Wording {
         };
         let effect = if !has_figures || loss.before.is_none() || loss.after.is_none() {
             "Files may be missing or replaced in"
-        } else if loss.kind == LossKind::Held && loss.has_kept_its_size() {
+        } else if matches!(loss.kind, LossKind::Held | LossKind::Attacked) && loss.has_kept_its_size() {
             "Files seem to be encrypted or replaced in"
         } else {
             "Files may be missing from"

@@ -30,7 +30,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::Failing | IssueKind::FileErrors | IssueKind::Empty => {
             Followed(machines::advice_cures_failing_incomplete_and_empty_backups)
         }
-        IssueKind::NoKit | IssueKind::Held | IssueKind::Quota => {
+        IssueKind::NoKit | IssueKind::Held | IssueKind::MostlyExcluded | IssueKind::Quota => {
             Followed(machines::advice_cures_a_missing_kit_a_hold_and_a_reached_quota)
         }
         IssueKind::Recovering => Followed(machines::unfinished_recovery_ends_when_it_is_repeated_or_abandoned),

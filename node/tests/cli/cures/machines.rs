@@ -86,6 +86,7 @@ pub fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
     let fleet = cluster();
     no_kit(&fleet);
     held_after_an_intended_deletion(&fleet);
+    policy_that_excludes_nearly_everything(&fleet);
     quota_that_is_too_low(&fleet);
 }
 
@@ -129,6 +130,21 @@ fn held_after_an_intended_deletion(fleet: &Fleet) {
     let preview = advice.command("snapshot retention").run();
     preview.says("changed nothing").command("snapshot retention").run();
     held.assert_clears();
+}
+
+fn policy_that_excludes_nearly_everything(fleet: &Fleet) {
+    enroll(fleet, "strict", &["keep_last=1"]);
+    for number in 0..200_u32 {
+        crate::trees::put_noise(&fleet.path(&format!("strict-files/work/{number}")), number.to_le_bytes(), 1500);
+    }
+    fleet.client("strict", &["backup"]).well();
+    fleet.set("client:strict", &["exclude+=work"]);
+    fleet.client("strict", &["backup"]).well();
+    let excluded = Issue::of_machine(fleet, "strict", "mostly_excluded");
+
+    let preview = excluded.advice("nine tenths").command("snapshot retention").run();
+    preview.says("changed nothing").command("snapshot retention").run();
+    excluded.assert_clears();
 }
 
 fn quota_that_is_too_low(fleet: &Fleet) {

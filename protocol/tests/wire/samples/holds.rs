@@ -3,7 +3,7 @@
 use protocol::{
     ids::{ClientId, LeaseId, RepositoryId},
     record::{Payload, ReleasedHolds},
-    replicated::{Command, Comparison, Coverage, Extent, Loss, TreeSize},
+    replicated::{Command, Comparison, Coverage, Excluded, Extent, Findings, Loss, TreeSize},
 };
 
 const CLIENT: ClientId = ClientId([0x31; 16]);
@@ -19,8 +19,20 @@ pub fn commands() -> Vec<(&'static str, Command)> {
     let extent = Extent { size: TreeSize { chunks: 2, bytes: 3 }, coverage };
     let comparison =
         Comparison { generation: 6, losses: vec![Loss { base: 1, size: TreeSize { chunks: 7, bytes: 8 } }] };
+    let data = TreeSize { chunks: 11, bytes: 12 };
+    let nodes = TreeSize { chunks: 13, bytes: 14 };
+    let excluded = Excluded { base: 9, revision: 10, data, nodes, mounts: vec![15] };
+    let with_findings = Command::RecordFindings {
+        client: CLIENT,
+        repository,
+        sequence: 3,
+        extent: extent.clone(),
+        comparison: comparison.clone(),
+        findings: Findings { excluded: Some(excluded), looks_attacked: true },
+    };
     vec![
         ("RecordExtent", Command::RecordExtent { client: CLIENT, repository, sequence: 1, extent: extent.clone() }),
         ("RecordComparison", Command::RecordComparison { client: CLIENT, repository, sequence: 2, extent, comparison }),
+        ("RecordFindings", with_findings),
     ]
 }

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use protocol::{
-    record::{Payload, PolicyIndex},
     replicated::{HealthIssue, IssueKind, Severity},
     time::UnixMillis,
-    wire::Amendment,
 };
 
 use super::JobCase;
@@ -136,14 +134,9 @@ impl JobCase<'_> {
 
     /// Whether the machine did not have the job at this time, as far as the history of the policies shows.
     fn was_added_after(&self, (records, ledger): (&RecordSet, &Ledger), time: UnixMillis) -> bool {
-        let index_of = |amendment: &Amendment| -> Option<PolicyIndex> {
-            match records.open(amendment.index.clone()).ok()?.payload() {
-                Payload::Policies(index) => Some(index.clone()),
-                _ => None,
-            }
-        };
         let in_force = ledger.amendments(0).rev().find(|amendment| ledger.corrected(amendment.at) <= time);
-        let Some(index) = in_force.or(ledger.amendments(0).next()).and_then(index_of) else { return false };
+        let amendment = in_force.or(ledger.amendments(0).next());
+        let Some(index) = amendment.and_then(|amendment| records.index_of(amendment)) else { return false };
         // A rebuild drops the history, so the oldest known revision may have added a job that has no snapshot.
         if in_force.is_none() && (index.number == 1 || self.protection.newest.is_none()) {
             return true;

@@ -81,7 +81,7 @@ pub enum LastGood {
     Never,
     /// It is the newest complete and undamaged snapshot.
     Newest(UnixMillis),
-    /// It is held, because later snapshots lack much of its data. Older orchestrators do not give its time.
+    /// Later snapshots lack much of its data. Older orchestrators do not give its time.
     BeforeChange(Option<UnixMillis>),
     /// The newest backup has no files, and no hold names an earlier one.
     Empty,
@@ -90,8 +90,9 @@ pub enum LastGood {
 impl LastGood {
     fn of(health: &Health) -> Self {
         let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
-        if has(IssueKind::Held) {
-            return Self::BeforeChange(health.more.read("health", BEFORE_CHANGE).ok().flatten());
+        let before_change = health.more.read("health", BEFORE_CHANGE).ok().flatten();
+        if has(IssueKind::Held) || before_change.is_some() {
+            return Self::BeforeChange(before_change);
         }
         if has(IssueKind::Empty) {
             return Self::Empty;

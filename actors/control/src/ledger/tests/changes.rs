@@ -7,16 +7,17 @@ use std::{
 
 use protocol::{
     replicated::{
-        Attest, Command, Comparison, DispositionAction, Extent, HealthIssue, IncompleteSnapshot, IssueKind, Loss,
-        Severity, TreeSize,
+        Attest, Command, Comparison, DispositionAction, Excluded, Extent, Findings, HealthIssue, IncompleteSnapshot,
+        IssueKind, Loss, Severity, SnapshotRecord, TreeSize,
     },
     time::UnixMillis,
+    wire::Health,
 };
 
 use super::{holds::Machine, retention::run_until};
 use crate::{
-    health::Judge,
-    retention::{Changes, Holds},
+    health::{Judge, verdict::MachineVerdict},
+    retention::{Changes, Holds, Step, confirm_exclusion, is_judged},
     testing::*,
 };
 
@@ -28,6 +29,8 @@ pub struct Series {
     pub files: Vec<u64>,
     last_chunk: u64,
     interval: u64,
+    /// The files that the policy excludes from the next backup on.
+    excluded: usize,
     snapshots: BTreeMap<u64, BTreeSet<u64>>,
 }
 
@@ -39,7 +42,14 @@ impl Series {
     pub fn new(files: u64, interval_hours: u64) -> Self {
         let machine = Machine::new();
         let interval = interval_hours * HOUR;
-        Self { machine, files: (0..files).collect(), last_chunk: files, interval, snapshots: BTreeMap::new() }
+        Self {
+            machine,
+            files: (0..files).collect(),
+            last_chunk: files,
+            interval,
+            excluded: 0,
+            snapshots: BTreeMap::new(),
+        }
     }
 
     /// Ninety files, backed up on three days without a change.
@@ -54,6 +64,13 @@ impl Series {
             self.last_chunk += 1;
             *file = self.last_chunk;
         }
+        self
+    }
+
+    /// Takes out the last files, as a confirmed exclusion does.
+    pub fn exclude(&mut self, count: usize) -> &mut Self {
+        self.files.truncate(self.files.len() - count);
+        self.excluded = count;
         self
     }
 
@@ -79,15 +96,37 @@ impl Series {
         let chunks: BTreeSet<u64> = self.files.iter().copied().collect();
         let extent = Extent { size: size(chunks.len()), ..Extent::default() };
         let loss = |base| Loss { base, size: size(self.snapshots[&base].difference(&chunks).count()) };
+        let data = size(std::mem::take(&mut self.excluded));
+        let excluded = (data.chunks > 0).then(|| Excluded { base: sequence - 1, data, ..Excluded::default() });
+        let changes = Changes::before((records, ledger), newest);
         let mut losses = Vec::new();
         if sequence > 1 {
-            losses.push(loss(sequence - 1));
-            let further = Changes::before((records, ledger), newest).further_bases(extent.size, &losses[0]);
+            let mut earlier = ledger.history(&client(0)).into_iter().rev().skip(1);
+            let predecessor = earlier.find(|it| is_judged(ledger.disposition_of(it))).unwrap();
+            losses.push(loss(predecessor.commit.sequence));
+            let further = changes.further_bases(extent.size, &losses[0], excluded.is_some());
             losses.extend(further.into_iter().map(loss));
         }
         let comparison = Comparison { generation: 0, losses };
         let repository = newest.repository;
-        self.machine.apply(Command::RecordComparison { client: client(0), repository, sequence, extent, comparison });
+        let looks_attacked = changes.looks_attacked(&Step {
+            sequence,
+            at: newest.at,
+            size: extent.size,
+            comparison: Some(&comparison),
+            is_released: false,
+            excluded: excluded.as_ref(),
+            is_correction: false,
+        });
+        let findings = Findings { excluded, looks_attacked };
+        let client = client(0);
+        let earlier = self.machine.ledger.clone();
+        self.machine.apply(if findings == Findings::default() {
+            Command::RecordComparison { client, repository, sequence, extent, comparison }
+        } else {
+            Command::RecordFindings { client, repository, sequence, extent, comparison, findings }
+        });
+        assert_eq!(self.machine.ledger.contradictions(&earlier), Vec::<String>::new());
         self.snapshots.insert(sequence, chunks);
     }
 
@@ -104,11 +143,21 @@ impl Series {
         self.machine.apply(Command::RecordAttest { client: client(0), repository: repository(1), attest });
     }
 
-    fn issue(&self) -> Option<HealthIssue> {
+    fn health(&self) -> Health {
         let Machine { ledger, records } = &self.machine;
         let enrollment = ledger.enrollment(&client(0)).unwrap();
-        let (health, _) = Judge::default().health(records, ledger, enrollment, UnixMillis(1)).unwrap();
-        health.issues.into_iter().find(|issue| issue.kind == IssueKind::Held)
+        Judge::default().health(records, ledger, enrollment, UnixMillis(1)).unwrap().0
+    }
+
+    fn issue(&self) -> Option<HealthIssue> {
+        self.health().issues.into_iter().find(|issue| issue.kind == IssueKind::Held)
+    }
+
+    /// The sequence number of the last good snapshot.
+    fn last_good(&self) -> u64 {
+        let at = MachineVerdict::of(&self.health()).last_good.time();
+        let history = self.machine.ledger.history(&client(0));
+        history.iter().find(|it| Some(it.at) == at).unwrap().commit.sequence
     }
 }
 
@@ -178,6 +227,7 @@ fn damage_after_a_restore_keeps_the_clean_snapshot_without_an_alert() {
         series.damage(&[5]);
         assert_eq!(series.issue(), None, "{encrypted_files}");
         assert!(series.kept().contains(&3), "no other intact snapshot has the files");
+        assert_eq!(series.last_good(), 3);
 
         assert_eq!(series.back_up(1), []);
         assert_eq!(series.kept(), [6]);
@@ -218,6 +268,160 @@ fn giving_up_the_restored_snapshot_brings_no_hold_back_while_later_ones_have_its
     series.replace(0..90).back_up(1);
     series.machine.change(DispositionAction::Forget, &[5]);
     assert!(series.back_up(0).contains(&3), "no later snapshot has the files");
+}
+
+#[test]
+fn forgetting_the_only_snapshot_since_a_restore_brings_no_hold_back() {
+    for encrypted_files in [0, 90] {
+        let mut series = restored_after_attack(encrypted_files, "keep_last=1");
+        series.machine.change(DispositionAction::Forget, &[5]);
+        assert_eq!(series.back_up(0), []);
+        assert_eq!(series.kept(), [3, 4]);
+        assert_eq!(series.last_good(), 3);
+    }
+}
+
+#[test]
+fn the_backup_after_a_forgotten_restore_shows_whether_the_data_is_back() {
+    for encrypted_files in [0, 90] {
+        for is_clean in [true, false] {
+            let mut series = restored_after_attack(encrypted_files, "keep_last=20");
+            series.machine.change(DispositionAction::Forget, &[5]);
+            if !is_clean {
+                series.files = (1000..1000 + encrypted_files).collect();
+            }
+            assert_eq!(series.back_up(2), if is_clean { vec![] } else { vec![3] }, "{encrypted_files}");
+            assert_eq!(series.last_good(), if is_clean { 7 } else { 3 });
+        }
+    }
+}
+
+#[test]
+fn undoing_an_exclusion_does_not_end_a_hold() {
+    let mut series = Series::new(200, 24);
+    series.back_up(3);
+    let clean = series.files.clone();
+    assert_eq!(series.replace(0..50).exclude(150).back_up(1), [3]);
+    series.files.extend(&clean[50..]);
+    assert_eq!(series.back_up(1), [3]);
+    series.files = clean;
+    assert_eq!(series.back_up(1), []);
+}
+
+#[test]
+fn a_daily_dump_stays_usual_when_an_exclusion_makes_it_most_of_the_series() {
+    let mut series = Series::new(2000, 24);
+    for _ in 0..3 {
+        series.replace(0..150).back_up(1);
+    }
+    assert_eq!(series.replace(0..150).exclude(1750).back_up(1), []);
+    for _ in 0..3 {
+        assert_eq!(series.replace(0..150).back_up(1), []);
+    }
+}
+
+#[test]
+fn an_exclusion_holds_nothing_and_its_predecessor_stays_for_thirty_days() {
+    for count in [30, 60, 80] {
+        let mut series = Series::calm();
+        assert_eq!(series.exclude(count).back_up(30), []);
+        assert_eq!(series.kept(), [3, 33]);
+        assert_eq!(series.last_good(), 33);
+        series.back_up(2);
+        assert_eq!(series.kept(), [35]);
+    }
+
+    let mut series = Series::calm();
+    series.exclude(2).back_up(1);
+    assert_eq!(series.kept(), [4], "so little hides no loss");
+}
+
+#[test]
+fn an_attack_beside_an_exclusion_is_held_until_the_remaining_files_are_back() {
+    // The exclusion comes with the attack, or while its hold lasts.
+    for backups_between in [0, 5] {
+        for is_deleted in [false, true] {
+            let mut series = Series::new(200, 24);
+            series.back_up(3);
+            let kept = if backups_between == 0 { 50 } else { 120 };
+            let clean = series.files[..kept].to_vec();
+            if is_deleted {
+                series.files.drain(..kept - 5);
+            } else {
+                series.replace(0..kept);
+            }
+            series.back_up(backups_between);
+            assert_eq!(series.exclude(200 - kept).back_up(2)[0], 3);
+            assert!(series.issue().is_some());
+            series.files = clean;
+            assert_eq!(series.back_up(1), [], "{backups_between} {is_deleted}");
+        }
+    }
+}
+
+#[test]
+fn excluding_data_that_came_after_an_attack_does_not_end_its_hold() {
+    let mut series = Series::calm();
+    series.replace(0..90).back_up(1);
+    series.files.extend(1000..1200);
+    series.back_up(1);
+    assert_eq!(series.exclude(200).back_up(1), [3]);
+}
+
+#[test]
+fn excluding_nearly_everything_asks_for_a_confirmation_and_is_no_attack() {
+    let kinds = |series: &Series| Vec::from_iter(series.health().issues.into_iter().map(|issue| issue.kind));
+    for is_confirmed in [false, true] {
+        let mut series = Series::calm();
+        let all = series.files.clone();
+        assert_eq!(series.exclude(85).back_up(40), [3]);
+        assert!(kinds(&series).contains(&IssueKind::MostlyExcluded));
+        assert_eq!(series.issue(), None);
+        assert_eq!(series.last_good(), 43);
+
+        if is_confirmed {
+            series.machine.release();
+        } else {
+            series.files = all;
+        }
+        assert_eq!(series.back_up(1), []);
+        assert_eq!(series.kept(), [44]);
+    }
+}
+
+#[test]
+fn a_stated_exclusion_counts_only_once_for_each_revision_that_adds_one() {
+    let mut series = Series::calm();
+    let confirm = |series: &mut Series, revision| {
+        let next = series.machine.ledger.cluster_time().0 + HOUR;
+        run_until(&mut series.machine.ledger, next);
+        series.machine.commit((1, 1, false), None);
+        let Machine { ledger, records } = &series.machine;
+        let newest = ledger.snapshot_newest(&client(0)).unwrap();
+        let SnapshotRecord { client, repository, .. } = *newest;
+        let sequence = newest.commit.sequence;
+        series.snapshots.insert(sequence, series.files.iter().copied().collect());
+        let stated = Excluded { base: sequence - 1, revision, ..Excluded::default() };
+        let excluded = confirm_exclusion((records, ledger), newest, stated);
+        let confirmed = excluded.as_ref().map(|excluded| excluded.revision);
+        let findings = Findings { excluded, looks_attacked: false };
+        let (extent, comparison) = Default::default();
+        series.machine.apply(Command::RecordFindings { client, repository, sequence, extent, comparison, findings });
+        confirmed
+    };
+
+    series.machine.amend(2, &["exclude+=old"]);
+    assert_eq!(confirm(&mut series, 1), None, "the client did not follow it yet");
+    assert_eq!(confirm(&mut series, 2), Some(2));
+    assert_eq!(confirm(&mut series, 2), None);
+
+    series.machine.amend(3, &["exclude+=old", "nice=1"]);
+    series.machine.amend(4, &["nice=1"]);
+    assert_eq!(confirm(&mut series, 4), None, "neither adds an exclusion");
+
+    series.machine.amend(5, &["largest_file=1GB"]);
+    series.back_up(2);
+    assert_eq!(confirm(&mut series, 5), None, "two backups have followed it");
 }
 
 #[test]

@@ -136,6 +136,19 @@ fn a_hold_from_a_summary_ends_when_its_data_is_back() {
 }
 
 #[test]
+fn a_hold_from_a_summary_remembers_what_the_policy_has_excluded_since() {
+    let mut series = Series::calm();
+    let clean = series.files[..60].to_vec();
+    series.replace(0..60).back_up(5);
+    series.exclude(30);
+    assert_eq!(weeks(&mut series, 7), [3]);
+    let summary = series.machine.ledger.summary(&client(0), &repository(1), &series_id(1)).unwrap();
+    assert!(summary.through > 9, "{summary:?}");
+    series.files = clean;
+    assert_eq!(series.back_up(1), []);
+}
+
+#[test]
 fn a_monthly_replacement_stays_usual_although_the_earlier_ones_were_dropped() {
     let mut series = Series::calm();
     for month in 0..4 {

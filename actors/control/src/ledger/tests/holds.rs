@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use protocol::{
     ids::{LeaseId, MarkerId},
     limits,
-    record::{Payload, ReleasedHolds},
+    record::{Layer, Payload, ReleasedHolds, Selector},
     replicated::{Applied, Command, Coverage, DispositionAction, Extent, Presence, SnapshotRecord, TreeSize},
     time::UnixMillis,
 };
@@ -16,7 +16,7 @@ use super::{
     keys::{KITS, deposit, succeed},
     retention::{change_disposition, run_until},
 };
-use crate::{Ledger, RecordSet, health::Judge, retention::History, testing::*};
+use crate::{Ledger, RecordSet, health::Judge, policy::Change, retention::History, testing::*};
 
 const DAY: u64 = 86_400_000;
 
@@ -88,6 +88,18 @@ impl Machine {
         self.ledger.snapshots(&client(0))
     }
 
+    /// Replaces the cluster's policy by the revision with this number.
+    pub fn amend(&mut self, number: u64, settings: &[&str]) {
+        let changes: Vec<Change> = settings.iter().map(|text| Change::parse(text).unwrap()).collect();
+        let mut layer = Layer::default();
+        Change::apply_all(&changes, &mut layer, None, None);
+        let records = policy_records(number, &[(Selector::Cluster, layer)].into());
+        let index = records.last().unwrap().signed().clone();
+        let after = self.ledger.amendments(0).next_back().map(|last| last.index.hash());
+        self.apply(Command::AmendPolicies { after, index });
+        self.records.insert_all(records);
+    }
+
     pub fn release(&mut self) {
         let through = self.ledger.snapshot_newest(&client(0)).unwrap().commit.lease;
         let released = ReleasedHolds { client: client(0), through, more: Default::default() };
@@ -121,12 +133,13 @@ fn the_last_snapshot_before_a_sudden_loss_is_held_until_the_data_is_back() {
 }
 
 #[test]
-fn a_forgotten_snapshot_does_not_show_that_the_data_is_back() {
+fn the_data_stays_without_an_alert_if_the_snapshot_that_brought_it_back_is_forgotten() {
     let mut machine = Machine::new();
     assert_eq!(machine.back_up([100, 1, 100, 1].map(megabytes)), [3, 4]);
     let accident = machine.retain()[0].id;
     change_disposition(&mut machine.ledger, ADMINS[0], DispositionAction::Forget, &[accident]).unwrap();
     assert_eq!(machine.back_up([]), [1, 4]);
+    assert!(!machine.is_reported());
 }
 
 #[test]

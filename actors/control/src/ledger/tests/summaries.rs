@@ -70,7 +70,7 @@ fn a_cached_hold_follows_suspect_commits_and_releases() {
     let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(held), is_missing: true }];
     machine.apply(Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects });
     assert!(has(&mut judge, &machine, &IssueKind::Held, 1));
-    assert!(judge.summaries().held((&machine.records, &machine.ledger), &client(0), &[None])[0].is_damaged);
+    assert!(judge.summaries().held((&machine.records, &machine.ledger), &client(0), &[None]).held[0].is_damaged);
     machine.release();
     assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
 }

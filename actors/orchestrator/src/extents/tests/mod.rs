@@ -3,6 +3,7 @@
 #[path = "../../../../repo/tests/support/mod.rs"]
 mod support;
 
+mod exclusions;
 mod partial;
 
 use std::{
@@ -26,12 +27,13 @@ use protocol::{
     },
     ids::ChunkId,
     record::{Chunker, Domain},
+    replicated::TreeSize,
     time::UnixMillis,
 };
-use repo::Keys;
+use repo::{BackupJob, Keys, Rules};
 
 use self::support::{World, noise};
-use super::{NodeBatch, OnNode, Predecessor, Reach, Tree, Trees, measure, tree_of};
+use super::{Measurement, NodeBatch, OnNode, Predecessor, Reach, Tree, Trees, measure, tree_of};
 
 /// Chunks are 256 times smaller than by default, so a megabyte here stands for a quarter of a gigabyte.
 const CHUNKER: Chunker = Chunker { min: 1 << 10, average: 4 << 10, max: 16 << 10 };
@@ -78,6 +80,9 @@ struct Machine {
     changes: Changes,
     predecessor: Option<Predecessor>,
     ever_held: BTreeSet<u64>,
+    rules: Rules,
+    /// The loss of the last backup that no exclusion explains.
+    unexplained: TreeSize,
 }
 
 fn index_keys() -> IndexKeys {
@@ -91,7 +96,16 @@ impl Machine {
         let trees =
             MemoryTrees { keeper, trees: BTreeMap::new(), chunks: BTreeMap::new(), lookups: AtomicUsize::new(0) };
         let changes = Changes::default();
-        Self { world, trees, indexed_packs: BTreeSet::new(), changes, predecessor: None, ever_held: BTreeSet::new() }
+        Self {
+            world,
+            trees,
+            indexed_packs: BTreeSet::new(),
+            changes,
+            predecessor: None,
+            ever_held: BTreeSet::new(),
+            rules: Rules::default(),
+            unexplained: TreeSize::default(),
+        }
     }
 
     fn write(&self, name: &str, content: Vec<u8>) {
@@ -120,7 +134,12 @@ impl Machine {
 
     /// Backs up, and returns the days whose snapshots are held afterwards.
     async fn back_up(&mut self) -> Vec<u64> {
-        let facts = self.world.backup(&["/data"]).await.facts;
+        let job = BackupJob { rules: self.rules.clone(), ..self.world.job(&["/data"]) };
+        let outcome = self.world.try_backup(job).await.unwrap();
+        let facts = outcome.facts.clone();
+        self.world.history.push(outcome);
+        self.world.clock.wall_ms.fetch_add(60_000, Ordering::SeqCst);
+
         let objects = &self.world.objects;
         for path in objects.paths("/pack/").into_iter().filter(|path| self.indexed_packs.insert(path.clone())) {
             let bytes = objects.whole(&path);
@@ -135,7 +154,9 @@ impl Machine {
         let sequence = facts.sequence;
         let at = UnixMillis::of_day(sequence as u32);
         let measured = measure(&self.trees, &tree, at, self.predecessor, &self.changes, keys.domain().generation).await;
-        let (size, comparison) = measured.unwrap().unwrap();
+        let Measurement { size, comparison, excluded } = measured.unwrap().unwrap();
+        let lost = comparison.of_snapshots().first().map(|loss| loss.size).unwrap_or_default();
+        self.unexplained = lost.minus(excluded.as_ref().map(|excluded| excluded.data).unwrap_or_default());
         self.trees.trees.insert(sequence, tree);
         self.predecessor = Some(Predecessor { sequence, size });
         self.changes.add(&Step {
@@ -144,7 +165,7 @@ impl Machine {
             size,
             comparison: Some(&comparison),
             is_released: false,
-            is_good: true,
+            excluded: excluded.as_ref(),
             is_correction: false,
         });
         self.ever_held.extend(self.changes.held());

@@ -41,6 +41,44 @@ async fn encrypted_documents_beside_photos_are_held_until_they_are_restored() {
 }
 
 #[tokio::test]
+async fn a_rotation_hides_no_partial_attack() {
+    for has_same_lengths in [false, true] {
+        let mut machine = Machine::with_photos(25).await;
+        machine.rotate();
+        assert_eq!(machine.back_up().await, NONE);
+        for number in 0..25 {
+            if has_same_lengths {
+                let mut photo = compressed(b"\xff\xd8\xff", number, 30_000);
+                photo[..600].copy_from_slice(&noise(7000 + number, 600));
+                machine.write(&format!("photos/{number}.jpg"), photo);
+            } else {
+                machine.write_note(number, noise(7000 + number, 900));
+            }
+        }
+        assert_eq!(machine.back_up().await, [4]);
+    }
+}
+
+#[tokio::test]
+async fn encrypted_files_that_a_rotation_stores_again_hold_nothing() {
+    for days_later in [0, 10] {
+        let mut machine = Machine::with_photos(60).await;
+        let write_vault = |machine: &Machine| {
+            (0..25).for_each(|number| machine.write(&format!("vault/{number}"), noise(7000 + number, 900)));
+        };
+        write_vault(&machine);
+        machine.back_up().await;
+        machine.rotate();
+        for _ in 0..days_later {
+            machine.back_up().await;
+        }
+        write_vault(&machine);
+        (0..30).for_each(|number| machine.write_note(number, text(500 + number, 800)));
+        assert_eq!(machine.back_up().await, NONE);
+    }
+}
+
+#[tokio::test]
 async fn new_encrypted_files_and_unrelated_deletions_hold_nothing() {
     let mut machine = Machine::with_photos(60).await;
     (0..30).for_each(|number| machine.write(&format!("photos/attachment-{number}"), noise(7000 + number, 900)));

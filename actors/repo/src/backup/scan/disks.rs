@@ -48,7 +48,7 @@ impl Disks {
         if !mounted.contains(&Coverage::CORRECTED_DEFAULTS) {
             self.correction = Some(Correction::new(&parent.manifest.stats, mounts.clone()));
         }
-        if parent.manifest.excludes == rules.describe() {
+        if rules.are_those_of(&parent.manifest) {
             self.expected = mounts;
         }
     }
@@ -154,7 +154,7 @@ fn push(digests: &mut Vec<u64>, digest: u64) {
 }
 
 /// A digest that only the client can compute, and that stays the same when its keys are rotated.
-fn digest(keys: &Keys, path: &Path) -> u64 {
+pub fn digest(keys: &Keys, path: &Path) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = keys.series(&["coverage".into(), path.into()]).0;
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }

@@ -58,7 +58,7 @@ use protocol::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
-    disks::Disks,
+    disks::{Disks, digest as coverage_digest},
     dry_run::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     volumes::Volumes,
 };
@@ -84,6 +84,7 @@ use crate::{
         plan::Plan,
         protected::Identities,
         read_ahead::Window,
+        review::OptionsReview,
         rule_files::IgnoreFile,
     },
     buffers::Buffers,
@@ -91,7 +92,6 @@ use crate::{
     error::RepoError,
     index::Suspects,
     keys::Keys,
-    patterns::DeeperMatches,
     problems::Problems,
     progress::Progress,
 };
@@ -182,7 +182,7 @@ pub struct Scanner {
     /// The ignore files of the open directories, deepest last, each with the number of frames at its directory.
     ignore_files: Vec<(usize, Arc<IgnoreFile>)>,
     excluded_sources: ExcludedSources,
-    deeper_matches: DeeperMatches,
+    review: OptionsReview,
     lapses: Lapses,
     /// The time of the entries that stand in for unreadable ones.
     previous_at: Option<UnixMillis>,
@@ -228,7 +228,7 @@ impl Scanner {
             cutter,
             buffers,
             progress,
-            deeper_matches: DeeperMatches::new(arguments.matcher.command_line()),
+            review: OptionsReview::new(&arguments.matcher),
             lapses: Lapses::new(&plan),
             previous_at: arguments.previous_at,
             previous: None,

@@ -51,6 +51,7 @@ impl PreviousChunks {
                             self.lengths.push(reference.len as usize);
                         }
                         if known.get(&reference.key).is_none() {
+                            known.note_secret(reference.under);
                             known.insert(reference, true);
                         }
                     }

@@ -1,0 +1,81 @@
+//! Questions about earlier revisions of the policies, as far as the ledger remembers them.
+
+use protocol::{
+    job::JobId,
+    record::{Payload, PolicyIndex},
+    replicated::Enrollment,
+    time::UnixMillis,
+    wire::Amendment,
+};
+
+use super::{Layers, Selection};
+use crate::{Ledger, RecordSet};
+
+/// The fields besides `exclude` that decide which files of the sources a backup stores.
+const SELECTING: [&str; 6] =
+    ["exclude_if_present", "exclude_caches", "ignore_files", "ignore_file_names", "one_file_system", "largest_file"];
+
+impl Layers {
+    /// Whether these layers of a job can exclude a file that `earlier` ones did not.
+    pub fn may_exclude_more_than(&self, earlier: &Self) -> bool {
+        let mut paths = self.paths();
+        paths.extend(earlier.paths());
+        paths.insert("/".into());
+        paths.iter().any(|path| {
+            let old = earlier.resolve_at(path);
+            let new = self.resolve_at(path);
+            let patterns = new.texts("exclude");
+            let mut remaining = old.texts("exclude");
+            remaining.retain(|pattern| pattern.starts_with('!') || patterns.contains(pattern));
+            // A fixed pattern also overrules the exceptions in ignore files.
+            let was_fixed = |text: &str| old.items("exclude").iter().any(|item| item.fixed && item.text == text);
+            remaining != patterns
+                || new.items("exclude").iter().any(|item| item.fixed && !was_fixed(&item.text))
+                || SELECTING.iter().any(|field| old.texts(field) != new.texts(field))
+        })
+    }
+}
+
+impl RecordSet {
+    /// The index of policies that an amendment has put in force, if its signature holds.
+    pub(crate) fn index_of(&self, amendment: &Amendment) -> Option<PolicyIndex> {
+        match self.open(amendment.index.clone()).ok()?.payload() {
+            Payload::Policies(index) => Some(index.clone()),
+            _ => None,
+        }
+    }
+}
+
+/// The numbers of the revisions between two times that have added exclusions to a job of a machine, the newest first.
+pub fn excluding_revisions(
+    (records, ledger): (&RecordSet, &Ledger),
+    enrollment: &Enrollment,
+    job: Option<JobId>,
+    (after, until): (UnixMillis, UnixMillis),
+) -> Vec<u64> {
+    let system = ledger.reported(&enrollment.client).and_then(|reported| reported.report.system()).unwrap_or_default();
+    let layers_in = |index: Option<&PolicyIndex>| {
+        let layers = Layers { system, ..Selection::in_index(records, enrollment, index).ok()?.layers() };
+        match job {
+            None => Some(layers),
+            Some(_) => Some(layers.named_jobs().into_iter().find(|named| named.name.id() == job)?.layers),
+        }
+    };
+
+    let amendments: Vec<&Amendment> = ledger.amendments(0).collect();
+    let mut revisions = Vec::new();
+    for (position, amendment) in amendments.iter().enumerate().rev() {
+        let at = ledger.corrected(amendment.at);
+        if at < after || at > until {
+            continue;
+        }
+        let Some(index) = records.index_of(amendment) else { continue };
+        let Some(new) = layers_in(Some(&index)) else { continue };
+        // Without a previous revision, as after a rebuild, the defaults stand in for it.
+        let previous = position.checked_sub(1).and_then(|previous| records.index_of(amendments[previous]));
+        if layers_in(previous.as_ref()).is_none_or(|old| old != new && new.may_exclude_more_than(&old)) {
+            revisions.push(index.number);
+        }
+    }
+    revisions
+}

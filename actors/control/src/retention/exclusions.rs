@@ -1,0 +1,51 @@
+//! Decides how much of a snapshot's loss a change of the signed policy explains.
+//!
+//! Only the client can apply patterns to names, so it states the amount. That excuses no more than the measured loss,
+//! and each revision does so once in a series.
+//!
+//! Invariant: a client that overstates the amount gains no time, because the predecessor then stays for 30 days.
+
+use protocol::{
+    replicated::{Excluded, SnapshotRecord, TreeSize},
+    time::UnixMillis,
+};
+
+use super::thresholds::{NOTABLE_PARTS, TINY};
+use crate::{Ledger, RecordSet, policy::excluding_revisions};
+
+/// The client's statement with the revision that explains it, if one does.
+pub fn confirm_exclusion(
+    (records, ledger): (&RecordSet, &Ledger),
+    snapshot: &SnapshotRecord,
+    stated: Excluded,
+) -> Option<Excluded> {
+    let enrollment = ledger.enrollment(&snapshot.client)?;
+    let series = snapshot.commit.series;
+    let is_earlier = |it: &&SnapshotRecord| it.commit.series == series && it.commit.sequence <= stated.base;
+    let earlier: Vec<&SnapshotRecord> =
+        ledger.history_in(&snapshot.client, &snapshot.repository).filter(is_earlier).collect();
+
+    // The ledger does not know when the predecessor began, but that was after the backup before it had ended.
+    let previous = earlier.iter().rfind(|it| it.commit.complete && it.commit.sequence < stated.base);
+    let after = previous.map_or(UnixMillis(0), |previous| ledger.corrected(previous.at));
+    let revisions =
+        excluding_revisions((records, ledger), enrollment, series.job(), (after, ledger.corrected(snapshot.at)));
+    let revision = revisions.into_iter().find(|number| *number <= stated.revision)?;
+
+    let is_used = earlier.iter().filter_map(|it| it.findings().excluded).any(|used| used.revision == revision);
+    (!is_used).then_some(Excluded { revision, ..stated })
+}
+
+/// Whether an exclusion from a snapshot of this size is large enough to hide a loss.
+pub(super) fn is_notable(excluded: &Excluded, size: TreeSize) -> bool {
+    let part = size.minus(excluded.rest_of(size));
+    !excluded.mounts.is_empty()
+        || part.chunks >= size.chunks.div_ceil(NOTABLE_PARTS)
+        || part.bytes >= size.bytes.div_ceil(NOTABLE_PARTS)
+}
+
+/// Whether it leaves less than a tenth by both measures, as a mistyped pattern does.
+pub(super) fn is_nearly_all(excluded: &Excluded, size: TreeSize) -> bool {
+    let rest = excluded.rest_of(size);
+    size.bytes >= TINY.bytes && rest.bytes < size.bytes / 10 && rest.chunks < size.chunks / 10
+}

@@ -1,0 +1,163 @@
+//! The measured snapshots of a client, sorted into the series that holds are derived from.
+//!
+//! Invariant: damage or a `forget` changes no measurement, so it neither ends a hold nor brings one back. Only a new
+//! backup does.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use protocol::{
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
+    replicated::{
+        Comparison, Coverage, Disposition, Excluded, Extent, Findings, ForgottenBy, SeriesSummary, SnapshotRecord,
+        TreeSize,
+    },
+};
+
+use super::{Changes, Step, is_judged};
+use crate::{Ledger, RecordSet};
+
+/// A snapshot whose extent is known.
+pub(super) struct Measured<'a> {
+    pub record: &'a SnapshotRecord,
+    pub extent: Cow<'a, Extent>,
+    pub comparison: Option<Cow<'a, Comparison>>,
+    /// The part of its predecessor that the policy has excluded.
+    pub excluded: Option<Excluded>,
+    /// Whether it began or continued a hold for replaced data, and no admin has released that.
+    pub looks_attacked: bool,
+    /// False if a person has forgotten it, or it was purged.
+    pub is_judged: bool,
+    /// False if a person has forgotten it, or it is damaged.
+    pub is_good: bool,
+    /// Whether it was forgotten before the next backup, which was therefore compared with an earlier one.
+    pub is_skipped: bool,
+    /// Whether it differs from its predecessor only by new default exclusions. A series has at most one such snapshot.
+    pub is_correction: bool,
+}
+
+impl Measured<'_> {
+    pub fn sequence(&self) -> u64 {
+        self.record.commit.sequence
+    }
+
+    /// The stored summary of its series.
+    pub fn summary<'l>(&self, ledger: &'l Ledger) -> Option<&'l SeriesSummary> {
+        ledger.summary(&self.record.client, &self.record.repository, &self.record.commit.series)
+    }
+
+    pub fn has_corrected_defaults(&self) -> bool {
+        self.extent.coverage.mounted.contains(&Coverage::CORRECTED_DEFAULTS)
+    }
+}
+
+/// The snapshots after the one at `index`, each with the size of what its policy has not excluded from that one.
+pub(super) fn with_expected_sizes<'s, 'a>(
+    series: &'s [Measured<'a>],
+    index: usize,
+) -> impl Iterator<Item = (&'s Measured<'a>, TreeSize)> {
+    let mut expected = series[index].extent.size;
+    let mut counted = series[index].sequence();
+    series[index + 1..].iter().map(move |snapshot| {
+        // If the first snapshot with an exclusion is forgotten, the next one states the same exclusion again.
+        if let Some(excluded) = snapshot.excluded.as_ref().filter(|excluded| excluded.base >= counted) {
+            expected = excluded.rest_of(expected);
+            counted = snapshot.sequence();
+        }
+        (snapshot, expected)
+    })
+}
+
+/// The snapshots of a client.
+#[derive(Default)]
+pub(super) struct Measurements<'a> {
+    /// The measured ones of each series, oldest first.
+    pub series: BTreeMap<(RepositoryId, SeriesId), Vec<Measured<'a>>>,
+    /// Those that cannot be compared yet: the unmeasured ones, and those directly before them.
+    pub pending: BTreeSet<SnapshotId>,
+}
+
+impl<'a> Measurements<'a> {
+    pub fn of((records, ledger): (&RecordSet, &'a Ledger), client: &'a ClientId) -> Self {
+        let lacking = ledger.lacking_snapshots(client);
+        let released = records.released_holds(client);
+        let mut all = Self::default();
+        // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
+        let mut is_measured = BTreeMap::new();
+        for (record, disposition, extent) in ledger.extents(client) {
+            let key = (record.repository, record.commit.series);
+            let series = all.series.entry(key).or_default();
+            let follows_measured = is_measured.insert(key, extent.is_some()) == Some(true);
+            let is_judged = is_judged(disposition);
+            let is_lacking = lacking.contains(&record.id);
+            let Some(extent) = extent else {
+                if is_judged && !is_lacking {
+                    all.pending.extend(series.last().map(|before| before.record.id));
+                    all.pending.insert(record.id);
+                }
+                continue;
+            };
+
+            let by = disposition.as_ref().and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
+            let Findings { excluded, looks_attacked } = record.findings();
+            let mut snapshot = Measured {
+                record,
+                extent,
+                comparison: ledger.comparison(record),
+                excluded,
+                looks_attacked: looks_attacked && Some(record.commit.lease) > released,
+                is_judged,
+                is_good: !is_lacking && matches!(by, None | Some(ForgottenBy::Policy(_))),
+                is_skipped: false,
+                is_correction: false,
+            };
+            snapshot.is_correction = follows_measured
+                && snapshot.has_corrected_defaults()
+                && !series.iter().rev().any(Measured::has_corrected_defaults);
+            if let Some(loss) = snapshot.comparison.as_ref().and_then(|comparison| comparison.of_snapshots().first()) {
+                for skipped in series.iter_mut().rev().take_while(|earlier| earlier.sequence() > loss.base) {
+                    skipped.is_skipped = true;
+                }
+            }
+            series.push(snapshot);
+        }
+        all
+    }
+}
+
+impl Changes {
+    /// The changes of a snapshot's series up to its predecessor.
+    pub fn before((records, ledger): (&RecordSet, &Ledger), snapshot: &SnapshotRecord) -> Self {
+        let mut all = Measurements::of((records, ledger), &snapshot.client).series;
+        let mut series = all.remove(&(snapshot.repository, snapshot.commit.series)).unwrap_or_default();
+        series.retain(|earlier| earlier.record.commit.sequence < snapshot.commit.sequence);
+        for forgotten in series.iter_mut().rev().take_while(|earlier| !earlier.is_judged) {
+            forgotten.is_skipped = true;
+        }
+        Self::of(ledger, &series, records.released_holds(&snapshot.client))
+    }
+
+    pub(super) fn of(ledger: &Ledger, series: &[Measured<'_>], released: Option<LeaseId>) -> Self {
+        let summary = series.first().and_then(|first| first.summary(ledger));
+        let mut changes = summary.and_then(|summary| Self::resume(summary, released)).unwrap_or_default();
+        changes.has_corrected_defaults = series.iter().any(Measured::has_corrected_defaults);
+        for snapshot in series {
+            // The next comparison starts before it, and shows by itself whether the held data is back.
+            if snapshot.is_skipped && changes.is_holding() {
+                continue;
+            }
+            changes.add(&Step {
+                sequence: snapshot.record.commit.sequence,
+                at: snapshot.record.at,
+                size: snapshot.extent.size,
+                comparison: snapshot.comparison.as_deref(),
+                is_released: Some(snapshot.record.commit.lease) <= released,
+                excluded: snapshot.excluded.as_ref(),
+                is_correction: snapshot.is_correction,
+            });
+        }
+        changes
+    }
+}
