@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use control::{
     advice::client_word,
-    policy::preview::{Effect, Finding, Machine, Obstacle, Overlap, Preview},
+    policy::preview::{Contradiction, Effect, Finding, Machine, Obstacle, Overlap, Overridden, Preview},
 };
 use node_host::{human, text};
 use node_session::advice;
@@ -23,7 +23,7 @@ const NEW_KIT: &str = "After the change, run `nuthatch key export --page new-kit
 #[derive(Serialize, JsonSchema)]
 pub struct EffectReport {
     kind: &'static str,
-    /// The obstacle of `stops` and `may_stop`.
+    /// The obstacle of `stops` and `may_stop`, or the settings of `contradicts`.
     cause: Option<&'static str>,
     /// The job, unless the effect concerns the whole machine.
     job: Option<String>,
@@ -60,6 +60,8 @@ pub fn reports(preview: &Preview, is_dry: bool) -> Vec<EffectReport> {
         let (kind, cause) = match effect {
             Effect::Stops(obstacle) => ("stops", Some(obstacle.name())),
             Effect::MayStop(obstacle) => ("may_stop", Some(obstacle.name())),
+            Effect::Contradicts(contradiction) => ("contradicts", Some(contradiction.name)),
+            Effect::Overridden(_) => ("no_effect", None),
             Effect::DropsSources(_) => ("drops_sources", None),
             Effect::Moves { .. } => ("moves", None),
             Effect::LosesCopy { .. } => ("loses_copy", None),
@@ -97,11 +99,19 @@ fn predicate(finding: &Finding, is_dry: bool) -> String {
     let will = if is_dry { "would" } else { "will" };
     let job = finding.job.clone().unwrap_or_default();
     let is_of_job = finding.job.is_some();
+    let in_job = if is_of_job { format!(" in the job {job}") } else { String::new() };
     match &finding.effect {
         Effect::Stops(obstacle) if is_of_job => format!("{will} not run the job {job}, because {}.", clause(obstacle)),
         Effect::MayStop(obstacle) if is_of_job => format!("may not run the job {job}, if {}.", clause(obstacle)),
         Effect::Stops(obstacle) => format!("{will} stop backing up, because {}.", clause(obstacle)),
         Effect::MayStop(obstacle) => format!("may stop backing up, if {}.", clause(obstacle)),
+        Effect::Contradicts(Contradiction { text, .. }) => {
+            format!("{will} have settings{in_job} that contradict each other: {text}.")
+        }
+        Effect::Overridden(Overridden { settings, by, is_fixed, .. }) => {
+            let reason = if *is_fixed { "has fixed that field" } else { "overrides it" };
+            format!("{will} not get {}{in_job}, because the policy {by} {reason}.", listed(settings))
+        }
         Effect::DropsSources(paths) => format!("{will} no longer back up all of {}.", listed(paths)),
         Effect::Moves { from: None, to } => format!("{will} move to the storage {to}."),
         Effect::Moves { from: Some(from), to } => {
@@ -135,6 +145,11 @@ fn predicate(finding: &Finding, is_dry: bool) -> String {
 
 fn next_step(finding: &Finding, machines: &BTreeSet<Machine>) -> Option<String> {
     match (&finding.effect, &finding.job) {
+        (Effect::Contradicts(Contradiction { cure, .. }), _) => Some(format!("To make them agree, run {cure}.")),
+        (Effect::Overridden(Overridden { cure, is_fixed: true, .. }), _) => {
+            Some(format!("To change it for all machines of that policy, run {cure}."))
+        }
+        (Effect::Overridden(Overridden { cure, .. }), _) => Some(format!("To apply it there too, run {cure}.")),
         (Effect::NeedsNewKit, _) => Some(NEW_KIT.into()),
         (Effect::Stops(Obstacle::JobsNeedUpgrade(_)) | Effect::MayStop(Obstacle::JobsNeedUpgrade(_)), job) => {
             let until_then = if job.is_some() {

@@ -2,11 +2,14 @@
 //!
 //! Invariant: a preview never refuses a change, and reports only what the change itself causes.
 
+mod contradictions;
 mod coverage;
+mod exclusions;
 #[cfg(test)]
 mod job_tests;
 mod jobs;
 mod obstacles;
+mod reach;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -21,7 +24,7 @@ use protocol::{
     wire::ClientStatus,
 };
 
-pub use self::{jobs::Overlap, obstacles::Obstacle};
+pub use self::{contradictions::Contradiction, jobs::Overlap, obstacles::Obstacle, reach::Overridden};
 use super::{FIELDS, Item, Job, Layers, Policies, Resolved, Values, shown_value};
 use crate::{RecordSet, retention};
 
@@ -65,6 +68,10 @@ pub enum Effect {
     Stops(Obstacle),
     /// It stops backing up if it meets this obstacle, which the known facts do not decide.
     MayStop(Obstacle),
+    /// Two of its settings contradict each other.
+    Contradicts(Contradiction),
+    /// Another of its policies overrides a part of the change.
+    Overridden(Overridden),
     /// Its sources no longer cover the whole of these paths.
     DropsSources(Vec<String>),
     /// Its new backups go to another storage.
@@ -119,7 +126,7 @@ pub struct RetentionChange {
 /// Everything that an admin should know about a policy change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Preview {
-    /// The machines whose policies differ, or `None` if the fleet is unknown. A mistyped tag affects none.
+    /// The machines whose effective policies differ, or `None` if the fleet is unknown. A mistyped tag affects none.
     pub affected: Option<BTreeSet<Machine>>,
     /// Each effect, with the machines that it applies to.
     pub effects: BTreeMap<Finding, BTreeSet<Machine>>,
@@ -159,7 +166,9 @@ impl Preview {
             for finding in findings(&old, &new) {
                 preview.effects.entry(finding).or_default().insert(machine.clone());
             }
-            affected.insert(machine);
+            if new.differs_from(&old) {
+                affected.insert(machine);
+            }
         }
         Self { affected: Some(affected), ..preview }
     }
@@ -174,6 +183,7 @@ impl Preview {
 struct Effective<'a> {
     client: &'a ClientStatus,
     fleet: &'a Fleet<'a>,
+    layers: Layers,
     resolved: Resolved,
     values: Values,
     storage: Option<&'a Storage>,
@@ -205,7 +215,7 @@ impl<'a> Effective<'a> {
         let values = resolved.values();
         let storage = fleet.records.storage_for(values.storage.as_deref(), &client.enrollment.domain).ok();
         let jobs = layers.jobs().into_iter().map(EffectiveJob::new).collect();
-        Self { client, fleet, resolved, values, storage, jobs }
+        Self { client, fleet, layers, resolved, values, storage, jobs }
     }
 
     fn job(&self, name: &JobName) -> Option<&EffectiveJob> {
@@ -225,6 +235,8 @@ fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
     effects.extend(new.storage.into_iter().flat_map(|to| storage_effects(old.storage, to)));
 
     let mut findings = jobs::findings(old, new);
+    findings.extend(contradictions::findings(old, new));
+    findings.extend(reach::overridden(old, new));
     findings.extend(effects.into_iter().map(|effect| Finding { effect, job: None }));
     findings
 }

@@ -167,13 +167,84 @@ fn unknown_facts_are_not_taken_for_good_ones() {
     assert!(preview.warnings.concat().contains("could not be listed"));
 }
 
+/// The number of affected machines and the advised commands, if the cluster's policy changes below a machine's own.
+fn reach(own: &str, before: &str, after: &str) -> (usize, Vec<String>) {
+    let clients = [machine(Some("0.6.0"), System::Linux)];
+    let with_own = |settings| with(policies(settings), Selector::Client(testing::client(0)), own);
+    let preview = Preview::new(&with_own(before), &with_own(after), Some(&fleet(&clients, &records())));
+    let cures = preview.effects.into_keys().filter_map(|finding| match finding.effect {
+        Effect::Overridden(Overridden { cure, .. }) | Effect::Contradicts(Contradiction { cure, .. }) => Some(cure),
+        _ => None,
+    });
+    let name = testing::client(0).short();
+    let short = |cure: String| cure.replace("nuthatch policy set ", "").replace(&format!("client:{name}"), "OWN");
+    (preview.affected.unwrap().len(), cures.map(short).collect())
+}
+
 #[test]
-fn a_setting_that_a_more_specific_policy_overrides_has_no_effect() {
-    let clients = [machine(Some("0.4.0"), System::Linux)];
-    let overridden = |settings| with(policies(settings), Selector::Client(testing::client(0)), "schedule=hourly");
-    let preview = Preview::new(&overridden(""), &overridden("schedule=manual"), Some(&fleet(&clients, &records())));
-    assert_eq!(preview.affected.unwrap().len(), 1);
-    assert!(preview.effects.is_empty());
+fn a_machine_that_overrides_a_change_is_named_with_the_command_that_reaches_it() {
+    for (own, before, after, cure) in [
+        ("schedule=hourly", "", "schedule=manual", "`OWN schedule=manual`"),
+        ("sources=/data", "", "sources+=/pictures", "`OWN sources+=/pictures`"),
+        ("exclude-=tmp", "", "exclude+=tmp", "`OWN exclude+=tmp`"),
+        ("exclude+=tmp", "exclude+=tmp", "exclude-=tmp", "`OWN exclude-=tmp`"),
+    ] {
+        assert_eq!(reach(own, before, after), (0, vec![cure.into()]), "{own} below {after}");
+    }
+    assert_eq!(reach("sources=/data", "", "sources+=/pictures nice=1"), (1, vec!["`OWN sources+=/pictures`".into()]));
+}
+
+#[test]
+fn only_a_machine_whose_effective_policy_changes_is_affected() {
+    for (own, after, count) in [
+        ("sources+=/data", "sources+=/pictures", 1),
+        ("nice=1", "nice=1", 0),
+        ("nice=1", "schedule=daily", 0),
+        ("nice=1", "transfers=4", 1),
+        ("nice=1", r"sources+=D:\Work", 0),
+    ] {
+        assert_eq!(reach(own, "", after), (count, Vec::new()), "{own} below {after}");
+    }
+}
+
+#[test]
+fn a_fixed_setting_is_named_as_the_reason() {
+    let clients = [machine(Some("0.6.0"), System::Linux)];
+    let mut before = policies("nice=5");
+    before.get_mut(&Selector::Cluster).unwrap().settings.get_mut("nice").unwrap().fixed = true;
+    let after = with(before.clone(), Selector::Client(testing::client(0)), "nice=1");
+    let preview = Preview::new(&before, &after, Some(&fleet(&clients, &records())));
+    assert!(preview.affected.unwrap().is_empty());
+    let effects: Vec<Effect> = preview.effects.into_keys().map(|finding| finding.effect).collect();
+    assert!(matches!(&effects[..], [Effect::Overridden(Overridden { is_fixed: true, by, .. })] if by == "cluster"));
+}
+
+#[test]
+fn settings_that_contradict_each_other_are_named_once() {
+    for (own, after, cure) in [
+        ("least_version=0.6.0", "upgrade=0.5.0", "`OWN least_version=0.5.0`"),
+        ("upgrade=0.5.0", "wanted_version=0.6.0", "`cluster wanted_version=0.5.0`"),
+        ("overdue=36h", "schedule=weekly", "`OWN overdue=auto`"),
+        ("ignore_file_names+=.gitignore", "ignore_files=false", "`cluster ignore_files=true`"),
+    ] {
+        assert_eq!(reach(own, "", after), (1, vec![cure.into()]), "{own} below {after}");
+        assert_eq!(reach(own, after, &format!("{after} nice=1")), (1, Vec::new()));
+    }
+    assert_eq!(reach("overdue=24h least_version=0.6.0", "", "upgrade=0.6.0"), (1, Vec::new()));
+}
+
+#[test]
+fn an_exclusion_is_announced_as_a_hold_only_for_an_old_client() {
+    let warns = |version, after| {
+        let clients = [machine(Some(version), System::Linux)];
+        let before = policies("keep_last=1 exclude+=old");
+        let after = with(before.clone(), Selector::Cluster, after);
+        Preview::new(&before, &after, Some(&fleet(&clients, &records()))).warnings.concat().contains("causes a hold")
+    };
+    assert!(warns("0.5.0", "exclude+=node_modules"));
+    assert!(warns("0.5.0", "largest_file=1GB"));
+    assert!(!warns("0.5.0", "exclude-=old"));
+    assert!(!warns("0.6.0", "exclude+=node_modules"));
 }
 
 #[test]

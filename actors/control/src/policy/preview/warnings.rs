@@ -12,7 +12,7 @@ use crate::{
         jobs::changed_jobs,
         review::{self, Requirement},
     },
-    text,
+    retention, text,
 };
 
 /// Client names in one warning, and warnings of one kind about one policy. The rest is counted.
@@ -40,13 +40,51 @@ pub fn about_change(before: &Policies, after: &Policies, fleet: Option<&Fleet<'_
     let machines: Vec<[Layers; 2]> =
         machines.map(|client| [before, after].map(|policies| Layers::as_read_by(policies, client))).collect();
     warnings.extend(unused_jobs(before, after, &machines, fleet));
+    warnings.extend(held_for_exclusions(before, after, clients.unwrap_or_default()));
     warnings.extend(never_late(before, after, &machines, fleet));
+
+    let future = future_machines(before, after, &machines);
+    let about_patterns = super::exclusions::warnings(machines.iter().chain(&future), fleet);
+    let more = about_patterns.len().saturating_sub(LISTED_MAX);
+    warnings.extend(about_patterns.into_iter().take(LISTED_MAX));
+    warnings.extend((more > 0).then(|| format!("{more} more patterns have similar problems.")));
     warnings
+}
+
+/// Names the clients that are too old to state what a new exclusion removes, so that it can look like a loss.
+fn held_for_exclusions(before: &Policies, after: &Policies, clients: &[ClientStatus]) -> Option<String> {
+    let since = &policy::EXCLUSIONS_STATED_SINCE;
+    let mut names = Vec::new();
+    for client in clients.iter().filter(|client| !client.is_ended() && client.snapshots > 0) {
+        if reported_agent(client).is_none_or(|agent| !policy::is_older(Some(&agent), since)) {
+            continue;
+        }
+        let [old, new] = [before, after].map(|policies| Layers::as_read_by(policies, client));
+        if old != new && retention::wants_holds(&new.resolve().values()) && new.may_exclude_more_than(&old) {
+            names.push(text::safe(&client.enrollment.name).into_owned());
+        }
+    }
+    let clients = text::counted(names.len() as u64, "client");
+    names.sort();
+    names.truncate(LISTED_MAX);
+    (!names.is_empty()).then(|| {
+        format!(
+            "A large exclusion looks like lost data on {clients} older than Nuthatch {since}, and causes a hold: {}.",
+            names.join(", ")
+        )
+    })
 }
 
 /// The machines that a policy applies to. Each is given by its layers before and after the change.
 fn selected<'a>(machines: &'a [[Layers; 2]], selector: &Selector) -> Vec<&'a [Layers; 2]> {
     machines.iter().filter(|[_, new]| new.layers.iter().any(|(of, _)| of == selector)).collect()
+}
+
+/// One machine for each changed policy that has none. A policy is often written before its first machine enrolls.
+fn future_machines(before: &Policies, after: &Policies, machines: &[[Layers; 2]]) -> Vec<[Layers; 2]> {
+    let changed = after.keys().filter(|selector| before.get(selector) != after.get(selector));
+    let unused = changed.filter(|selector| selected(machines, selector).is_empty());
+    unused.map(|selector| [before, after].map(|policies| Layers::shared_by(policies, selector))).collect()
 }
 
 /// Finds new settings of a job that only other machines have.
@@ -76,12 +114,7 @@ fn unused_jobs(
 
 /// Finds the jobs that the change leaves with a manual schedule and without a lateness.
 fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fleet: Option<&Fleet<'_>>) -> Vec<String> {
-    // A policy is often written before its first machine enrolls.
-    let changed = after.keys().filter(|selector| before.get(selector) != after.get(selector));
-    let unused = changed.filter(|selector| selected(machines, selector).is_empty());
-    let future: Vec<[Layers; 2]> =
-        unused.map(|selector| [before, after].map(|policies| Layers::shared_by(policies, selector))).collect();
-
+    let future = future_machines(before, after, machines);
     let mut found = BTreeSet::new();
     for [old, new] in machines.iter().chain(&future).filter(|[old, new]| old != new) {
         let jobs = new.jobs();
@@ -147,7 +180,7 @@ pub(super) fn set_command(
 }
 
 /// A selector as commands take it, with an id if the name is unknown or ambiguous.
-fn who(fleet: Option<&Fleet<'_>>, selector: &Selector) -> String {
+pub(super) fn who(fleet: Option<&Fleet<'_>>, selector: &Selector) -> String {
     match selector {
         Selector::Cluster => "cluster".into(),
         Selector::Tag(tag) => format!("tag:{tag}"),

@@ -1,0 +1,167 @@
+//! Finds out whether a change reaches a machine, and which policy keeps a setting from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    job::JobName,
+    path::{Path, PathBuf},
+    record::{Layer, Selector, Setting, Value},
+};
+
+use super::{
+    Effect, Effective, Finding,
+    warnings::{set_command, who},
+};
+use crate::policy::{FIELDS, Field, Item, JobKey, Layers, Origin, Resolved, Scope, shown_value};
+
+/// The fields whose default behaves differently from the same value in a policy.
+const DEPEND_ON_ORIGIN: [&str; 5] = ["sources", "exclude", "exclude_caches", "transfers", "verify_read"];
+
+/// Edits of one field that do not reach a machine.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Overridden {
+    /// The edits, as `policy set` takes them.
+    pub settings: Vec<String>,
+    /// The policy that overrides them.
+    pub by: String,
+    /// Whether it does so by a fixed setting.
+    pub is_fixed: bool,
+    /// The command that makes the same edits in that policy.
+    pub cure: String,
+}
+
+impl Effective<'_> {
+    /// Whether the machine does anything differently under the `other` policies.
+    pub(super) fn differs_from(&self, other: &Self) -> bool {
+        let has_main = self.job(&JobName::main()).is_some();
+        let applies = |field: &Field| has_main || field.scope != Scope::Job;
+        let has_other_job = self.jobs.len() != other.jobs.len()
+            || self
+                .jobs
+                .iter()
+                .any(|job| other.job(&job.name).is_none_or(|it| differ(&job.layers, &it.layers, |_| true)));
+        has_other_job || differ(&self.layers, &other.layers, applies) || unknown(&self.layers) != unknown(&other.layers)
+    }
+}
+
+fn differ(one: &Layers, other: &Layers, applies: impl Fn(&Field) -> bool) -> bool {
+    let paths: BTreeSet<PathBuf> = one.paths().into_iter().chain(other.paths()).chain(["/".into()]).collect();
+    paths.iter().any(|path| {
+        let [one, other] = [one, other].map(|layers| layers.resolve_at(path));
+        FIELDS.iter().filter(|field| applies(field)).any(|field| meaning(&one, field) != meaning(&other, field))
+    })
+}
+
+/// The items of a field, without the name of the policy that has set them.
+fn meaning<'a>(resolved: &'a Resolved, field: &Field) -> Vec<(&'a str, bool, bool)> {
+    let is_default = |item: &Item| item.origin == Origin::Default && DEPEND_ON_ORIGIN.contains(&field.name);
+    resolved.items(field.name).iter().map(|item| (item.text.as_str(), item.fixed, is_default(item))).collect()
+}
+
+/// The settings that only a later release understands, which the machine may run.
+fn unknown(layers: &Layers) -> Vec<(&String, &Setting)> {
+    let settings = layers.layers.iter().flat_map(|(_, layer)| sections(layer)).flat_map(|(_, settings)| settings);
+    settings.filter(|(key, _)| Field::named(JobKey::field_of(key)).is_none()).collect()
+}
+
+fn sections(layer: &Layer) -> impl Iterator<Item = (Option<&String>, &BTreeMap<String, Setting>)> {
+    let of_paths = layer.paths.iter().map(|(path, settings)| (Some(path), settings));
+    [(None, &layer.settings)].into_iter().chain(of_paths)
+}
+
+/// One edit of a field.
+struct Edit<'a> {
+    operator: &'static str,
+    text: &'a str,
+}
+
+impl Edit<'_> {
+    fn is_in_force(&self, resolved: &Resolved, field: &str) -> bool {
+        let has_item = resolved.items(field).iter().any(|item| item.text == self.text);
+        has_item == (self.operator != "-=")
+    }
+}
+
+/// The edits that lead from one setting to another.
+fn edits<'a>(old: Option<&'a Setting>, new: &'a Setting) -> Vec<Edit<'a>> {
+    let lists = |setting: Option<&'a Setting>| match setting.map(|setting| &setting.value) {
+        Some(Value::List { remove, add, .. }) => (&add[..], &remove[..]),
+        _ => (&[][..], &[][..]),
+    };
+    if let Value::One(text) = &new.value {
+        return vec![Edit { operator: "=", text }];
+    }
+    let (had, was_removing) = lists(old);
+    let (has, removes) = lists(Some(new));
+    let added = has.iter().filter(|text| !had.contains(text));
+    let dropped = had.iter().filter(|text| !has.contains(text) && !removes.contains(text));
+    let removed = removes.iter().filter(|text| !was_removing.contains(text));
+    let additions = added.map(|text| Edit { operator: "+=", text });
+    additions.chain(dropped.chain(removed).map(|text| Edit { operator: "-=", text })).collect()
+}
+
+/// The edits in a machine's policies that another of its policies overrides.
+pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
+    let empty = Layer::default();
+    let mut found = Vec::new();
+    for (selector, layer) in &new.layers.layers {
+        let before = old.layers.layers.iter().find(|(of, _)| of == selector).map_or(&empty, |(_, layer)| layer);
+        // The policy of a tag is not edited by giving the tag to a machine.
+        if matches!(selector, Selector::Tag(tag) if !old.values.tags.contains(tag)) {
+            continue;
+        }
+        for (path, settings) in sections(layer) {
+            let earlier = sections(before).find(|(of, _)| *of == path).map(|(_, settings)| settings);
+            for (key, setting) in settings {
+                let earlier = earlier.and_then(|settings| settings.get(key));
+                let Ok(key) = JobKey::parse(key) else { continue };
+                if earlier != Some(setting) {
+                    let origin = Origin::Policy(selector.clone(), path.cloned());
+                    found.extend(finding(new, &key, &origin, edits(earlier, setting)));
+                }
+            }
+        }
+    }
+    found
+}
+
+/// Reports those of the edits in the policy at `origin` that are not in force on a machine.
+fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits: Vec<Edit<'_>>) -> Option<Finding> {
+    let Origin::Policy(selector, path) = origin else { return None };
+    if !key.job.is_main() {
+        machine.job(&key.job)?;
+    }
+    let resolve = |layers: &Layers| {
+        let layers = layers.of_job(&key.job);
+        path.as_ref().map_or_else(|| layers.resolve(), |path| layers.resolve_at(Path::new(path)))
+    };
+    let resolved = resolve(&machine.layers);
+    edits.retain(|edit| !edit.is_in_force(&resolved, key.field));
+
+    let ignored = resolved.unheeded.iter().find(|it| it.field == key.field && it.origin == *origin);
+    let fixed_by = ignored.and_then(|it| it.fixed_by.as_ref());
+    if fixed_by.is_none() {
+        // A path of another system, for example, is not in force without the more specific policies either.
+        let mut general = machine.layers.clone();
+        general.layers.retain(|(of, _)| of <= selector);
+        let general = resolve(&general);
+        edits.retain(|edit| edit.is_in_force(&general, key.field));
+    }
+    let Origin::Policy(by, by_path) = fixed_by.unwrap_or_else(|| resolved.emptied_by(key.field)) else { return None };
+    if edits.is_empty() || (by, by_path) == (selector, path) {
+        return None;
+    }
+
+    let word = |edit: &Edit<'_>| format!("{}{}{}", key.field, edit.operator, shown_value(edit.text));
+    let settings: Vec<String> = edits.iter().map(word).collect();
+    let mut arguments = by_path.iter().flat_map(|path| ["--path".into(), shown_value(path)]).collect::<Vec<String>>();
+    arguments.extend(settings.iter().cloned());
+    let has_key =
+        |(of, layer): &(Selector, Layer)| of == by && layer.settings.contains_key(&JobKey::of(key.field, &key.job));
+    let job = if machine.layers.layers.iter().any(has_key) { key.job.clone() } else { JobName::main() };
+
+    let fleet = Some(machine.fleet);
+    let cure = set_command(fleet, by, &job, &arguments);
+    let overridden = Overridden { settings, by: who(fleet, by), is_fixed: fixed_by.is_some(), cure };
+    Some(Finding { effect: Effect::Overridden(overridden), job: Some(key.job.clone()).filter(|job| !job.is_main()) })
+}
