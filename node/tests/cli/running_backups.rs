@@ -41,7 +41,7 @@ fn running_backup_follows_new_sources_exclusions_and_limits() {
 
     fleet.set("cluster", &[&format!("sources+={}", fleet.file("more"))]);
     let second = lease_after(&fleet, &first);
-    assert_eq!(fleet.hooks_run(), ["stop", "start failed", "stop"], "the monitor gets no result yet");
+    assert_eq!(fleet.hooks_run(), ["stop", "start failed", "monitor failed", "stop"]);
 
     fleet.set("cluster", &["exclude+=videos"]);
     lease_after(&fleet, &second);
@@ -49,7 +49,7 @@ fn running_backup_follows_new_sources_exclusions_and_limits() {
     // At the old rate, the photos take four minutes.
     fleet.set("cluster", &["bandwidth=none", "exclude+=/elsewhere", "keep_last=5"]);
     status_once(&fleet, |status| status["backup"]["outcome"] == "complete");
-    assert_eq!(fleet.hooks_run()[3..], ["start stored", "monitor stored"]);
+    assert_eq!(fleet.hooks_run()[4..], ["start stored", "monitor stored"]);
     assert_eq!(fleet.stored("a"), ["note", "photos/f0", "photos/f1", "photos/f2", "photos/f3"]);
     let log = fs::read_to_string(fleet.path("a.log")).unwrap();
     assert_eq!(log.matches("starts again").count(), 2, "{log}");
