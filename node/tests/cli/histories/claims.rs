@@ -31,6 +31,8 @@ pub struct Listed {
     pub is_damaged: bool,
     /// False if it expires at the leader's next evaluation.
     pub is_kept: bool,
+    /// Whether it is held for a loss of data.
+    pub is_held: bool,
 }
 
 /// The claims about one machine.
@@ -38,6 +40,8 @@ pub struct Standing {
     /// The oldest comes first.
     pub snapshots: Vec<Listed>,
     pub is_protected: bool,
+    pub issue_kinds: Vec<String>,
+    pub last_good_ms: Option<u64>,
     newest_copied_ms: Option<u64>,
 }
 
@@ -54,7 +58,7 @@ impl Standing {
         self.whole().into_iter().filter(|snapshot| Some(snapshot.taken_ms) <= self.newest_copied_ms).collect()
     }
 
-    fn keeps(&self, id: &str) -> bool {
+    pub fn keeps(&self, id: &str) -> bool {
         self.snapshots.iter().any(|snapshot| snapshot.id == id && snapshot.is_kept)
     }
 }
@@ -86,6 +90,7 @@ impl Household {
             taken_ms: row["taken_ms"].as_u64().unwrap(),
             is_damaged: has("snapshot_list", &|shown| shown["id"] == row["id"] && shown["damaged"] == true),
             is_kept: row["state"] == "keep",
+            is_held: row["reasons"].to_string().contains("held: later backups"),
         };
         let mut snapshots: Vec<Listed> = retention.iter().filter(is_listed).map(listed).collect();
         snapshots.sort_by_key(|snapshot| self.machines[index].run_of(snapshot).0);
@@ -93,7 +98,13 @@ impl Household {
         // Releases up to 0.4.0 have no key `protected`.
         let is_critical = has("concerns", &|issue| issue["severity"] == "critical");
         let is_protected = client["protected"].as_bool().unwrap_or(!is_critical && client["health"] != "new");
-        Ok(Standing { snapshots, is_protected, newest_copied_ms: client["newest_copied_ms"].as_u64() })
+        Ok(Standing {
+            snapshots,
+            is_protected,
+            issue_kinds: client["concerns"].as_array().unwrap().iter().map(|issue| text(&issue["kind"])).collect(),
+            last_good_ms: client["last_good_ms"].as_u64(),
+            newest_copied_ms: client["newest_copied_ms"].as_u64(),
+        })
     }
 
     /// Whether a snapshot restores from a location. The machine reads the primary, and a friend a disk with the kit.
@@ -157,6 +168,7 @@ impl Household {
         for index in 0..self.machines.len() {
             let standing = self.standing(index)?;
             self.check_promises(index, &standing)?;
+            self.check_alarms(index, &standing)?;
             // A restore would report the rot, which should stay hidden for the next steps.
             if self.hidden_rot.is_empty() {
                 self.check_protected(index, &standing)?;

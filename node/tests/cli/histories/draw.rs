@@ -9,23 +9,35 @@ const KINDS_PER_SEED: usize = 5;
 
 /// Every history has these steps.
 const EVERYDAY: Kind = &[
-    "edit WHO home/documents/1|home/photos/2|home/photos/new|srv/1",
+    "edit WHO home/documents/1|home/photos/2|home/photos/new|srv/0",
     "days 1|2|3",
     "days 2|8",
     "visit even|odd",
     "follow-advice",
 ];
 
-const KINDS: [Kind; 16] = [
+const KINDS: [Kind; 17] = [
     &["delete WHO home/documents/3|home/photos/4|home/photos|srv", "blank WHO home|home/documents|srv"],
-    &["encrypt WHO home|home/photos|home/documents"],
+    &[
+        "encrypt WHO home|home/photos|home/documents",
+        "exclude-and encrypt|delete WHO home|home/documents few|photos|large-files",
+        "rotate-and encrypt|delete WHO home|home/documents",
+    ],
     &["lock WHO home/documents/5|home/photos/6|home/photos"],
     &[
         "sources WHO home|both|documents|srv",
+        "cluster-source WHO",
         "back-up WHO both|documents|srv",
         "job WHO home|both|documents|srv",
         "job WHO documents|srv --rename",
         "skip-job|remove-job WHO",
+    ],
+    &[
+        "exclusion cluster|cluster|laptop|desk add few|photos|large-files|most",
+        "exclusion cluster|laptop|desk remove few|photos|large-files|most",
+        "exclusion laptop|desk replace few|photos",
+        "exclusion cluster add|remove photos|large-files --insist",
+        "grow laptop|desk home/notes 200",
     ],
     &["away 20|45|200|400", "keep 1|2"],
     &["forget WHO 0|1|2|5", "prune", "prune", "release WHO"],

@@ -61,6 +61,15 @@ impl Files {
         self.put(path, &format!("{} of {owner}, write {}", path.display(), self.writes));
     }
 
+    /// Existing files stay, because so many replaced ones would look like ransomware.
+    pub fn grow(&mut self, directory: &Path, count: u32) {
+        for path in (1..=count).map(|number| directory.join(number.to_string())) {
+            if !self.root.join(&path).exists() {
+                self.write(&path);
+            }
+        }
+    }
+
     pub fn remove(&mut self, path: &Path) {
         let file = self.root.join(path);
         if file.exists() {

@@ -10,6 +10,7 @@ use super::{
     disks::{DISKS, Disk},
     files::Files,
     machine::Machine,
+    previews::Edit,
     rules::{Checked, Rule},
     shell::{ADMIN, LARGE, Shell, json, text},
     steps::{Location, Sources},
@@ -123,7 +124,8 @@ impl Household {
 
     pub fn keep_last(&self, count: u64) -> Checked {
         let other_rules = "keep_within=none keep_daily=0 keep_weekly=0 keep_monthly=0 keep_yearly=0";
-        self.shell.succeed(ADMIN, &format!("policy set cluster keep_last={count} {other_rules}")).map(drop)
+        self.edit_policy(&Edit { machine: None, settings: format!("keep_last={count} {other_rules}"), intent: None })
+            .map(drop)
     }
 
     /// The admin leaves a machine at least one whole snapshot.
@@ -149,6 +151,7 @@ impl Household {
     pub fn release_holds(&mut self, index: usize) -> Checked {
         let machine = &mut self.machines[index];
         machine.promises.before_attack = None;
+        machine.promises.before_exclusion = None;
         let line = format!("snapshot retention {} --release-holds", machine.name);
         self.confirm(ADMIN, &line)
     }

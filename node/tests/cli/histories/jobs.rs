@@ -3,8 +3,8 @@
 use super::{
     claims::settles,
     household::Household,
+    previews::Edit,
     rules::{Checked, Rule},
-    shell::ADMIN,
     steps::Sources,
 };
 
@@ -28,15 +28,13 @@ impl Household {
         let machine = &mut self.machines[index];
         machine.job_names += u32::from(machine.job.is_none());
         let name = format!("job{}", machine.job_names);
-        let line = format!(
-            "policy set client:{} --job {name} schedule=manual overdue={OVERDUE_DAYS}d keep_last=2 sources={}",
-            machine.name,
+        let settings = format!(
+            "--job {name} schedule=manual overdue={OVERDUE_DAYS}d keep_last=2 sources={}",
             machine.absolute(sources).join(" sources+=")
         );
         machine.job = Some(Job { name, sources, is_skipped: false });
-        self.preview(ADMIN, &format!("{line} --dry-run"))?;
-        self.shell.succeed(ADMIN, &line)?;
-        self.back_up(index)
+        self.edit_policy(&Edit::of_machine(index, settings))?;
+        self.back_up_after_edit(index)
     }
 
     pub fn remove_job(&mut self, index: usize) -> Checked {
@@ -48,8 +46,8 @@ impl Household {
                 machine.promises.of_removed_jobs.insert(snapshot.id);
             }
         }
-        self.shell.succeed(ADMIN, &format!("policy set client:{} --job {} --clear", machine.name, job.name))?;
-        self.back_up(index)
+        self.edit_policy(&Edit::of_machine(index, format!("--job {} --clear", job.name)))?;
+        self.back_up_after_edit(index)
     }
 
     pub fn skip_job(&mut self, index: usize) -> Checked {

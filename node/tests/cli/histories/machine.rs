@@ -11,6 +11,7 @@ use super::{
     files::{Files, is_below_any},
     household::Household,
     jobs::Job,
+    policies::Exclusion,
     rules::{Checked, Rule},
     shell::{ADMIN, json},
     steps::{Location, Sources},
@@ -18,7 +19,7 @@ use super::{
 use crate::{fleet::Done, last_state::model::Backup};
 
 /// The manual promises no hold for fewer files.
-const ATTACKED_FILES_MIN: usize = 20;
+pub const ATTACKED_FILES_MIN: usize = 20;
 /// The time after which the user stops a backup that waits for space.
 const WAIT_FOR_SPACE: Duration = Duration::from_secs(4);
 
@@ -43,6 +44,8 @@ pub struct Promises {
     pub of_removed_jobs: BTreeSet<String>,
     /// The last snapshot before an attack.
     pub before_attack: Option<String>,
+    /// The last snapshot before a large exclusion, and the time until which it stays.
+    pub before_exclusion: Option<(String, u64)>,
     /// A file that has become unreadable, with the label of its last version in a backup.
     pub unreadable: Option<(PathBuf, String)>,
 }
@@ -53,6 +56,7 @@ impl Promises {
         self.newest.retain(|_, id| survives(id));
         self.of_removed_jobs.retain(|id| survives(id));
         self.before_attack.take_if(|id| !survives(id));
+        self.before_exclusion.take_if(|(id, _)| !survives(id));
         self.unreadable = None;
     }
 }
@@ -62,12 +66,15 @@ pub struct Machine {
     pub name: &'static str,
     pub files: Files,
     pub sources: Sources,
+    pub exclusions: BTreeSet<Exclusion>,
     pub job: Option<Job>,
     /// The number of names that its jobs have had.
     pub job_names: u32,
     /// The number of kits that it has had.
     pub kits: u32,
     pub promises: Promises,
+    /// Whether anything but an edit of its policy may explain a hold.
+    pub has_cause_for_alarm: bool,
     runs: Vec<Run>,
     was_attacked: bool,
 }
@@ -79,10 +86,12 @@ impl Machine {
             name,
             files,
             sources: Sources::Home,
+            exclusions: BTreeSet::new(),
             job: None,
             job_names: 0,
             kits: 0,
             promises,
+            has_cause_for_alarm: false,
             runs: Vec::new(),
             was_attacked: false,
         }
@@ -114,13 +123,14 @@ impl Machine {
 }
 
 impl Household {
+    /// Gives a new machine its sources, or one whose policy a rebuild may have set back.
     pub fn set_sources(&mut self, index: usize, sources: Sources) -> Checked {
         let machine = &mut self.machines[index];
         machine.sources = sources;
         let line =
             format!("policy set client:{} sources={}", machine.name, machine.absolute(sources).join(" sources+="));
-        self.preview(ADMIN, &format!("{line} --dry-run"))?;
-        self.shell.succeed(ADMIN, &line).map(drop)
+        self.shell.succeed(ADMIN, &line)?;
+        self.read_exclusions(index)
     }
 
     pub fn change_files(&mut self, index: usize, change: impl FnOnce(&mut Files)) -> Checked {
@@ -128,15 +138,21 @@ impl Household {
         self.back_up(index)
     }
 
-    /// A machine is attacked only once, because a loss that repeats counts as usual.
-    pub fn attack(&mut self, index: usize, directory: &Path) -> Checked {
+    /// Returns false if the machine has had its one attack, because a loss that repeats counts as usual.
+    pub fn prepare_attack(&mut self, index: usize) -> Checked<bool> {
         if std::mem::replace(&mut self.machines[index].was_attacked, true) {
-            return Ok(());
+            return Ok(false);
         }
         // A series needs two backups to show what is usual.
         self.back_up(index)?;
         self.back_up(index)?;
+        Ok(true)
+    }
 
+    pub fn attack(&mut self, index: usize, directory: &Path) -> Checked {
+        if !self.prepare_attack(index)? {
+            return Ok(());
+        }
         let machine = &mut self.machines[index];
         let victims = machine.stored_below(directory);
         if victims.len() >= ATTACKED_FILES_MIN {
@@ -188,7 +204,7 @@ impl Household {
         let machine = &mut self.machines[index];
         let sources = named.or(job.as_ref().map(|job| job.sources)).unwrap_or(machine.sources).paths();
         let job = job.map(|job| job.name);
-        let backup = Backup { sources, tree: machine.files.below(sources), is_imported: false };
+        let backup = Backup { sources, tree: machine.selected(sources), is_imported: false };
         let started_ms = self.shell.now_ms();
 
         let paths = named.map(|named| machine.absolute(named)).unwrap_or_default();

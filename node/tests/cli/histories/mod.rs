@@ -3,6 +3,7 @@
 //! `docs/histories.md` explains how to run, replay and extend these tests.
 
 mod advice;
+mod alarms;
 mod claims;
 mod disasters;
 mod disks;
@@ -11,6 +12,8 @@ mod files;
 mod household;
 mod jobs;
 mod machine;
+mod policies;
+mod previews;
 mod recovery;
 mod rules;
 mod secrets;
@@ -25,21 +28,36 @@ use std::{
 
 use self::{household::Household, rules::Fault, shell::Shell, steps::Step};
 
-const SHORT_STEPS: u64 = 8;
+const SHORT_STEPS: u64 = 5;
 const LONG_STEPS: u64 = 24;
 
-/// This seed draws ransomware under a short retention.
+/// This seed draws ransomware in the same backup as an exclusion, under a short retention.
+const RANSOMWARE_SEED: u64 = 146_083;
+/// This one draws a fire, a recovery and a new kit.
+const FIRE_SEED: u64 = 60_331;
+
 #[test]
 #[ignore = "needs root and libfaketime"]
 fn a_short_history_keeps_every_rule() {
-    assert_keeps_rules(&draw::history(855, SHORT_STEPS));
+    assert_keeps_rules(&draw::history(RANSOMWARE_SEED, SHORT_STEPS));
 }
 
-/// This one draws a fire, a recovery and a new kit.
 #[test]
 #[ignore = "needs root and libfaketime"]
 fn another_short_history_keeps_every_rule() {
-    assert_keeps_rules(&draw::history(7051, SHORT_STEPS));
+    assert_keeps_rules(&draw::history(FIRE_SEED, SHORT_STEPS));
+}
+
+/// A change in `draw.rs` gives each seed another history, so these two must then be chosen again.
+#[test]
+fn the_short_histories_draw_their_steps() {
+    let ransomware = ["keep", "exclude-and encrypt", "days"];
+    let fire = ["fire", "recover", "replace-kit"];
+    for (seed, steps) in [(RANSOMWARE_SEED, ransomware), (FIRE_SEED, fire)] {
+        let history = draw::history(seed, SHORT_STEPS);
+        let mut lines = history.iter();
+        assert!(steps.iter().all(|step| lines.any(|line| line.starts_with(step))), "{history:?}");
+    }
 }
 
 #[test]

@@ -32,6 +32,12 @@ pub enum Rule {
     LateJobIsReported,
     /// The last snapshot before an attack stays until somebody releases it.
     AttackIsHeld,
+    /// An edit of a policy or a rotation alone causes no alarm of an attack.
+    EditRaisesNoAlarm,
+    /// The snapshot before a large exclusion stays for 30 days, or with an issue of its own if hardly anything is left.
+    ExcludedIsKept,
+    /// The preview of an edit says what then happens.
+    PreviewIsTrue,
     /// The last good version of an unreadable file stays.
     UnreadableIsKept,
     /// An advised command succeeds, and has no unknown placeholder.

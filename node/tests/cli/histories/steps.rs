@@ -4,7 +4,12 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, ValueEnum};
 
-use super::{household::Household, rules::Checked};
+use super::{
+    alarms::Harm,
+    household::Household,
+    policies::{Change, Exclusion, Layer},
+    rules::Checked,
+};
 
 /// A machine. `twin` means the laptop until a machine has been cloned.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -51,6 +56,12 @@ pub enum Step {
         who: Who,
         path: PathBuf,
     },
+    /// Fills a directory up to so many files. Only then can an exclusion leave less than a tenth of the chunks.
+    Grow {
+        who: Who,
+        path: PathBuf,
+        count: u32,
+    },
     /// Deletes a file or a directory.
     Delete {
         who: Who,
@@ -75,6 +86,32 @@ pub enum Step {
     Sources {
         who: Who,
         sources: Sources,
+    },
+    /// Adds the machine's `srv` to the cluster's sources, follows the advice for that machine, and removes it again.
+    ClusterSource {
+        who: Who,
+    },
+    /// Changes the exclusions of a policy.
+    Exclusion {
+        layer: Layer,
+        change: Change,
+        exclusion: Exclusion,
+        /// The admin follows the advice for the machines on which that has no effect.
+        #[arg(long)]
+        insist: bool,
+    },
+    /// An attack is in the first backup after a new exclusion.
+    ExcludeAnd {
+        harm: Harm,
+        who: Who,
+        path: PathBuf,
+        exclusion: Exclusion,
+    },
+    /// An attack is in the first backup after a rotation of the domain.
+    RotateAnd {
+        harm: Harm,
+        who: Who,
+        path: PathBuf,
     },
     /// Backs up named paths, which makes a second series.
     BackUp {
@@ -174,22 +211,45 @@ impl Step {
         assert!(!line.split_whitespace().any(escapes), "the path in {line:?} must be relative, such as home/photos");
         Self::try_parse_from(line.split_whitespace()).unwrap_or_else(|error| panic!("{line:?} is no step: {error}"))
     }
+
+    /// The machine that may lose files.
+    fn victim(&self) -> Option<&Who> {
+        match self {
+            Self::Delete { who, .. }
+            | Self::Blank { who, .. }
+            | Self::Encrypt { who, .. }
+            | Self::Lock { who, .. }
+            | Self::ExcludeAnd { who, .. }
+            | Self::RotateAnd { who, .. }
+            | Self::Recover { who, .. } => Some(who),
+            _ => None,
+        }
+    }
 }
 
 impl Household {
     pub fn take(&mut self, step: &Step) -> Checked {
         let count = self.machines.len();
         let index = |who: &Who| *who as usize % count;
+        if let Some(who) = step.victim() {
+            self.machines[index(who)].has_cause_for_alarm = true;
+        }
         match step {
             Step::Edit { who, path } => self.change_files(index(who), |files| files.write(path)),
+            Step::Grow { who, path, count } => self.change_files(index(who), |files| files.grow(path, *count)),
             Step::Delete { who, path } => self.change_files(index(who), |files| files.remove(path)),
             Step::Blank { who, path } => self.change_files(index(who), |files| files.blank(path)),
             Step::Encrypt { who, path } => self.attack(index(who), path),
             Step::Lock { who, path } => self.lock(index(who), path),
-            Step::Sources { who, sources } => {
-                self.set_sources(index(who), *sources)?;
-                self.back_up(index(who))
+            Step::Sources { who, sources } => self.change_sources(index(who), *sources),
+            Step::ClusterSource { who } => self.add_cluster_source(index(who)),
+            Step::Exclusion { layer, change, exclusion, insist } => {
+                self.change_exclusion(&exclusion.edit(layer.machine().as_ref().map(index), *change), *insist)
             }
+            Step::ExcludeAnd { harm, who, path, exclusion } => {
+                self.attack_during_edit(index(who), *harm, path, Some(*exclusion))
+            }
+            Step::RotateAnd { harm, who, path } => self.attack_during_edit(index(who), *harm, path, None),
             Step::BackUp { who, sources } => self.back_up_paths(index(who), Some(*sources)),
             Step::Job { who, sources, rename } => self.set_job(index(who), *sources, *rename),
             Step::SkipJob { who } => self.skip_job(index(who)),
