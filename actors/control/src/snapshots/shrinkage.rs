@@ -15,7 +15,10 @@ use protocol::{
 };
 
 use super::{in_time_order, is_same_job};
-use crate::retention::thresholds::{SUDDEN_BACKUPS, has_halved};
+use crate::{
+    retention::thresholds::{SUDDEN_BACKUPS, has_halved},
+    series::SeriesNote,
+};
 
 /// The most other series that are compared, newest first. Each costs a request.
 const OTHER_SERIES_MAX: usize = 16;
@@ -31,6 +34,8 @@ pub struct Contents {
     pub sources: Vec<PathBuf>,
     /// The files that changes of the policy have taken out of its series so far.
     pub excluded: ExcludedFiles,
+    /// Whether its sources are known to be those of the policy.
+    pub is_of_policy: bool,
 }
 
 impl Contents {
@@ -42,6 +47,7 @@ impl Contents {
             bytes: manifest.stats.bytes_source,
             sources: sources.collect(),
             excluded: manifest.excluded_files(),
+            is_of_policy: SeriesNote::of(manifest).is_some_and(|note| note.is_of_policy),
         }
     }
 
@@ -142,9 +148,11 @@ impl<'a> ShrinkageSearch<'a> {
         let Some((before, after)) = self.contents(other).zip(chosen) else { return false };
         let covers_all = before.sources.iter().all(|source| after.covers(source));
         let covers_some = before.sources.iter().any(|source| after.covers(source));
-        // A missing source can start a new series. If the old one goes on, the smaller backup is deliberate.
-        let has_ended = !self.continued.contains(&other.commit.series);
-        (covers_all || covers_some && has_ended) && before.shrinks_to(after)
+        // A missing source can start a new series. The smaller backup is deliberate if the old one goes on, or if its
+        // sources are the policy's, because only an edit changes those.
+        let is_deliberate = after.is_of_policy || self.continued.contains(&other.commit.series);
+        let from_start = Contents { excluded: ExcludedFiles::default(), ..before.clone() };
+        (covers_all || covers_some && !is_deliberate) && from_start.not_excluded_until(after).shrinks_to(after)
     }
 
     /// The ages of the snapshots that are held, or that were held when the chosen one was made.

@@ -208,7 +208,13 @@ fn forgetting_selects_only_snapshots_whose_disposition_would_change() {
 }
 
 fn sized(files: u64, source: &str) -> Option<Contents> {
-    Some(Contents { files, bytes: files * 10, sources: vec![source.into()], excluded: Default::default() })
+    Some(Contents {
+        files,
+        bytes: files * 10,
+        sources: vec![source.into()],
+        excluded: Default::default(),
+        is_of_policy: false,
+    })
 }
 
 /// Searches for the last of `all`. Returns the numbers of the snapshots that are found, and the count of manifests read.
@@ -347,6 +353,7 @@ fn series_with_more_sources_counts_unless_it_continues() {
             bytes: 1000,
             sources: vec!["/data".into(), "/home".into()],
             excluded: Default::default(),
+            is_of_policy: false,
         };
         search_shrinkage(all, |number| if number < 10 { Some(both.clone()) } else { sized(1, source) }).0
     };
@@ -355,6 +362,21 @@ fn series_with_more_sources_counts_unless_it_continues() {
     assert_eq!(found(&replaced, "/home"), [0]);
     assert!(found(&replaced, "/home/ada").is_empty());
     assert!(found(&[old(0), snapshot(10), old(1), snapshot(11)], "/home").is_empty());
+}
+
+#[test]
+fn what_a_policy_drops_or_excludes_is_no_loss() {
+    let all = [in_series(snapshot(0), 2), snapshot(1)];
+    let found = |earlier: &[&str], later: Contents| {
+        let earlier =
+            Contents { sources: earlier.iter().copied().map(Into::into).collect(), ..sized(100, "/").unwrap() };
+        search_shrinkage(&all, |number| Some(if number == 0 { earlier.clone() } else { later.clone() })).0
+    };
+    let mut small = Contents { is_of_policy: true, ..sized(10, "/home").unwrap() };
+    assert!(found(&["/data", "/home"], small.clone()).is_empty());
+    assert_eq!(found(&["/home/ada"], small.clone()), [0]);
+    small.excluded.files = 90;
+    assert!(found(&["/home/ada"], small).is_empty());
 }
 
 fn job(name: &str) -> JobName {
