@@ -328,6 +328,7 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
     put(&site.path("torn"), &sheet[..sheet.find("\n5: ").unwrap()]);
     rebuild("--dir disk --address 127.0.0.1 --port 0").fails(1, "invalid", &["holds a cluster", "--root-key"]);
     rebuild("--dir disk --root-key foreign.json --yes").fails(1, "not_found", &["another cluster"]);
+    rebuild("--dir disk --yes").fails(2, "usage", &["--root-key"]);
     rebuild("--dir disk --root-key torn --yes").fails(1, "invalid", &["line 5"]);
     rebuild("--dir source --root-key sheet.html --yes").fails(1, "not_found", &["holds no repository"]);
     rebuild("--dir usb --root-key sheet.html --yes").fails(2, "usage", &["is a copy", "--from"]);
@@ -347,6 +348,7 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
     rebuild("--dir disk --root-key foreign.json --yes").fails(1, "invalid", &["already holds the keys"]);
     rebuild("--from usb --dir other --root-key sheet.html --yes").fails(1, "invalid", &["server of a cluster"]);
     assert_eq!(rebuild("--dir disk --root-key sheet.html --yes").well()["rebuilt"], true);
+    assert_eq!(rebuild("--from disk --yes").well()["rebuilt"], true, "the first run has saved the root key");
 
     assert!(rebuilt["notes"].to_string().contains("storage copy add usb --dir DIR --adopt"), "{rebuilt}");
     site.run(&format!("storage copy add usb --dir usb --adopt --any-dir --home new --port {}", reserve_port())).well();

@@ -192,7 +192,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Box::pin(join::run(&args, &home, output)).await;
     }
     let earlier = State::load(&home)?;
-    if rebuild::is_wanted(&args, earlier.as_ref()) {
+    if rebuild::is_wanted(&args, earlier.as_ref())? {
         return Box::pin(rebuild::run(&args, &home, None, output)).await;
     }
     let (mut state, mut answers) = match Box::pin(answers::gather(&args, &home, earlier, output)).await? {

@@ -50,10 +50,10 @@ pub struct RebuildArgs {
     #[arg(long, value_name = "LOCATION", conflicts_with_all = FOR_FIRST_SERVER)]
     from: Option<String>,
     /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
-    #[arg(long, value_name = "NAME", requires = "root_key")]
+    #[arg(long, value_name = "NAME", conflicts_with = "join")]
     without: Vec<String>,
     /// Rebuild without asking. Without it, a script gets only a preview.
-    #[arg(long, requires = "root_key")]
+    #[arg(long, conflicts_with = "join")]
     yes: bool,
 }
 
@@ -61,9 +61,15 @@ pub struct RebuildArgs {
 const FOR_FIRST_SERVER: [&str; 5] = ["name", "sources", "machines", "irreversible", "recovery_key"];
 
 /// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
-pub fn is_wanted(args: &Args, earlier: Option<&State>) -> bool {
+pub fn is_wanted(args: &Args, earlier: Option<&State>) -> Result<bool, CliError> {
     let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < Stage::Done);
-    is_unfinished || args.rebuild.root_key.is_some() || args.rebuild.from.is_some()
+    let RebuildArgs { root_key, from, without, yes } = &args.rebuild;
+    // An earlier run has saved the root key.
+    let has_key = root_key.is_some() || earlier.is_some_and(|state| state.rebuild.is_some());
+    if !has_key && (*yes || !without.is_empty()) {
+        return Err(CliError::usage("--yes and --without apply only to a rebuild, which needs --root-key"));
+    }
+    Ok(is_unfinished || root_key.is_some() || from.is_some())
 }
 
 /// Rebuilds the cluster. `found` is the location that the questions for a new cluster have come across.
