@@ -10,7 +10,7 @@ use protocol::{
     names::{ObjectKey, ObjectName},
     replicated::SharedSegment,
 };
-use repo::{Cost, FallbackIndex, ListedPack, Progress, ReadData, RepoError, Segments, VerifyJob};
+use repo::{FallbackIndex, ListedPack, Progress, ReadData, RepoError, Segments, VerifyJob};
 
 use crate::support::{World, noise};
 
@@ -132,5 +132,6 @@ async fn verify_reports_no_loss_if_a_second_copy_exists() {
         cancel: repo::CancellationToken::new(),
     };
     let report = repo::verify(world.context.clone(), job, Arc::new(Progress::default())).await.unwrap();
-    assert!(report.damages_count > 0 && report.damages.iter().all(|damage| damage.cost == Cost::Nothing), "{report:?}");
+    assert!(report.is_sound(), "{report:?}");
+    assert!(!world.context.damaged.found().is_empty(), "the orchestrators must hear of the lost packs");
 }

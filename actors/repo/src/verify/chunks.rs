@@ -16,7 +16,7 @@ use super::{
     sample::Choice,
 };
 use crate::{
-    error::RepoError,
+    error::{Kind, RepoError},
     index::Home,
     packs::{RangeLimits, join_ranges},
     view::{
@@ -161,7 +161,11 @@ impl Verifier {
                     if cost == Cost::Files {
                         // This makes the index return other copies of its chunks.
                         context.damaged.add(key);
-                        self.damage(&Thing::Object(key), &error, Cost::Nothing, None);
+                        // The index keeps naming a lost pack after a backup has stored its chunks again. It counts
+                        // only if some chunk has no other home, but the orchestrators hear of it in any case.
+                        if error.kind != Kind::NotFound {
+                            self.damage(&Thing::Object(key), &error, Cost::Nothing, None);
+                        }
                         self.unread.insert(pack.name, error);
                         let lost = chunks.into_iter().map(|(_, chunk)| Wanted { lost_in: Some(pack.name), ..chunk });
                         elsewhere.extend(lost);
