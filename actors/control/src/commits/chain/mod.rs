@@ -75,8 +75,10 @@ fn bypasses(next: &CommitFacts, commit: &CommitFacts, numbers: &Numbers) -> bool
         // The ledger was rolled back between the two, and has forgotten whether it accepted the commit.
         return false;
     }
+    let is_rebuilt = next.lease.incarnation > commit.lease.incarnation;
     match next.sequence.checked_sub(commit.sequence) {
-        Some(0 | 1) => true,
+        // A cluster that was rebuilt from an older copy never knew whether the lost one had accepted the commit.
+        Some(0 | 1) => !(is_rebuilt && commit.complete),
         // If the predecessor of the next one is lost, this commit may have come before that.
         Some(_) => is_linked(next, numbers),
         // The numbering went back: the ledger was rebuilt, or one of the two has an invented number.

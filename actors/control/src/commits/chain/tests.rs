@@ -108,6 +108,16 @@ fn restarted_sequence_numbers_are_ordered_by_lease() {
 }
 
 #[test]
+fn backup_that_a_rebuild_has_missed_is_not_called_interrupted() {
+    let first = commit(1, None);
+    let missed = commit(2, Some(&first));
+    let mut after_rebuild = commit(3, Some(&first));
+    after_rebuild.commit.lease.incarnation = 2;
+    let all = [first, missed, after_rebuild];
+    assert_eq!(ids(&chain_of(all.to_vec()).snapshots), ids(&all));
+}
+
+#[test]
 fn uploaded_commit_numbered_one_hides_no_snapshot() {
     let mut real: Vec<SnapshotRecord> = stored(&[true; 4]).into_iter().map(|(commit, _)| commit).collect();
     let invented = [commit(10, None)];
