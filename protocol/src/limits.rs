@@ -423,6 +423,14 @@ pub const COPIES_MAX: usize = 4;
 pub const SLOT_MAX: u8 = 239;
 /// Locations whose state the ledger keeps, including removed ones: at most 32 kB each.
 pub const LOCATIONS_MAX: usize = 4096;
+/// Missing or corrupt objects that the ledger lists for a copy: 16 kB of its state. The rest are counted.
+pub const COPY_DAMAGED_OBJECTS_MAX: usize = 256;
+/// Ranges of incomplete snapshots that it lists for a copy: 9 kB. With more, no snapshot counts as copied there.
+pub const COPY_SNAPSHOT_RANGES_MAX: usize = 400;
+/// Corrupt objects that wait for a copy's next round: 4 kB. A scrub finds the others again.
+pub const COPY_UNCHECKED_OBJECTS_MAX: usize = 64;
+/// Unlisted backups that are named after a copy has returned them: enough for one sentence.
+pub const COPY_RETURNED_BACKUPS_MAX: usize = 8;
 /// Time between two rounds of a copy while clients commit, in seconds: listings cost money.
 pub const COPY_ROUND_PAUSE_SECS: u64 = 3600;
 /// Time between two rounds without commits, in seconds. Such a round finds lost objects.

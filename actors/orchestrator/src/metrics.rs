@@ -5,6 +5,7 @@ use control::{alerts, cluster_health::Watchlist, health::verdict::MachineVerdict
 use protocol::{
     failure::Code,
     replicated::{HealthIssue, IssueKind, PassedCheck},
+    time::UnixMillis,
     wire::{Answer, JobHealth, StorageHealth},
 };
 
@@ -84,12 +85,14 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
         }
     }
     cluster_issues(&context.health.issues.read(), page);
-    health::storages::describe(&context).iter().for_each(|state| storage(state, page));
+    let storages = health::storages::describe(&context);
+    storages.iter().for_each(|state| storage(state, page));
     for ((storage, copy), calls) in context.secrets.storage_calls() {
         page.calls(&STORAGE_CALLS, &[("storage", &storage), ("copy", &copy)], &calls);
     }
     usage(&context, page);
-    clients(&context, page);
+    let has_incomplete_copy = storages.iter().flat_map(|it| it.shortfalls().into_values()).any(|it| it.snapshots > 0);
+    clients(&context, has_incomplete_copy, page);
 }
 
 /// Adds the counts and durations of requests.
@@ -175,8 +178,17 @@ fn storage(storage: &StorageHealth, page: &mut Page) {
     let left = space.and_then(|it| it.days_left()).map(|days| days.saturating_mul(86_400));
     page.gauge("storage_full_in_seconds", "Time until the storage is full, at its recent growth.", &labels, left);
     for (copy, complete) in &storage.copies {
-        let help = "Start time of the copy's last complete round. The copy has all earlier backups.";
-        page.time("copy_complete_timestamp_seconds", help, &[labels[0], ("copy", copy.as_str())], *complete);
+        let labels = [labels[0], ("copy", copy.as_str())];
+        let shortfall = storage.incomplete_copy(copy);
+        // A rule that compares the time must keep firing for a copy that has lost everything.
+        let about = format!("{}/{copy}", storage.name);
+        let is_failing =
+            storage.issues.iter().any(|(name, issue)| *name == about && issue.kind == IssueKind::CopyFailing);
+        let until = complete.or(shortfall.map(|it| it.complete_until)).or(is_failing.then_some(UnixMillis(0)));
+        let help = "Time before which the copy has all backups; normally the start of its last round.";
+        page.time("copy_complete_timestamp_seconds", help, &labels, until);
+        let help = "Number of snapshots from before the copy's last round that it cannot restore.";
+        page.gauge("copy_incomplete_snapshots", help, &labels, Some(shortfall.map_or(0, |it| it.snapshots)));
     }
 }
 
@@ -234,7 +246,7 @@ fn client_check(who: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut P
     page.gauge("client_last_check_snapshot_bytes", help, &labels, Some(scope.bytes_total));
 }
 
-fn clients(context: &Context, page: &mut Page) {
+fn clients(context: &Context, has_incomplete_copy: bool, page: &mut Page) {
     let mut judge = health::judge(context);
     let now = context.now();
     let mut after = None;
@@ -286,7 +298,8 @@ fn clients(context: &Context, page: &mut Page) {
                 );
             }
             let help = "Time of the client's newest snapshot that a copy of the storage holds.";
-            page.time("client_last_copied_timestamp_seconds", help, &who, health.newest_copied().flatten());
+            let copied = health.newest_copied().flatten().or(has_incomplete_copy.then_some(UnixMillis(0)));
+            page.time("client_last_copied_timestamp_seconds", help, &who, copied);
             client_check(who, ledger.last_passed_check(&enrollment.client), page);
             client_verdict(who, &MachineVerdict::of(&health), page);
             client_issues(who, &health.issues, page);

@@ -17,6 +17,7 @@
 //! - Level 9: `ReplaceKeysByToken`, `AdmitReader`, `RecordComparison`, `AlertChange::ReportSent`, `PruneStep::Drop`,
 //!   floors in `ImportItems`, larger prune batches, and the terms of recovery tokens.
 //! - Level 10: policies with jobs. Retention follows the job of each series, and a job's failure marks its day.
+//!   `CopyStep::Corrupt`, `Checked` and `Returned` record what a copy lacks.
 
 use std::fmt;
 
@@ -44,6 +45,8 @@ pub const HISTORY: u8 = 6;
 pub const HOLDS: u8 = 7;
 /// The level from which a storage can have copies.
 pub const COPIES: u8 = 8;
+/// The level from which the ledger records what each copy lacks.
+pub const COPY_DAMAGE: u8 = 10;
 /// The level from which there are recovery tokens.
 pub const RECOVERY: u8 = 9;
 /// The level from which the ledger keeps how much of earlier snapshots each one lacks.

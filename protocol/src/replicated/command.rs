@@ -398,7 +398,8 @@ impl Command {
             | Self::Prune { .. }
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
-            Self::RequestCopy { .. } | Self::ClaimLocation { .. } | Self::Copy { .. } => cluster_version::COPIES,
+            Self::RequestCopy { .. } | Self::ClaimLocation { .. } => cluster_version::COPIES,
+            Self::Copy { step, .. } => step.level(),
             Self::ReplaceKeysByToken { .. } | Self::AdmitReader { .. } => cluster_version::RECOVERY,
             Self::RecordComparison { .. } => cluster_version::COMPARISONS,
             Self::UpdateAlerts { changes } if changes.iter().any(AlertChange::is_about_report) => {

@@ -1,11 +1,11 @@
 //! The ledger's state of each location of a storage, and the steps that change it. Cluster version 8.
 //!
-//! Invariant: the state holds no object names. Only listings say what a location has.
+//! Invariant: only listings say what a location has. The state names just the few objects that it is known to lack.
 
 use serde::{Deserialize, Serialize};
 
-use super::SnapshotRecord;
-use crate::{codec::extensions::Extensions, ids::LeaseId, limits, record::Slot, time::UnixMillis};
+use super::{CopyDamage, ReturnedBackups};
+use crate::{codec::extensions::Extensions, ids::LeaseId, limits, names::ObjectKey, record::Slot, time::UnixMillis};
 
 /// The work that a requested run does besides its round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,13 +47,6 @@ pub struct LocationState {
     pub more: Extensions,
 }
 
-impl LocationState {
-    /// Whether a snapshot was committed before the last complete round began.
-    pub fn covers(&self, snapshot: &SnapshotRecord) -> bool {
-        self.round.is_some_and(|round| snapshot.at < round.began)
-    }
-}
-
 /// A complete round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRound {
@@ -67,7 +60,7 @@ pub struct CopyRound {
     pub bytes: u64,
     /// The number of objects that it sent back to the primary.
     pub returned: u64,
-    /// The number of objects that it did not copy, because they are damaged in the primary.
+    /// The number of objects that were missing or corrupt in the copy afterwards, or 0 if no snapshot lacked data.
     pub damaged: u64,
     /// The bytes in the copy, without ledger backups.
     pub stored: u64,
@@ -217,4 +210,30 @@ pub enum CopyStep {
         /// Its error, if it failed.
         error: Option<String>,
     },
+    /// Objects were found corrupt in a copy, and were not repaired. Cluster version 10.
+    Corrupt {
+        /// The copy. The primary's repairs read copies too.
+        slot: Slot,
+        /// The objects.
+        objects: Vec<ObjectKey>,
+    },
+    /// The copy's damage was checked. Cluster version 10.
+    Checked {
+        /// The result, in which no object is unchecked.
+        damage: Box<CopyDamage>,
+        /// The objects that were unchecked when the check began.
+        examined: Vec<ObjectKey>,
+    },
+    /// The copy has returned backups that the cluster does not list. Cluster version 10.
+    Returned(ReturnedBackups),
+}
+
+impl CopyStep {
+    /// The lowest cluster version that allows this step.
+    pub fn level(&self) -> u8 {
+        match self {
+            Self::Corrupt { .. } | Self::Checked { .. } | Self::Returned(_) => super::cluster_version::COPY_DAMAGE,
+            _ => super::cluster_version::COPIES,
+        }
+    }
 }

@@ -15,6 +15,7 @@ mod client;
 mod cloud_only;
 mod command;
 mod copy;
+mod copy_damage;
 mod custody;
 mod floor;
 mod index;
@@ -39,6 +40,7 @@ pub use self::{
         CopyError, CopyPhase, CopyProgress, CopyRepairs, CopyRequest, CopyRound, CopyScrub, CopyStep, CopySweep,
         DeleteProtection, LocationState,
     },
+    copy_damage::{CopyDamage, CopyShortfall, ReturnedBackups, SnapshotRange},
     custody::{Custody, Deposition, KitProof, Ownership, Succession, Tenure},
     floor::{Floor, SeriesSummary},
     index::{NewSegment, Publication, Suspect},

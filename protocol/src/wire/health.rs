@@ -9,7 +9,7 @@ use crate::{
     codec::{self, extensions::Extensions},
     ids::{ClientId, RepositoryId},
     record::Storage,
-    replicated::{Cause, HealthIssue},
+    replicated::{Cause, CopyShortfall, HealthIssue},
     time::UnixMillis,
 };
 
@@ -68,7 +68,7 @@ pub struct StorageHealth {
 impl StorageHealth {
     const IS_BUILT_IN: u32 = 10;
     const STANDBY_COPIES: u32 = 12;
-    const PARTIAL_COPIES: u32 = 14;
+    const SHORTFALLS: u32 = 20;
 
     /// Whether the primary is a built-in storage, which one machine serves.
     pub fn is_built_in(&self) -> bool {
@@ -87,16 +87,21 @@ impl StorageHealth {
         self
     }
 
-    /// The name of each copy whose last round had to omit needed objects, and the start of that round.
-    pub fn partial_copies(&self) -> BTreeMap<String, UnixMillis> {
-        self.more.read("storage health", Self::PARTIAL_COPIES).ok().flatten().unwrap_or_default()
+    /// The shortfall of each copy that has one, by the copy's name.
+    pub fn shortfalls(&self) -> BTreeMap<String, CopyShortfall> {
+        self.more.read("storage health", Self::SHORTFALLS).ok().flatten().unwrap_or_default()
     }
 
-    /// Adds a copy to those.
-    pub fn add_partial_copy(&mut self, name: &str, began: UnixMillis) {
-        let mut copies = self.partial_copies();
-        copies.insert(name.to_owned(), began);
-        self.more.set(Self::PARTIAL_COPIES, &copies);
+    /// The shortfall of a copy, if it cannot restore some snapshot from before its last round.
+    pub fn incomplete_copy(&self, name: &str) -> Option<CopyShortfall> {
+        self.shortfalls().remove(name).filter(|shortfall| shortfall.snapshots > 0)
+    }
+
+    /// Adds a copy's shortfall.
+    pub fn add_shortfall(&mut self, name: &str, shortfall: CopyShortfall) {
+        let mut shortfalls = self.shortfalls();
+        shortfalls.insert(name.to_owned(), shortfall);
+        self.more.set(Self::SHORTFALLS, &shortfalls);
     }
 }
 

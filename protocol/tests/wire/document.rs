@@ -62,6 +62,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("wire/retention.rs", include_str!("../../src/wire/retention.rs")),
     ("record/location.rs", include_str!("../../src/record/location.rs")),
     ("replicated/copy.rs", include_str!("../../src/replicated/copy.rs")),
+    ("replicated/copy_damage.rs", include_str!("../../src/replicated/copy_damage.rs")),
     ("wire/copies.rs", include_str!("../../src/wire/copies.rs")),
     ("release.rs", include_str!("../../src/release.rs")),
     ("reader.rs", include_str!("../../src/reader.rs")),

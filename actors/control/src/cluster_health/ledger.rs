@@ -74,8 +74,7 @@ pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut C
     if suspect > 0 {
         let storages = view.storages();
         let prune_now = Cure::PruneNow(if let [only] = &storages[..] { &only.name } else { "NAME" }).to_string();
-        let copies = storages.into_iter().flat_map(|storage| storage.copies);
-        let rescue = Rescue::Copies(copies.map(|(name, _)| name).collect());
+        let rescue = Rescue::of_health(&storages);
         issues.raise(
             IssueKind::ObjectsDamaged,
             format!(

@@ -128,7 +128,9 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
             issues: vec![("main/full".into(), new_issue(IssueKind::StorageFull, "", ""))],
             more: Default::default(),
         };
-        storage.add_partial_copy("partial", UnixMillis(5));
+        let shortfall =
+            protocol::replicated::CopyShortfall { began: UnixMillis(5), snapshots: 1, ..Default::default() };
+        storage.add_shortfall("partial", shortfall);
         let mut roster = acknowledged_by_all();
         let status = roster.nodes[0].1.clone().unwrap();
         roster.nodes[0].1 = Ok(status.with_storages(vec![storage.with_redundancy(false, standby)]));

@@ -91,18 +91,18 @@ fn promotion(storage: &StorageHealth, wording: &Wording) -> Option<String> {
     // The rounds of every copy fail while the primary is down, so neither that nor lateness speaks against one.
     let is_unfit = |name: &String| {
         let own = storage.issues.iter().filter(|(about, _)| *about == format!("{}/{name}", storage.name));
-        own.map(|(_, issue)| &issue.kind).any(|kind| UNFIT.contains(kind))
+        // A failing disk often damages some objects before it stops, so a copy without those is still worth promoting.
+        let is_excused = |kind: &IssueKind| *kind == IssueKind::CopyDamaged && storage.incomplete_copy(name).is_some();
+        own.map(|(_, issue)| &issue.kind).any(|kind| UNFIT.contains(kind) && !is_excused(kind))
     };
     let is_healthy = |name: &String| standby.contains(name) && !is_unfit(name);
-    // A failing disk often damages some objects before it stops, so a copy without those is still worth promoting.
-    let partial = storage.partial_copies();
     let filled = storage.copies.iter().filter_map(|(name, complete)| {
-        let began = complete.or_else(|| partial.get(name).copied())?;
+        let began = complete.or_else(|| Some(storage.incomplete_copy(name)?.began))?;
         Some((began, name))
     });
     let (began, name) = filled.filter(|(_, name)| is_healthy(name)).max()?;
-    let omission =
-        if partial.contains_key(name) { " The copy also lacks data that the primary had already lost." } else { "" };
+    let is_incomplete = storage.incomplete_copy(name).is_some();
+    let omission = if is_incomplete { " The copy also lacks data that the primary had already lost." } else { "" };
     Some(format!(
         " If it stays down, {} makes the copy {name:?} the primary, so that backups continue there. Snapshots made \
          after {} then cannot be restored until the old primary returns.{omission}",

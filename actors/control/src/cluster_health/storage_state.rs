@@ -4,8 +4,9 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use protocol::{
     ids::RepositoryId,
+    limits::REPAIRS_RECENT_SECS,
     record::{Slot, Storage},
-    replicated::{HealthIssue, IssueKind, Severity},
+    replicated::{CopyShortfall, HealthIssue, IssueKind, Severity},
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies, StorageHealth},
 };
@@ -78,8 +79,8 @@ fn describe(
         } else {
             let round = state.round.filter(|_| !findings.has_lost_round(state));
             storage.copies.push((status.name.clone(), round.and(copies::complete_as_of(state))));
-            if let Some(round) = round.filter(|round| round.stored > 0 && round.damaged > 0) {
-                storage.add_partial_copy(&status.name, round.began);
+            if let Some(shortfall) = round.and(state.shortfall()).filter(|it| it.snapshots > 0 || it.is_exhausted) {
+                storage.add_shortfall(&status.name, shortfall);
             }
         }
         let case = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
@@ -154,6 +155,14 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
             let advice = format!("Once the cause is fixed, {} checks it again.", Cure::SweepCopy(&copy.name));
             found.push((about(copy), new_issue(IssueKind::CopyDamaged, text, advice)));
         }
+        if let Some(shortfall) = copy.state.shortfall().filter(|shortfall| shortfall.snapshots > 0) {
+            found.push((about(copy), incomplete(name, copy, &shortfall)));
+        }
+        if let Some(backups) = copy.state.returned_backups().filter(|it| now < it.at.plus_secs(REPAIRS_RECENT_SECS)) {
+            let text = copies::returned::text(&copy.name, &backups);
+            let advice = format!("{} This warning ends after a week.", copies::returned::ADVICE);
+            found.push((about(copy), new_issue(IssueKind::Repaired, text, advice)));
+        }
     }
     for location in std::iter::once(&storage.primary).chain(&storage.copies) {
         let Some(repairs) = copies::recent_repairs(location, now) else { continue };
@@ -167,6 +176,25 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
         found.push((about(location), new_issue(IssueKind::Repaired, text, advice)));
     }
     found
+}
+
+fn incomplete(storage: &str, copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
+    let snapshots = if shortfall.snapshots == 1 { "snapshot" } else { "snapshots" };
+    let text = format!(
+        "The copy {} of the storage {storage} lacks data, and cannot restore {} {snapshots} from before its last round.",
+        copy.name, shortfall.snapshots
+    );
+    let run = Cure::RunCopy(&copy.name);
+    let advice = if shortfall.curable == 0 {
+        "The primary lacks that data too. Follow the advice for the machines whose snapshots are damaged. This warning \
+         then ends, or asks for a round."
+            .to_owned()
+    } else if copy.settings.is_removable {
+        format!("The primary has data that it lacks. Plug its disk in, and run {run}.")
+    } else {
+        format!("The primary has data that it lacks. The next round sends it, and {run} starts one now.")
+    };
+    new_issue(IssueKind::CopyDamaged, text, advice)
 }
 
 fn late_text(storage: &str, copy: &LocationStatus) -> String {

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use protocol::{
     ids::{LeaseId, RepositoryId},
     limits,
-    replicated::CopyRound,
+    names::ObjectPrefix,
+    replicated::{LocationState, SnapshotRecord},
 };
 
+use super::{Holdings, Restorable};
 use crate::Ledger;
 
 /// The time after which a lease has certainly stopped uploading: its lifetime, and that of its last tickets.
@@ -22,12 +24,19 @@ pub struct CopiedLeases {
 }
 
 impl CopiedLeases {
-    /// The leases that a round has covered. One that had to omit objects vouches for none.
-    pub fn of(ledger: &Ledger, repository: &RepositoryId, round: Option<CopyRound>) -> Self {
+    /// The leases of the snapshots that a copy could restore.
+    pub fn of(ledger: &Ledger, repository: &RepositoryId, state: &LocationState) -> Self {
         let mut copied = Self::default();
-        let Some(round) = round.filter(|round| round.damaged == 0) else { return copied };
+        let holdings = Holdings::of(state);
+        let damage = holdings.damage();
+        // A round that cannot copy a commit holds back those of the purged snapshots too.
+        let lacks_commit = damage.keys().any(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_)));
+        let may_have_held_back = lacks_commit || damage.unlisted_objects > 0 || damage.has_unlisted_snapshots;
+        let Some(round) = state.round.filter(|_| !may_have_held_back) else { return copied };
+
+        let is_restorable = |snapshot: &&SnapshotRecord| holdings.restorable_in(ledger, snapshot) == Restorable::Yes;
         for client in ledger.enrollments().map(|enrollment| &enrollment.client) {
-            let covered = ledger.history_in(client, repository).filter(|snapshot| snapshot.at < round.began);
+            let covered = ledger.history_in(client, repository).filter(is_restorable);
             copied.committed.extend(covered.map(|snapshot| snapshot.commit.lease));
             let floor = ledger.floor(client, repository);
             let ended = floor.filter(|floor| floor.at.plus_secs(UPLOADS_END_SECS) < round.began);

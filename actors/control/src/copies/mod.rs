@@ -6,8 +6,12 @@ mod copied_leases;
 mod delay;
 mod deletions;
 pub mod full;
+mod holdings;
+#[cfg(test)]
+mod holdings_tests;
 mod listing;
 mod old_commits;
+pub mod returned;
 mod schedule;
 #[cfg(test)]
 mod sweep_tests;
@@ -19,7 +23,7 @@ use protocol::{
     ids::ClientId,
     limits,
     record::{Location, Storage, StorageFlag},
-    replicated::{CopyPhase, CopyRepairs, CopyRound, ForgottenBy, LocationState, SnapshotRecord},
+    replicated::{CopyPhase, CopyRepairs, ForgottenBy, LocationState, SnapshotRecord},
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies},
 };
@@ -28,6 +32,7 @@ pub use self::{
     copied_leases::CopiedLeases,
     delay::RetainingCopy,
     deletions::Deletions,
+    holdings::{Holdings, Restorable, commit_key, record_damage},
     listing::{Difference, Directory, Listing, Object, Stages},
     old_commits::{Digests, NewestLeases},
     schedule::{Due, Facts, PREFIXES, is_just_promoted},
@@ -40,11 +45,19 @@ pub fn status(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCopies> {
         let state = ledger.location_state(&storage.repository, slot);
         LocationStatus { slot, url: storage.url(), name: storage.name, settings, since, state }
     };
+    let copy = |copy: Location| {
+        let repository = copy.storage.repository;
+        let mut status = location(copy);
+        if let Some(shortfall) = Holdings::of(&status.state).shortfall(ledger, &repository) {
+            status.state.set_shortfall(&shortfall);
+        }
+        status
+    };
     let storages = records.storages().map(|storage| StorageCopies {
         repository: storage.repository,
         name: storage.name.clone(),
         primary: location(storage.primary()),
-        copies: storage.copies().into_iter().map(location).collect(),
+        copies: storage.copies().into_iter().map(copy).collect(),
     });
     storages.collect()
 }
@@ -54,21 +67,18 @@ pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
     copy.state.round.map(|round| now.since(round.began) / 1000)
 }
 
-/// The time before which a copy has every backup. A copy has none if it holds nothing, or if its last round had to
-/// omit needed objects.
-pub fn complete_as_of(state: &LocationState) -> Option<UnixMillis> {
-    state.round.filter(|round| round.stored > 0 && round.damaged == 0).map(|round| round.began)
+/// Whether a copy, as `status` describes it, cannot restore some listed snapshot from before its last round.
+pub fn is_incomplete(state: &LocationState) -> bool {
+    match state.shortfall() {
+        Some(shortfall) => shortfall.snapshots > 0,
+        // An orchestrator of 0.5.0 or earlier has answered.
+        None => state.round.is_some_and(|round| round.damaged > 0),
+    }
 }
 
-/// Whether a round has left all the data of a snapshot in its copy.
-///
-/// A round that had to omit needed objects vouches only for the snapshots that were made after the last loss. The others
-/// may have become complete in the primary since, because a later backup has stored their data again.
-fn has_copied(round: &CopyRound, ledger: &Ledger, snapshot: &SnapshotRecord) -> bool {
-    let domain = ledger.enrollment(&snapshot.client).map(|enrollment| enrollment.domain);
-    let reuse = domain.and_then(|domain| ledger.reuse(&snapshot.repository, &domain));
-    let is_after_losses = reuse.is_some_and(|reuse| snapshot.epoch >= reuse.epoch());
-    ledger.corrected(snapshot.at) < round.began && (round.damaged == 0 || is_after_losses)
+/// The start of the last round of such a copy, unless the copy is empty or incomplete.
+pub fn complete_as_of(state: &LocationState) -> Option<UnixMillis> {
+    state.round.filter(|round| round.stored > 0 && !is_incomplete(state)).map(|round| round.began)
 }
 
 /// Whether a copy is older than its settings allow. Until its first round is complete, it ages from when it was added.
@@ -83,7 +93,7 @@ pub fn recent_repairs(location: &LocationStatus, now: UnixMillis) -> Option<Copy
     repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
 }
 
-/// A client's newest complete and undamaged snapshot that some copy has whole (I25).
+/// A client's newest complete snapshot that some copy can restore (I25).
 pub fn newest_copied<'a>(
     storages: &[StorageCopies],
     ledger: &'a Ledger,
@@ -91,17 +101,19 @@ pub fn newest_copied<'a>(
 ) -> Option<&'a SnapshotRecord> {
     let mut candidates = Vec::new();
     for storage in storages {
-        let rounds: Vec<CopyRound> = storage.copies.iter().filter_map(|copy| copy.state.round).collect();
-        if rounds.is_empty() {
+        let filled = storage.copies.iter().filter(|copy| copy.state.round.is_some());
+        let copies: Vec<Holdings> = filled.map(|copy| Holdings::of(&copy.state)).collect();
+        if copies.is_empty() {
             continue;
         }
-        let damaged = ledger.lacking_snapshots(client);
+        // A round may have ended before attestation found that no location ever had these chunks.
+        let never_stored = ledger.never_stored_snapshots(client, &storage.repository);
         for snapshot in ledger.history_in(client, &storage.repository) {
-            // A snapshot may expire before its successor is copied. One that a person forgot may have been damaged.
+            // A snapshot may expire before its successor is copied. One that a person forgot is not wanted.
             let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
             let is_kept = forgotten.is_none_or(|it| it.purged.is_none() && matches!(it.by, ForgottenBy::Policy(_)));
-            let is_copied = rounds.iter().any(|round| has_copied(round, ledger, snapshot));
-            if is_copied && is_kept && snapshot.commit.complete && !damaged.contains(&snapshot.id) {
+            let is_copied = copies.iter().any(|copy| copy.restorable_in(ledger, snapshot) == Restorable::Yes);
+            if is_copied && is_kept && snapshot.commit.complete && !never_stored.contains(&snapshot.id) {
                 candidates.push(snapshot);
                 // Whatever was committed before the newest backup was also taken before it.
                 if snapshot.imported().is_none() {

@@ -172,7 +172,7 @@ fn repairs_are_reported_for_a_week() {
 }
 
 #[test]
-fn newest_copied_snapshot_is_complete_undamaged_and_older_than_the_round() {
+fn newest_copied_snapshot_is_complete_whole_in_the_copy_and_older_than_the_round() {
     let mut ledger = ledger();
     let commits = [(1, true), (2, true), (3, false), (4, true)].map(|(secs, complete)| {
         let commit = commit_of(&grant(&mut ledger, 0, 1), complete);
@@ -194,34 +194,12 @@ fn newest_copied_snapshot_is_complete_undamaged_and_older_than_the_round() {
     assert_eq!(newest(&ledger), Some(commits[1]));
     let objects = vec![Suspect { key: ObjectPrefix::Snapshot(client(0)).object(commits[1]), is_missing: true }];
     apply(&mut ledger, 9000, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
+    assert_eq!(newest(&ledger), Some(commits[1]), "the primary's loss takes nothing from the copy");
+    raise_to(&mut ledger, cluster_version::COPY_DAMAGE);
+    let objects = vec![ObjectPrefix::Snapshot(client(0)).object(commits[1])];
+    step(&mut ledger, 9, claim, CopyStep::Corrupt { slot: 1, objects }).unwrap();
     assert_eq!(newest(&ledger), Some(commits[0]));
     assert_eq!([4, 5].map(|secs| is_late(&copy_status(&ledger), at(2 * DAY + secs))), [false, true]);
-}
-
-#[test]
-fn incomplete_round_vouches_only_for_snapshots_from_after_the_loss() {
-    let mut ledger = ledger();
-    let commit = |ledger: &mut Ledger, secs: u64| {
-        let commit = commit_of(&grant(ledger, 0, 1), true);
-        apply(ledger, secs * 1000, Command::Commit { client: client(0), commit: commit.clone() }).unwrap();
-        commit.object
-    };
-    let claim = claim(&mut ledger);
-    let newest_after = |ledger: &mut Ledger, secs, damaged| {
-        step(ledger, secs, claim, CopyStep::Round(CopyRound { began: at(secs), damaged, ..Default::default() }))
-            .unwrap();
-        let primary = copy_status(&empty());
-        let copies = vec![copy_status(ledger)];
-        let storages = [StorageCopies { repository: repository(1), name: "main".into(), primary, copies }];
-        newest_copied(&storages, ledger, &client(0)).map(|snapshot| snapshot.commit.object)
-    };
-    let before_loss = commit(&mut ledger, 1);
-    let objects = vec![Suspect { key: pack(1).key().unwrap(), is_missing: false }];
-    apply(&mut ledger, 2000, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
-    assert_eq!(newest_after(&mut ledger, 3, 0), Some(before_loss));
-    assert_eq!(newest_after(&mut ledger, 4, 1), None);
-    let after_loss = commit(&mut ledger, 5);
-    assert_eq!(newest_after(&mut ledger, 6, 1), Some(after_loss));
 }
 
 #[test]

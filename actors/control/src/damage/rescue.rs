@@ -5,9 +5,13 @@
 
 use std::fmt;
 
-use protocol::record::Storage;
+use protocol::{
+    ids::ClientId,
+    record::Storage,
+    wire::{StorageCopies, StorageHealth},
+};
 
-use crate::advice::Cure;
+use crate::{Ledger, RecordSet, advice::Cure, copies::Holdings};
 
 const DELETED: &str = "Deleted objects may still be in the built-in storage's trash (`nuthatch node restore-trash \
     --config FILE --since 14d`) or among a bucket's old versions (`nuthatch storage undelete --since 14d \
@@ -31,7 +35,37 @@ pub enum Rescue {
 }
 
 impl Rescue {
-    /// For data that the primary of this storage has lost.
+    /// For the damaged snapshots of a client. It leaves out the copies that are known to lack the same data.
+    pub fn of_client(records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Self {
+        let mut names = Vec::new();
+        for copy in records.storages().flat_map(Storage::copies) {
+            let repository = copy.storage.repository;
+            let holdings = Holdings::of(&ledger.location_state(&repository, copy.slot));
+            if holdings.may_repair(ledger, &repository, client) {
+                names.push(copy.storage.name);
+            }
+        }
+        Self::Copies(names)
+    }
+
+    /// The same for the suspect objects of these storages.
+    pub fn of_health(storages: &[StorageHealth]) -> Self {
+        let mut names = Vec::new();
+        for storage in storages {
+            let shortfalls = storage.shortfalls();
+            let may_have = |name: &&String| shortfalls.get(*name).is_none_or(|shortfall| !shortfall.is_exhausted);
+            names.extend(storage.copies.iter().map(|(name, _)| name).filter(may_have).cloned());
+        }
+        Self::Copies(names)
+    }
+
+    /// The same for one storage, from the state of its copies.
+    pub fn of_status(storage: &StorageCopies) -> Self {
+        let copies = storage.copies.iter().filter(|copy| copy.state.shortfall().is_none_or(|it| !it.is_exhausted));
+        Self::Copies(copies.map(|copy| copy.name.clone()).collect())
+    }
+
+    /// For data that the primary of this storage has lost, where the state of its copies is unknown, as on a client.
     pub fn of(storage: &Storage) -> Self {
         Self::Copies(storage.copies().into_iter().map(|copy| copy.storage.name).collect())
     }
@@ -55,12 +89,8 @@ impl fmt::Display for Rescue {
             )?,
             Self::Copies(names) => {
                 for name in names {
-                    write!(
-                        f,
-                        "The copy {name:?} may still have the data, unless it has had a round since the loss was \
-                         found: connect it, and run {} once. ",
-                        Cure::RunCopy(name)
-                    )?;
+                    let run = Cure::RunCopy(name);
+                    write!(f, "The copy {name:?} may still have the data: connect it, and run {run} once. ")?;
                 }
                 if !names.is_empty() {
                     f.write_str(ONE_ROUND)?;
@@ -101,7 +131,6 @@ mod tests {
     #[test]
     fn the_advice_to_run_a_round_says_when_to_stop() {
         let named = Rescue::Copies(vec!["usb".into()]).to_string();
-        assert!(named.contains("unless it has had a round since the loss was found"), "{named}");
         for text in [named, Rescue::AnyCopy.to_string()] {
             assert_eq!(text.matches(ONE_ROUND).count(), 1, "{text}");
         }

@@ -29,7 +29,7 @@ use std::{
 
 use protocol::{
     failure::Failure,
-    ids::Hash,
+    ids::{ClientId, Hash},
     limits,
     record::Silence,
     replicated::{Cause, ClientReport, Enrollment, HealthIssue, IssueKind, Severity},
@@ -125,7 +125,7 @@ impl Judge {
         case.protection.is_behind |= jobs.is_behind;
 
         let mut issues = std::mem::take(&mut jobs.issues);
-        issues.extend(case.damaged(records));
+        issues.extend(case.damaged(records, ledger, client));
         issues.extend(case.too_many_jobs());
         issues.extend(case.outdated());
         issues.extend(case.manual());
@@ -306,7 +306,7 @@ impl Case<'_> {
         new_issue(IssueKind::Silenced, text, format!("To end the silence, run {}.", Cure::Unsilence(&self.word())))
     }
 
-    fn damaged(&self, records: &RecordSet) -> Option<HealthIssue> {
+    fn damaged(&self, records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Option<HealthIssue> {
         let (severity, which) = match self.protection {
             Protection { lacking: 0, .. } => return None,
             Protection { is_behind: true, .. } => (Severity::Critical, "The newest snapshot"),
@@ -314,9 +314,7 @@ impl Case<'_> {
         };
         let text =
             format!("{which} cannot be fully restored, because some of its data is missing, damaged or archived.");
-        // The judge of alerts does not observe the copies, so their names come from the records.
-        let copies = records.storages().flat_map(|storage| storage.copies());
-        let rescue = Rescue::Copies(copies.map(|copy| copy.storage.name).collect());
+        let rescue = Rescue::of_client(records, ledger, client);
         let advice = format!(
             "{rescue} Otherwise run {back_up} to upload again the data that the machine still has. Restore \
              what you need from the snapshots that stay damaged, and give them up with {forget_now}.",

@@ -10,9 +10,10 @@ use std::{
 };
 
 use protocol::{
-    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    codec,
+    ids::{ClientId, Hash, LeaseId, RepositoryId, SnapshotId},
     job::JobId,
-    replicated::{CopyRound, ForgottenBy},
+    replicated::{CopyDamage, ForgottenBy},
     time::UnixMillis,
     wire::{Activity, StorageCopies},
 };
@@ -75,9 +76,8 @@ struct ActivityInputs {
 /// The same for `copies::newest_copied`.
 #[derive(Debug, Clone, PartialEq)]
 struct CopyInputs {
-    /// Each copy's last round, with the suspect epoch of the client's domain in that repository.
-    rounds: Vec<(RepositoryId, CopyRound, Option<u64>)>,
-    lacking: BTreeSet<SnapshotId>,
+    /// The start of each copy's last round, and a hash of its damage, which is too large to keep for every client.
+    copies: Vec<(RepositoryId, UnixMillis, Option<Hash>)>,
     correction: Option<u64>,
 }
 
@@ -135,14 +135,16 @@ impl Summaries {
         ledger: &Ledger,
         client: &ClientId,
     ) -> Option<UnixMillis> {
-        let domain = ledger.enrollment(client)?.domain;
-        let mut rounds = Vec::new();
-        for StorageCopies { repository, copies, .. } in storages {
-            let epoch = ledger.reuse(repository, &domain).map(|reuse| reuse.epoch());
-            rounds.extend(copies.iter().filter_map(|copy| Some((*repository, copy.state.round?, epoch))));
+        let mut inputs = CopyInputs { copies: Vec::new(), correction: ledger.correction_stamp() };
+        for storage in storages {
+            for state in storage.copies.iter().map(|copy| &copy.state) {
+                let Some(round) = state.round else { continue };
+                let holdings = copies::Holdings::of(state);
+                let damage = Some(holdings.damage()).filter(|damage| **damage != CopyDamage::default());
+                let hash = damage.map(|damage| Hash::of(&codec::encode(damage)));
+                inputs.copies.push((storage.repository, round.began, hash));
+            }
         }
-        let lacking = ledger.lacking_snapshots(client);
-        let inputs = CopyInputs { rounds, lacking, correction: ledger.correction_stamp() };
         let find = || copies::newest_copied(storages, ledger, client).map(|snapshot| snapshot.taken_at());
         self.copied.get(ledger, client, inputs, find)
     }

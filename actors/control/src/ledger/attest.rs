@@ -230,6 +230,11 @@ impl Ledger {
         holder.chains.keys().flat_map(|repository| self.lacking(holder, repository)).map(|it| it.snapshot).collect()
     }
 
+    /// Those of them that refer to chunks which no index segment has.
+    pub fn never_stored_snapshots(&self, client: &ClientId, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
+        self.clients.get(client).map(|holder| holder.keeping.never_stored(repository)).unwrap_or_default()
+    }
+
     /// The number of a domain's suspect objects that need attention.
     ///
     /// An object that is gone for good stays suspect, so that no backup relies on it. It stops counting once every

@@ -56,6 +56,17 @@ impl Ledger {
         !is_foreign && !self.is_below_floor(repository, key) && !self.has_record(repository, key)
     }
 
+    /// Whether this is the commit of a snapshot that a rebuild has forgotten, and that is not purged yet.
+    pub fn is_forgotten_by_rebuild(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
+        let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
+        let Some(chain) = self.clients.get(&client).and_then(|client| client.chains.get(repository)) else {
+            return false;
+        };
+        let snapshot = chain.committed_under(key.name.lease).filter(|snapshot| snapshot.commit.object == key.name);
+        let forgotten = snapshot.and_then(|snapshot| chain.forgotten(snapshot.commit.sequence));
+        forgotten.is_some_and(|it| it.by == protocol::replicated::ForgottenBy::Rebuild && it.purged.is_none())
+    }
+
     /// The commits of a repository whose records have been dropped so far.
     pub fn dropped_commits(&self, repository: &RepositoryId) -> DroppedCommits {
         let mut dropped = DroppedCommits::default();

@@ -11,8 +11,8 @@ use protocol::{
     names::{ObjectKey, ObjectName, ObjectPrefix},
     record::Slot,
     replicated::{
-        CopyError, CopyRepairs, CopyRequest, CopyRound, CopyStep, CopySweep, DeleteProtection, LocationState,
-        SnapshotRecord,
+        CopyDamage, CopyError, CopyRepairs, CopyRequest, CopyRound, CopyStep, CopySweep, DeleteProtection,
+        LocationState, ReturnedBackups, SnapshotRecord,
     },
     time::UnixMillis,
 };
@@ -21,6 +21,7 @@ use super::{
     Ledger, LogPosition,
     pruning::{Phase, bounded},
 };
+use crate::copies::Holdings;
 
 /// A value that changes whenever a prune in a repository purges snapshots or condemns a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +43,37 @@ pub(super) fn correct(state: &mut LocationState, correct: impl Fn(UnixMillis) ->
         .chain(state.scrub.at.iter_mut())
         .chain(state.scrub.completed.iter_mut());
     dates.for_each(|date| *date = correct(*date));
+    if let Some(backups) = state.returned_backups() {
+        state.set_returned_backups(&ReturnedBackups { at: correct(backups.at), ..backups });
+    }
+}
+
+fn add_unchecked(damage: &mut CopyDamage, objects: &[ObjectKey]) {
+    for key in objects {
+        if !damage.has_object(key) && damage.unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX {
+            damage.unchecked.push(*key);
+        }
+    }
+}
+
+fn record_corrupt(state: &mut LocationState, objects: &[ObjectKey]) {
+    let mut damage = Holdings::of(state).damage().clone();
+    add_unchecked(&mut damage, objects);
+    state.set_damage(&damage);
+}
+
+/// An object that was found corrupt during the check stays unchecked.
+fn record_check(state: &mut LocationState, mut damage: CopyDamage, examined: &[ObjectKey]) {
+    let mut later = state.damage().unwrap_or_default().unchecked;
+    later.retain(|key| !examined.contains(key));
+    add_unchecked(&mut damage, &later);
+    state.set_damage(&damage);
+}
+
+fn record_returned(state: &mut LocationState, backups: &ReturnedBackups, now: UnixMillis) {
+    let shorten = |name: &String| name.chars().take(limits::LABEL_BYTES_MAX).collect();
+    let newest = backups.newest.iter().map(|(name, id)| (shorten(name), *id)).collect();
+    state.set_returned_backups(&ReturnedBackups { at: now, count: backups.count, newest });
 }
 
 fn finish(state: &mut LocationState, request: u64, error: Option<String>, now: UnixMillis) {
@@ -144,6 +176,9 @@ impl Ledger {
             }
             CopyStep::Repaired { slot, objects } => count_repairs(self.location_mut(repository, *slot)?, *objects, now),
             CopyStep::Finish { request, error } => finish(state, *request, error.as_deref().map(bounded), now),
+            CopyStep::Corrupt { slot, objects } => record_corrupt(self.location_mut(repository, *slot)?, objects),
+            CopyStep::Checked { damage, examined } => record_check(state, CopyDamage::clone(damage), examined),
+            CopyStep::Returned(backups) => record_returned(state, backups, now),
         }
         Ok(())
     }

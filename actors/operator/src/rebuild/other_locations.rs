@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actors_net::Trust;
+use control::copies::{Holdings, Restorable};
 use env::{Env, ObjectStore};
 use futures_util::future::join_all;
 use protocol::{
@@ -118,7 +119,9 @@ impl<'a> Survey<'a> {
             };
             let was_primary = Some(location.slot) == primary;
             let state = remains.location_states.get(&(self.repository, location.slot)).filter(|_| !was_primary);
-            let recorded = state.map_or(0, |state| remains.absent.iter().filter(|it| state.covers(it)).count());
+            let recorded = state.map(Holdings::of).map_or(0, |holdings| {
+                remains.absent.iter().filter(|it| holdings.restorable(it, it.at) == Restorable::Yes).count()
+            });
             let newer = counted.as_ref().map_or(recorded, |counted| *counted);
             let unreachable = counted.err().map(|failure| failure.message);
             others.push(OtherLocation { location, was_primary, newer, unreachable });

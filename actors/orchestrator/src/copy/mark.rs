@@ -3,7 +3,10 @@
 //! Invariant: a pack is unneeded only if each of its needed chunks was just read and hashed in a pack that stays, and
 //! whose index key is no newer.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use actors_net::shared::Shared;
 use async_trait::async_trait;
@@ -19,6 +22,7 @@ use protocol::{
     ids::{ChunkId, DomainId, SnapshotId},
     names::ObjectName,
 };
+use repo::packs::Table;
 
 use super::{Task, concurrent, store::Content};
 use crate::{
@@ -27,7 +31,7 @@ use crate::{
         Activity,
         census::NamedSnapshot,
         mark,
-        mark::{Found, Mark, MarkedPack, PackListing, PackSource, Selection, Tree, Walk},
+        mark::{Found, Home, Mark, MarkedPack, PackListing, PackSource, Selection, Tree, Walk},
     },
 };
 
@@ -38,6 +42,8 @@ pub struct CopiedDomain<'a> {
     index: IndexKeys,
     /// The copy's objects. The commits whose records the ledger has dropped may be left out.
     listing: &'a Listing,
+    /// The packs that are known to be corrupt. Only their intact chunks count.
+    corrupt: Vec<(ObjectName, u64)>,
     /// The objects that may be the cause of a failed read.
     questionable: Shared<BTreeSet<Object>>,
     /// While trees are walked, the packs that were read.
@@ -51,8 +57,8 @@ pub struct Marked {
     pub snapshots: u64,
     /// The snapshots whose needs are unknown.
     pub broken: Vec<NamedSnapshot>,
-    /// The snapshots that lack data in the copy, and are not known to lack any in the primary.
-    pub incomplete: Vec<NamedSnapshot>,
+    /// The unpurged snapshots that lack data in the copy, including the broken ones.
+    pub incomplete: Vec<SnapshotId>,
     /// Whether any needed chunk was not found.
     is_missing_data: bool,
 }
@@ -73,17 +79,33 @@ impl<'a> CopiedDomain<'a> {
             domain,
             index,
             listing,
+            corrupt: Vec::new(),
             questionable: Shared::new(BTreeSet::new()),
             visited: Shared::new(None),
         })
+    }
+
+    /// The same domain, in which these objects are corrupt.
+    pub fn with_corrupt(self, objects: &Listing) -> Self {
+        let corrupt = objects.names_in(Directory::Pack(self.domain));
+        Self { corrupt, ..self }
     }
 
     fn pack(&self, name: ObjectName) -> Object {
         Object { directory: Directory::Pack(self.domain), name }
     }
 
-    /// Finds the chunks that the copy's snapshots need.
-    pub async fn mark(&self) -> Result<Marked, Failure> {
+    /// Finds the chunks that the copy's snapshots need, after repairing the objects that make a read fail.
+    pub async fn mark_and_repair(&self) -> Result<Marked, Failure> {
+        let marked = self.mark().await?;
+        if !self.repair().await? {
+            return Ok(marked);
+        }
+        drop(marked);
+        self.mark().await
+    }
+
+    async fn mark(&self) -> Result<Marked, Failure> {
         let members = self.members(&self.unhidden().await?);
         let mark = self.load().await?;
         let mut walk = Walk::new(&mark);
@@ -106,11 +128,28 @@ impl<'a> CopiedDomain<'a> {
         let mut packs = PackListing::new(&self.task.context.env);
         self.listing.names_in(directory).into_iter().for_each(|(name, len)| packs.push(name, len));
         let mark = packs.into_mark().await?;
+        for pack in self.corrupt.clone() {
+            if let Some(table) = self.intact_part(pack).await? {
+                mark.add(table).await?;
+            }
+        }
         if mark.load(self, &self.index, None, &Activity::default()).await? > 0 {
             let unread = self.listing.names_in(directory).into_iter().filter(|(name, _)| mark.state(name).is_none());
             self.questionable.write(|objects| objects.extend(unread.map(|(name, _)| self.pack(name))));
         }
         Ok(mark)
+    }
+
+    /// A corrupt pack's table, with only the chunks that can be read.
+    async fn intact_part(&self, pack: (ObjectName, u64)) -> Result<Option<Table>, Failure> {
+        let Some((mut table, _)) = mark::download_table(self, &self.index, pack).await? else { return Ok(None) };
+        let mut wanted = BTreeMap::new();
+        for row in &table.rows {
+            wanted.insert(row.id, vec![Home { pack: table.pack, offset: row.offset, len: row.len }]);
+        }
+        let unread = BTreeSet::from_iter(mark::read_chunks(self, wanted, &mut |_, _| Ok(())).await?);
+        table.rows.retain(|row| !unread.contains(&row.id));
+        Ok(Some(table))
     }
 
     /// The listed commits that the copy's prune records do not hide. The records name every backup that was ever purged,
@@ -170,15 +209,15 @@ impl<'a> CopiedDomain<'a> {
         mut visited: BTreeSet<Object>,
         marked: &mut Marked,
     ) {
-        let damaged_in_primary = self.task.context.log.ledger().read().lacking_snapshots(&member.client);
         for (root, found) in member.roots.iter().zip(found) {
             marked.snapshots += 1;
             marked.is_missing_data |= found.is_missing_data;
             if found.is_broken && !root.was_purged {
                 marked.broken.push((member.name.clone(), root.id));
                 self.questionable.write(|objects| objects.append(&mut visited));
-            } else if found.is_missing_data && !root.is_forgotten && !damaged_in_primary.contains(&root.id) {
-                marked.incomplete.push((member.name.clone(), root.id));
+            }
+            if found.is_missing_data && !root.was_purged {
+                marked.incomplete.push(root.id);
             }
         }
     }

@@ -1,11 +1,11 @@
 //! The leader's work on one location of a storage: rounds, repairs, scrubs and sweeps.
 //!
 //! Invariant: each side receives the objects that it lacks, and a copy deletes only what a prune has recorded as deleted
-//! (I21, I22). Nothing is remembered about objects, so any step can be interrupted and repeated by another leader.
+//! (I21, I22). Only known damage is remembered, and in the ledger, so another leader can repeat any interrupted step.
 //! `docs/design/copies.md` gives the reasons.
 
-mod backdate;
 pub mod backups;
+mod check;
 mod concurrent;
 mod deletions;
 mod mark;
@@ -13,6 +13,7 @@ mod old_commits;
 mod progress;
 mod pruned_suspects;
 mod repair;
+mod returned;
 mod round;
 mod salvage;
 mod scrub;
@@ -31,7 +32,7 @@ use protocol::{
     ids::{DomainId, LeaseId, RepositoryId},
     names::ObjectKey,
     record::{Slot, Storage},
-    replicated::{Applied, Command, CopyRequest, CopyStep, DeleteProtection, LocationState},
+    replicated::{Applied, Command, CopyRequest, CopyStep, DeleteProtection, LocationState, cluster_version},
     time::UnixMillis,
 };
 
@@ -60,8 +61,6 @@ pub struct Task {
 pub struct Memory {
     /// Its last complete round.
     pub round: Option<LastRound>,
-    /// The suspect objects that the copy lacks. Before this leader's first round, any of them may be among those.
-    pub omitted: Vec<ObjectKey>,
     /// The damage that the copy's packs could not repair. Searching them again would be as expensive as a sweep.
     pub unsalvaged: Option<KnownDamage>,
     /// The number of sweeps in a row that a failed request has stopped.
@@ -115,6 +114,11 @@ impl Task {
         self.context.log.ledger().read().known_damage(&self.repository())
     }
 
+    /// Whether the cluster is new enough to record what a copy lacks.
+    fn records_damage(&self) -> bool {
+        self.context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE
+    }
+
     /// Commits one step to the log.
     pub async fn step(&self, step: CopyStep) -> Result<(), Failure> {
         let repository = self.repository();
@@ -154,6 +158,10 @@ impl Task {
             memory.is_probed = self.probe_protection().await;
         }
         let scrubbed = Box::pin(self.scrub(due.prefixes)).await;
+        // A disk may be unplugged next, so the effect of the rot that the scrub could not repair is found now.
+        if scrubbed.is_ok() && !self.own.is_primary && self.has_unchecked_damage()? {
+            Box::pin(self.round(memory)).await?;
+        }
         if due.sweep {
             Box::pin(self.sweep(request, memory)).await?;
         }

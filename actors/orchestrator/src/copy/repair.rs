@@ -13,7 +13,7 @@ use protocol::{
     ids::DomainId,
     limits,
     names::{ObjectKey, ObjectPrefix},
-    replicated::{CopyStep, Suspect},
+    replicated::{CopyDamage, CopyStep, Suspect},
 };
 
 use super::{
@@ -106,7 +106,11 @@ impl Task {
             return Ok(false);
         }
         if !target.is_primary {
-            return Box::pin(self.repair_from(std::slice::from_ref(&self.primary), target, object)).await;
+            let repaired = Box::pin(self.repair_from(std::slice::from_ref(&self.primary), target, object)).await;
+            if repaired.is_err() {
+                self.report_damage(target, object).await?;
+            }
+            return repaired;
         }
         match Box::pin(self.repair_from(&self.online_copies().await, target, object)).await {
             Err(failure) if failure.code != Code::Fenced => {
@@ -193,10 +197,22 @@ impl Task {
         self.step(CopyStep::Repaired { slot: target.location.slot, objects }).await
     }
 
-    /// Logs damage that was not repaired. In the primary, the object becomes suspect.
+    /// Records damage that was not repaired. In the primary, the object becomes suspect. In a copy, it awaits a check.
     pub(super) async fn report_damage(&self, location: &LocationStore, object: Object) -> Result<(), Failure> {
         tracing::warn!(location = location.name(), %object, "an object is damaged");
-        if location.is_primary { self.mark_suspect(&[object], false).await } else { Ok(()) }
+        if location.is_primary {
+            return self.mark_suspect(&[object], false).await;
+        }
+        let slot = location.location.slot;
+        let recorded = self.context.log.ledger().read().location_state(&self.repository(), slot).damage();
+        // Otherwise each read of an object that the list has no space for would cause another check.
+        let is_full = |damage: &CopyDamage| {
+            damage.objects.iter().filter(|object| !object.is_missing).count() >= limits::COPY_DAMAGED_OBJECTS_MAX
+        };
+        let is_new = |key: &ObjectKey| recorded.is_none_or(|damage| !damage.has_object(key) && !is_full(&damage));
+        let Some(key) = object.key().filter(is_new).filter(|_| self.records_damage()) else { return Ok(()) };
+        self.step(CopyStep::Corrupt { slot, objects: vec![key] }).await?;
+        self.context.log.sync().await.map(drop)
     }
 
     pub(super) async fn mark_suspect(&self, objects: &[Object], is_missing: bool) -> Result<(), Failure> {

@@ -8,18 +8,18 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use control::{
-    copies::{CopiedLeases, Difference, Directory, Listing, NewestLeases, Object, Stages, is_just_promoted},
+    copies::{CopiedLeases, Difference, Directory, Holdings, Listing, NewestLeases, Object, Stages, is_just_promoted},
     ledger::{KnownDamage, PruneGeneration},
 };
 use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId},
     names::ObjectKey,
-    replicated::{CopyPhase, CopyRound, CopyStep},
+    replicated::{CopyPhase, CopyRound, CopyStep, LocationState},
     time::UnixMillis,
 };
 
-use super::{Memory, Task, concurrent, store::Listed, transfer::Sent};
+use super::{Memory, Task, check::Leads, concurrent, store::Listed, transfer::Sent};
 use crate::index::{store::DomainStore, unindexed};
 
 /// The number of interruptions that end a round. Each attempt keeps what it has copied, so the later ones are short.
@@ -40,6 +40,8 @@ pub struct LastRound {
     pub listing: Duration,
     /// The damage that it tried to repair.
     pub damage: KnownDamage,
+    /// Whether it could send everything. Otherwise the copy may lack prune records.
+    pub is_unhindered: bool,
 }
 
 /// The state of the ledger before a listing.
@@ -75,6 +77,7 @@ impl Task {
         let mut returned = Sent::default();
         let mut interruptions = 0;
         let mut repair_passes = 0;
+        let mut has_replaced = false;
         let mut attestation_budget = ATTESTATION_TIMEOUT;
         while interruptions < ATTEMPTS_MAX {
             let mut start = self.start().await?;
@@ -97,17 +100,20 @@ impl Task {
             }
 
             let is_in_copy = |key: &ObjectKey| copy.objects.contains(&Object::from(*key));
-            let (repairable, mut omitted): (Vec<_>, Vec<_>) = self.suspects().into_keys().partition(is_in_copy);
+            let repairable = self.suspects().into_keys().filter(is_in_copy).collect();
+            let rotten = self.known_rot(&primary.objects, &copy.objects)?;
             let stored = copy.bytes();
             let sent_before = sent.bytes;
             let Difference { only_primary, only_copy, unequal } = Difference::between(primary.objects, copy.objects);
+            let damaged: Listing = unequal.iter().chain(rotten.iter()).collect();
             let only_primary =
                 Missing { objects: only_primary, clients: primary.omitted.differing_from(&copy.omitted) };
             let only_copy = Missing { objects: only_copy, clients: copy.omitted.differing_from(&primary.omitted) };
             // A primary that is full must not keep new snapshots from the copy.
             let repaired = Box::pin(self.repair_primary(&start, only_copy, repairable, &mut returned, memory)).await;
             let replaced =
-                concurrent::select(&unequal, self.own.bytes_in_flight(), |object, _| self.repair_both(object)).await?;
+                concurrent::select(&damaged, self.own.bytes_in_flight(), |object, _| self.repair_both(object)).await?;
+            has_replaced |= !replaced.is_empty();
             if !Box::pin(self.send_forward(&start, only_primary, &mut sent)).await? {
                 self.pause_after_interruption(&mut interruptions).await;
                 continue;
@@ -123,19 +129,20 @@ impl Task {
                     continue;
                 }
             }
+            let last = memory.round.as_ref().filter(|_| !has_replaced);
+            let damaged = Box::pin(self.check_if_changed(&start, &sent, last)).await?;
             self.await_backup().await?;
 
-            let damaged = self.count_damaged(&start, &sent);
-            let Sent { objects, bytes, suspects, .. } = sent;
-            omitted.extend(suspects);
+            let Sent { objects, bytes, skipped, .. } = sent;
             let returned = returned.objects;
             let stored = stored.saturating_add(bytes - sent_before);
             let round =
                 CopyRound { began: start.at, ended: self.context.now(), objects, bytes, returned, damaged, stored };
             self.step(CopyStep::Round(round)).await?;
             tracing::info!(copy = self.own.name(), objects, bytes, returned, damaged, "copy round finished");
-            memory.round = Some(LastRound { listing, damage: start.damage });
-            memory.omitted = omitted;
+            memory.round = Some(LastRound { listing, damage: start.damage, is_unhindered: skipped.is_empty() });
+            // The scrub and the sweep that follow read this round from the ledger.
+            self.context.log.sync().await?;
             return repaired.map(drop);
         }
         Err(Failure::retry("prunes or incomplete listings kept interrupting the round; it will be tried again"))
@@ -229,17 +236,34 @@ impl Task {
         }
     }
 
-    /// The number of objects that the copy may need, and that the primary could not provide. Packs and segments do not
-    /// count if every snapshot is known to be complete without them.
-    fn count_damaged(&self, start: &Start, sent: &Sent) -> u64 {
-        let is_data = |key: &ObjectKey| Object::from(*key).prunable_in().is_some();
-        let known: BTreeSet<ObjectKey> = start.damage.suspects.iter().copied().filter(is_data).collect();
-        let new = self.suspects().into_keys().filter(|key| is_data(key) && !known.contains(key)).count();
-        if start.damage.is_harmless() && new == 0 {
-            sent.damaged - sent.damaged_data
-        } else {
-            sent.damaged.max((known.len() + new) as u64)
+    /// The objects that the ledger lists as damaged in the copy, and that the primary may have intact.
+    fn known_rot(&self, primary: &Listing, copy: &Listing) -> Result<Listing, Failure> {
+        let suspects = self.suspects();
+        let damage = self.state()?.damage().unwrap_or_default();
+        let objects = damage.keys().filter(|key| !suspects.contains_key(key)).map(Object::from);
+        Ok(objects.filter(|object| copy.contains(object)).filter_map(|it| Some((it, primary.get(&it)?))).collect())
+    }
+
+    /// Checks the copy's damage, unless the result of the `last` round still stands. Some losses last for good, and must
+    /// not cost a mark in every round. Returns the value for `CopyRound::damaged`.
+    async fn check_if_changed(&self, start: &Start, sent: &Sent, last: Option<&LastRound>) -> Result<u64, Failure> {
+        let known = self.known_damage();
+        let skipped: Vec<ObjectKey> = sent.skipped.iter().filter_map(Object::key).collect();
+        let is_primary_unchanged =
+            last.is_some_and(|last| last.damage == known) && skipped.iter().all(|key| known.suspects.contains(key));
+
+        let state = self.state()?;
+        let holdings = Holdings::of(&state);
+        let damage = holdings.damage();
+        let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
+        // The round may have brought data that attestation has not seen yet, and a person waits for the answer.
+        let is_asked = state.requested > state.answered && !damage.snapshots.is_empty();
+        let may_have_gained = is_asked || damage.has_unlisted_snapshots || shortfall.is_none_or(|it| it.curable > 0);
+
+        if is_primary_unchanged && !may_have_gained && damage.unchecked.is_empty() {
+            return Ok(self.count_damaged(start.at, damage));
         }
+        self.check_damage(start.at, &Leads { skipped, lacks_data: false }).await
     }
 
     async fn list_copy(&self, start: &Start) -> Result<Listed, Failure> {
@@ -255,16 +279,15 @@ impl Task {
     /// Sends the copy what it lacks. Returns false if the round must start again.
     async fn send_forward(&self, start: &Start, missing: Missing, sent: &mut Sent) -> Result<bool, Failure> {
         let Missing { objects, clients } = missing;
-        sent.damaged = 0;
-        sent.damaged_data = 0;
-        sent.suspects.clear();
+        sent.skipped.clear();
         if objects.is_empty() && clients.is_empty() {
             return Ok(true);
         }
         self.progress.begin(CopyPhase::Copying, objects.count(), objects.bytes());
-        let last_round = self.last_round()?;
-        let copied = CopiedLeases::of(&self.context.log.ledger().read(), &self.repository(), last_round);
-        let was_lost = |object: Object| copied.contains(object.name.lease);
+        let state = LocationState { round: self.last_round()?, ..self.state()? };
+        let copied = CopiedLeases::of(&self.context.log.ledger().read(), &self.repository(), &state);
+        let never_sent: Listing = state.damage().unwrap_or_default().keys().map(|key| (key.into(), 0)).collect();
+        let was_lost = |object: Object| copied.contains(object.name.lease) && !never_sent.contains(&object);
         let direction = (&self.primary, &self.own);
         let Stages { data, commits } = Stages::of(objects, &start.required);
         self.transfer(direction, data, &start.generation, was_lost, sent).await?;
@@ -273,10 +296,10 @@ impl Task {
             return Ok(false);
         }
         let [unpurged, purged @ ..] = commits;
-        let damaged_before = sent.damaged;
+        let skipped_before = sent.skipped.len();
         self.transfer(direction, [unpurged], &start.generation, was_lost, sent).await?;
         // A prune record must not hide a snapshot whose successor could not be copied.
-        if sent.damaged == damaged_before {
+        if sent.skipped.len() == skipped_before {
             self.transfer(direction, purged, &start.generation, was_lost, sent).await?;
             Box::pin(self.send_old_commits(direction, start, &clients, was_lost, sent)).await?;
         }
@@ -302,7 +325,8 @@ impl Task {
         for stages in [data, commits] {
             self.transfer(direction, stages, &start.generation, |_| is_loss, returned).await?;
         }
-        Box::pin(self.send_old_commits(direction, start, &clients, |_| is_loss, returned)).await
+        Box::pin(self.send_old_commits(direction, start, &clients, |_| is_loss, returned)).await?;
+        Box::pin(self.record_returned(std::mem::take(&mut returned.unlisted_commits))).await
     }
 
     /// The last complete round between this copy and the current primary.

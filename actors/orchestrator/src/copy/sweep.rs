@@ -13,7 +13,7 @@ use protocol::{
     replicated::{CopyPhase, CopyRequest, CopyRound, CopyStep, CopySweep},
 };
 
-use super::{Memory, Task, concurrent, mark::CopiedDomain, store::DATA};
+use super::{Memory, Task, check::Leads, concurrent, mark::CopiedDomain, store::DATA};
 use crate::prune::census::named;
 
 /// Objects that are deleted between two checks of the claim and the record.
@@ -31,7 +31,7 @@ impl Task {
         let mut sweep = CopySweep { at: self.context.now(), objects, bytes, ..CopySweep::default() };
         // Records are dropped only after a round that began after their purge. If that round had to omit objects, it may
         // have held back the prune records too, and the copy's own records must decide.
-        let trusts_floors = self.state()?.round.is_some_and(|round| round.damaged == 0);
+        let trusts_floors = memory.round.as_ref().is_some_and(|round| round.is_unhindered);
         let data = [DATA.to_owned()];
         let dropped = self.context.log.ledger().read().dropped_commits(&self.repository());
         let is_omitted = |object: Object| trusts_floors && object.key().is_some_and(|key| dropped.contains(&key));
@@ -39,8 +39,10 @@ impl Task {
         let prunable = copy.objects.iter().filter(|(object, _)| object.prunable_in().is_some());
         let mut only_copy: Listing = prunable.filter(|(object, _)| !primary.contains(object)).collect();
         drop(primary);
+        let mut leads = Leads::default();
         for domain in self.domains() {
-            let swept = Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, &mut sweep)).await;
+            let found = (&mut sweep, &mut leads);
+            let swept = Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, found)).await;
             let Err(failure) = swept else { continue };
             if failure.code != Code::Invalid {
                 memory.failed_sweeps += 1;
@@ -52,14 +54,28 @@ impl Task {
         }
         memory.failed_sweeps = 0;
         let CopySweep { objects, bytes, kept, problem, .. } = sweep.clone();
-        if let Some(round) = self.state()?.round.filter(|_| bytes > memory.deleted.1) {
-            let stored = copy.bytes().saturating_sub(bytes - memory.deleted.1);
-            self.step(CopyStep::Round(CopyRound { stored, ..round })).await?;
-        }
+        let stored = (bytes > memory.deleted.1).then(|| copy.bytes().saturating_sub(bytes - memory.deleted.1));
+        drop(copy);
+        Box::pin(self.update_round(stored, &leads)).await?;
         memory.deleted = (objects, bytes);
         tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
         self.step(CopyStep::Sweep(sweep)).await?;
         problem.filter(|_| request.prune || request.read).map_or(Ok(()), |problem| Err(Failure::invalid(problem)))
+    }
+
+    /// Corrects the last round by the copy's new size, and by the damage that the sweep has found or deleted.
+    async fn update_round(&self, stored: Option<u64>, leads: &Leads) -> Result<(), Failure> {
+        let state = self.state()?;
+        let Some(round) = state.round else { return Ok(()) };
+        let mut updated = CopyRound { stored: stored.unwrap_or(round.stored), ..round };
+        let has_rot = state.damage().is_some_and(|damage| damage.objects.iter().any(|object| !object.is_missing));
+        if leads.lacks_data || round.damaged > 0 || has_rot || self.has_unchecked_damage()? {
+            updated.damaged = self.check_damage(round.began, leads).await?;
+        }
+        if updated != round {
+            self.step(CopyStep::Round(updated)).await?;
+        }
+        Ok(())
     }
 
     /// The snapshots may have expired, and then no other warning says how to give them up. A copy needs them until it has
@@ -78,16 +94,13 @@ impl Task {
         copy: &Listing,
         only_copy: &mut Listing,
         request: CopyRequest,
-        sweep: &mut CopySweep,
+        (sweep, leads): (&mut CopySweep, &mut Leads),
     ) -> Result<(), Failure> {
         self.progress.begin(CopyPhase::Checking, 0, 0);
         let copied = CopiedDomain::new(self, domain, copy)?;
-        let mut marked = copied.mark().await?;
-        if copied.repair().await? {
-            drop(marked);
-            marked = copied.mark().await?;
-        }
+        let marked = copied.mark_and_repair().await?;
         sweep.snapshots += marked.snapshots;
+        leads.lacks_data |= !marked.incomplete.is_empty();
         if !marked.broken.is_empty() {
             return Err(Failure::invalid(format!(
                 "the directories of {} cannot be read in the copy, and the primary could not repair them, so nothing \
@@ -95,10 +108,6 @@ impl Task {
                 named(&marked.broken),
                 self.advice_on_lost_data()
             )));
-        }
-        if !marked.incomplete.is_empty() {
-            let advice = self.advice_on_lost_data();
-            sweep.problem.get_or_insert(format!("the copy lacks data of {}. {advice}", named(&marked.incomplete)));
         }
         if !self.may_delete(request) {
             return Ok(());

@@ -19,12 +19,10 @@ use super::{
 pub struct Sent {
     pub objects: u64,
     pub bytes: u64,
-    /// The number of objects that are damaged in the source.
-    pub damaged: u64,
-    /// The number of packs and segments among them.
-    pub damaged_data: u64,
-    /// Those of them that are suspect.
-    pub suspects: Vec<ObjectKey>,
+    /// The objects that were skipped, because they are damaged in the source.
+    pub skipped: Vec<Object>,
+    /// The commits that the primary has received, and that may be of backups which the cluster does not list.
+    pub unlisted_commits: Vec<ObjectKey>,
 }
 
 impl Task {
@@ -44,16 +42,15 @@ impl Task {
             }
             let send = |object, len| self.send((source, target), generation, object, len);
             let skipped = concurrent::select(&stage, target.bytes_in_flight(), send).await?;
-            sent.suspects.extend(self.suspects().into_keys().filter(|key| skipped.contains(&Object::from(*key))));
             stage.remove(|object| skipped.contains(object));
             // Checking afterwards also notices a disk that was swapped or rolled back during the stage.
             concurrent::for_each(&stage, |object, len| target.confirm(object, len)).await?;
             target.check_marker().await?;
             sent.objects += stage.count();
             sent.bytes += stage.bytes();
-            for (object, _) in skipped.iter().filter(|(object, _)| !self.may_be_pruned(*object)) {
-                sent.damaged += 1;
-                sent.damaged_data += u64::from(object.prunable_in().is_some());
+            sent.skipped.extend(skipped.iter().map(|(object, _)| object).filter(|object| !self.may_be_pruned(*object)));
+            if target.is_primary {
+                sent.unlisted_commits.extend(self.unlisted_commits(&stage));
             }
             let repaired = stage.iter().filter(|(object, _)| was_lost(*object)).count() as u64;
             self.record_repairs(target, repaired).await?;

@@ -4,12 +4,14 @@
 //! Invariant: a report alone starts no work. The leader is asked for a run only after this orchestrator has seen the
 //! damage in the copy, so the requests end with the repair.
 
+use control::copies::{Holdings, Restorable};
 use protocol::{
     failure::Failure,
     ids::{ClientId, LeaseId},
+    limits,
     names::ObjectKey,
     record::{Location, Storage, StorageFlag},
-    replicated::{Command, CopyRequest},
+    replicated::{Command, CopyRequest, CopyStep, cluster_version},
 };
 
 use super::scrub::{Scrubber, Verdict};
@@ -34,44 +36,53 @@ async fn request_repair(
 ) -> Result<(), Failure> {
     let repository = primary.repository;
     let slot = copy.slot;
-    if context.log.ledger().read().location_state(&repository, slot).request.read {
+    let state = context.log.ledger().read().location_state(&repository, slot);
+    if state.request.read {
         return Ok(());
     }
     let store = context.secrets.location_store(&repository, Some(slot))?;
-    let copied = last_copied_lease(context, copy, client);
+    let holdings = Holdings::of(&state);
+    let copied = last_copied_lease(context, copy, &holdings, client);
 
-    let mut request = None;
-    for key in objects {
+    let mut is_missing = false;
+    let mut corrupt = Vec::new();
+    // The ledger already has a round repair the objects that it lists.
+    for key in objects.iter().filter(|key| !holdings.damage().has_object(key)) {
         // The shared scrubber would take these failures for the primary's.
-        let is_damaged = match Scrubber::default().scrub(&context.env, &*store, key, &primary.index, &[]).await {
-            Verdict::Sound => false,
-            Verdict::Bad { suspect, .. } if suspect.is_missing => {
-                // A newer object is only waiting for its round.
-                if Some(key.name.lease) <= copied {
-                    request = Some(CopyRequest::default());
-                }
-                false
-            }
-            Verdict::Bad { .. } => true,
-            // On a disk this is a bad sector. A provider's passing errors must not cost the download of a whole bucket.
-            Verdict::Unknown { again: Some(_), .. } => copy.settings.is_removable,
+        match Scrubber::default().scrub(&context.env, &*store, key, &primary.index, &[]).await {
+            // A newer object is only waiting for its round.
+            Verdict::Bad { suspect, .. } if suspect.is_missing => is_missing |= Some(key.name.lease) <= copied,
+            Verdict::Bad { .. } => corrupt.push(*key),
+            // On a disk this is a bad sector. A provider's passing errors must raise no alarm.
+            Verdict::Unknown { again: Some(_), .. } if copy.settings.is_removable => corrupt.push(*key),
+            Verdict::Sound | Verdict::Unknown { again: Some(_), .. } => {}
             Verdict::Unknown { again: None, .. } => break,
-        };
-        if is_damaged {
-            request = Some(CopyRequest { read: true, prune: false });
+        }
+        if corrupt.len() >= limits::COPY_UNCHECKED_OBJECTS_MAX {
             break;
         }
     }
+    if corrupt.is_empty() && !is_missing {
+        return Ok(());
+    }
 
-    let Some(request) = request else { return Ok(()) };
     tracing::warn!(copy = copy.storage.name, client = client.short(), "a client has found damage in a copy");
+    // Damage that the ledger cannot list is found again by reading the whole copy.
+    let mut read = !corrupt.is_empty();
+    let records_damage = context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE;
+    if let Some(claim) = state.claim.filter(|_| read && records_damage) {
+        let is_all = corrupt.len() + holdings.damage().unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX;
+        let step = CopyStep::Corrupt { slot, objects: corrupt };
+        read = context.log.propose(Command::Copy { repository, slot, claim, step }).await.is_err() || !is_all;
+    }
+    let request = CopyRequest { read, prune: false };
     context.log.propose(Command::RequestCopy { repository, slot, request }).await.map(drop)
 }
 
-/// The lease of the client's newest snapshot that the copy's last round has covered.
-fn last_copied_lease(context: &Context, copy: &Location, client: &ClientId) -> Option<LeaseId> {
-    let repository = copy.storage.repository;
+/// The lease of the client's newest snapshot that the copy should be able to restore.
+fn last_copied_lease(context: &Context, copy: &Location, holdings: &Holdings, client: &ClientId) -> Option<LeaseId> {
     let ledger = context.log.ledger().read();
-    let state = ledger.location_state(&repository, copy.slot);
-    ledger.history_in(client, &repository).find(|snapshot| state.covers(snapshot)).map(|snapshot| snapshot.commit.lease)
+    let mut history = ledger.history_in(client, &copy.storage.repository);
+    let newest = history.find(|snapshot| holdings.restorable_in(&ledger, snapshot) == Restorable::Yes);
+    newest.map(|snapshot| snapshot.commit.lease)
 }

@@ -115,10 +115,8 @@ async fn maintain(context: Context, storage: Storage, slot: Slot) {
 async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
     let clock = &task.context.env.clock;
     let mut memory = Memory::default();
-    memory.omitted.extend(task.suspects().into_keys());
     let mut backoff = Retry::default();
     loop {
-        task.backdate_round(&memory).await?;
         let state = task.state()?;
         let due = due(task, &state, &memory);
         let is_requested = state.requested > state.answered;
@@ -171,24 +169,23 @@ fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
     let began = state.round.map(|round| round.began);
     let has_changed = last_commit >= began;
     let last = memory.round.as_ref();
+    let has_unchecked_damage = state.damage().is_some_and(|damage| !damage.unchecked.is_empty());
     let facts = Facts {
         now: task.context.now(),
         is_primary: task.own.is_primary,
         has_changed,
         has_first_backup: has_changed
             && task.context.log.ledger().read().last_first_backup(&task.repository()) >= began,
-        is_urgent: last.is_some_and(|round| has_damage_changed(task, round, &memory.omitted)),
+        is_urgent: has_unchecked_damage || last.is_some_and(|round| has_damage_changed(task, round)),
         listing: last.map(|round| round.listing),
     };
     Due::of(&task.own.location, state, facts)
 }
 
 /// Whether the primary has damage that a round did not try to repair, or has regained data that the round lacked.
-fn has_damage_changed(task: &Task, round: &LastRound, omitted: &[ObjectKey]) -> bool {
-    let suspects = task.suspects();
-    let has_new_suspects = suspects.keys().any(|key| !round.damage.suspects.contains(key));
-    let has_regained = omitted.iter().any(|key| !suspects.contains_key(key));
-    has_new_suspects || has_regained || !round.damage.is_harmless() && task.known_damage() != round.damage
+fn has_damage_changed(task: &Task, round: &LastRound) -> bool {
+    let have_suspects_changed = !task.suspects().keys().eq(&round.damage.suspects);
+    have_suspects_changed || !round.damage.is_harmless() && task.known_damage() != round.damage
 }
 
 /// Repairs each of the primary's objects as soon as it becomes suspect. The rest are tried again with growing pauses,

@@ -51,7 +51,8 @@ pub struct Census {
     pub segments: (u64, u64),
     /// Snapshots of which data is missing.
     pub missing_data: Vec<NamedSnapshot>,
-    /// Damaged packs that have since left the storage, and that nothing needs. Only a batch can end their reports.
+    /// Damaged packs that nothing needs, and that have left the storage or lost their table. Only a batch can end their
+    /// reports.
     pub vanished: BTreeSet<ObjectName>,
     /// The clients in the order of the mark, each with its newest sequence number.
     clients: Vec<(ClientId, u64)>,
@@ -161,7 +162,9 @@ pub async fn take(
         }
     }
     usage.blocked = (!broken.is_empty()).then(|| {
-        let rescue = context.records.set().read().storage(&store.repository).map(Rescue::of).unwrap_or_default();
+        let storages = control::copies::status(&context.records.set().read(), &context.log.ledger().read());
+        let storage = storages.iter().find(|storage| storage.repository == store.repository);
+        let rescue = storage.map(Rescue::of_status).unwrap_or_default();
         format!(
             "the directories of {} cannot be read, so it is unknown which data they need. Check that the storage has \
              the right disk and all its objects. {rescue} If the client has not backed up since its keys changed, one \
@@ -226,7 +229,8 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
     Ok((input, usage))
 }
 
-/// The damaged packs that are not listed, as after a refill from a copy that never had them.
+/// The damaged packs that the mark knows nothing of: those that are cut off, and those that are not listed, as after a
+/// refill from a copy that never had them.
 fn vanished_packs(context: &Context, store: &DomainStore, input: &MarkInput, mark: &Mark) -> BTreeSet<ObjectName> {
     if !context.log.ledger().read().is_damage_resolved(&store.repository, &store.domain) {
         return BTreeSet::new();
@@ -234,7 +238,7 @@ fn vanished_packs(context: &Context, store: &DomainStore, input: &MarkInput, mar
     let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.prefix, ObjectPrefix::Pack(_));
     let damaged = store.suspects().into_iter().filter(is_damaged_pack).map(|suspect| suspect.key.name);
     let is_pending = |name: &ObjectName| name.lease >= input.horizon || input.pending.contains(&name.lease);
-    damaged.filter(|name| !mark.is_listed(name) && !is_pending(name)).collect()
+    damaged.filter(|name| mark.state(name).is_none() && !is_pending(name)).collect()
 }
 
 /// Notes for each pack how the index names it, and whether a backup may still use it. Such a pack leaves `vanished`.

@@ -62,7 +62,13 @@ impl Run<'_> {
             .reuse(|reuse| (reuse.condemned_segments(&segments), reuse.pruning().batch().is_some_and(|it| it.more)));
         let segment_bytes: u64 = segments.iter().map(|(_, len)| len).sum();
         let segments: Vec<_> = segments.into_iter().map(|(name, len)| (store.segment(name), len)).collect();
-        let packs: Vec<_> = unneeded.iter().map(|(name, len)| (store.pack(*name), *len)).collect();
+        let mut packs: Vec<_> = unneeded.iter().map(|(name, len)| (store.pack(*name), *len)).collect();
+        for name in census.vanished.intersection(&retired) {
+            if let Some(len) = census.mark.listed_len(name) {
+                packs.push((store.pack(*name), len));
+                census.usage.unreadable = census.usage.unreadable.saturating_sub(len);
+            }
+        }
 
         self.activity.begin("deleting", segments.len() + packs.len());
         let mut ending = Ending { is_recorded: true, more: more && !packs.is_empty(), ..Ending::default() };

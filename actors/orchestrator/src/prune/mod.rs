@@ -11,7 +11,7 @@ mod drop_records;
 mod lost_rows;
 pub mod mark;
 mod merging;
-mod records;
+pub mod records;
 mod repack;
 mod rewrite;
 mod start;

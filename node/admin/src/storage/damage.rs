@@ -5,10 +5,7 @@ use std::time::Duration;
 use control::{advice::Cure, damage::Rescue};
 use node_host::human;
 use node_session::{error::CliError, session::OperatorSession, storage::storages};
-use protocol::{
-    ids::RepositoryId,
-    record::{Location, Storage},
-};
+use protocol::{ids::RepositoryId, record::Location, wire::StorageCopies};
 
 /// The time that the leader gets to repair the objects from a copy, in polls.
 const POLLS: u32 = 20;
@@ -62,9 +59,9 @@ impl DamageWatch {
         if let Some((storage, read)) = storage.as_ref().zip(read)
             && read.slot != storage.primary().slot
         {
-            return Ok(Some(error.hint(advice_after_round(storage, read))));
+            return Ok(Some(error.hint(advice_after_round(session, read).await?)));
         }
-        let rescue = storage.as_ref().map(Rescue::of).unwrap_or_default();
+        let rescue = status(session, self.repository).await?.as_ref().map(Rescue::of_status).unwrap_or_default();
         Ok(Some(error.hint(format!("{rescue} `nuthatch status` names the affected machines."))))
     }
 
@@ -81,16 +78,23 @@ impl DamageWatch {
 }
 
 /// The steps that remain after a round of this copy has left damage in the primary.
-pub fn advice_after_round(storage: &Storage, copy: &Location) -> String {
-    let others = storage.copies().into_iter().filter(|other| other.slot != copy.slot);
-    let rescue = Rescue::Copies(others.map(|other| other.storage.name).collect());
-    format!(
+pub async fn advice_after_round(session: &OperatorSession, copy: &Location) -> Result<String, CliError> {
+    let mut rescue = Rescue::Copies(Vec::new());
+    if let Some(mut storage) = status(session, copy.storage.repository).await? {
+        storage.copies.retain(|other| other.slot != copy.slot);
+        rescue = Rescue::of_status(&storage);
+    }
+    Ok(format!(
         "{:?} does not have that data intact either, so another round with it will not help. {rescue} Otherwise back \
          up the machines that {status} names, which stores again the data that they still have. That command also \
          says how to give up the snapshots that stay damaged.",
         copy.storage.name,
         status = Cure::ClusterStatus
-    )
+    ))
+}
+
+async fn status(session: &OperatorSession, repository: RepositoryId) -> Result<Option<StorageCopies>, CliError> {
+    Ok(session.operator.copies().await?.into_iter().find(|storage| storage.repository == repository))
 }
 
 async fn count_suspects(session: &OperatorSession) -> Result<u64, CliError> {

@@ -55,14 +55,14 @@ pub fn line(storage: &StorageHealth) -> String {
 
 /// One line for each copy of the storage, with its age.
 pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
-    let partial = storage.partial_copies();
     let age = |at: &UnixMillis| human::roughly(now.since(*at));
-    let line = |(name, complete): &(String, Option<UnixMillis>)| match (complete, partial.get(name)) {
+    let line = |(name, complete): &(String, Option<UnixMillis>)| match (complete, storage.incomplete_copy(name)) {
         (Some(at), _) => format!("  The copy {} has all backups until {} ago.", safe(name), age(at)),
-        (None, Some(at)) => format!(
-            "  The copy {} is not complete. Its last round, {} ago, omitted data that the primary has lost.",
+        (None, Some(shortfall)) => format!(
+            "  The copy {} is not complete. Its last round was {} ago, and it cannot restore {} from before then.",
             safe(name),
-            age(at)
+            age(&shortfall.began),
+            human::counted(shortfall.snapshots, "snapshot")
         ),
         (None, None) => format!("  The copy {} is not complete.", safe(name)),
     };

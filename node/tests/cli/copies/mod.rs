@@ -2,6 +2,7 @@
 
 mod checks;
 mod commands;
+mod incomplete;
 mod lagging;
 mod promotion;
 mod rebuilds;

@@ -74,10 +74,9 @@ fn failed_sweep(fleet: &Fleet) {
     assert_eq!(admin(fleet, "storage copy run far --prune").code, 1);
     let damaged = Issue::of_cluster(fleet, "copy_damaged");
 
-    let advice = damaged.advice("has failed its check");
-    advice.says("Once the cause is fixed");
+    damaged.advice("cannot restore 1 snapshot").says("The primary lacks that data too");
     fs::rename(fleet.path("aside"), pack).unwrap();
-    advice.command("storage copy run").run();
+    eventually(|| admin(fleet, "storage copy run far"), |done| done.code == 0);
     damaged.assert_clears();
 }
 

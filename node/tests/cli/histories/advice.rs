@@ -54,6 +54,9 @@ impl Household {
 
     pub fn follow_advice(&mut self) -> Checked {
         self.scrub()?;
+        if self.has_damage {
+            self.check_holdings()?;
+        }
         self.follow_every_issue()?;
         let is_waiting = |issue: &Issue| issue.advice.contains("keeps its objects for another seven days");
         if self.issues()?.iter().any(is_waiting) {

@@ -169,7 +169,8 @@ impl Household {
                 }
             }
         }
-        Ok(())
+        // Without damage, `copied-restores` is enough, and much cheaper.
+        if self.has_damage { self.check_holdings() } else { Ok(()) }
     }
 
     fn check_promises(&self, index: usize, standing: &Standing) -> Checked {

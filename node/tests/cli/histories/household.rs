@@ -38,6 +38,8 @@ pub struct Household {
     pub has_damage: bool,
     /// The snapshots that the program has ever called damaged.
     pub called_damaged: BTreeSet<String>,
+    /// Each disk and snapshot that was restored from, with whether the program said that it would work.
+    pub tested_holdings: BTreeSet<(String, String, bool)>,
     pub full: Option<Location>,
 }
 
@@ -55,6 +57,7 @@ impl Household {
             hidden_rot: BTreeSet::new(),
             has_damage: false,
             called_damaged: BTreeSet::new(),
+            tested_holdings: BTreeSet::new(),
             full: None,
         }
     }

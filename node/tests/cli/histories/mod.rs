@@ -8,6 +8,7 @@ mod disasters;
 mod disks;
 mod draw;
 mod files;
+mod holdings;
 mod household;
 mod jobs;
 mod machine;

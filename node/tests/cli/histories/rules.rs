@@ -18,6 +18,8 @@ pub enum Rule {
     ProtectedRestores,
     /// A snapshot that is called copied restores from a disk with the kit.
     CopiedRestores,
+    /// A snapshot restores from a disk exactly if the preview of `promote` does not name it.
+    DiskRestoresAsSaid,
     /// The recovery key restores a copied snapshot from its disk, without the cluster.
     WordsRestore,
     /// A disk that has missed its rounds is called late.

@@ -93,9 +93,9 @@ impl CopyRow {
             }
             _ if copies::is_late(copy, now) => Badge::new("warning", "late"),
             (Some(progress), ..) => Badge::new("info", progress.phase.name()),
+            _ if copies::is_incomplete(state) => Badge::new("warning", "incomplete"),
             (_, Some(_), _) if copy.settings.is_removable => Badge::new("neutral", "offline"),
             (_, Some(_), _) => Badge::new("warning", "retrying"),
-            (.., Some(round)) if round.damaged > 0 => Badge::new("warning", "incomplete"),
             (.., Some(round)) if round.stored == 0 => Badge::new("neutral", "empty"),
             (.., Some(_)) => Badge::new("good", "complete"),
             (.., None) => Badge::new("info", "starting"),

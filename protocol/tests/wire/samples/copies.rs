@@ -2,12 +2,13 @@
 
 use protocol::{
     codec,
-    ids::{Hash, LeaseId, RepositoryId, Sha256},
-    names::ObjectName,
+    ids::{ClientId, Hash, LeaseId, RepositoryId, Sha256, SnapshotId},
+    names::{ObjectName, ObjectPrefix},
     record::{Location, LocationSettings, SecretId, Storage, Subject},
     replicated::{
-        Applied, Command, CopyError, CopyPhase, CopyProgress, CopyRepairs, CopyRequest, CopyRound, CopyScrub, CopyStep,
-        CopySweep, DeleteProtection, LocationState, Outcome,
+        Applied, Command, CopyDamage, CopyError, CopyPhase, CopyProgress, CopyRepairs, CopyRequest, CopyRound,
+        CopyScrub, CopyShortfall, CopyStep, CopySweep, DeleteProtection, LocationState, Outcome, ReturnedBackups,
+        SnapshotRange, Suspect,
     },
     time::UnixMillis,
     wire::{self, Reply, Request},
@@ -106,6 +107,38 @@ pub fn calls() -> Vec<(Request, Reply)> {
     ]
 }
 
+/// The steps that record a copy's damage, and a state that has all of it.
+fn damage() -> (Vec<CopyStep>, LocationState) {
+    let client = ClientId([3; 16]);
+    let key = ObjectPrefix::Snapshot(client).object(ObjectName { lease: CLAIM, hash: Sha256([7; 32]) });
+    let damage = CopyDamage {
+        objects: vec![Suspect { key, is_missing: true }],
+        unlisted_objects: 2,
+        snapshots: vec![SnapshotRange { client, first: 3, last: 4 }],
+        has_unlisted_snapshots: false,
+        unchecked: vec![key],
+    };
+    let returned = ReturnedBackups { at: UnixMillis(1), count: 2, newest: vec![("a".into(), SnapshotId([4; 32]))] };
+    let shortfall = CopyShortfall {
+        began: UnixMillis(2),
+        complete_until: UnixMillis(1),
+        snapshots: 4,
+        curable: 3,
+        is_exhausted: true,
+    };
+
+    let mut state = LocationState::default();
+    state.set_damage(&damage);
+    state.set_shortfall(&shortfall);
+    state.set_returned_backups(&returned);
+    let steps = vec![
+        CopyStep::Corrupt { slot: 1, objects: vec![key] },
+        CopyStep::Checked { damage: Box::new(damage), examined: vec![key] },
+        CopyStep::Returned(returned),
+    ];
+    (steps, state)
+}
+
 /// Types that travel inside others.
 pub fn others() -> Vec<(&'static str, Vec<u8>)> {
     let mut storage = location(0, "a").storage;
@@ -125,5 +158,6 @@ pub fn others() -> Vec<(&'static str, Vec<u8>)> {
         ("storage with a copy", codec::encode(&storage)),
         ("secret of a copy", codec::encode(&(secret, Subject::Secret(secret)))),
         ("steps of a copy", codec::encode(&steps)),
+        ("damage of a copy", codec::encode(&damage())),
     ]
 }

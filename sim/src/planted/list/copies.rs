@@ -1,7 +1,7 @@
 //! Planted faults in the copies of a storage.
 
 use super::Fault;
-use crate::scenario::copies::{recovery, rounds};
+use crate::scenario::copies::{lag, recovery, rounds};
 
 pub const FAULTS: &[Fault] = &[
     Fault {
@@ -51,6 +51,12 @@ pub const FAULTS: &[Fault] = &[
         wrong: "a copy that was complete once is never reported as late",
         breaks: "I21",
         scenarios: &[&rounds::SCENARIO],
+    },
+    Fault {
+        name: "CopyIgnoresItsDamage",
+        wrong: "a copy is said to restore every snapshot from before its last round",
+        breaks: "I25",
+        scenarios: &[&lag::SCENARIO],
     },
     Fault {
         name: "RepairNotResumed",

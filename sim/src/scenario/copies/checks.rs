@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use actors_client::{Reader as _, StorageReader};
 use anyhow::{Context, bail, ensure};
+use control::copies::{Holdings, Restorable};
 use env::Env;
 use protocol::{ids::SnapshotId, record::StorageCredential};
 
@@ -65,6 +66,7 @@ impl Director<'_> {
         self.run_copy(disk, ROUND)?;
         self.unplug(disk);
         self.check_restorable(&whole)?;
+        self.check_incomplete(disk)?;
         self.check_undamaged(&whole)
     }
 
@@ -104,25 +106,37 @@ impl Director<'_> {
         Ok(())
     }
 
-    /// I25: a copy whose last round reported no damage has every undamaged snapshot from before that round whole.
+    /// I25: a copy has every listed snapshot whole that it is said to restore.
     pub(super) fn check_age(&mut self, copy: Site) -> anyhow::Result<()> {
-        let members = self.members.clone();
-        let mut covered = self.admin("storage copy list", move |it| async move {
-            let state = status(&it, copy).await?.state;
-            let mut covered = BTreeSet::new();
-            for member in members.iter().filter(|_| state.round.is_some_and(|round| round.damaged == 0)) {
-                let snapshots = it.me.decide(|| it.operator.snapshots(member.id)).await?;
-                covered.extend(snapshots.iter().filter(|snapshot| state.covers(snapshot)).map(|snapshot| snapshot.id));
-            }
-            for result in it.me.decide(|| it.operator.clients_missing_data()).await? {
-                result.attest.lacking.iter().for_each(|lacking| _ = covered.remove(&lacking.snapshot));
-            }
-            Ok(covered)
-        })?;
         let whole = self.whole_in(&[copy]);
-        covered.retain(|id| !whole.contains(id));
-        ensure!(covered.is_empty(), "I25: the age of {} covers snapshots that it lacks: {covered:?}", copy.0);
+        for (id, _) in self.answers(copy)?.into_iter().filter(|(_, answer)| *answer == Restorable::Yes) {
+            ensure!(whole.contains(&id), "I25: {} is said to restore {}, which it lacks", copy.0, id.short());
+        }
         Ok(())
+    }
+
+    /// I25: after a round, a copy has no listed snapshot whole that it is said to lack.
+    fn check_incomplete(&mut self, copy: Site) -> anyhow::Result<()> {
+        let whole = self.whole_in(&[copy]);
+        for (id, _) in self.answers(copy)?.into_iter().filter(|(_, answer)| *answer == Restorable::Incomplete) {
+            ensure!(!whole.contains(&id), "I25: {} is said to lack {}, which it has whole", copy.0, id.short());
+        }
+        Ok(())
+    }
+
+    /// The answer for each listed snapshot in a copy.
+    fn answers(&mut self, copy: Site) -> anyhow::Result<Vec<(SnapshotId, Restorable)>> {
+        let members = self.members.clone();
+        self.admin("storage copy list", move |it| async move {
+            let holdings = Holdings::of(&status(&it, copy).await?.state);
+            let mut answers = Vec::new();
+            for member in members {
+                let snapshots = it.me.decide(|| it.operator.snapshots(member.id)).await?;
+                answers
+                    .extend(snapshots.iter().map(|snapshot| (snapshot.id, holdings.restorable(snapshot, snapshot.at))));
+            }
+            Ok(answers)
+        })
     }
 
     /// Restores a snapshot without the cluster, as `--from-storage` does.

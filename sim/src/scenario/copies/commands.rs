@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use actors_operator::{Expect, Remains, Without};
 use anyhow::{Context, bail, ensure};
+use control::copies::{Holdings, Restorable};
 use protocol::{
     failure::Code,
     names::ObjectPrefix,
@@ -171,12 +172,14 @@ impl Director<'_> {
     pub(super) fn check_status(&mut self, site: Site) -> anyhow::Result<()> {
         let members = self.members.clone();
         let covered = self.admin("storage copy list", move |it| async move {
-            let state = status(&it, site).await?.state;
+            let holdings = Holdings::of(&status(&it, site).await?.state);
             let mut covered = Vec::new();
             for member in members {
                 for snapshot in it.me.decide(|| it.operator.snapshots(member.id)).await? {
                     let commit = ObjectPrefix::Snapshot(member.id).object(snapshot.commit.object);
-                    covered.extend(state.covers(&snapshot).then(|| commit.to_string()));
+                    if holdings.restorable(&snapshot, snapshot.at) == Restorable::Yes {
+                        covered.push(commit.to_string());
+                    }
                 }
             }
             Ok(covered)

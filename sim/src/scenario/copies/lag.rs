@@ -210,6 +210,7 @@ fn backup_heals_uncopied_snapshot(director: &mut Director<'_>, member: Member) -
     director.pass(ATTESTATION_SECS)?;
     director.restore(member, first.id)?;
     director.check_copied(&[USB])?;
+    director.check_age(USB)?;
 
     director.visit(USB)?;
     ensure!(director.count_omitted(USB)? == 0, "I16: the round still reports a pack that no snapshot needs");

@@ -5,7 +5,7 @@ use protocol::{
     ids::SeriesId,
     limits::ABANDON_SECS,
     names::{ObjectKey, ObjectPrefix},
-    replicated::{Command, CopyRound, Floor},
+    replicated::{Command, CopyRound, Floor, LocationState},
     time::UnixMillis,
 };
 
@@ -102,7 +102,7 @@ fn a_round_vouches_for_the_leases_of_dropped_records() {
     let dropped = commits[2].name.lease;
     let copied = |began, damaged| {
         let round = CopyRound { began: UnixMillis(began), damaged, ..CopyRound::default() };
-        CopiedLeases::of(&ledger, &repository(1), Some(round))
+        CopiedLeases::of(&ledger, &repository(1), &LocationState { round: Some(round), ..LocationState::default() })
     };
     let day = 86_400_000;
     assert!(copied(day, 0).contains(dropped));

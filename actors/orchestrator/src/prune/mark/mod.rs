@@ -109,9 +109,10 @@ impl Mark {
         .await;
     }
 
-    /// Whether the storage has listed a pack, even if its table cannot be read.
-    pub fn is_listed(&self, name: &ObjectName) -> bool {
-        self.data.read().packs.number(name).is_some()
+    /// The length with which the storage has listed a pack, even if its table cannot be read.
+    pub fn listed_len(&self, name: &ObjectName) -> Option<u64> {
+        let data = self.data.read();
+        data.packs.number(name).map(|number| data.packs.states[number].len.into())
     }
 
     /// The state of a pack whose table was read.

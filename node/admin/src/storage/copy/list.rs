@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use control::copies::{age_secs, is_late};
+use control::copies::{age_secs, is_incomplete, is_late};
 use node_host::{
     human,
     text::{safe, safe_path},
@@ -82,6 +82,8 @@ pub struct StateJson {
     read_ms: Option<u64>,
     repaired: u64,
     deletion: Option<&'static str>,
+    /// The number of snapshots from before a copy's last round that it cannot restore.
+    incomplete_snapshots: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -138,6 +140,7 @@ impl StateJson {
                 bytes_deleted: sweep.bytes,
                 problem: sweep.problem.clone(),
             }),
+            incomplete_snapshots: state.shortfall().map(|shortfall| shortfall.snapshots),
             read_ms: state.scrub.completed.map(|at| at.0),
             repaired: state.repairs.map_or(0, |repairs| repairs.total),
             deletion: state.protection.as_ref().map(|protection| match protection {
@@ -205,8 +208,8 @@ fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) 
         let late = if is_late(location, now) { ", which is too old" } else { "" };
         let copied = state.round.map(|round| match round.stored {
             0 => format!("nothing, because there was no backup {}{late}", ago(round.began)),
-            stored if round.damaged > 0 => {
-                let omitted = human::counted(round.damaged, "damaged object");
+            stored if is_incomplete(state) => {
+                let omitted = omission_text(state);
                 format!("{}, without {omitted}, as of {}{late}", human::bytes(stored), ago(round.began))
             }
             stored => format!("{}, as of {}{late}", human::bytes(stored), ago(round.began)),
@@ -229,6 +232,18 @@ fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) 
     let role = if is_primary { "the primary" } else { "a copy" };
     let heading = format!("{}: {role} of the storage {:?}", safe(&location.name), storage.name);
     rows.iter().fold(heading, |text, (label, value)| format!("{text}\n  {label:<9} {}", safe(value)))
+}
+
+/// The damage of an incomplete copy, such as `1 damaged object, which 2 snapshots need`.
+pub(super) fn omission_text(state: &LocationState) -> String {
+    let recorded = state.damage().map(|damage| damage.keys().count() as u64 + damage.unlisted_objects);
+    let count = recorded.or(state.round.map(|round| round.damaged)).unwrap_or_default();
+    let objects = if count == 0 { "some data".to_owned() } else { human::counted(count, "damaged object") };
+    match state.shortfall().map(|shortfall| shortfall.snapshots) {
+        Some(1) => format!("{objects}, which 1 snapshot needs"),
+        Some(snapshots) => format!("{objects}, which {} need", human::counted(snapshots, "snapshot")),
+        None => objects,
+    }
 }
 
 fn protection_text(protection: &DeleteProtection) -> String {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use control::copies::{Holdings, Restorable};
 use node_host::{human, text::word};
 use node_session::{
     error::CliError,
@@ -57,12 +58,14 @@ struct Report {
     not_copied: Vec<NotCopied>,
 }
 
-/// A snapshot that is newer than the copy's last complete round.
+/// A snapshot that the copy cannot restore.
 #[derive(Serialize, JsonSchema)]
 struct NotCopied {
     client: String,
     snapshot: String,
     at_ms: u64,
+    /// Whether it lacks data in the copy. Otherwise it is newer than the last round.
+    incomplete: bool,
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
@@ -166,22 +169,30 @@ async fn not_copied(
     storage: &Storage,
     state: &LocationState,
 ) -> Result<Vec<NotCopied>, CliError> {
+    let holdings = Holdings::of(state);
     let mut found = Vec::new();
     for client in session.operator.clients().await? {
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
-        let newer = snapshots.iter().filter(|it| it.repository == storage.repository && !state.covers(it));
-        found.extend(newer.map(|snapshot| NotCopied {
-            client: client.enrollment.name.clone(),
-            snapshot: snapshot.id.to_string(),
-            at_ms: snapshot.taken_at().0,
-        }));
+        for snapshot in snapshots.iter().filter(|snapshot| snapshot.repository == storage.repository) {
+            let restorable = holdings.restorable(snapshot, snapshot.at);
+            if restorable != Restorable::Yes {
+                found.push(NotCopied {
+                    client: client.enrollment.name.clone(),
+                    snapshot: snapshot.id.to_string(),
+                    at_ms: snapshot.taken_at().0,
+                    incomplete: restorable != Restorable::NotCopied,
+                });
+            }
+        }
     }
     Ok(found)
 }
 
 fn describe(snapshots: &[NotCopied]) -> String {
-    let name =
-        |it: &NotCopied| format!("{:.8} of {:?} from {}", it.snapshot, it.client, human::time(UnixMillis(it.at_ms)));
+    let name = |it: &NotCopied| {
+        let remark = if it.incomplete { " (incomplete in the copy)" } else { "" };
+        format!("{:.8} of {:?} from {}{remark}", it.snapshot, it.client, human::time(UnixMillis(it.at_ms)))
+    };
     let mut named: Vec<String> = snapshots.iter().take(NAMED_MAX).map(name).collect();
     named.extend((snapshots.len() > NAMED_MAX).then(|| "and more".to_owned()));
     format!("{}: {}", human::counted(snapshots.len() as u64, "snapshot"), named.join(", "))

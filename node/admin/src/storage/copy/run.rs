@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use node_host::{human, text::word};
+use control::copies::{is_incomplete, returned};
+use node_host::{
+    human,
+    text::{safe, word},
+};
 use node_session::{
     error::CliError,
     options::args::HomeArgs,
@@ -14,12 +18,13 @@ use protocol::{
     failure::Code,
     record::Location,
     replicated::{CopyProgress, CopyRequest, LocationState},
+    time::UnixMillis,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    list::{StateJson, progress_text},
+    list::{StateJson, omission_text, progress_text},
     local_disk::LocalDisk,
 };
 use crate::storage::damage::{DamageWatch, advice_after_round};
@@ -110,7 +115,7 @@ fn advise_adoption(error: CliError, name: &str) -> CliError {
     ))
 }
 
-/// Runs a round and prints its progress. A round that had to leave damaged objects out is an error.
+/// Runs a round and prints its progress. It is an error if the copy cannot restore a snapshot afterwards.
 pub(super) async fn follow(
     session: &OperatorSession,
     location: &Location,
@@ -131,17 +136,25 @@ pub(super) async fn follow(
             printed_at = now;
         }
     };
+    // This orchestrator may not have the record of a new copy yet.
+    let before = session.operator.location_state(location.storage.repository, location.slot).await.unwrap_or_default();
     let state = session.operator.run_copy(location.storage.repository, location.slot, request, print).await;
     let state = state.map_err(|failure| match failure.code {
         Code::Unavailable => CliError::new("retry", format!("the run of {name:?} failed: {}", failure.message))
             .hint("The work so far is kept. Fix the cause, and run this command again."),
         _ => failure.into(),
     })?;
-    let Some(round) = state.round.filter(|round| round.damaged > 0) else { return Ok(state) };
-    let damaged = human::counted(round.damaged, "damaged object");
+    // The leader starts the first round of a new copy by itself, so it may have ended before this request.
+    let is_new = |at: UnixMillis| before.round.is_none_or(|round| round.began <= at);
+    if let Some(backups) = state.returned_backups().filter(|backups| is_new(backups.at)) {
+        output.note(&format!("Warning: {} {}", safe(&returned::text(name, &backups)), returned::ADVICE));
+    }
     let (storage, _) = super::named(session, name).await?;
-    let error = CliError::new("corrupt", format!("{name:?} has received everything except {damaged} of the primary"));
-    Err(error.hint(advice_after_round(&storage, location)))
+    if location.slot == storage.primary().slot || !is_incomplete(&state) {
+        return Ok(state);
+    }
+    let error = CliError::new("corrupt", format!("{name:?} has received everything except {}", omission_text(&state)));
+    Err(error.hint(advice_after_round(session, location).await?))
 }
 
 /// Describes a copy after a complete round.

@@ -1,0 +1,182 @@
+//! Decides whether a copy can restore a snapshot. Status, alerts, metrics, `promote`, advice and a rebuild render that.
+//!
+//! Invariant: a snapshot is restorable only if a round has covered it, and a check has ruled out that it needs any of the
+//! objects which are known to be missing or corrupt in the copy (I25).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    ids::{ClientId, RepositoryId},
+    limits,
+    names::{ObjectKey, ObjectPrefix},
+    replicated::{CopyDamage, CopyShortfall, ForgottenBy, LocationState, SnapshotRange, SnapshotRecord, Suspect},
+    time::UnixMillis,
+};
+
+use crate::Ledger;
+
+/// The answer for one snapshot in one copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Restorable {
+    /// The copy has all of its data.
+    Yes,
+    /// No round has begun since it was committed.
+    NotCopied,
+    /// Some of its data is missing or corrupt in the copy.
+    Incomplete,
+    /// The copy has damage, and its effect on the snapshot is unknown.
+    Unknown,
+}
+
+/// The ledger's knowledge of the snapshots in one copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Holdings {
+    /// The start of its last round.
+    began: Option<UnixMillis>,
+    damage: CopyDamage,
+}
+
+impl Holdings {
+    /// Those of a copy in this state.
+    pub fn of(state: &LocationState) -> Self {
+        // Below cluster version 10, a round only counts the damage.
+        let has_unlisted_snapshots = state.round.is_some_and(|round| round.damaged > 0);
+        let damage = state.damage().unwrap_or(CopyDamage { has_unlisted_snapshots, ..CopyDamage::default() });
+        Self { began: state.round.map(|round| round.began), damage }
+    }
+
+    /// Those of a copy after a round that began at this time, and that has left this damage.
+    pub fn after_round(began: UnixMillis, damage: CopyDamage) -> Self {
+        Self { began: Some(began), damage }
+    }
+
+    /// The exceptions.
+    pub fn damage(&self) -> &CopyDamage {
+        &self.damage
+    }
+
+    /// Whether the copy alone can restore an unpurged snapshot, given the corrected time of its commit.
+    pub fn restorable(&self, snapshot: &SnapshotRecord, committed_at: UnixMillis) -> Restorable {
+        let sequence = snapshot.commit.sequence;
+        let has_snapshot =
+            |range: &SnapshotRange| range.client == snapshot.client && (range.first..=range.last).contains(&sequence);
+        // A reader can do without a segment, because each pack has a table.
+        let may_be_needed =
+            |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) || *key == commit_key(snapshot);
+
+        if self.began.is_none_or(|began| began <= committed_at) {
+            Restorable::NotCopied
+        } else if self.damage.snapshots.iter().any(has_snapshot) {
+            Restorable::Incomplete
+        } else if self.damage.has_unlisted_snapshots || self.damage.unchecked.iter().any(may_be_needed) {
+            Restorable::Unknown
+        } else {
+            Restorable::Yes
+        }
+    }
+
+    /// The same for a record of this ledger.
+    pub fn restorable_in(&self, ledger: &Ledger, snapshot: &SnapshotRecord) -> Restorable {
+        self.restorable(snapshot, ledger.corrected(snapshot.at))
+    }
+
+    /// Counts the listed snapshots from before the last round that the copy cannot restore. None before the first round.
+    ///
+    /// A snapshot whose commit the primary lacks too is no fault of the copy, and counts only once it has returned.
+    pub fn shortfall(&self, ledger: &Ledger, repository: &RepositoryId) -> Option<CopyShortfall> {
+        let began = self.began?;
+        let mut shortfall = CopyShortfall { began, complete_until: began, ..CopyShortfall::default() };
+        if self.damage == CopyDamage::default() {
+            return Some(shortfall);
+        }
+
+        let suspects = suspects(ledger, repository);
+        shortfall.is_exhausted = !suspects.is_empty() && self.lacks_all(suspects.keys());
+        for client in self.affected_clients(ledger) {
+            let damaged_in_primary = ledger.lacking_snapshots(&client);
+            for snapshot in ledger.history_in(&client, repository).filter(|it| !ledger.is_forgotten(it)) {
+                let restorable = self.restorable_in(ledger, snapshot);
+                let is_commit_lost = suspects.get(&commit_key(snapshot)).is_some_and(|is_missing| *is_missing);
+                if matches!(restorable, Restorable::Yes | Restorable::NotCopied) || is_commit_lost {
+                    continue;
+                }
+                shortfall.snapshots += 1;
+                shortfall.curable += u64::from(!damaged_in_primary.contains(&snapshot.id));
+                shortfall.complete_until = shortfall.complete_until.min(ledger.corrected(snapshot.at));
+            }
+        }
+        Some(shortfall)
+    }
+
+    /// Whether a round with the copy may return data that a client's snapshots lack in the primary.
+    pub fn may_repair(&self, ledger: &Ledger, repository: &RepositoryId, client: &ClientId) -> bool {
+        let damaged_in_primary = ledger.lacking_snapshots(client);
+        let mut damaged =
+            ledger.history_in(client, repository).filter(|it| damaged_in_primary.contains(&it.id)).peekable();
+        if damaged.peek().is_none() {
+            return false;
+        }
+        damaged.any(|snapshot| self.restorable_in(ledger, snapshot) != Restorable::Incomplete)
+            || !self.lacks_all(suspects(ledger, repository).keys())
+    }
+
+    /// Whether each of these objects is listed, or can be one of those that were only counted.
+    fn lacks_all<'a>(&self, keys: impl Iterator<Item = &'a ObjectKey>) -> bool {
+        let listed: BTreeSet<ObjectKey> = self.damage.keys().collect();
+        keys.filter(|key| !listed.contains(key)).count() as u64 <= self.damage.unlisted_objects
+    }
+
+    fn affected_clients(&self, ledger: &Ledger) -> BTreeSet<ClientId> {
+        if self.damage.has_unlisted_snapshots || !self.damage.unchecked.is_empty() {
+            ledger.enrollments().map(|enrollment| enrollment.client).collect()
+        } else {
+            self.damage.snapshots.iter().map(|range| range.client).collect()
+        }
+    }
+}
+
+/// The key of a snapshot's commit object.
+pub fn commit_key(snapshot: &SnapshotRecord) -> ObjectKey {
+    ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)
+}
+
+/// The primary's suspect objects, each with whether it is missing.
+fn suspects(ledger: &Ledger, repository: &RepositoryId) -> BTreeMap<ObjectKey, bool> {
+    let domains = ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository);
+    domains.flat_map(|(_, reuse)| reuse.suspects()).map(|suspect| (suspect.key, suspect.is_missing)).collect()
+}
+
+/// Fits the findings of a check into the ledger's record. `lacks_data` is asked about each unpurged snapshot.
+pub fn record_damage(
+    ledger: &Ledger,
+    repository: &RepositoryId,
+    mut objects: Vec<Suspect>,
+    lacks_data: impl Fn(&SnapshotRecord) -> bool,
+) -> CopyDamage {
+    // A listing shows a missing object again, but nothing except this list remembers a corrupt one.
+    objects.sort_by_key(|object| (object.is_missing, object.key));
+    let unlisted_objects = objects.len().saturating_sub(limits::COPY_DAMAGED_OBJECTS_MAX) as u64;
+    objects.truncate(limits::COPY_DAMAGED_OBJECTS_MAX);
+
+    let is_unpurged = |snapshot: &&SnapshotRecord| {
+        let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
+        forgotten.is_none_or(|it| it.purged.is_none() && it.by != ForgottenBy::Rebuild)
+    };
+    let mut snapshots = Vec::new();
+    for client in ledger.enrollments().map(|enrollment| enrollment.client) {
+        let mut open: Option<SnapshotRange> = None;
+        for snapshot in ledger.history_in(&client, repository).filter(is_unpurged) {
+            let sequence = snapshot.commit.sequence;
+            if lacks_data(snapshot) {
+                open.get_or_insert(SnapshotRange { client, first: sequence, last: sequence }).first = sequence;
+            } else {
+                snapshots.extend(open.take());
+            }
+        }
+        snapshots.extend(open);
+    }
+    let has_unlisted_snapshots = snapshots.len() > limits::COPY_SNAPSHOT_RANGES_MAX;
+    snapshots.truncate(limits::COPY_SNAPSHOT_RANGES_MAX);
+
+    CopyDamage { objects, unlisted_objects, snapshots, has_unlisted_snapshots, unchecked: Vec::new() }
+}

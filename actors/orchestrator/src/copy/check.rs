@@ -1,0 +1,166 @@
+//! The check of a copy's damage: finds the objects that are missing or corrupt there, and the snapshots that need them.
+//!
+//! Invariant: the answer comes from the copy's own objects, so it stays true whatever happens to the primary (I25). It
+//! takes a mark, and so runs only while some damage is known.
+
+use std::collections::BTreeSet;
+
+use control::copies::{Holdings, Listing, Object, commit_key, record_damage};
+use protocol::{
+    failure::{Code, Failure},
+    ids::SnapshotId,
+    names::{ObjectKey, ObjectPrefix},
+    record::StorageFlag,
+    replicated::{CopyDamage, CopyPhase, CopyStep, SnapshotRecord, Suspect},
+    time::UnixMillis,
+};
+
+use super::{Task, concurrent, mark::CopiedDomain, round::ATTESTATION_TIMEOUT, store::Content};
+use crate::damage::inventory;
+
+/// The passes of one check. A mark may come across further rot, whose effect only the next pass finds.
+const PASSES_MAX: u32 = 3;
+
+/// The reasons for a check, besides the damage that the ledger knows.
+#[derive(Default)]
+pub(super) struct Leads {
+    /// The objects that a round could not read in the primary.
+    pub skipped: Vec<ObjectKey>,
+    /// Whether a sweep has found a snapshot incomplete.
+    pub lacks_data: bool,
+}
+
+impl Task {
+    /// Checks and records what the copy lacks from before `began`. Returns the value for `CopyRound::damaged`.
+    pub(super) async fn check_damage(&self, began: UnixMillis, leads: &Leads) -> Result<u64, Failure> {
+        let mut damage = CopyDamage::default();
+        for _ in 0..PASSES_MAX {
+            let recorded = Holdings::of(&self.state()?).damage().clone();
+            damage = Box::pin(self.find_damage(began, &recorded, leads)).await?;
+            if damage == recorded || !self.records_damage() {
+                break;
+            }
+            self.step(CopyStep::Checked { damage: Box::new(damage.clone()), examined: recorded.unchecked }).await?;
+            self.context.log.sync().await?;
+            if !self.has_unchecked_damage()? {
+                break;
+            }
+        }
+
+        let holdings = Holdings::after_round(began, damage);
+        let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
+        if shortfall.is_some_and(|shortfall| shortfall.curable > 0) {
+            Box::pin(self.look_for_losses_in_primary()).await;
+        }
+        Ok(self.count_damaged(began, holdings.damage()))
+    }
+
+    /// Whether an object was found corrupt in the copy since its last check.
+    pub(super) fn has_unchecked_damage(&self) -> Result<bool, Failure> {
+        Ok(self.state()?.damage().is_some_and(|damage| !damage.unchecked.is_empty()))
+    }
+
+    /// The number of missing and corrupt objects, if the copy is incomplete because of them.
+    pub(super) fn count_damaged(&self, began: UnixMillis, damage: &CopyDamage) -> u64 {
+        let is_incomplete = if self.records_damage() {
+            let holdings = Holdings::after_round(began, damage.clone());
+            let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
+            shortfall.is_some_and(|shortfall| shortfall.snapshots > 0)
+        } else {
+            // The count is all that an older cluster remembers, so it also stands for snapshots that may return.
+            !damage.snapshots.is_empty()
+        };
+        if is_incomplete { (damage.keys().count() as u64 + damage.unlisted_objects).max(1) } else { 0 }
+    }
+
+    /// The primary would have sent what the copy lacks, so it has probably lost that data without knowing.
+    async fn look_for_losses_in_primary(&self) {
+        for domain in self.domains() {
+            if let Err(failure) = Box::pin(inventory::check_all(&self.context, self.repository(), domain)).await {
+                tracing::warn!(%failure, "cannot check the primary for the objects that a copy lacks");
+            }
+        }
+        let mut budget = ATTESTATION_TIMEOUT;
+        self.await_attestation(&mut budget).await;
+    }
+
+    async fn find_damage(
+        &self,
+        began: UnixMillis,
+        recorded: &CopyDamage,
+        leads: &Leads,
+    ) -> Result<CopyDamage, Failure> {
+        let known = self.known_damage();
+        let lost: BTreeSet<ObjectKey> = known.suspects.iter().chain(&leads.skipped).copied().collect();
+        let candidates: BTreeSet<ObjectKey> = lost.iter().copied().chain(recorded.keys()).collect();
+        let has_lacked = !recorded.snapshots.is_empty() || recorded.has_unlisted_snapshots;
+        let may_lack = has_lacked || leads.lacks_data || !known.incomplete.is_empty();
+        if candidates.is_empty() && !may_lack {
+            return Ok(CopyDamage::default());
+        }
+
+        self.progress.begin(CopyPhase::Checking, 0, 0);
+        let required = self.context.log.ledger().read().required_objects(&self.repository());
+        let is_old_commit = |key: ObjectKey| {
+            matches!(key.prefix, ObjectPrefix::Snapshot(_)) && !required.contains(&key) && !candidates.contains(&key)
+        };
+        let listing = self.own.list_all_unordered(|object| object.key().is_some_and(is_old_commit)).await?.objects;
+        let is_listed = |key: ObjectKey| listing.contains(&key.into());
+
+        let corrupt = self.corrupt_among(&candidates, &listing).await?;
+        let mut objects = Vec::new();
+        objects
+            .extend(corrupt.iter().filter_map(|(object, _)| Some(Suspect { key: object.key()?, is_missing: false })));
+        objects.extend(lost.iter().filter(|key| !is_listed(**key)).map(|key| Suspect { key: *key, is_missing: true }));
+        if objects.is_empty() && !may_lack {
+            return Ok(CopyDamage::default());
+        }
+
+        let incomplete = self.incomplete_snapshots(&listing, &corrupt).await?;
+        let ledger = self.context.log.ledger().read();
+        let lacks_data = |snapshot: &SnapshotRecord| {
+            let is_absent = ledger.corrected(snapshot.at) < began && !is_listed(commit_key(snapshot));
+            is_absent || incomplete.contains(&snapshot.id)
+        };
+        Ok(record_damage(&ledger, &self.repository(), objects, lacks_data))
+    }
+
+    async fn corrupt_among(&self, keys: &BTreeSet<ObjectKey>, listing: &Listing) -> Result<Listing, Failure> {
+        if self.is_archive() {
+            return Ok(Listing::default());
+        }
+        let objects = keys.iter().map(|key| Object::from(*key));
+        let listed: Listing = objects.filter_map(|object| Some((object, listing.get(&object)?))).collect();
+        let is_corrupt = |object, _| async move { Ok(!matches!(self.own.read(object).await?, Content::Intact(_))) };
+        concurrent::select(&listed, self.own.bytes_in_flight(), is_corrupt).await
+    }
+
+    /// The snapshots that have a commit in the copy, and lack data there. If the copy cannot be marked, the primary's
+    /// attestation stands in, because a round has sent the copy all that is intact there.
+    async fn incomplete_snapshots(
+        &self,
+        listing: &Listing,
+        corrupt: &Listing,
+    ) -> Result<BTreeSet<SnapshotId>, Failure> {
+        let mut incomplete = BTreeSet::new();
+        for domain in self.domains() {
+            if !self.is_archive() {
+                let copied = CopiedDomain::new(self, domain, listing)?.with_corrupt(corrupt);
+                match Box::pin(copied.mark_and_repair()).await {
+                    Ok(marked) => {
+                        incomplete.extend(marked.incomplete);
+                        continue;
+                    }
+                    Err(failure) if failure.code != Code::Invalid => return Err(failure),
+                    Err(failure) => tracing::warn!(%failure, copy = self.own.name(), "cannot check a copy's snapshots"),
+                }
+            }
+            incomplete.extend(self.known_damage().incomplete.remove(&domain).unwrap_or_default());
+        }
+        Ok(incomplete)
+    }
+
+    fn is_archive(&self) -> bool {
+        self.own.location.storage.has(StorageFlag::Archive)
+    }
+}

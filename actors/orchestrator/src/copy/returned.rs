@@ -1,0 +1,67 @@
+//! Notices the backups that a copy returns to the primary, and that the cluster does not list.
+//!
+//! After a rebuild from the older of two disks, they are the newest backups of the lost cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::copies::Listing;
+use protocol::{
+    failure::Failure,
+    ids::SnapshotId,
+    limits,
+    names::{ObjectKey, ObjectPrefix},
+    replicated::{CopyStep, ReturnedBackups},
+};
+
+use super::Task;
+use crate::{index::store::DomainStore, prune::records::unrecorded};
+
+impl Task {
+    /// The commits among these objects that may be of such backups.
+    pub(super) fn unlisted_commits(&self, objects: &Listing) -> Vec<ObjectKey> {
+        let repository = self.repository();
+        let domains = self.domains();
+        let ledger = self.context.log.ledger().read();
+        let is_unlisted = |key: &ObjectKey| {
+            ledger.is_forgotten_by_rebuild(&repository, key)
+                || domains.iter().any(|domain| ledger.may_be_stray(&repository, domain, key))
+        };
+        objects.iter().filter_map(|(object, _)| object.key()).filter(is_unlisted).collect()
+    }
+
+    /// Records those of these commits that are neither of an interrupted backup nor of a purged snapshot.
+    pub(super) async fn record_returned(&self, mut commits: Vec<ObjectKey>) -> Result<(), Failure> {
+        if commits.is_empty() || !self.records_damage() {
+            return Ok(());
+        }
+        let repository = self.repository();
+        let id = |key: &ObjectKey| SnapshotId(key.name.hash.0);
+        let mut ids = BTreeSet::new();
+        for domain in self.domains() {
+            let ledger = self.context.log.ledger().read();
+            ids.extend(ledger.stray_commits(&repository, &domain, &commits).unknown.iter().map(id));
+            ids.extend(commits.iter().filter(|key| ledger.is_forgotten_by_rebuild(&repository, key)).map(id));
+        }
+        for domain in self.domains() {
+            ids = unrecorded(&DomainStore::open(&self.context, repository, domain)?, ids).await?;
+        }
+        commits.retain(|key| ids.contains(&id(key)));
+        if commits.is_empty() {
+            return Ok(());
+        }
+
+        let by_age: BTreeMap<_, _> = commits.iter().map(|key| (key.name, key)).collect();
+        let newest = by_age.values().rev().take(limits::COPY_RETURNED_BACKUPS_MAX);
+        let newest = newest.map(|key| (self.machine_of(key), id(key))).collect();
+        let backups = ReturnedBackups { at: self.context.now(), count: by_age.len() as u64, newest };
+        self.step(CopyStep::Returned(backups)).await
+    }
+
+    /// The name of a commit's machine, or its id if it was enrolled after the ledger backup.
+    fn machine_of(&self, commit: &ObjectKey) -> String {
+        let ObjectPrefix::Snapshot(client) = commit.prefix else { return String::new() };
+        let records = self.context.records.set().read();
+        let ledger = self.context.log.ledger().read();
+        ledger.enrollment(&client).map_or_else(|| client.short(), |enrollment| records.client_name(enrollment).into())
+    }
+}

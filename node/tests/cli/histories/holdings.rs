@@ -1,0 +1,36 @@
+//! The rule that a snapshot restores from a disk exactly if the program says so, once the disk's damage is known.
+
+use super::{
+    household::Household,
+    rules::{Checked, Rule},
+};
+
+impl Household {
+    /// Tests the preview of `promote`, which names the snapshots that a disk cannot restore.
+    pub fn check_holdings(&mut self) -> Checked {
+        // A full disk may have received a snapshot in a round that then failed.
+        if !self.hidden_rot.is_empty() || self.full.is_some() {
+            self.tested_holdings.clear();
+            return Ok(());
+        }
+        let disks: Vec<_> = self.disks.iter().map(|(location, disk)| (*location, disk.name.clone())).collect();
+        for (location, name) in disks {
+            let lacking = self.shell.list(&format!("storage copy promote {name} --force"), "not_copied")?;
+            for index in 0..self.machines.len() {
+                for snapshot in self.standing(index)?.snapshots {
+                    let is_claimed = lacking.iter().all(|row| row["snapshot"] != *snapshot.id);
+                    // Restores are slow, so each claim is tested once until something rots.
+                    if !self.tested_holdings.insert((name.clone(), snapshot.id.clone(), is_claimed)) {
+                        continue;
+                    }
+                    let restores = self.restores(index, &snapshot, location)?;
+                    let finding =
+                        if restores { "restores, but is said not to" } else { "is said to restore, but does not" };
+                    Rule::DiskRestoresAsSaid
+                        .require(restores == is_claimed, format!("{} on {name} {finding}", snapshot.id))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
