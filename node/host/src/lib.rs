@@ -27,6 +27,8 @@ pub mod os;
 pub mod passphrase;
 mod process_group;
 pub mod proxy;
+#[cfg(target_os = "linux")]
+pub mod remote_fs;
 mod retry;
 mod secrets;
 pub mod shadow_copy;

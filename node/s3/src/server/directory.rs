@@ -16,14 +16,20 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use node_host::{FileLock, lock_file, private_dir, sync_dir};
+use node_host::{FileLock, lock_file, private_dir, remote_fs, sync_dir};
 use protocol::{
     limits::{OBJECT_PATH_BYTES_MAX, STORAGE_PATH_DEPTH_MAX},
     names::is_path,
 };
 use rustix::fs::{Mode, OFlags};
 
-use super::{reserve::Reserve, served_disk::ServedDisk, temp_file::TempFile, trash::Trash};
+use super::{
+    remote::{self, READ_AHEAD_DIRECTORIES},
+    reserve::Reserve,
+    served_disk::ServedDisk,
+    temp_file::TempFile,
+    trash::Trash,
+};
 use crate::client::is_bucket;
 
 /// The directory of the buckets.
@@ -119,6 +125,8 @@ pub struct Directory {
     buckets: PathBuf,
     drafts: PathBuf,
     drafts_made: AtomicU64,
+    /// Whether it is on a mount of sshfs or rclone.
+    is_remote: bool,
     /// The free space that backups may not use.
     pub reserve: Reserve,
     /// The disk that it was opened on.
@@ -148,7 +156,9 @@ impl Directory {
             }
         }
         let disk = ServedDisk::of(path);
-        Ok(Self { buckets, drafts, drafts_made: AtomicU64::new(next), reserve: Reserve::of(path), disk, _lock: lock })
+        let drafts_made = AtomicU64::new(next);
+        let is_remote = remote_fs::is_remote(path);
+        Ok(Self { buckets, drafts, drafts_made, is_remote, reserve: Reserve::of(path), disk, _lock: lock })
     }
 
     /// Makes a bucket; false if it exists.
@@ -175,7 +185,12 @@ impl Directory {
     /// Whether an object exists. If so, syncs its directory: the caller will treat it as durable, but its uploader may
     /// not have synced yet.
     pub fn has(&self, bucket: &str, key: &Key) -> io::Result<bool> {
-        match self.facts(bucket, key) {
+        let mut found = self.facts(bucket, key);
+        if self.is_remote && found.is_ok() {
+            // The mount's cache may remember a file that somebody has deleted. Opening it asks the remote.
+            found = self.open_object(bucket, key).map(|(_, facts)| facts);
+        }
+        match found {
             Ok(_) => sync_dir(parent(&self.object(bucket, key)?)?).map(|()| true),
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => Ok(false),
             Err(error) => Err(error),
@@ -183,10 +198,10 @@ impl Directory {
     }
 
     /// Publishes a temporary file as an object. Fails with `AlreadyExists` instead of overwriting.
-    pub fn publish(&self, draft: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
+    pub fn publish(&self, mut draft: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
         let path = self.object(bucket, key)?;
         let directory = parent(&path)?;
-        draft.sync()?;
+        draft.finish()?;
         // Uploads that were admitted together may have used the reserve between them.
         self.reserve.admit(key, 0)?;
         match draft.link(&path) {
@@ -228,7 +243,7 @@ impl Directory {
     /// Lists objects.
     pub fn list(&self, bucket: &str, query: &Query) -> io::Result<Page> {
         let mut page = Page::default();
-        walk(&self.bucket(bucket)?, "", query, &mut page)?;
+        walk(&self.bucket(bucket)?, "", query, self.is_remote, &mut page)?;
         Ok(page)
     }
 
@@ -251,7 +266,7 @@ pub fn parent(path: &Path) -> io::Result<&Path> {
 }
 
 /// Adds to `page` what stands in the directory `path`, whose keys start with `above`.
-fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<()> {
+fn walk(path: &Path, above: &str, query: &Query, reads_ahead: bool, page: &mut Page) -> io::Result<()> {
     // With a slash behind each directory, the order of these is the order of the keys.
     let mut entries: Vec<Reverse<String>> = Vec::new();
     for entry in fs::read_dir(path)? {
@@ -271,6 +286,15 @@ fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<
             entries.push(Reverse(key));
         }
     }
+    let mut unread = Vec::new();
+    if reads_ahead {
+        unread.extend(
+            entries.iter().filter_map(|key| key.0[above.len()..].strip_suffix('/')).map(|name| path.join(name)),
+        );
+        unread.sort_unstable();
+    }
+    let mut batches = unread.chunks(READ_AHEAD_DIRECTORIES);
+    let mut visited = 0_usize;
     // Each page rereads its directories and needs few of their entries, so a heap avoids a full sort.
     let mut entries = BinaryHeap::from(entries);
     while let Some(Reverse(entry)) = entries.pop()
@@ -278,7 +302,13 @@ fn walk(path: &Path, above: &str, query: &Query, page: &mut Page) -> io::Result<
     {
         let name = &entry[above.len()..];
         if let Some(name) = name.strip_suffix('/') {
-            walk(&path.join(name), &entry, query, page)?;
+            if visited.is_multiple_of(READ_AHEAD_DIRECTORIES)
+                && let Some(batch) = batches.next().filter(|batch| batch.len() > 1)
+            {
+                remote::read_ahead(batch);
+            }
+            visited += 1;
+            walk(&path.join(name), &entry, query, reads_ahead, page)?;
             continue;
         }
         if page.objects.len() == query.max {

@@ -18,6 +18,7 @@ mod directory_id;
 mod handlers;
 mod listener;
 mod reading;
+mod remote;
 mod reserve;
 mod served_disk;
 mod temp_file;
@@ -27,7 +28,7 @@ pub mod trash;
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use ::env::{Blocking, Clock, run_blocking};
-use node_host::ThreadPool;
+use node_host::{ThreadPool, remote_fs};
 use protocol::{limits::STORAGE_CONNECTIONS_MAX, record::StorageCredential};
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
@@ -180,6 +181,9 @@ async fn open_with_retries(
         let opened = run_blocking(blocking, move || {
             let directory = Directory::open(&path)?;
             directory.create_bucket(&bucket)?;
+            if remote_fs::has_write_cache(&path).unwrap_or(false) {
+                tracing::warn!(target: "node::s3_server", "{}", remote_fs::write_cache_warning(&path.to_string_lossy()));
+            }
             io::Result::Ok(directory)
         });
         tries += 1;

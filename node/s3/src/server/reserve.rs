@@ -4,19 +4,23 @@
 //! packs, commits and index segments under its own lease, which is never a claim.
 
 use std::{
-    fs, io,
+    fmt, fs, io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use ::env::disk::DiskSpace;
+use node_host::remote_fs;
 use protocol::names::{ObjectKey, ObjectPrefix};
 use rustix::{
-    fs::{Mode, OFlags},
+    fs::{Mode, OFlags, StatVfs},
     io::Errno,
 };
 
-use super::directory::Key;
+use super::{directory::Key, remote::Recent};
 
 /// The largest reserve. Half of it holds a rewritten index of ten million chunks.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
@@ -24,21 +28,36 @@ const RESERVE_BYTES_MAX: u64 = 1 << 30;
 const RESERVE_INODES_MAX: u64 = 1024;
 /// A small file system reserves one part in this many.
 const RESERVE_DIVISOR: u64 = 20;
+/// With this much free space, the uploads of a few seconds cannot reach the reserve.
+const AMPLE_BYTES: u64 = 4 * RESERVE_BYTES_MAX;
 /// The file that tests whether a file system really has no inode left.
 const INODE_TEST: &str = "inode-test";
 
 /// The reserve of one storage directory. All its functions block.
-#[derive(Debug)]
 pub struct Reserve {
     directory: PathBuf,
     /// The size of the last refused upload, or 0 once that would fit.
     refused_bytes: AtomicU64,
+    statistics: Recent<Option<Arc<StatVfs>>>,
+}
+
+impl fmt::Debug for Reserve {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reserve").field("directory", &self.directory).finish_non_exhaustive()
+    }
 }
 
 impl Reserve {
     /// The reserve on the file system of `directory`.
     pub fn of(directory: &Path) -> Self {
-        Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0) }
+        let statistics = Recent::new(remote_fs::is_remote(directory));
+        Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0), statistics }
+    }
+
+    fn statistics(&self) -> Option<Arc<StatVfs>> {
+        let is_ample = |space: &StatVfs| space.f_bavail.saturating_mul(space.f_frsize) >= AMPLE_BYTES;
+        let ask = || rustix::fs::statvfs(&self.directory).ok().map(Arc::new);
+        self.statistics.get(|last| last.as_deref().is_some_and(is_ample), ask)
     }
 
     /// Fails with `StorageFull` if `len` more bytes would reach into a part of the reserve that `key` may not use.
@@ -66,7 +85,7 @@ impl Reserve {
 
     /// The space outside the reserve. As in `df`, blocks that only root may use do not count.
     pub fn space(&self) -> Option<DiskSpace> {
-        let space = rustix::fs::statvfs(&self.directory).ok().filter(|space| space.f_blocks > 0)?;
+        let space = self.statistics().filter(|space| space.f_blocks > 0)?;
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         let usable = space.f_blocks.saturating_sub(space.f_bfree).saturating_add(space.f_bavail);
         let reserve = reserve_bytes(bytes(space.f_blocks));
@@ -78,7 +97,7 @@ impl Reserve {
 
     /// A file system that does not report its size has no reserve.
     fn fits(&self, len: u64, usable: Usable) -> bool {
-        let Ok(space) = rustix::fs::statvfs(&self.directory) else { return true };
+        let Some(space) = self.statistics() else { return true };
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
         let kept_free = |reserve: u64| if usable == Usable::Half { reserve / 2 } else { reserve };
         if usable == Usable::All {

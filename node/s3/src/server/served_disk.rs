@@ -11,24 +11,28 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::directory_id::FILE;
+use node_host::remote_fs;
+
+use super::{directory_id::FILE, remote::Recent};
 
 /// The identity of the directory at the time when the storage started.
 #[derive(Debug)]
 pub struct ServedDisk {
     file: PathBuf,
     id: Option<Vec<u8>>,
+    is_swapped: Recent<bool>,
 }
 
 impl ServedDisk {
     /// Reads the id of the storage directory `root`.
     pub fn of(root: &Path) -> Self {
         let file = root.join(FILE);
-        Self { id: fs::read(&file).ok(), file }
+        Self { id: fs::read(&file).ok(), file, is_swapped: Recent::new(remote_fs::is_remote(root)) }
     }
 
     /// Whether the directory now has another id. An empty mount point has none, and the missing marker reveals it.
     pub fn is_swapped(&self) -> bool {
-        self.id.as_ref().is_some_and(|id| fs::read(&self.file).is_ok_and(|found| found != *id))
+        let compare = || self.id.as_ref().is_some_and(|id| fs::read(&self.file).is_ok_and(|found| found != *id));
+        self.is_swapped.get(|is_swapped| !is_swapped, compare)
     }
 }

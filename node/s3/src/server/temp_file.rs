@@ -18,7 +18,8 @@ use rustix::{
 /// The temporary file of an upload in progress.
 #[derive(Debug)]
 pub struct TempFile {
-    file: File,
+    /// None once it is complete.
+    file: Option<File>,
     path: PathBuf,
 }
 
@@ -27,17 +28,20 @@ impl TempFile {
     pub fn create(path: PathBuf) -> io::Result<Self> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
-        Ok(Self { file, path })
+        Ok(Self { file: Some(file), path })
     }
 
     /// Adds bytes at the end.
     pub fn write(&mut self, pieces: &[Bytes]) -> io::Result<()> {
-        pieces.iter().try_for_each(|piece| self.file.write_all(piece))
+        let file = self.file.as_mut().ok_or_else(|| io::Error::other("the upload has ended"))?;
+        pieces.iter().try_for_each(|piece| file.write_all(piece))
     }
 
-    /// Brings the bytes to the disk.
-    pub fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+    /// Brings the bytes to the disk. rclone ignores a sync: it finishes its upload, or fails, when the file is closed.
+    pub fn finish(&mut self) -> io::Result<()> {
+        let Some(file) = self.file.take() else { return Ok(()) };
+        file.sync_data()?;
+        node_host::os::close(file)
     }
 
     /// Links it at `path`, or fails with `AlreadyExists`.
@@ -68,6 +72,8 @@ impl TempFile {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
+        // FUSE and NFS would only rename a file that is still open.
+        self.file = None;
         // What cannot be removed now is removed at the next start.
         if let Err(error) = std::fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound

@@ -24,6 +24,11 @@ pub fn is_elevated() -> bool {
     geteuid().is_root()
 }
 
+/// Closes a file. Unlike dropping it, this reports the failed upload of a network file system.
+pub fn close(file: File) -> io::Result<()> {
+    Ok(nix::unistd::close(file)?)
+}
+
 /// The effective user and group of this process.
 pub fn user_ids() -> (u32, u32) {
     (geteuid().as_raw(), getegid().as_raw())

@@ -1,0 +1,82 @@
+//! Saves round trips where the storage's directory is a mount of sshfs or rclone.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use ::env::Clock as _;
+use node_host::SystemClock;
+
+/// The directories that are read at once ahead of a listing. It is more than the threads of sshfs.
+pub const READ_AHEAD_DIRECTORIES: usize = 32;
+/// A directory with at most this many entries is only a step to the objects, so it is read ahead in depth.
+const FEW_ENTRIES: usize = 4;
+const READ_AHEAD_DEPTH_MAX: usize = 2;
+/// The time for which an answer of the remote is reused.
+const REUSE: Duration = Duration::from_secs(5);
+
+/// An answer that is reused for a few seconds on a remote, and never on a local disk.
+#[derive(Debug)]
+pub struct Recent<T> {
+    clock: Option<SystemClock>,
+    last: Mutex<Option<(Duration, T)>>,
+}
+
+impl<T: Clone> Recent<T> {
+    /// No answer yet.
+    pub fn new(is_remote: bool) -> Self {
+        Self { clock: is_remote.then(SystemClock::new), last: Mutex::new(None) }
+    }
+
+    /// Returns the last answer if it is recent and reusable, and otherwise asks.
+    pub fn get(&self, is_reusable: impl FnOnce(&T) -> bool, ask: impl FnOnce() -> T) -> T {
+        let Some(clock) = &self.clock else { return ask() };
+        let lock = || self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock.monotonic();
+        let last = lock().clone();
+        if let Some((_, answer)) = last.filter(|(at, answer)| now.saturating_sub(*at) < REUSE && is_reusable(answer)) {
+            return answer;
+        }
+        let answer = ask();
+        *lock() = Some((now, answer.clone()));
+        answer
+    }
+}
+
+/// Reads these directories concurrently into the mount's cache. The listing that follows reports any error.
+pub fn read_ahead(directories: &[PathBuf]) {
+    thread::scope(|scope| {
+        for directory in directories {
+            let _ = thread::Builder::new().spawn_scoped(scope, move || touch(directory, READ_AHEAD_DEPTH_MAX));
+        }
+    });
+}
+
+/// The mount fetches a whole directory for its first entry.
+fn touch(directory: &Path, depth: usize) {
+    let Ok(entries) = fs::read_dir(directory) else { return };
+    let first: Vec<_> = entries.take(FEW_ENTRIES + 1).flatten().collect();
+    if depth == 0 || first.len() > FEW_ENTRIES {
+        return;
+    }
+    for entry in first.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+        touch(&entry.path(), depth - 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_disks_and_unusable_answers_are_always_asked_again() {
+        for (is_remote, is_reusable) in [(false, true), (true, false)] {
+            let recent = Recent::new(is_remote);
+            assert_eq!([1, 2].map(|answer| recent.get(|_| is_reusable, || answer)), [1, 2]);
+        }
+    }
+}
