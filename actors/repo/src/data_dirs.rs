@@ -79,6 +79,16 @@ pub const ROLES: &[Role] = &[
         irreplaceable: &[],
         is_whole: false,
     },
+    // Its keys can delete a copy, so no backup may hold them.
+    Role {
+        title: "the login of a remote copy",
+        anchor: "remote-account",
+        companions: &["ssh_config", "ssh_key", "rclone.conf", "mount.log"],
+        locks: &[],
+        keys: &["ssh_key", "rclone.conf"],
+        irreplaceable: &[],
+        is_whole: false,
+    },
     // The root key is encrypted with its passphrase, and a backup may have its only copy.
     Role {
         title: "an operator's directory",

@@ -13,6 +13,7 @@ pub mod options;
 pub mod platform;
 pub mod reader;
 pub mod real_env;
+pub mod remote;
 pub mod render;
 pub mod restore;
 pub mod selection;

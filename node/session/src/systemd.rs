@@ -46,13 +46,7 @@ pub async fn storage_user(directory: &Path) -> (u32, u32) {
     let is_open =
         directory.ancestors().skip(1).all(|it| it.metadata().is_ok_and(|it| it.mode() & OTHERS_MAY_ENTER != 0));
     if user.is_none() && is_open {
-        // It fails if the user exists.
-        let _ = run(
-            "useradd",
-            &["--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", STORAGE_UNIT],
-        )
-        .await;
-        user = User::from_name(STORAGE_UNIT).ok().flatten().map(|user| (user.uid.as_raw(), user.gid.as_raw()));
+        user = service_user().await;
     }
     let owner = || directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid()));
     if let Some((uid, gid)) = user.filter(|user| *user != owner()) {
@@ -61,6 +55,17 @@ pub async fn storage_user(directory: &Path) -> (u32, u32) {
         let _ = run("chown", &["-R", "-P", &format!("+{uid}:+{gid}"), &directory.to_string_lossy()]).await;
     }
     owner()
+}
+
+/// The user and group of the storage's own, which are created if they are missing.
+pub async fn service_user() -> Option<(u32, u32)> {
+    let find = || User::from_name(STORAGE_UNIT).ok().flatten().map(|user| (user.uid.as_raw(), user.gid.as_raw()));
+    if find().is_none() {
+        let options = ["--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", STORAGE_UNIT];
+        // Without that user, root runs the storage.
+        let _ = run("useradd", &options).await;
+    }
+    find()
 }
 
 /// The name of the unit that would mount a directory below the root, as `systemd-escape --path` writes it.

@@ -10,6 +10,8 @@ pub(crate) mod manager;
 mod process;
 #[cfg(windows)]
 mod reminders;
+#[cfg(target_os = "linux")]
+mod remote;
 mod self_test;
 #[cfg(target_os = "linux")]
 mod storage;
@@ -52,6 +54,8 @@ const CACHE_BYTES: usize = 1 << 20;
 pub struct RunOptions {
     /// Whether the node exits when its parent process does.
     pub with_parent: bool,
+    /// Whether it only mounts the remote of a copy, which another node serves.
+    pub mount_only: bool,
     /// Whether this is the trial run of an upgrade, which reports once as the agent and writes nothing.
     pub trial: bool,
     /// Whether the Windows service runs this node, and restarts it when it exits.
@@ -78,6 +82,12 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     }
     let mut signals = StopSignals::listen()
         .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    if options.mount_only {
+        #[cfg(target_os = "linux")]
+        return Box::pin(remote::mount_only(&settings, &mut signals)).await;
+        #[cfg(not(target_os = "linux"))]
+        return Err(CliError::linux_only("--mount-only"));
+    }
     let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;
     let unusable = |error| CliError::file("use the data directory", &settings.data_dir, &error);
     let disk = Arc::new(DataDir::open(&settings.data_dir).map_err(unusable)?);
@@ -107,7 +117,10 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     if options.trial {
         env.disk = Arc::new(Unwritten(env.disk));
     }
-    let done = serve(&env, &settings, program.as_ref(), options, &mut signals).await;
+    let serving = serve(&env, &settings, program.as_ref(), options, &mut signals);
+    #[cfg(target_os = "linux")]
+    let serving = remote::while_mounted(&settings, Box::pin(serving));
+    let done = serving.await;
     real.close().await;
     match (done?, program) {
         (Ended::Replaced, Some(program)) if signals.next().now_or_never().is_none() => {

@@ -35,7 +35,7 @@ fn value<'a>(unit: &'a str, key: &str) -> Option<&'a str> {
 #[test]
 fn units_use_existing_commands_and_matching_examples() {
     let units = units();
-    assert_eq!(units.len(), 7, "{units:?}");
+    assert_eq!(units.len(), 8, "{units:?}");
     for (name, unit) in units.iter().filter(|(name, _)| name.ends_with(".service")) {
         let command = value(unit, "ExecStart").unwrap();
         let words: Vec<OsString> = command.split(' ').map(OsString::from).collect();

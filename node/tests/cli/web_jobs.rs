@@ -79,6 +79,14 @@ fn a_limited_role_is_refused_and_gets_the_complete_command() {
         shown("/storage/copy", &[("name", "usb"), ("dir", "/mnt/my disk"), asking[0]]),
         format!("nuthatch storage copy add usb --dir '/mnt/my disk' {home}")
     );
+    let remote = |address| [("name", "box"), ("kind", "remote"), ("remote", address)];
+    assert_eq!(
+        shown("/storage/copy", &remote("rclone:next cloud:backups")),
+        format!(
+            "nuthatch storage copy add box --remote 'rclone:next cloud:backups' --rclone-config rclone.conf {home}"
+        )
+    );
+    operator.post("/storage/copy", &remote("sftp://-oProxyCommand=true/x")).is(400, &["invalid host name"]);
     assert_eq!(
         shown("/fleet/a/settings", &settings("/a\r\n/b", "sun", "preview")),
         format!("nuthatch policy set client:a sources+=/b 'schedule=sun 02:00' {home}")

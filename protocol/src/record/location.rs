@@ -79,11 +79,49 @@ impl Default for LocationSettings {
 impl LocationSettings {
     /// The extension with the time at which a waiver ends.
     const WAIVER: u32 = 8;
+    /// The extension with the address of the remote that the location's storage has mounted.
+    const REMOTE: u32 = 10;
+    /// The extension that marks a directory on a mount with a write cache.
+    const WRITE_CACHE: u32 = 12;
 
     /// The defaults for a removable disk.
     pub fn removable() -> Self {
         let read_every_secs = Some(limits::COPY_READ_EVERY_SECS);
         Self { max_age_secs: 14 * DAY_SECS, read_every_secs, is_removable: true, ..Self::default() }
+    }
+
+    /// The address of the SFTP server or rclone remote that holds its objects. It never has a credential.
+    pub fn remote(&self) -> Option<String> {
+        self.more.read("location", Self::REMOTE).ok().flatten()
+    }
+
+    /// The same settings for this remote, or for a location that is none.
+    pub fn with_remote(mut self, address: Option<String>) -> Self {
+        match address {
+            Some(address) => self.more.set(Self::REMOTE, &address),
+            None => self.more.remove(Self::REMOTE),
+        }
+        self
+    }
+
+    /// Whether it is a disk that a person plugs in. A remote is removable too, but is mounted without help.
+    pub fn is_disk(&self) -> bool {
+        self.is_removable && self.remote().is_none()
+    }
+
+    /// Whether its storage may confirm objects that only a cache on the server holds.
+    pub fn has_write_cache(&self) -> bool {
+        self.more.get(Self::WRITE_CACHE).is_some()
+    }
+
+    /// The same settings with or without that mark.
+    pub fn with_write_cache(mut self, has_write_cache: bool) -> Self {
+        if has_write_cache {
+            self.more.set(Self::WRITE_CACHE, &true);
+        } else {
+            self.more.remove(Self::WRITE_CACHE);
+        }
+        self
     }
 
     /// Whether an admin lets the copy give up everything that the primary has pruned, without any delay.

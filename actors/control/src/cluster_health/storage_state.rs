@@ -127,12 +127,21 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
     for copy in &storage.copies {
         let run = Cure::RunCopy(&copy.name);
         if copies::is_late(copy, now) {
-            let advice = if copy.settings.is_removable {
+            let advice = if copy.settings.is_disk() {
                 format!("Plug its disk in, and run {run}.")
             } else {
                 format!("{} shows its state, and {run} tries again.", Cure::ListCopies)
             };
             found.push((about(copy), new_issue(IssueKind::CopyLate, late_text(name, copy), advice)));
+        }
+        if copy.settings.has_write_cache() {
+            let text = format!(
+                "The copy {} of the storage {name} is on a mount with a write cache, so it may lack backups that it has \
+                 confirmed.",
+                copy.name
+            );
+            let advice = format!("Mount it with `rclone mount --vfs-cache-mode off`, and run {run}.");
+            found.push((about(copy), new_issue(IssueKind::CopyFailing, text, advice)));
         }
         // A disk is expected to be offline.
         if let Some(error) = copy.state.error.as_ref().filter(|_| !copy.settings.is_removable) {
@@ -189,7 +198,7 @@ fn incomplete(storage: &str, copy: &LocationStatus, shortfall: &CopyShortfall) -
         "The primary lacks that data too. Follow the advice for the machines whose snapshots are damaged. This warning \
          then ends, or asks for a round."
             .to_owned()
-    } else if copy.settings.is_removable {
+    } else if copy.settings.is_disk() {
         format!("The primary has data that it lacks. Plug its disk in, and run {run}.")
     } else {
         format!("The primary has data that it lacks. The next round sends it, and {run} starts one now.")

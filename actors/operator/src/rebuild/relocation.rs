@@ -50,7 +50,8 @@ impl Remains {
             primary.set_public_address(old.storage.public_address().as_deref());
         }
         if storage.has_locations() {
-            let mut settings = old.settings.clone();
+            // The new primary is not on the old one's mount.
+            let mut settings = old.settings.clone().with_remote(None).with_write_cache(false);
             settings.is_removable &= !is_from_copy;
             storage.set_location(Location { storage: primary, settings, ..old })?;
         } else {

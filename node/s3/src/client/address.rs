@@ -48,9 +48,13 @@ impl Address {
         let restic =
             text.strip_prefix("s3:").filter(|rest| rest.split('/').next().is_none_or(|it| it.parse::<u16>().is_err()));
         let url = restic.unwrap_or(text);
-        if let Some((kind @ ("sftp" | "rest" | "rclone" | "b2" | "azure" | "gs" | "swift" | "smb" | "nfs"), _)) =
-            url.split_once(':')
-        {
+        if let Some((kind @ ("sftp" | "rclone"), _)) = url.split_once(':') {
+            return Err(format!(
+                "an {kind}: address can only hold a copy: add it with `nuthatch storage copy add NAME --remote ADDRESS`, \
+                 or rebuild a server from it with `nuthatch setup --from ADDRESS`"
+            ));
+        }
+        if let Some((kind @ ("rest" | "b2" | "azure" | "gs" | "swift" | "smb" | "nfs"), _)) = url.split_once(':') {
             return Err(format!(
                 "{kind}: addresses are not supported. Give the provider's S3 address as https://HOST/BUCKET, or mount \
                  the share and use `nuthatch setup --dir`"
@@ -179,7 +183,8 @@ mod tests {
             ("https://host", None, "", "bucket is missing"),
             ("s3://host:9000/backups", None, "", "https://host:9000/backups"),
             ("s3://minio.example.org/backups", None, "", "unclear"),
-            ("sftp:ada@host:/srv", None, "", "setup --dir"),
+            ("sftp:ada@host:/srv", None, "", "--remote"),
+            ("smb://host/srv", None, "", "setup --dir"),
             ("https://key:secret@host/b", None, "", "login"),
         ] {
             let error = bucket(text, name, prefix).unwrap_err();

@@ -5,7 +5,7 @@
 
 use node_host::{
     human,
-    text::{OPTION_BREAK, safe},
+    text::{OPTION_BREAK, safe, word},
 };
 use protocol::{
     failure::Failure,
@@ -141,6 +141,13 @@ fn describe(storage: &Storage, location: &Location) -> [Part; 3] {
     let is_primary = location.slot == storage.primary().slot;
     let role = if is_primary { "the primary" } else { "a copy" };
     let about = format!("{:?} is {role} of the storage {:?}", location.storage.name, storage.name);
+    if let Some(address) = location.settings.remote() {
+        return [
+            Part::Paragraph(format!("{about}.\n{}", recovery::remote_needs(&address))),
+            Part::Verbatim(format!("  {REBUILD} --dir NEW_DISK{OPTION_BREAK}--from {}", word(&address))),
+            Part::Blank("The login is kept at:"),
+        ];
+    }
     if location.settings.is_removable || is_primary && recovery::is_built_in(&location.storage) {
         let options = if is_primary { "--dir MOUNT_POINT" } else { "--from MOUNT_POINT --dir NEW_DISK" };
         return [

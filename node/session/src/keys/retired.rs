@@ -30,7 +30,7 @@ pub fn old_kit_only(used: &UsedStorages) -> Vec<OldKitOnly> {
         for copy in storage.copies() {
             let until = if !is_current {
                 ended
-            } else if copy.settings.is_removable {
+            } else if copy.settings.is_disk() {
                 "until its disk is plugged in and has received that backup"
             } else {
                 "until it has received that backup"

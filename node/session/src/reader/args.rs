@@ -21,6 +21,7 @@ use crate::{
     keys::kit,
     local,
     options::args::DataArgs,
+    remote::{OpenRemote, RemoteAddress},
     selection::{FilterArgs, Reporter, require_job},
     session::{ClientSession, reader_env},
     storage::{args::BucketArgs, location::read_source},
@@ -169,12 +170,21 @@ impl ReadArgs {
         purpose: Purpose,
         output: Output,
     ) -> Result<Source, CliError> {
-        let (storage, credential) = read_source(address, options).await?;
+        let (storage, credential, remote) = if RemoteAddress::is_meant(address) {
+            let remote = Box::pin(OpenRemote::open(&RemoteAddress::parse(address)?)).await?;
+            let found = read_source(&remote.repository_parent().to_string_lossy(), options).await;
+            let (storage, credential) = found.map_err(|_| remote.not_a_copy())?;
+            (storage, credential, Some(remote))
+        } else {
+            let (storage, credential) = read_source(address, options).await?;
+            (storage, credential, None)
+        };
         let kits = self.kit.kit_file.as_deref().map(kit::read_openers).transpose()?;
         let workspace = match kits {
             Some(_) => Workspace::scratch().await?,
             None => Workspace::of(reader_env(&self.data.path()?).await?),
         };
+        let workspace = workspace.with_remote(remote);
         let storages = S3Storages::new(workspace.env().clock.clone(), workspace.env().blocking.clone());
         let env = Env { storages: Arc::new(storages.with_directories()), ..workspace.env().clone() };
 

@@ -18,11 +18,12 @@ use crate::{
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Reading without orchestrators")]
 pub(super) struct FromStorageArgs {
-    /// Read directly from this storage: an address as for `storage add`, or a directory.
+    /// Read directly from this storage: an address as for `storage add`, a directory, or a remote.
     ///
     /// This needs the client's keys (the file `client` in its data directory, or a copy) or --kit-file, and a
     /// credential that can get and list objects. A directory, which is that of the built-in storage or a copy of a
-    /// bucket, needs no credential. Nothing is written to the storage.
+    /// bucket, needs no credential. An sftp: or rclone: address is mounted with your own login. Nothing is written to
+    /// the storage.
     #[arg(long = "from-storage", alias = "endpoint", value_name = "URL|DIR")]
     #[arg(conflicts_with_all = ["orchestrators", "token_file"])]
     pub(super) endpoint: Option<String>,

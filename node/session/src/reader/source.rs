@@ -8,6 +8,7 @@ use super::ChainGaps;
 use crate::{
     error::CliError,
     real_env::RealEnv,
+    remote::OpenRemote,
     session::{ClientSession, reader_env},
 };
 
@@ -16,18 +17,25 @@ pub(super) struct Workspace {
     real: RealEnv,
     /// An empty stand-in for the data directory, if the reader has other keys or none.
     _scratch: Option<TempDir>,
+    /// The mount that the reader reads from.
+    _remote: Option<OpenRemote>,
 }
 
 impl Workspace {
     pub fn of(real: RealEnv) -> Self {
-        Self { real, _scratch: None }
+        Self { real, _scratch: None, _remote: None }
+    }
+
+    /// Keeps a remote mounted until it is closed.
+    pub fn with_remote(self, remote: Option<OpenRemote>) -> Self {
+        Self { _remote: remote, ..self }
     }
 
     /// An environment without a data directory.
     pub async fn scratch() -> Result<Self, CliError> {
         let failed = |error| CliError::file("create a directory in", &std::env::temp_dir(), &error);
         let scratch = tempfile::tempdir().map_err(failed)?;
-        Ok(Self { real: reader_env(scratch.path()).await?, _scratch: Some(scratch) })
+        Ok(Self { real: reader_env(scratch.path()).await?, _scratch: Some(scratch), _remote: None })
     }
 
     pub fn env(&self) -> &Env {

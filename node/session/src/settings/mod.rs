@@ -20,7 +20,11 @@ use serde::{
 };
 
 pub use self::log::LogLevel;
-use crate::{error::CliError, terminal::input::read_file};
+use crate::{
+    error::CliError,
+    remote::{Remote, RemoteAddress},
+    terminal::input::read_file,
+};
 
 /// A role that a node can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -95,6 +99,8 @@ pub struct StorageRole {
     pub names: Vec<String>,
     /// The files with the access key id and the secret key. Without them it makes its own credential.
     pub key_files: Option<(PathBuf, PathBuf)>,
+    /// The remote that is mounted at the directory above `dir`.
+    pub remote: Option<Remote>,
 }
 
 /// The default port of orchestrators.
@@ -134,6 +140,8 @@ struct StorageFile {
     names: Vec<String>,
     access_key_file: Option<PathBuf>,
     secret_key_file: Option<PathBuf>,
+    remote: Option<String>,
+    remote_login_dir: Option<PathBuf>,
 }
 
 #[derive(Default, Deserialize)]
@@ -289,7 +297,15 @@ impl StorageFile {
                  TLS, list its host names in storage.names, or set certificate_file and certificate_key_file"
             ));
         }
+        let remote = match (self.remote, self.remote_login_dir, &self.dir) {
+            (None, None, _) => None,
+            (Some(address), Some(login_dir), Some(_)) => {
+                Some(Remote { address: RemoteAddress::parse(&address).map_err(|error| error.message)?, login_dir })
+            }
+            _ => return Err("storage.remote, storage.remote_login_dir and storage.dir must be set together".into()),
+        };
         Ok(StorageRole {
+            remote,
             listen,
             tls,
             dir: self.dir.unwrap_or_else(|| data_dir.join("objects")),

@@ -3,10 +3,15 @@
 use node_host::text::{OPTION_BREAK, safe, word};
 use protocol::record::{Location, Storage, StorageFlag};
 
+use crate::remote::RemoteAddress;
+
 /// The bucket and the prefix in a directory that `setup` or `storage copy add` serves.
 pub const BUILT_IN_BUCKET: &str = "nuthatch";
 /// See [`BUILT_IN_BUCKET`].
 pub const BUILT_IN_PREFIX: &str = "repository";
+
+/// A copy's directory on its disk or remote.
+pub const COPY_SUBDIRECTORY: &str = "nuthatch-copy";
 
 /// Whether a location is such a directory.
 pub fn is_built_in(storage: &Storage) -> bool {
@@ -44,12 +49,27 @@ pub fn command(start: &str, flag: &str, storage: &Storage) -> String {
     text
 }
 
+/// Says which programs and which login a new machine needs to read a remote.
+pub fn remote_needs(address: &str) -> &'static str {
+    if RemoteAddress::parse(address).is_ok_and(|address| address.is_rclone()) {
+        "On Linux, install rclone, and define that remote with `rclone config`."
+    } else {
+        "On Linux, install sshfs. You need the account's password, or a key of your own."
+    }
+}
+
 /// The instructions for restoring from each copy of a storage with a recovery kit.
 pub fn restore_from_copies(storage: &Storage) -> String {
     const RESTORE: &str = "nuthatch restore latest DIRECTORY --kit-file -";
     let section = |copy: &Location| {
         let name = safe(&copy.storage.name);
-        if copy.settings.is_removable {
+        if let Some(address) = copy.settings.remote() {
+            format!(
+                "\nIf the storage is lost, use the copy \"{name}\".\n{}\n\n  {RESTORE}{OPTION_BREAK}--from-storage {}\n",
+                remote_needs(&address),
+                word(&address)
+            )
+        } else if copy.settings.is_removable {
             format!(
                 "\nIf the storage is lost, mount the disk with the copy \"{name}\" and run:\n\n  {RESTORE}\
                  {OPTION_BREAK}--from-storage MOUNT_POINT\n"

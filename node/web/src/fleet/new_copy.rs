@@ -1,7 +1,10 @@
-//! Adding a copy of a storage, on a disk or in a bucket.
+//! Adding a copy of a storage, on a disk, in a bucket or on a remote.
 //!
 //! The work runs in a task of its own: a disk's first round can take hours, and a browser that leaves must not cut it
 //! short. Invariant: no response has the bucket's keys. The command names a file instead.
+//!
+//! For a remote, the page only shows the command. Its login must stay out of this service's reach, and a configuration
+//! of rclone can run programs.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -21,6 +24,7 @@ use node_host::human;
 use node_session::{
     error::CliError,
     options::value_parsers,
+    remote::RemoteAddress,
     storage::{
         args::BucketArgs,
         location::{self, Keys},
@@ -81,10 +85,11 @@ pub(super) struct CopyForm {
     /// The repository id. Default: the first storage.
     storage: String,
     name: String,
-    /// `bucket`, or else a disk.
+    /// `bucket`, `remote`, or else a disk.
     kind: String,
     dir: String,
     any_dir: Option<String>,
+    remote: String,
     endpoint: String,
     access_key: String,
     secret_key: String,
@@ -108,6 +113,10 @@ struct CopyPage {
 impl CopyForm {
     fn is_bucket(&self) -> bool {
         self.kind == "bucket"
+    }
+
+    fn is_remote(&self) -> bool {
+        self.kind == "remote"
     }
 
     fn name(&self) -> Result<String, PageError> {
@@ -155,6 +164,11 @@ impl CopyPage {
         let mut command = self.page.operator_command("storage copy add").arg(form.name()?);
         if let Some(storage) = &self.storage_option {
             command = command.option("--storage", storage);
+        }
+        if form.is_remote() {
+            let address = RemoteAddress::parse(&form.remote)?;
+            command = command.option("--remote", address.to_string().as_str());
+            return Ok(if address.is_rclone() { command.option("--rclone-config", "rclone.conf") } else { command });
         }
         if !form.is_bucket() {
             // The server's working directory means nothing to the user of the page.
@@ -231,7 +245,7 @@ pub(super) async fn submit(
     page: Page,
     Form(form): Form<CopyForm>,
 ) -> Result<Response, PageError> {
-    let only_shows = form.action == "command";
+    let only_shows = form.action == "command" || form.is_remote();
     if !only_shows {
         fleet.require_admin("add copies", "storage copy add").await?;
     }

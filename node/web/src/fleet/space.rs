@@ -92,6 +92,7 @@ impl CopyRow {
                 Badge::new("warning", "check failed")
             }
             _ if copies::is_late(copy, now) => Badge::new("warning", "late"),
+            _ if copy.settings.has_write_cache() => Badge::new("warning", "write cache"),
             (Some(progress), ..) => Badge::new("info", progress.phase.name()),
             _ if copies::is_incomplete(state) => Badge::new("warning", "incomplete"),
             (_, Some(_), _) if copy.settings.is_removable => Badge::new("neutral", "offline"),
@@ -113,7 +114,7 @@ impl CopyRow {
         };
         Self {
             name: shown(&copy.name),
-            url: shown(&copy.url),
+            url: shown(&copy.settings.remote().unwrap_or_else(|| copy.url.clone())),
             badge,
             age: Moment::or(copies::complete_as_of(state), now, "–"),
             size: state.round.map_or_else(|| "–".into(), |round| human::bytes(round.stored)),

@@ -106,6 +106,6 @@ pub fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
 pub(super) fn disks(remains: &Remains, output: Output) {
     let copies = remains.others.iter().filter(|other| !other.was_primary).map(|other| &other.location);
     for disk in copies.filter(|copy| copy.settings.is_removable) {
-        output.note(&format!("Note: {}", crate::storage::copy::adoption_note(&disk.storage.name)));
+        output.note(&format!("Note: {}", crate::storage::copy::adoption_note(disk)));
     }
 }

@@ -14,7 +14,10 @@ pub fn refuse_stale(remains: &Remains, flag: &str) -> Result<(), CliError> {
     // A copy is preferred, because the old primary may be in an attacker's hands.
     let Some(newest) = newer.max_by_key(|other| (!other.was_primary, other.newer)) else { return Ok(()) };
     let name = &newest.location.storage.name;
-    let options = if flag == "--from" && newest.location.settings.is_removable {
+    let remote = newest.location.settings.remote().filter(|_| flag == "--from");
+    let options = if let Some(address) = remote {
+        format!("--from {}", word(&address))
+    } else if flag == "--from" && newest.location.settings.is_removable {
         "--from and its mount point".to_owned()
     } else {
         format!(

@@ -1,4 +1,4 @@
-//! `storage copy add`, which adds a bucket or a disk as a copy of a storage.
+//! `storage copy add`, which adds a bucket, a disk or a remote as a copy of a storage.
 
 use std::path::{Path, PathBuf};
 
@@ -7,6 +7,7 @@ use node_s3::client::{Address, PLAIN_HTTP_RISK, ProbeResult, Verdict};
 use node_session::{
     error::CliError,
     options::{args::HomeArgs, value_parsers::label},
+    remote::LoginOptions,
     session::OperatorSession,
     settings::is_host,
     storage::{
@@ -18,8 +19,6 @@ use node_session::{
     },
     terminal::{json_help, output::Output},
 };
-#[cfg(target_os = "linux")]
-use protocol::replicated::CopyRequest;
 use protocol::{
     limits,
     record::{Location, LocationSettings, Storage, StorageCredential, StorageFlag},
@@ -29,9 +28,9 @@ use serde::Serialize;
 
 use super::set::{SettingsArgs, SettingsJson};
 #[cfg(target_os = "linux")]
-use super::{disk::Disk, disk_service::DiskService};
+use super::{add_mounted::Surroundings, disk::Disk, disk_service::DiskService, remote::NewRemote};
 
-/// Add a copy of a storage: a bucket, another machine's built-in storage, or a disk.
+/// Add a copy of a storage: a bucket, another machine's built-in storage, a disk, an SFTP server or a remote of rclone.
 ///
 /// The leader then copies all backups there, keeps the copy up to date, and repairs either side from the other. It
 /// needs no key for that. The location must be empty or hold the same repository, and it is tested as by `nuthatch
@@ -40,12 +39,18 @@ use super::{disk::Disk, disk_service::DiskService};
 /// With --dir, run this on the machine with the disk. Where the systemd units are installed, root gets a service that
 /// serves the disk whenever it is mounted. Elsewhere the disk is served only during this command, which then waits for
 /// the first round, and during `nuthatch storage copy run`.
+///
+/// With --remote, this machine mounts the remote with sshfs or rclone, and serves it like such a disk. For SFTP, it
+/// creates an SSH key, which you add to the account, and asks you to confirm the host's key.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch storage copy add b2 --endpoint https://s3.example.org/offsite \\
     --credentials-file key --bandwidth 2MB
   nuthatch storage copy add usb --dir /mnt/usb
+  nuthatch storage copy add box --remote sftp://u123@box.example.org/backups
+  nuthatch storage copy add cloud --remote rclone:nextcloud:backups \\
+    --rclone-config ~/.config/rclone/rclone.conf
   nuthatch storage copy add nas --ca-file ca.pem --credentials-file key \\
     --endpoint https://nas.lan:9300/nuthatch/copy"))]
 pub struct Args {
@@ -56,16 +61,16 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     storage: Option<String>,
     /// The address of the bucket, written as for `storage add`.
-    #[arg(long, value_name = "URL", required_unless_present = "dir", conflicts_with = "DiskArgs")]
+    #[arg(long, value_name = "URL", required_unless_present_any = ["dir", "remote"], conflicts_with = "DiskArgs")]
     endpoint: Option<String>,
     /// The mount point of the disk. The copy goes into its subdirectory `nuthatch-copy`.
-    #[arg(long, value_name = "DIR", conflicts_with_all = [
-        "endpoint", "bucket", "prefix", "region", "allow_http", "virtual_host", "ca_file", "access_key_file",
-        "credentials_file", "profile", "admin_credentials_file",
-    ])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = FOR_BUCKETS)]
     dir: Option<PathBuf>,
+    /// The directory on a remote: `sftp://USER@HOST[:PORT]/DIRECTORY` or `rclone:REMOTE:DIRECTORY`.
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = FOR_BUCKETS, conflicts_with_all = ["dir", "any_dir"])]
+    remote: Option<String>,
     /// Update the credential, CA or address of an existing copy, or fill it again after it was emptied. With --dir,
-    /// the disk that is mounted there becomes that copy.
+    /// the disk that is mounted there becomes that copy. With --remote, it renews the login and the host's key.
     #[arg(long)]
     adopt: bool,
     #[command(flatten)]
@@ -78,7 +83,24 @@ pub struct Args {
     provision: ProvisionArgs,
     #[command(flatten, next_help_heading = "Disk")]
     disk: DiskArgs,
+    #[command(flatten, next_help_heading = "Remote")]
+    login: LoginOptions,
 }
+
+/// The options that apply only to a bucket.
+const FOR_BUCKETS: [&str; 11] = [
+    "endpoint",
+    "bucket",
+    "prefix",
+    "region",
+    "allow_http",
+    "virtual_host",
+    "ca_file",
+    "access_key_file",
+    "credentials_file",
+    "profile",
+    "admin_credentials_file",
+];
 
 #[derive(Serialize, JsonSchema)]
 struct Report {
@@ -98,6 +120,9 @@ pub enum Target {
     /// A disk of this machine.
     #[cfg(target_os = "linux")]
     Disk(Disk),
+    /// An SFTP server or a remote of rclone, which this machine mounts.
+    #[cfg(target_os = "linux")]
+    Remote(NewRemote),
 }
 
 /// The options for a copy on a disk.
@@ -124,15 +149,15 @@ fn host(text: &str) -> Result<String, String> {
 
 /// A copy that is to be added.
 pub struct NewCopy {
-    name: String,
+    pub(super) name: String,
     storage: Option<String>,
-    adopt: bool,
+    pub(super) adopt: bool,
     settings: SettingsArgs,
 }
 
 /// A copy that was added.
 pub struct Added {
-    location: Location,
+    pub(super) location: Location,
     findings: Vec<ProbeResult>,
     /// The result and the next step, for the user.
     pub summary: String,
@@ -141,18 +166,20 @@ pub struct Added {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let Args { name, storage, endpoint, dir, adopt, settings, home, options, provision, .. } = args;
+    let Args { name, storage, endpoint, dir, remote, adopt, settings, home, options, provision, .. } = args;
     let home_path = home.path()?;
     let endpoint = endpoint.unwrap_or_default();
-    let target = match dir {
+    let target = match (dir, remote) {
         #[cfg(not(target_os = "linux"))]
-        Some(_) => return Err(CliError::linux_only("a copy on a disk")),
+        (Some(_), _) | (_, Some(_)) => return Err(CliError::linux_only("a copy on a disk or a remote")),
         #[cfg(target_os = "linux")]
-        Some(dir) => Target::Disk(Disk::check(&dir, args.disk, &home_path)?),
-        None if matches!(location::parse(&endpoint)?, Address::Directory(_)) => {
+        (Some(dir), _) => Target::Disk(Disk::check(&dir, args.disk, &home_path)?),
+        #[cfg(target_os = "linux")]
+        (None, Some(address)) => Target::Remote(NewRemote::check(&address, args.login, args.disk)?),
+        (None, None) if matches!(location::parse(&endpoint)?, Address::Directory(_)) => {
             return Err(CliError::usage(format!("{endpoint} is a directory: give it with --dir")));
         }
-        None => {
+        (None, None) => {
             let copy = location::read_storage(&endpoint, &options, &name)?;
             let keys = Keys::read(&options, &provision)?;
             Target::Bucket(Box::new((copy, options, keys)))
@@ -162,12 +189,13 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let added =
         OperatorSession::with(&home, async |session| new.add(session, &home_path, target, output).await).await?;
     let Added { location, findings, summary, .. } = added;
+    let cache_warning = location.settings.has_write_cache().then(|| super::write_cache_warning(&new.name));
     let report = Report {
         name: new.name.clone(),
         repository: location.storage.repository.to_string(),
         url: location.storage.url(),
         settings: SettingsJson::new(&location.settings),
-        warnings: dangers(&findings).collect(),
+        warnings: dangers(&findings).chain(cache_warning).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
     output.result_with_advice(report, || summary);
@@ -210,16 +238,15 @@ impl NewCopy {
             Target::Bucket(bucket) => *bucket,
             #[cfg(target_os = "linux")]
             Target::Disk(disk) => {
-                disk.check_contents(&storage, &self.name)?;
+                let around = Surroundings { storage: &storage, known: &known, earlier, home };
+                return Box::pin(self.add_mounted(session, around, disk, None, output)).await;
+            }
+            #[cfg(target_os = "linux")]
+            Target::Remote(remote) => {
                 let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
-                // On a new server, no service has the copy's own port, so it can keep that.
-                let locations = known.iter().flat_map(Storage::locations).map(|location| location.storage);
-                let occupied = locations.filter(|location| old_service.is_some() || location.name != self.name);
-                let used: Vec<String> = occupied.map(|location| location.endpoint).collect();
-                let service = Box::pin(DiskService::prepare(session, home, &disk, &used, old_service)).await?;
-                let settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.is_removable);
-                let settings = settings.unwrap_or_else(LocationSettings::removable);
-                return Box::pin(self.add_disk(session, &storage, service, settings, output)).await;
+                let (disk, mount) = Box::pin(remote.mount(home, old_service.as_ref(), output)).await?;
+                let around = Surroundings { storage: &storage, known: &known, earlier, home };
+                return Box::pin(self.add_mounted(session, around, disk, mount, output)).await;
             }
         };
         let mut others = known.iter().flat_map(Storage::locations).filter(|other| other.storage.name != self.name);
@@ -233,7 +260,8 @@ impl NewCopy {
             copy.ca_certificates.clone_from(&earlier.storage.ca_certificates);
         }
         let credential = keys.prepare(&mut copy, &options, output).await?;
-        let settings = earlier.map(|earlier| earlier.settings).unwrap_or_default();
+        let settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote().is_none());
+        let settings = settings.unwrap_or_default().with_write_cache(false);
         Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await
     }
 
@@ -272,45 +300,7 @@ impl NewCopy {
         Ok((storage, None))
     }
 
-    #[cfg(target_os = "linux")]
-    async fn add_disk(
-        &self,
-        session: &OperatorSession,
-        storage: &Storage,
-        mut service: DiskService,
-        settings: LocationSettings,
-        output: Output,
-    ) -> Result<Added, CliError> {
-        let added = async {
-            service.start(session).await?;
-            self.test_and_submit(session, storage, service.access(&self.name)?, settings, output).await
-        };
-        let added = Box::pin(added).await;
-        let mut added = match added {
-            Ok(added) => added,
-            Err(error) => {
-                service.roll_back(output).await;
-                return Err(error);
-            }
-        };
-        service.confirm(output).await;
-        if service.is_child() {
-            let again = format!("`nuthatch storage copy run {}`", word(&self.name));
-            let verb = if self.adopt { "Updated" } else { "Added" };
-            output
-                .status(&format!("{verb} the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
-            let state = super::run::follow(session, &added.location, CopyRequest::default(), output).await;
-            service.stop().await;
-            let state = state.map_err(|error| error.hint(format!("The copy was added. Run {again} to fill it.")))?;
-            added.summary = format!(
-                "{}\nYou can unmount the disk. To update the copy, mount it and run {again}.",
-                super::run::round_text(&self.name, &state)
-            );
-        }
-        Ok(added)
-    }
-
-    async fn test_and_submit(
+    pub(super) async fn test_and_submit(
         &self,
         session: &OperatorSession,
         storage: &Storage,
@@ -336,6 +326,15 @@ impl NewCopy {
         if location.storage.endpoint == storage.endpoint {
             risks.push("The copy is on the same server as the primary, so one failure can take both.".into());
         }
+        if location.settings.remote().is_some() {
+            risks.push(format!(
+                "Ransomware on this machine could delete the copy at once. {}",
+                super::list::REMOTE_DELETION
+            ));
+        }
+        if location.settings.has_write_cache() {
+            risks.push(super::write_cache_warning(&self.name));
+        }
         risks.iter().for_each(|risk| output.note(&format!("Note: {risk}")));
         let summary = format!(
             "{} the copy {:?} of the storage {:?}, at {}.\nThe leader is copying now. To follow it: nuthatch storage \
@@ -343,7 +342,7 @@ impl NewCopy {
             if self.adopt { "Updated" } else { "Added" },
             self.name,
             storage.name,
-            location.storage.url(),
+            location.settings.remote().unwrap_or_else(|| location.storage.url()),
             word(&self.name)
         );
         Ok(Added { location, findings, summary, risks })

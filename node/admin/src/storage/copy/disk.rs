@@ -9,11 +9,12 @@ use node_host::text_file;
 use node_s3::server::Access;
 use node_session::{
     error::CliError,
+    remote::{self, Remote},
     settings::Settings,
     storage::{
         location::expand_home,
         read_ca_certificates,
-        recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX},
+        recovery::{BUILT_IN_BUCKET, BUILT_IN_PREFIX, COPY_SUBDIRECTORY},
     },
     systemd::STORAGE_CONFIG,
 };
@@ -22,13 +23,15 @@ use protocol::{format::marker, limits, names::MARKER, record::Storage};
 use super::{DiskArgs, disk_identity::adopt_command};
 
 /// The copy's directory on the disk.
-pub const SUBDIRECTORY: &str = "nuthatch-copy";
+pub const SUBDIRECTORY: &str = COPY_SUBDIRECTORY;
 
 /// A directory that has passed the checks.
 pub struct Disk {
     /// The directory that the built-in storage serves. It need not exist yet.
     pub(super) directory: PathBuf,
     pub(super) mount_point: PathBuf,
+    /// The remote that Nuthatch mounts there, if it is one.
+    pub(super) remote: Option<Remote>,
     pub(super) options: DiskArgs,
 }
 
@@ -49,7 +52,7 @@ impl Disk {
         }
         let configs = [PathBuf::from(STORAGE_CONFIG), home.join("server.toml")];
         let mut served = configs.iter().filter_map(|config| Some(Settings::load(config).ok()?.storage?.dir));
-        let disk = Self { directory: path.join(SUBDIRECTORY), mount_point: mount_point.into(), options };
+        let disk = Self { directory: path.join(SUBDIRECTORY), mount_point: mount_point.into(), remote: None, options };
         served.try_for_each(|primary| disk.refuse_same_disk(&primary))?;
         Ok(disk)
     }
@@ -65,20 +68,28 @@ impl Disk {
 
     /// Fails if the disk holds another repository, or is a location of this storage with another name than `name`.
     pub(super) fn check_contents(&self, storage: &Storage, name: &str) -> Result<(), CliError> {
-        let shown = self.directory.display();
+        let address = self.remote.as_ref().map(|remote| remote.address.to_string());
+        let shown = address.clone().unwrap_or_else(|| self.directory.display().to_string());
+        let place = if address.is_some() { "directory" } else { "disk" };
         let file = self.directory.join(format!("buckets/{BUILT_IN_BUCKET}/{BUILT_IN_PREFIX}/{MARKER}="));
         let found = text_file::read_bytes(&file, limits::MARKER_BYTES_MAX as u64).ok();
         if found.is_some_and(|bytes| marker::decode(&bytes).is_ok_and(|found| found != storage.repository)) {
-            return Err(CliError::invalid(format!("{shown} holds another repository"))
-                .hint("Choose another disk, or delete that directory if you no longer need those backups."));
+            return Err(CliError::invalid(format!("{shown} holds another repository")).hint(format!(
+                "Choose another {place}, or delete that directory if you no longer need those backups."
+            )));
         }
         let ca = read_ca_certificates(&Access::of(&self.directory).ca_file()).ok();
         let mut others = storage.locations().into_iter().filter(|location| location.storage.name != name);
         let Some(same) = others.find(|location| Some(&location.storage.ca_certificates) == ca.as_ref()) else {
             return Ok(());
         };
+        let in_use = CliError::invalid(format!("{shown} is already in use as {:?}", same.storage.name));
+        if let Some(address) = address {
+            let adopt = remote::adopt_command(&same.storage.name, &address);
+            return Err(in_use.hint(format!("Choose another directory. If that copy has moved there, run {adopt}.")));
+        }
         let adopt = adopt_command(&same.storage.name, self.directory.parent().unwrap_or(&self.mount_point));
-        Err(CliError::invalid(format!("{shown} is already in use as {:?}", same.storage.name))
+        Err(in_use
             .hint(format!("Mount another disk. If that copy has moved to this machine or mount point, run {adopt}.")))
     }
 }

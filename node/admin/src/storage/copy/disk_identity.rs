@@ -4,7 +4,7 @@ use std::path::Path;
 
 use node_host::text::word;
 use node_s3::server::{Access, trash};
-use node_session::{error::CliError, storage::read_ca_certificates};
+use node_session::{error::CliError, remote, storage::read_ca_certificates};
 use protocol::record::{Location, Storage};
 
 use super::disk::is_mount_point;
@@ -51,6 +51,20 @@ pub(super) fn check(directory: &Path, copy: &Location, known: &[Storage]) -> Res
         CliError::invalid(format!("the disk at {shown} holds other backups than the copy {name:?}"))
             .hint(mount_right_disk)
     })
+}
+
+/// The same for a copy on a remote, which is mounted.
+pub(super) fn check_remote(directory: &Path, copy: &Location, address: &str) -> Result<(), CliError> {
+    let name = &copy.storage.name;
+    let ca_file = Access::of(directory).ca_file();
+    let is_emptied = matches!(ca_file.try_exists(), Ok(false));
+    if is_emptied || read_ca_certificates(&ca_file).is_ok_and(|found| found != copy.storage.ca_certificates) {
+        return Err(CliError::not_found(format!("{address} no longer holds the copy {name:?}")).hint(format!(
+            "Bring its files back, for example from the provider's snapshots, or fill it again with {}.",
+            remote::adopt_command(name, address)
+        )));
+    }
+    Ok(())
 }
 
 fn run_command(name: &str) -> String {

@@ -17,6 +17,7 @@ use node_s3::{
 use node_session::{
     child::Process,
     error::CliError,
+    remote::{Mount, Remote, Supervisor},
     session::OperatorSession,
     settings::{Settings, StorageRole},
     storage::{
@@ -29,11 +30,14 @@ use node_session::{
 };
 use protocol::record::{Location, Storage, StorageCredential};
 
-use super::disk::Disk;
+use super::{
+    disk::Disk,
+    disk_unit::{HEADING, Units},
+    remote,
+};
 
 const PORTS: std::ops::Range<u16> = 9301..9400;
-const SYSTEM_CONFIGS: &str = "/etc/nuthatch";
-const HEADING: &str = "# Written by `nuthatch storage copy add`.\n";
+pub(super) const SYSTEM_CONFIGS: &str = "/etc/nuthatch";
 /// The file in the data directory by which the storage recognizes its disk, and its name while another disk is adopted.
 const DISK_ID: &str = "storage-id";
 const FORMER_DISK_ID: &str = "storage-id.former";
@@ -48,6 +52,8 @@ pub struct DiskService {
     role: StorageRole,
     /// The process, if this command has started it.
     child: Option<Process>,
+    /// The remote, if this command has mounted it. It is dropped after the process.
+    pub mount: Option<Mount>,
     predecessor: Predecessor,
 }
 
@@ -63,7 +69,7 @@ impl DiskService {
     fn load(config: PathBuf) -> Result<Self, CliError> {
         let Settings { data_dir, storage, .. } = Settings::load(&config)?;
         let role = storage.ok_or_else(|| CliError::invalid(format!("{} has no [storage]", config.display())))?;
-        Ok(Self { config, data_dir, role, child: None, predecessor: Predecessor::None })
+        Ok(Self { config, data_dir, role, child: None, mount: None, predecessor: Predecessor::None })
     }
 
     /// Finds the service of a copy, if this machine has it. `home` is the operator's directory.
@@ -113,7 +119,8 @@ impl DiskService {
     /// Undoes `prepare`, so that the copy's earlier disk can be served again.
     pub async fn roll_back(mut self, output: Output) {
         if !matches!(self.predecessor, Predecessor::Itself) {
-            return self.uninstall(output).await;
+            // The login stays, because the user has authorized its key.
+            return self.remove_service(output).await;
         }
         self.stop().await;
         if let Err(error) = self.require_stopped().await {
@@ -131,16 +138,14 @@ impl DiskService {
         let options = &disk.options;
         let has_address = options.address.as_ref().is_none_or(|address| self.role.names.first() == Some(address));
         let has_port = options.port.is_none_or(|port| port == 0 || port == self.role.listen.port());
-        let is_unwanted_unit = options.no_service && self.unit().is_some();
+        let is_unwanted_unit = options.no_service && self.has_unit();
         self.role.dir == disk.directory && has_address && has_port && !is_unwanted_unit
     }
 
     /// Stops the unit, and fails if another process serves the disk.
-    async fn require_stopped(&self) -> Result<(), CliError> {
-        if let Some(unit) = self.unit() {
-            systemd::run("systemctl", &["stop", &unit]).await?;
-            // A unit that has refused another disk may have used up its starts. The command fails if it has not.
-            let _ = systemd::run("systemctl", &["reset-failed", &unit]).await;
+    pub async fn require_stopped(&self) -> Result<(), CliError> {
+        if let Some(units) = self.units() {
+            units.stop().await?;
         }
         if self.is_listening() {
             return Err(CliError::new("busy", "the disk's storage is still running")
@@ -168,24 +173,25 @@ impl DiskService {
         create_directory(disk)?;
         // TOML reads the strings of JSON.
         let quoted = |path: &Path| serde_json::Value::from(&*path.to_string_lossy());
-        let text = format!(
+        let mut text = format!(
             "{HEADING}data_dir = {}\nroles = [\"storage\"]\n\n[storage]\nlisten = \"{listen}\"\ndir = {}\n\
              names = [\"{host}\"]\n",
             quoted(&data_dir),
             quoted(&disk.directory)
         );
+        if let Some(Remote { address, login_dir }) = &disk.remote {
+            let address = serde_json::Value::from(address.to_string());
+            text += &format!("remote = {address}\nremote_login_dir = {}\n", quoted(login_dir));
+        }
         systemd::write_config(&config, &text)?;
         let service = Self::load(config)?;
         service.enable(disk).await?;
         Ok(service)
     }
 
-    /// Ties the unit, if there is one, to the disk's mount and to the owner of its directory.
     async fn enable(&self, disk: &Disk) -> Result<(), CliError> {
-        let Some(unit) = self.unit() else { return Ok(()) };
-        systemd::write_config(&drop_in_path(&unit), &drop_in(disk, systemd::storage_user(&disk.directory).await))?;
-        systemd::run("systemctl", &["daemon-reload"]).await?;
-        systemd::run("systemctl", &["enable", &unit]).await
+        let Some(units) = self.units() else { return Ok(()) };
+        units.enable(disk).await
     }
 
     /// The configuration file.
@@ -198,17 +204,42 @@ impl DiskService {
         &self.role.dir
     }
 
-    fn unit(&self) -> Option<String> {
+    /// The remote that it mounts.
+    pub fn remote(&self) -> Option<&Remote> {
+        self.role.remote.as_ref()
+    }
+
+    /// Whether systemd runs it.
+    pub fn has_unit(&self) -> bool {
+        self.units().is_some()
+    }
+
+    fn units(&self) -> Option<Units> {
         let is_service = self.config.parent() == Some(Path::new(SYSTEM_CONFIGS));
-        is_service.then(|| format!("nuthatch-copy@{}.service", self.role.listen.port()))
+        is_service.then(|| Units::new(self.role.listen.port(), self.role.remote.is_some()))
     }
 
     fn endpoint(&self) -> String {
         endpoint(self.role.names.first().map_or("localhost", String::as_str), self.role.listen.port())
     }
 
-    fn is_listening(&self) -> bool {
+    /// Whether the storage is running.
+    pub fn is_listening(&self) -> bool {
         TcpStream::connect_timeout(&self.role.listen, START_PAUSE).is_ok()
+    }
+
+    /// Mounts the remote, if it has one.
+    pub async fn mount_remote(&mut self) -> Result<(), CliError> {
+        let (Some(remote), Some(point)) = (&self.role.remote, self.role.dir.parent()) else { return Ok(()) };
+        if let Some(units) = self.units() {
+            // The service takes over from this command.
+            self.mount = None;
+            return units.start_mount().await;
+        }
+        if self.mount.is_none() {
+            self.mount = Box::pin(Mount::of_copy(remote, point, Supervisor::Command)).await?;
+        }
+        Ok(())
     }
 
     /// Starts the storage unless it is running.
@@ -216,6 +247,7 @@ impl DiskService {
         if self.is_listening() {
             return Ok(());
         }
+        self.mount_remote().await?;
         if matches!(self.role.dir.try_exists(), Ok(false)) {
             return Err(CliError::not_found(format!(
                 "the disk is not mounted: there is no {}",
@@ -223,7 +255,7 @@ impl DiskService {
             ))
             .hint("Mount it there, and run this command again."));
         }
-        let Some(unit) = self.unit() else {
+        let Some(Units { storage: unit, .. }) = self.units() else {
             self.child = Some(Process::start("the disk's storage", &self.config, false, ["serving "]).await?.0);
             return Ok(());
         };
@@ -264,16 +296,24 @@ impl DiskService {
         }
     }
 
-    /// Stops the storage and removes its configuration. The disk is not touched.
-    pub async fn uninstall(mut self, output: Output) {
+    /// Stops the storage, and removes its configuration and its login. The disk is not touched.
+    pub async fn uninstall(self, output: Output) {
+        let login = self.role.remote.clone().zip(self.config.parent().map(Path::to_path_buf));
+        self.remove_service(output).await;
+        if let Some((remote, configs)) = login {
+            remote::forget_login(&remote, &configs, output);
+        }
+    }
+
+    async fn remove_service(mut self, output: Output) {
         self.stop().await;
         // The data directory remembers the disk, and would make the next copy on this port refuse another.
         let mut files = vec![self.data_dir.join(DISK_ID), self.config.clone()];
-        if let Some(unit) = self.unit() {
-            if let Err(error) = systemd::run("systemctl", &["disable", "--now", &unit]).await {
+        if let Some(units) = self.units() {
+            if let Err(error) = units.disable().await {
                 return output.note(&format!("Note: The disk's service is still installed: {error}"));
             }
-            files.push(drop_in_path(&unit));
+            files.push(units.drop_in_path());
         }
         for file in files {
             if let Some(error) = fs::remove_file(&file).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
@@ -295,10 +335,6 @@ fn create_directory(disk: &Disk) -> Result<(), CliError> {
 
 fn config_path(directory: &Path, port: u16) -> PathBuf {
     directory.join(format!("copy-{port}.toml"))
-}
-
-fn drop_in_path(unit: &str) -> PathBuf {
-    format!("/etc/systemd/system/{unit}.d/disk.conf").into()
 }
 
 fn endpoint(host: &str, port: u16) -> String {
@@ -338,32 +374,4 @@ fn choose_port(disk: &Disk, host: &str, configs: &Path, used: &[String]) -> Resu
         None => PORTS.into_iter().find_map(usable),
     };
     chosen.ok_or_else(|| CliError::invalid("the TCP port for the disk is in use: choose another with --port"))
-}
-
-/// The settings that start and stop the sandboxed unit with its disk, and let it write there.
-fn drop_in(disk: &Disk, (uid, gid): (u32, u32)) -> String {
-    let path = disk.directory.to_string_lossy().replace('%', "%%");
-    let mount = systemd::mount_unit(&disk.mount_point);
-    let binding = mount.as_ref().map(|mount| format!("[Unit]\nBindsTo={mount}\nAfter={mount}\n\n")).unwrap_or_default();
-    let wanted_by = mount.as_deref().unwrap_or("multi-user.target");
-    format!(
-        "{HEADING}{binding}[Service]\nUser={uid}\nGroup={gid}\nBindPaths=\"{path}\"\n\n[Install]\nWantedBy={wanted_by}\n"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_service_starts_and_stops_with_its_mount() {
-        let text = |mount_point: &str| {
-            let directory = Path::new(mount_point).join("nuthatch-copy");
-            drop_in(&Disk { directory, mount_point: mount_point.into(), options: Default::default() }, (7, 8))
-        };
-        for line in [r"BindsTo=mnt-5\x25.mount", r"WantedBy=mnt-5\x25.mount", r#"BindPaths="/mnt/5%%/nuthatch-copy""#] {
-            assert!(text("/mnt/5%").lines().any(|found| found == line), "{line}");
-        }
-        assert!(text("/").contains("WantedBy=multi-user.target") && !text("/").contains("BindsTo"));
-    }
 }

@@ -114,9 +114,10 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
         return Err(too_small.unwrap_or_else(|| still_full(name, &disk, trash.is_some())));
     };
     report.bytes_freed = freeing.freed;
+    disk.warn(output);
     output.result_with_advice(report, || {
         let verb = if trash.is_some() { "Freed" } else { "Deleted" };
-        let unmount = if copy.settings.is_removable { "\nYou can unmount the disk." } else { "" };
+        let unmount = disk.parting_line().map(|line| format!("\n{line}")).unwrap_or_default();
         format!("{verb} {}.\n{}{unmount}", human::bytes(freeing.freed), round_text(name, &state))
     });
     Ok(())

@@ -18,6 +18,7 @@ use node_session::{
     },
 };
 use protocol::{
+    record::LocationSettings,
     replicated::{CopyProgress, DeleteProtection, LocationState},
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies},
@@ -26,6 +27,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::set::{self, SettingsJson};
+
+/// The limit of a remote's trash, and the remedy.
+pub(super) const REMOTE_DELETION: &str = "The trash stops only the cluster: root on the server has the remote's login. \
+    Turn on the provider's snapshots.";
 
 /// Show the copies with their age, progress, last check and protection against deletion.
 #[derive(Debug, clap::Args)]
@@ -115,7 +120,7 @@ struct CheckJson {
 }
 
 impl StateJson {
-    pub fn new(state: &LocationState) -> Self {
+    pub fn new(state: &LocationState, settings: &LocationSettings) -> Self {
         Self {
             round: state.round.map(|round| RoundJson {
                 began_ms: round.began.0,
@@ -143,7 +148,7 @@ impl StateJson {
             incomplete_snapshots: state.shortfall().map(|shortfall| shortfall.snapshots),
             read_ms: state.scrub.completed.map(|at| at.0),
             repaired: state.repairs.map_or(0, |repairs| repairs.total),
-            deletion: state.protection.as_ref().map(|protection| match protection {
+            deletion: protection(state, settings).map(|protection| match protection {
                 DeleteProtection::Delayed => "delayed",
                 DeleteProtection::Immediate(_) => "immediate",
                 DeleteProtection::Refused(_) => "refused",
@@ -195,7 +200,7 @@ fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -
         age_seconds: age_secs(location, now).filter(|_| is_copy),
         late: is_copy && is_late(location, now),
         settings: SettingsJson::new(&location.settings),
-        state: StateJson::new(&location.state),
+        state: StateJson::new(&location.state, &location.settings),
     }
 }
 
@@ -204,6 +209,7 @@ fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) 
     let is_primary = location.slot == storage.primary.slot;
     let ago = |at: UnixMillis| format!("{} ago", human::roughly(now.0.saturating_sub(at.0)));
     let mut rows = vec![("Location", location.url.clone())];
+    rows.extend(location.settings.remote().map(|address| ("Remote", address)));
     if !is_primary {
         let late = if is_late(location, now) { ", which is too old" } else { "" };
         let copied = state.round.map(|round| match round.stored {
@@ -221,13 +227,16 @@ fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) 
         });
         rows.push(("Checked", checked.unwrap_or_else(|| "not yet".into())));
     }
+    if location.settings.has_write_cache() {
+        rows.push(("Warning", super::write_cache_warning(&location.name)));
+    }
     rows.extend(state.progress.map(|progress| ("Now", progress_text(&progress))));
     rows.extend(state.error.as_ref().map(|it| ("Error", format!("since {}: {}", human::time(it.since), it.message))));
     rows.extend(state.scrub.completed.map(|at| ("Read", format!("all objects, {}", ago(at)))));
     if let Some(repairs) = state.repairs {
         rows.push(("Repaired", format!("{}, the last {}", human::counted(repairs.total, "object"), ago(repairs.at))));
     }
-    rows.extend(state.protection.as_ref().map(|protection| ("Deletion", protection_text(protection))));
+    rows.extend(protection(state, &location.settings).map(|protection| ("Deletion", protection_text(&protection))));
     rows.push(("Settings", set::text(&location.settings, is_primary)));
     let role = if is_primary { "the primary" } else { "a copy" };
     let heading = format!("{}: {role} of the storage {:?}", safe(&location.name), storage.name);
@@ -243,6 +252,15 @@ pub(super) fn omission_text(state: &LocationState) -> String {
         Some(1) => format!("{objects}, which 1 snapshot needs"),
         Some(snapshots) => format!("{objects}, which {} need", human::counted(snapshots, "snapshot")),
         None => objects,
+    }
+}
+
+/// The leader tests only the storage's own interface, and cannot see the login of the remote behind it.
+fn protection(state: &LocationState, settings: &LocationSettings) -> Option<DeleteProtection> {
+    if settings.remote().is_some() {
+        Some(DeleteProtection::Immediate(REMOTE_DELETION.into()))
+    } else {
+        state.protection.clone()
     }
 }
 

@@ -2,31 +2,83 @@
 
 use std::path::Path;
 
-use node_session::{error::CliError, session::OperatorSession};
+#[cfg(target_os = "linux")]
+use node_host::remote_fs;
+#[cfg(target_os = "linux")]
+use node_session::remote::{self, Login, Remote};
+use node_session::{error::CliError, session::OperatorSession, terminal::output::Output};
 use protocol::record::Location;
 
 #[cfg(target_os = "linux")]
 use super::{disk_identity, disk_service::DiskService};
 
-/// The disk of a location. Its functions do nothing for a bucket, or for the disk of another machine.
+/// The pause between two logins that test a remote during a round.
+#[cfg(target_os = "linux")]
+const WATCH_PAUSE: std::time::Duration = std::time::Duration::from_secs(60);
+
+/// The disk or remote of a location. Its functions do nothing for a bucket, or for the disk of another machine.
 pub(super) struct LocalDisk {
     #[cfg(target_os = "linux")]
     service: Option<DiskService>,
+    /// The location, with the write cache that its mount has now.
+    location: Location,
+}
+
+impl LocalDisk {
+    /// Whether the mount may confirm objects that the remote lacks.
+    fn has_write_cache(&self) -> bool {
+        self.location.settings.has_write_cache()
+    }
+
+    /// The line that releases a disk after a round. Any other copy gets none.
+    pub fn parting_line(&self) -> Option<&'static str> {
+        (self.location.settings.is_disk() && !self.has_write_cache()).then_some("You can unmount the disk.")
+    }
+
+    /// Qualifies the result of a round, if a write cache makes it uncertain.
+    pub fn warn(&self, output: Output) {
+        if self.has_write_cache() {
+            output.note(&format!("Warning: {}", super::write_cache_warning(&self.location.storage.name)));
+        }
+    }
 }
 
 #[cfg(target_os = "linux")]
 impl LocalDisk {
-    /// Fails if another disk, or none, is mounted in place of a copy's. `home` is the operator's directory.
+    /// Mounts a remote. Fails if another disk, or none, is in place of a copy's. `home` is the operator's directory.
     pub async fn find(session: &OperatorSession, home: &Path, location: &Location) -> Result<Self, CliError> {
-        let service = DiskService::find(home, location);
-        if let Some(service) = &service {
-            let known = node_session::storage::storages(session).await?;
-            // The advice for a copy does not apply to a disk that was promoted.
-            if known.iter().all(|storage| storage.primary().storage.name != location.storage.name) {
-                disk_identity::check(service.directory(), location, &known)?;
+        let mut disk = Self { service: DiskService::find(home, location), location: location.clone() };
+        let Some(service) = &mut disk.service else { return Ok(disk) };
+        if let Some(address) = service.remote().map(|remote| remote.address.to_string()) {
+            // A running storage has checked its directory, and a look at a hung mount would block.
+            if !service.is_listening() {
+                let mounted = service.mount_remote().await;
+                if let Err(error) =
+                    mounted.and_then(|()| disk_identity::check_remote(service.directory(), location, &address))
+                {
+                    return Err(Box::pin(disk.explain(error)).await);
+                }
             }
+            return Ok(disk);
         }
-        Ok(Self { service })
+
+        let known = node_session::storage::storages(session).await?;
+        // The advice for a copy does not apply to a disk that was promoted.
+        if known.iter().all(|storage| storage.primary().storage.name != location.storage.name) {
+            disk_identity::check(service.directory(), location, &known)?;
+        }
+        // The user may have mounted it with other options since the last round.
+        let has_write_cache =
+            remote_fs::has_write_cache(service.directory()).unwrap_or(location.settings.has_write_cache());
+        if has_write_cache != location.settings.has_write_cache() {
+            let _guard = session.home.lock()?;
+            disk.location.settings = location.settings.clone().with_write_cache(has_write_cache);
+            session
+                .operator
+                .set_copy(location.storage.repository, location.slot, disk.location.settings.clone())
+                .await?;
+        }
+        Ok(disk)
     }
 
     /// The configuration file of its storage.
@@ -36,7 +88,8 @@ impl LocalDisk {
 
     /// The command that fills an empty disk in its place.
     pub fn adopt_command(&self, name: &str) -> Option<String> {
-        Some(disk_identity::adopt_command(name, self.service.as_ref()?.directory().parent()?))
+        let service = self.service.as_ref().filter(|service| service.remote().is_none())?;
+        Some(disk_identity::adopt_command(name, service.directory().parent()?))
     }
 
     /// Does some work while its storage runs.
@@ -47,16 +100,66 @@ impl LocalDisk {
     ) -> Result<T, CliError> {
         let Some(service) = &mut self.service else { return work.await };
         service.start(session).await?;
-        let done = work.await;
+        let outage = Box::pin(await_outage(session, service.remote().cloned(), &self.location.storage.name));
+        let ended = tokio::select! {
+            done = work => Ok(done),
+            cause = outage => Err(cause),
+        };
+        if ended.is_err() {
+            // The storage cannot exit while the mount keeps its calls waiting.
+            service.mount = None;
+        }
         service.stop().await;
-        done
+        match ended? {
+            Err(error) if error.code == "retry" => Err(Box::pin(self.explain(error)).await),
+            done => done,
+        }
+    }
+
+    /// A mount reports every trouble of its remote as an I/O error, so a login of our own finds the cause.
+    async fn explain(&self, error: CliError) -> CliError {
+        let Some(service) = &self.service else { return error };
+        let Some(remote) = service.remote() else { return error };
+        let address = remote.address.to_string();
+        let adopt = remote::adopt_command(&self.location.storage.name, &address);
+        if let Err(cause) = Login(remote).check(&adopt).await {
+            return cause;
+        }
+        let is_mounted = service.directory().parent().is_some_and(remote_fs::is_mounted);
+        if !is_mounted {
+            return if error.hint.is_none() {
+                error.hint(format!("To set the copy up again, run {adopt}."))
+            } else {
+                error
+            };
+        }
+        disk_identity::check_remote(service.directory(), &self.location, &address).err().unwrap_or_else(|| {
+            error
+                .hint(format!("The work so far is kept. Check that {address} is not full, and run this command again."))
+        })
+    }
+}
+
+/// Returns when two logins in a row have failed. Each request to a hung mount waits for several reconnections, so the
+/// leader would take much longer to give up.
+#[cfg(target_os = "linux")]
+async fn await_outage(session: &OperatorSession, remote: Option<Remote>, name: &str) -> CliError {
+    let Some(remote) = remote else { return std::future::pending().await };
+    let adopt = remote::adopt_command(name, &remote.address.to_string());
+    let mut has_failed = false;
+    loop {
+        session.env().clock.sleep(WATCH_PAUSE).await;
+        match Login(&remote).check(&adopt).await {
+            Err(cause) if has_failed => return cause,
+            checked => has_failed = checked.is_err(),
+        }
     }
 }
 
 #[cfg(not(target_os = "linux"))]
 impl LocalDisk {
-    pub async fn find(_: &OperatorSession, _: &Path, _: &Location) -> Result<Self, CliError> {
-        Ok(Self {})
+    pub async fn find(_: &OperatorSession, _: &Path, location: &Location) -> Result<Self, CliError> {
+        Ok(Self { location: location.clone() })
     }
 
     pub fn config(&self) -> Option<&Path> {

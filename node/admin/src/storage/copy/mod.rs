@@ -2,24 +2,32 @@
 
 mod add;
 #[cfg(target_os = "linux")]
+mod add_mounted;
+#[cfg(target_os = "linux")]
 mod disk;
 #[cfg(target_os = "linux")]
 mod disk_identity;
 #[cfg(target_os = "linux")]
 mod disk_service;
+#[cfg(target_os = "linux")]
+mod disk_unit;
 mod free;
 mod list;
 mod local_disk;
 mod promote;
 #[cfg(target_os = "linux")]
 mod reattach;
+#[cfg(target_os = "linux")]
+mod remote;
 mod remove;
 mod run;
 mod set;
 
 use clap::Subcommand;
 use node_host::text::word;
-use node_session::{error::CliError, session::OperatorSession, storage::storages, terminal::output::Output};
+use node_session::{
+    error::CliError, remote::adopt_command, session::OperatorSession, storage::storages, terminal::output::Output,
+};
 use protocol::record::{Location, Storage};
 
 pub use self::add::{DiskArgs, NewCopy, Target};
@@ -33,7 +41,7 @@ pub use self::{
 const SHEETS_OUTDATED: &str = "Note: Printed recovery kits and sheets do not show this change; the kits' words stay \
     valid. Print them again with `nuthatch storage copy list --sheet` here, and `nuthatch key export` on each machine.";
 
-/// Keep copies of a storage in other buckets or on disks.
+/// Keep copies of a storage in other buckets, on disks or on SFTP servers.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "the help is the documentation of each variant's arguments")]
 pub enum Command {
@@ -76,11 +84,28 @@ async fn named(session: &OperatorSession, name: &str) -> Result<(Storage, Locati
     among(&storages(session).await?, name).ok_or_else(|| unknown(name))
 }
 
-/// The advice for a disk whose server has been replaced.
-pub(crate) fn adoption_note(name: &str) -> String {
+/// The advice for a disk or a remote whose server has been replaced.
+pub(crate) fn adoption_note(copy: &Location) -> String {
+    let name = &copy.storage.name;
+    if let Some(address) = copy.settings.remote() {
+        return format!(
+            "The copy {name:?} gets no backups until the new server has a login for it. Run {} there, and revoke the \
+             lost server's login.",
+            adopt_command(name, &address)
+        );
+    }
     format!(
         "If the lost server had the disk of the copy {name:?}, mount it on the new one, and run `nuthatch storage copy \
          add {} --dir DIR --adopt` there with its mount point.",
+        word(name)
+    )
+}
+
+/// The warning that accompanies every result about a copy on a mount with a write cache.
+fn write_cache_warning(name: &str) -> String {
+    format!(
+        "The copy {name:?} is on a mount with a write cache, so backups that it has confirmed may not have reached the \
+         remote. Mount it with `rclone mount --vfs-cache-mode off`, and run `nuthatch storage copy run {}`.",
         word(name)
     )
 }

@@ -96,7 +96,12 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     if copy.storage.needs_new_clients() {
         output.note("Warning: Machines with nuthatch 0.1.0 cannot use this location. Upgrade them.");
     }
-    if copy.settings.is_removable {
+    if copy.settings.has_write_cache() {
+        output.note(&format!("Warning: {}", super::write_cache_warning(name)));
+    }
+    if copy.settings.remote().is_some() {
+        output.note("Warning: This is a remote. All backups pass through the server that mounts it, and need its storage to run.");
+    } else if copy.settings.is_removable {
         output.note("Warning: This is a disk. Backups work only while it is mounted and its storage is running.");
     }
     let mut report = Report { acted: true, name: name.clone(), url: url.clone(), old_primary: old.clone(), not_copied };

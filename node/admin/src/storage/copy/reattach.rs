@@ -54,8 +54,8 @@ pub async fn reattach(
         if DiskService::find(server.home, copy).is_some() {
             continue;
         }
-        let Some(mount_point) = candidates.iter().find(|path| holds(path, copy)) else {
-            output.note(&format!("Note: {}", adoption_note(name)));
+        let Some(mount_point) = candidates.iter().find(|path| copy.settings.is_disk() && holds(path, copy)) else {
+            output.note(&format!("Note: {}", adoption_note(copy)));
             continue;
         };
         match Box::pin(adopt(session, server, copy, mount_point, output)).await {
@@ -63,7 +63,7 @@ pub async fn reattach(
             // The disk is adopted, and only its first round has met damage.
             Err(error) if error.code == "corrupt" => output.note(&format!("Warning: {}.", error.message)),
             Err(error) => {
-                output.note(&format!("Warning: The copy {name:?} is not ready: {error}\n{}", adoption_note(name)));
+                output.note(&format!("Warning: The copy {name:?} is not ready: {error}\n{}", adoption_note(copy)));
                 all_work = false;
             }
         }

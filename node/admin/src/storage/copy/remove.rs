@@ -52,7 +52,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             ))
             .hint("Make a copy the primary first, with `nuthatch storage copy promote`."));
         }
-        let mut would = vec![format!("stop updating the copy {name:?}"), format!("leave all objects at {url}")];
+        let mut would = vec![
+            format!("stop updating the copy {name:?}"),
+            format!("leave all objects at {}", copy.settings.remote().unwrap_or_else(|| url.clone())),
+        ];
         would.extend(
             (storage.copies().len() == 1).then(|| format!("leave the storage {:?} without a copy", storage.name)),
         );
@@ -73,7 +76,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                 service.uninstall(output).await;
             }
             output.result(report, || {
-                if copy.settings.is_removable {
+                if let Some(address) = copy.settings.remote() {
+                    format!("Removed the copy {name:?}. Its objects stay at {address}.")
+                } else if copy.settings.is_removable {
                     format!("Removed the copy {name:?}. Its objects stay on the disk.")
                 } else {
                     format!("Removed the copy {name:?}. Its objects stay at {url}. Disable its credential.")

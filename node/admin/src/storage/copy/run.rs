@@ -10,6 +10,7 @@ use node_host::{
 use node_session::{
     error::CliError,
     options::args::HomeArgs,
+    remote::adopt_command,
     render::trash::amount,
     session::OperatorSession,
     terminal::{json_help, output::Output},
@@ -77,7 +78,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let request = CopyRequest { prune: args.prune, read: args.read };
         let state = disk.serve(session, Box::pin(follow(session, &location, request, output))).await;
         let lacks_service = location.settings.is_removable && !is_primary && disk.config().is_none();
-        let state = state.map_err(|error| if lacks_service { advise_adoption(error, name) } else { error })?;
+        let state = state.map_err(|error| if lacks_service { advise_adoption(error, &location) } else { error })?;
 
         let mut lines = Vec::from_iter((!is_primary).then(|| round_text(name, &state)));
         if let Some(sweep) = state.sweep.as_ref().filter(|_| args.prune) {
@@ -94,19 +95,28 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             let repaired = human::counted(total(&state).saturating_sub(total(&before)), "object");
             lines.push(format!("Read all objects of {name:?}, and repaired {repaired}."));
         }
-        if location.settings.is_removable && !is_primary {
-            lines.push("You can unmount the disk.".into());
-        }
-        output.result(Report { name: name.clone(), state: StateJson::new(&state) }, || lines.join("\n"));
+        lines.extend(disk.parting_line().filter(|_| !is_primary).map(str::to_owned));
+        disk.warn(output);
+        output.result(Report { name: name.clone(), state: StateJson::new(&state, &location.settings) }, || {
+            lines.join("\n")
+        });
         Ok(())
     })
     .await
 }
 
 /// Explains the failed round of a disk for which this machine has no service.
-fn advise_adoption(error: CliError, name: &str) -> CliError {
+fn advise_adoption(error: CliError, copy: &Location) -> CliError {
+    let name = &copy.storage.name;
     if error.code != "retry" {
         return error;
+    }
+    if let Some(address) = copy.settings.remote() {
+        return error.hint(format!(
+            "This machine has no login for that remote, so run this command on the one that has. If this machine has \
+             replaced it, run {}.",
+            adopt_command(name, &address)
+        ));
     }
     error.hint(format!(
         "This machine is not set up to serve that disk, so run this command on the one that is. If this machine has \

@@ -108,6 +108,10 @@ pub struct SettingsJson {
     max_age_seconds: u64,
     read_every_seconds: Option<u64>,
     removable: bool,
+    /// The address of the SFTP server or rclone remote that holds the objects.
+    remote: Option<String>,
+    /// Whether it is on a mount that may confirm objects before the remote has them.
+    write_cache: bool,
 }
 
 impl SettingsJson {
@@ -118,6 +122,8 @@ impl SettingsJson {
             max_age_seconds: settings.max_age_secs,
             read_every_seconds: settings.read_every_secs,
             removable: settings.is_removable,
+            remote: settings.remote(),
+            write_cache: settings.has_write_cache(),
         }
     }
 }

@@ -27,6 +27,9 @@ pub struct Args {
     /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     with_parent: bool,
+    /// Only mount the remote of a copy, for the service that serves it.
+    #[arg(long, hide = true)]
+    mount_only: bool,
     /// Test this program as the node's agent: report to an orchestrator once, and write nothing to disk.
     #[arg(long)]
     trial: bool,
@@ -37,6 +40,6 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<(), CliError> {
-    let Args { config, with_parent, trial, supervised } = args;
-    service::run(&config, RunOptions { with_parent, trial, supervised }).await
+    let Args { config, with_parent, mount_only, trial, supervised } = args;
+    service::run(&config, RunOptions { with_parent, mount_only, trial, supervised }).await
 }

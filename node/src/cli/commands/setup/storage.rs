@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use env::store::StoreError;
-use node_host::os;
+use node_host::{os, remote_fs};
 use node_s3::client::Address;
 use node_session::{
     error::CliError,
@@ -114,6 +114,9 @@ async fn claim(args: &Args, state: &mut State, disk: &Path, is_new: bool, output
     plan_directory(args, state, &new_directory(disk)?, STORAGE_PORT)?;
     create_directory(state)?;
     note_system_disk(&own, output);
+    if remote_fs::has_write_cache(&own).unwrap_or(false) {
+        output.note(&format!("Warning: {}", remote_fs::write_cache_warning(&own.to_string_lossy())));
+    }
     Ok(Chosen::Settled)
 }
 

@@ -24,6 +24,7 @@ use node_session::{
     error::{CliError, Exit},
     home::Home,
     lookup::choose,
+    remote::RemoteAddress,
     session::{OperatorSession, operator_env},
     storage::{location, probe, storages},
     systemd::STORAGE_CONFIG,
@@ -45,8 +46,8 @@ pub struct RebuildArgs {
     /// Rebuild the cluster of this root key: the recovery sheet, a copy of root.json, or - to type it from the sheet.
     #[arg(long, value_name = "FILE", conflicts_with_all = FOR_FIRST_SERVER)]
     root_key: Option<PathBuf>,
-    /// The copy to rebuild from: a disk's mount point or an S3 address. Its objects fill the new storage, and it stays
-    /// a copy.
+    /// The copy to rebuild from: a disk's mount point, or an S3, sftp: or rclone: address. Its objects fill the new
+    /// storage, and it stays a copy.
     #[arg(long, value_name = "LOCATION", conflicts_with_all = FOR_FIRST_SERVER)]
     from: Option<String>,
     /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
@@ -153,6 +154,9 @@ fn names_same_locations(args: &Args, state: &State) -> Result<bool, CliError> {
     let primary = state.directory.as_ref().map(|path| path.display().to_string()).or(state.bucket.clone());
     // A flag may name a disk or a bucket, and leave out the subdirectory or the prefix.
     let names = |given: &str, recorded: &str| -> Result<bool, CliError> {
+        if RemoteAddress::is_meant(given) {
+            return Ok(RemoteAddress::parse(given)?.readings().iter().any(|reading| reading.to_string() == recorded));
+        }
         let given = match location::parse(given)? {
             Address::Directory(path) => path.canonicalize().unwrap_or(path),
             Address::Bucket(_) => location::read_storage(given, &args.options, storage::STORAGE)?.url().into(),

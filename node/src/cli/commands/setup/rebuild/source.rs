@@ -13,6 +13,7 @@ use node_s3::{
 };
 use node_session::{
     error::CliError,
+    remote::{OpenRemote, RemoteAddress},
     storage::{
         args::CredentialArgs,
         location, read_credential,
@@ -40,6 +41,8 @@ pub struct Source {
     /// The directory of a built-in storage, which can be served again as it is.
     pub directory: Option<PathBuf>,
     pub is_bucket: bool,
+    /// The mount from which `store` reads, if the location is a remote.
+    _remote: Option<OpenRemote>,
 }
 
 /// The repository's path in the directory of a built-in storage.
@@ -54,17 +57,34 @@ pub fn recognise(disk: &Path) -> Option<PathBuf> {
 }
 
 impl Source {
-    /// Opens a directory or an S3 address, and fails unless it holds a cluster.
+    /// Opens a directory, a remote or an S3 address, and fails unless it holds a cluster.
     pub async fn open(args: &Args, address: &str, output: Output) -> Result<Self, CliError> {
-        let found = match location::parse(address)? {
-            Address::Directory(path) => Self::in_directory(&path).await?,
-            Address::Bucket(_) => Box::pin(Self::find_in_bucket(args, address, output)).await?,
+        let found = if RemoteAddress::is_meant(address) {
+            Box::pin(Self::on_remote(&RemoteAddress::parse(address)?)).await?
+        } else {
+            match location::parse(address)? {
+                Address::Directory(path) => Self::in_directory(&path).await?,
+                Address::Bucket(_) => Box::pin(Self::find_in_bucket(args, address, output)).await?,
+            }
         };
         found.ok_or_else(|| {
             CliError::not_found(format!("{address} holds no backup of a cluster. Nothing was changed")).hint(
                 "Give a location from the recovery sheet. If the primary is lost, give the copy with the newest round.",
             )
         })
+    }
+
+    /// The cluster on a remote. Its mount is read-only and temporary, so it cannot become the primary.
+    async fn on_remote(address: &RemoteAddress) -> Result<Option<Self>, CliError> {
+        let remote = OpenRemote::open(address).await?;
+        let Some(directory) = recognise(&remote.directory) else { return Ok(None) };
+        let found = Self::in_directory(&directory).await?;
+        Ok(found.map(|found| Self {
+            address: remote.address.to_string(),
+            directory: None,
+            _remote: Some(remote),
+            ..found
+        }))
     }
 
     /// The cluster in or below a directory.
@@ -87,7 +107,9 @@ impl Source {
         let store = S3Storages::standalone()?.with_directories().store(&storage, &credential)?;
         let address = directory.unwrap_or(&repository).display().to_string();
         let directory = directory.map(Path::to_path_buf);
-        Ok(Self { address, storage, credential, store, directory, is_bucket: false }.if_it_holds_a_cluster().await?)
+        Ok(Self { address, storage, credential, store, directory, is_bucket: false, _remote: None }
+            .if_it_holds_a_cluster()
+            .await?)
     }
 
     /// The cluster at exactly this bucket and prefix.
@@ -102,7 +124,9 @@ impl Source {
         }
         let store = storages.store(&storage, &credential)?;
         let address = storage.url();
-        Self { address, storage, credential, store, directory: None, is_bucket: true }.if_it_holds_a_cluster().await
+        Self { address, storage, credential, store, directory: None, is_bucket: true, _remote: None }
+            .if_it_holds_a_cluster()
+            .await
     }
 
     /// An address without a prefix may also mean the prefix that `setup` adds.

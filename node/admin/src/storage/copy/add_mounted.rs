@@ -1,0 +1,101 @@
+//! Adds a mounted disk or remote as a copy, behind a built-in storage of its own.
+
+use std::path::Path;
+
+use node_host::{remote_fs, text::word};
+use node_session::{error::CliError, remote::Mount, session::OperatorSession, terminal::output::Output};
+use protocol::{
+    record::{Location, LocationSettings, Storage},
+    replicated::CopyRequest,
+};
+
+use super::{
+    Disk, NewCopy,
+    add::Added,
+    disk_service::DiskService,
+    run::{follow, round_text},
+};
+
+/// The state of the cluster and of this machine that a new copy must fit into.
+pub(super) struct Surroundings<'a> {
+    /// The storage to copy.
+    pub storage: &'a Storage,
+    /// All storages of the cluster.
+    pub known: &'a [Storage],
+    /// The copy that is being adopted.
+    pub earlier: Option<Location>,
+    /// The operator's directory.
+    pub home: &'a Path,
+}
+
+impl NewCopy {
+    /// Serves the disk, tests it and adds it. `mount` is its remote, if this command has mounted one.
+    pub(super) async fn add_mounted(
+        &self,
+        session: &OperatorSession,
+        around: Surroundings<'_>,
+        disk: Disk,
+        mount: Option<Mount>,
+        output: Output,
+    ) -> Result<Added, CliError> {
+        let Surroundings { storage, known, earlier, home } = around;
+        disk.check_contents(storage, &self.name)?;
+        let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
+        // On a new server, no service has the copy's own port, so it can keep that.
+        let locations = known.iter().flat_map(Storage::locations).map(|location| location.storage);
+        let occupied = locations.filter(|location| old_service.is_some() || location.name != self.name);
+        let used: Vec<String> = occupied.map(|location| location.endpoint).collect();
+        let mut service = Box::pin(DiskService::prepare(session, home, &disk, &used, old_service)).await?;
+        service.mount = mount;
+
+        let added = async {
+            let settings = settings_for(&disk, earlier)?;
+            service.start(session).await?;
+            self.test_and_submit(session, storage, service.access(&self.name)?, settings, output).await
+        };
+        let added = Box::pin(added).await;
+        let mut added = match added {
+            Ok(added) => added,
+            Err(error) => {
+                service.roll_back(output).await;
+                return Err(error);
+            }
+        };
+        service.confirm(output).await;
+        if !service.is_child() {
+            return Ok(added);
+        }
+
+        let again = format!("`nuthatch storage copy run {}`", word(&self.name));
+        let verb = if self.adopt { "Updated" } else { "Added" };
+        output.status(&format!("{verb} the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
+        let state = follow(session, &added.location, CopyRequest::default(), output).await;
+        service.stop().await;
+        let state = state.map_err(|error| error.hint(format!("The copy was added. Run {again} to fill it.")))?;
+        let next = if disk.remote.is_some() {
+            let config = service.config().to_string_lossy();
+            format!("To update it, run {again}, or keep `nuthatch node run --config {}` running.", word(&config))
+        } else if added.location.settings.has_write_cache() {
+            format!("Leave it mounted until its write cache is empty. To update the copy, run {again}.")
+        } else {
+            format!("You can unmount the disk. To update the copy, mount it and run {again}.")
+        };
+        added.summary = format!("{}\n{next}", round_text(&self.name, &state));
+        Ok(added)
+    }
+}
+
+/// An adopted copy keeps its settings if it stays of the same kind.
+fn settings_for(disk: &Disk, earlier: Option<Location>) -> Result<LocationSettings, CliError> {
+    let earlier = earlier.map(|earlier| earlier.settings);
+    if let Some(remote) = &disk.remote {
+        // Unlike a disk, a remote is always there, and reading all of it may cost money.
+        let as_bucket = LocationSettings { is_removable: true, ..LocationSettings::default() };
+        let settings = earlier.filter(|settings| settings.remote().is_some()).unwrap_or(as_bucket);
+        return Ok(settings.with_remote(Some(remote.address.to_string())));
+    }
+    let has_write_cache = remote_fs::has_write_cache(&disk.directory);
+    let has_write_cache = has_write_cache.map_err(|error| CliError::file("write to", &disk.directory, &error))?;
+    let settings = earlier.filter(LocationSettings::is_disk).unwrap_or_else(LocationSettings::removable);
+    Ok(settings.with_write_cache(has_write_cache))
+}

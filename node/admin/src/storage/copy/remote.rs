@@ -1,0 +1,85 @@
+//! Turns an SFTP server or a remote of rclone into a mounted disk, for `storage copy add --remote`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use node_session::{
+    error::CliError,
+    remote::{Login, LoginOptions, Mount, Remote, RemoteAddress, Supervisor},
+    settings::Settings,
+    systemd,
+    terminal::output::Output,
+};
+
+use super::{
+    Disk, DiskArgs,
+    disk::SUBDIRECTORY,
+    disk_service::{DiskService, SYSTEM_CONFIGS},
+};
+
+/// The mount points of the services. Neither a backup nor the removal of a package enters this directory.
+const SYSTEM_MOUNTS: &str = "/run/nuthatch-remote";
+const UNITS: [&str; 2] = ["nuthatch-copy@.service", "nuthatch-remote@.service"];
+
+/// A remote for which this machine has the programs. It has not been contacted yet.
+pub struct NewRemote {
+    address: RemoteAddress,
+    login: LoginOptions,
+    options: DiskArgs,
+}
+
+impl NewRemote {
+    /// Checks the address and the options.
+    pub(super) fn check(address: &str, login: LoginOptions, options: DiskArgs) -> Result<Self, CliError> {
+        let address = RemoteAddress::parse(address)?;
+        login.check(&address)?;
+        Ok(Self { address, login, options })
+    }
+
+    /// Logs in and mounts the remote, unless another copy has it mounted. `earlier` is the service that it replaces.
+    pub(super) async fn mount(
+        self,
+        home: &Path,
+        earlier: Option<&DiskService>,
+        output: Output,
+    ) -> Result<(Disk, Option<Mount>), CliError> {
+        let Self { address, login, mut options } = self;
+        // A copy that runs without systemd goes on like that, so that it keeps its SSH key.
+        let was_child = earlier.is_some_and(|earlier| earlier.remote().is_some() && !earlier.has_unit());
+        options.no_service = options.no_service || was_child || !systemd::has_units(&UNITS).await;
+        let (logins, mounts) = if options.no_service {
+            let home = home.canonicalize().map_err(|error| CliError::file("find", home, &error))?;
+            (home.join("remotes"), home.join("mounts"))
+        } else {
+            // Created along with the private directory below it, it would be closed to the storage.
+            fs::create_dir_all(SYSTEM_CONFIGS)
+                .map_err(|error| CliError::file("create", SYSTEM_CONFIGS.as_ref(), &error))?;
+            (Path::new(SYSTEM_CONFIGS).join("remotes"), PathBuf::from(SYSTEM_MOUNTS))
+        };
+        let remote = Box::pin(Login::set_up(&address, &logins, &login, output)).await?;
+
+        // Its mount would end under this command, and may have the old login.
+        if let Some(earlier) = earlier {
+            earlier.require_stopped().await?;
+        }
+        let mount_point = mounts.join(remote.address.file_name());
+        let mount = Box::pin(Mount::of_copy(&remote, &mount_point, Supervisor::Command)).await?;
+        Ok((Disk { directory: mount_point.join(SUBDIRECTORY), mount_point, remote: Some(remote), options }, mount))
+    }
+}
+
+/// Deletes the login of a removed copy, unless another configuration in `configs` uses it.
+pub(super) fn forget_login(remote: &Remote, configs: &Path, output: Output) {
+    let Ok(entries) = fs::read_dir(configs) else { return };
+    let files =
+        entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_some_and(|it| it == "toml"));
+    let mut others = files.filter_map(|file| Settings::load(&file).ok()?.storage?.remote);
+    if others.any(|other| other.login_dir == remote.login_dir) {
+        return;
+    }
+    if let Err(error) = fs::remove_dir_all(&remote.login_dir) {
+        output.note(&format!("Note: The login in {} could not be removed: {error}", remote.login_dir.display()));
+    }
+}

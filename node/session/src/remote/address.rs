@@ -1,0 +1,234 @@
+//! The address of a directory on an SFTP server or on a remote of rclone, in the forms that restic uses.
+
+use std::{fmt, net::Ipv6Addr};
+
+use crate::error::CliError;
+
+const SFTP: &str = "sftp:";
+pub(super) const RCLONE: &str = "rclone:";
+/// The address is part of the storage's record, which is bounded.
+const BYTES_MAX: usize = 512;
+const FORMS: &str = "Write sftp://USER@HOST[:PORT]/DIRECTORY, or rclone:REMOTE:DIRECTORY.";
+
+/// A validated address. Its text is the canonical form.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemoteAddress {
+    pub(super) account: Account,
+    /// Without a leading slash, it starts at the account's own directory.
+    path: String,
+}
+
+/// The part of an address that needs a login.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Account {
+    /// `host` has brackets if it is an IPv6 address.
+    Sftp {
+        user: Option<String>,
+        host: String,
+        port: Option<u16>,
+    },
+    Rclone {
+        name: String,
+    },
+}
+
+impl RemoteAddress {
+    /// Whether a text is meant as such an address.
+    pub fn is_meant(text: &str) -> bool {
+        [SFTP, RCLONE].iter().any(|scheme| text.trim().starts_with(scheme))
+    }
+
+    /// Parses an address. The error does not repeat it, because it may hold a password.
+    pub fn parse(text: &str) -> Result<Self, CliError> {
+        parse(text.trim()).map_err(|why| CliError::usage(format!("the remote's address {why}")).hint(FORMS))
+    }
+
+    /// Whether rclone reaches it.
+    pub fn is_rclone(&self) -> bool {
+        matches!(self.account, Account::Rclone { .. })
+    }
+}
+
+#[cfg(target_os = "linux")]
+impl RemoteAddress {
+    /// The directories that the address may mean. OpenSSH and restic start the path of a URL at the home directory, and
+    /// most other programs at the root.
+    pub fn readings(&self) -> Vec<Self> {
+        let mut readings = vec![self.clone()];
+        if !self.is_rclone() && !self.path.is_empty() && !self.path.starts_with('/') {
+            readings.push(Self { path: format!("/{}", self.path), ..self.clone() });
+        }
+        readings
+    }
+
+    /// The directory above, and the name in it.
+    pub(super) fn split_last(&self) -> Option<(Self, &str)> {
+        let (above, name) = self.path.split_at(self.path.rfind('/').map_or(0, |slash| slash + 1));
+        (!name.is_empty()).then(|| (Self { path: trim_path(above), ..self.clone() }, name))
+    }
+
+    /// The argument for sshfs or rclone.
+    pub(super) fn argument(&self) -> String {
+        match &self.account {
+            Account::Sftp { user: Some(user), host, .. } => format!("{user}@{host}:{}", self.path),
+            Account::Sftp { host: name, .. } | Account::Rclone { name } => format!("{name}:{}", self.path),
+        }
+    }
+
+    /// A file name that is unique to this address.
+    pub fn file_name(&self) -> String {
+        short_hash(&self.to_string())
+    }
+
+    /// The name of its login's directory. The directories of one SFTP account share a key, so that correcting a path
+    /// needs no new one. The names of rclone's remotes are unique only within one configuration.
+    pub(super) fn login_name(&self) -> String {
+        if self.is_rclone() { self.file_name() } else { short_hash(&self.account.to_string()) }
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn short_hash(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
+}
+
+impl fmt::Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sftp { user, host, port } => {
+                let user = user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
+                let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+                write!(f, "{SFTP}//{user}{host}{port}")
+            }
+            Self::Rclone { name } => write!(f, "{RCLONE}{name}"),
+        }
+    }
+}
+
+impl fmt::Display for RemoteAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.is_rclone() { ':' } else { '/' };
+        write!(f, "{}{separator}{}", self.account, self.path)
+    }
+}
+
+fn parse(text: &str) -> Result<RemoteAddress, &'static str> {
+    if text.len() > BYTES_MAX {
+        return Err("is too long");
+    }
+    // sshfs copies the address into a list of options, in which a backslash is an escape.
+    if text.contains(|c: char| c.is_control() || c == '\\') {
+        return Err("has a backslash or a control character");
+    }
+    let (account, path) = if let Some(rest) = text.strip_prefix(RCLONE) {
+        let (name, path) = rest.split_once(':').ok_or("has no colon after the name of rclone's remote")?;
+        if !is_name(name, "._-+@ ") {
+            return Err("does not name a remote of rclone's configuration");
+        }
+        (Account::Rclone { name: name.into() }, path)
+    } else if let Some(rest) = text.strip_prefix("sftp://") {
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        (sftp_account(authority)?, path)
+    } else if let Some(rest) = text.strip_prefix(SFTP) {
+        let host_end = rest.find("]:").map(|bracket| bracket + 1).or_else(|| rest.find(':'));
+        let (authority, path) = rest.split_at(host_end.ok_or("has no directory")?);
+        (sftp_account(authority)?, &path[1..])
+    } else {
+        return Err("is of an unknown kind");
+    };
+    if path.split('/').any(|name| name == "..") {
+        return Err("has `..` in its path");
+    }
+    Ok(RemoteAddress { account, path: trim_path(path.strip_prefix("~/").unwrap_or(path)) })
+}
+
+/// Parses `[USER@]HOST[:PORT]`.
+fn sftp_account(authority: &str) -> Result<Account, &'static str> {
+    let (user, socket) = authority.rsplit_once('@').map_or((None, authority), |(user, socket)| (Some(user), socket));
+    if user.is_some_and(|user| user.contains(':')) {
+        return Err("must not hold a password");
+    }
+    if user.is_some_and(|user| !is_name(user, "._-+@")) {
+        return Err("has an invalid user name");
+    }
+    let (host, port) = match socket.rsplit_once(':').filter(|_| !socket.ends_with(']')) {
+        Some((host, port)) => (host, Some(port.parse().ok().filter(|port| *port != 0).ok_or("has an invalid port")?)),
+        None => (socket, None),
+    };
+    let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    if !in_brackets.map_or_else(|| is_name(host, "._-"), |ip| ip.parse::<Ipv6Addr>().is_ok()) {
+        return Err("has an invalid host name");
+    }
+    Ok(Account::Sftp { user: user.map(str::to_owned), host: host.to_ascii_lowercase(), port })
+}
+
+/// Whether a text has only letters, digits and `others`, and cannot be taken for an option.
+fn is_name(text: &str, others: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || others.contains(c);
+    !text.is_empty() && !text.starts_with(['-', ' ']) && text.chars().all(is_allowed)
+}
+
+/// Removes empty and `.` components, so that one directory has one address.
+fn trim_path(path: &str) -> String {
+    let names: Vec<&str> = path.split('/').filter(|name| !["", "."].contains(name)).collect();
+    let root = if path.starts_with('/') { "/" } else { "" };
+    format!("{root}{}", names.join("/"))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_spelling_has_one_canonical_form_and_one_argument() {
+        for (text, canonical, argument) in [
+            (
+                "sftp://u1@Box.example.org:23/backups/",
+                "sftp://u1@box.example.org:23/backups",
+                "u1@box.example.org:backups",
+            ),
+            ("sftp://nas//srv/./a b,c", "sftp://nas//srv/a b,c", "nas:/srv/a b,c"),
+            ("sftp://ada@nas/~/-x", "sftp://ada@nas/-x", "ada@nas:-x"),
+            ("sftp://ada@corp@[::1]:2222", "sftp://ada@corp@[::1]:2222/", "ada@corp@[::1]:"),
+            ("sftp:ada@nas:/srv", "sftp://ada@nas//srv", "ada@nas:/srv"),
+            ("sftp:[::1]:backups", "sftp://[::1]/backups", "[::1]:backups"),
+            (" rclone:next cloud:a:b/ ", "rclone:next cloud:a:b", "next cloud:a:b"),
+        ] {
+            let address = RemoteAddress::parse(text).unwrap();
+            assert_eq!([address.to_string(), address.argument()], [canonical, argument]);
+            assert_eq!(RemoteAddress::parse(canonical).unwrap(), address);
+        }
+    }
+
+    #[test]
+    fn options_and_passwords_are_refused() {
+        for (text, word) in [
+            ("sftp://-oProxyCommand=id/x", "host name"),
+            ("sftp://[-oProxyCommand=id]/x", "host name"),
+            ("sftp://-l@nas/x", "user name"),
+            ("sftp://a$(id)@nas/x", "user name"),
+            ("sftp://ada:secret@nas/x", "password"),
+            ("sftp://nas:0/x", "port"),
+            ("sftp://nas/a\\,ssh_command=id", "backslash"),
+            ("sftp://nas/a\nb", "control"),
+            ("sftp://nas/../x", "`..`"),
+            ("sftp:///x", "host name"),
+            ("rclone:--config=x:y", "does not name"),
+            ("rclone::webdav,pass=secret:x", "does not name"),
+            ("rclone:cloud", "colon"),
+            ("https://cloud.example.org/dav", "unknown kind"),
+        ] {
+            let message = RemoteAddress::parse(text).unwrap_err().message;
+            assert!(message.contains(word) && !message.contains("secret"), "{text}: {message}");
+        }
+    }
+
+    #[test]
+    fn relative_path_is_tried_at_home_and_then_at_the_root() {
+        let readings = RemoteAddress::parse("sftp://nas/new").unwrap().readings();
+        let above: Vec<String> = readings.iter().map(|it| it.split_last().unwrap().0.argument()).collect();
+        assert_eq!(above, ["nas:", "nas:/"]);
+        assert_eq!(readings[0].login_name(), readings[1].login_name());
+        assert_eq!(RemoteAddress::parse("sftp://nas//new").unwrap().readings().len(), 1);
+    }
+}

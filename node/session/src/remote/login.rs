@@ -1,0 +1,335 @@
+//! The server's login to a remote: an SSH key with the host's confirmed key, or a configuration of rclone.
+//!
+//! Invariant: it stays in a private directory of this machine, which `repo::data_dirs` keeps out of backups. ssh reads
+//! no other configuration, key or agent, so a command and the service reach the same host in the same way.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use env::Disk as _;
+use node_host::{DataDir, host_name, text_file};
+use tokio::process::Command;
+use zeroize::Zeroizing;
+
+use super::{LoginOptions, Mount, Remote, RemoteAddress, address::Account, programs};
+use crate::{
+    error::CliError,
+    terminal::{input, output::Output},
+};
+
+const ACCOUNT: &str = "remote-account";
+const SSH_CONFIG: &str = "ssh_config";
+const SSH_KEY: &str = "ssh_key";
+const KNOWN_HOSTS: &str = "known_hosts";
+const RCLONE_CONFIG: &str = "rclone.conf";
+const MOUNT_LOG: &str = "mount.log";
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The exit code of rclone for a directory that does not exist.
+const RCLONE_NO_DIRECTORY: i32 = 3;
+
+/// Three unanswered keep-alives end a connection, so a hung server fails its requests within a minute. AES-GCM takes a
+/// fraction of the processor time of the default cipher.
+const SSH_OPTIONS: &str = "\
+BatchMode yes
+IdentitiesOnly yes
+IdentityAgent none
+StrictHostKeyChecking yes
+GlobalKnownHostsFile /dev/null
+CheckHostIP no
+UpdateHostKeys no
+ConnectTimeout 15
+ServerAliveInterval 15
+ServerAliveCountMax 3
+Ciphers ^aes128-gcm@openssh.com
+LogLevel ERROR
+";
+
+/// The login of a remote.
+#[derive(Clone, Copy)]
+pub struct Login<'a>(pub &'a Remote);
+
+/// The reason why a login has failed.
+enum Refusal {
+    HostKeyChanged,
+    KeyNotAccepted,
+    Other(String),
+}
+
+/// The key that an SFTP server presents.
+struct HostKey {
+    /// Its line for `known_hosts`.
+    line: Zeroizing<Vec<u8>>,
+    fingerprint: String,
+    /// The algorithm, in parentheses.
+    kind: String,
+}
+
+impl LoginOptions {
+    /// Fails unless the options fit the address, and this machine has the programs for it.
+    pub fn check(&self, address: &RemoteAddress) -> Result<(), CliError> {
+        if address.is_rclone() && self.rclone_config.is_none() {
+            return Err(CliError::usage(format!("{address} needs rclone's configuration"))
+                .hint("Give it with --rclone-config. `rclone config file` prints its path."));
+        }
+        if !address.is_rclone() && self.rclone_config.is_some() {
+            return Err(CliError::usage("--rclone-config does not apply to an sftp: address"));
+        }
+        programs::require(address)
+    }
+}
+
+impl Login<'_> {
+    /// Creates or renews a login below `logins`, and finds or creates the remote's directory.
+    pub async fn set_up(
+        address: &RemoteAddress,
+        logins: &Path,
+        options: &LoginOptions,
+        output: Output,
+    ) -> Result<Remote, CliError> {
+        let remote = Remote { address: address.clone(), login_dir: logins.join(address.login_name()) };
+        let login = Login(&remote);
+        if let Some(config) = &options.rclone_config {
+            login.set_up_rclone(config).await?;
+            return Ok(remote);
+        }
+        login.set_up_ssh(options.host_key.as_deref(), output).await?;
+        let address = login.locate().await?;
+        Ok(Remote { address, ..remote })
+    }
+
+    /// Fails with the cure if the remote refuses this login. `adopt` is the command that renews it.
+    pub async fn check(self, adopt: &str) -> Result<(), CliError> {
+        // Another user cannot try the login, and must not be told that it fails.
+        if !self.file(ACCOUNT).exists() {
+            return Ok(());
+        }
+        let account = &self.0.address.account;
+        Err(match self.attempt().await {
+            Ok(()) => return Ok(()),
+            Err(Refusal::HostKeyChanged) => CliError::new("denied", format!("the host key of {account} has changed"))
+                .hint(format!(
+                    "Somebody may be impersonating that server. If its owner has replaced the key, run {adopt}, which \
+                     shows the new fingerprint."
+                )),
+            Err(Refusal::KeyNotAccepted) => self.key_not_accepted()?,
+            Err(Refusal::Other(why)) => CliError::new("retry", format!("cannot reach {account}: {why}")).hint(format!(
+                "Run this command again when it is back. If its address or login has changed, use {adopt}."
+            )),
+        })
+    }
+
+    /// The configuration for ssh or rclone.
+    pub(super) fn config(self) -> PathBuf {
+        self.file(if self.0.address.is_rclone() { RCLONE_CONFIG } else { SSH_CONFIG })
+    }
+
+    /// The errors of the last mount that a command has made.
+    pub(super) fn mount_log(self) -> PathBuf {
+        self.file(MOUNT_LOG)
+    }
+
+    fn file(self, name: &str) -> PathBuf {
+        self.0.login_dir.join(name)
+    }
+
+    fn write(self, name: &str, bytes: &[u8]) -> Result<(), CliError> {
+        let written = DataDir::open(&self.0.login_dir).and_then(|directory| directory.replace(name, bytes));
+        written.map_err(|error| CliError::file("write", &self.file(name), &error))
+    }
+
+    async fn attempt(self) -> Result<(), Refusal> {
+        let address = &self.0.address;
+        if address.is_rclone() {
+            return list_with_rclone(address, Some(&self.config())).await.map(drop).map_err(Refusal::Other);
+        }
+        let answer = programs::run(&mut ssh(address, &self.config(), &[])).await.map_err(Refusal::Other)?;
+        let errors = String::from_utf8_lossy(&answer.stderr);
+        if answer.status.success() {
+            Ok(())
+        } else if errors.contains("Host key verification failed") {
+            Err(Refusal::HostKeyChanged)
+        } else if errors.contains("Permission denied (") {
+            Err(Refusal::KeyNotAccepted)
+        } else {
+            Err(Refusal::Other(programs::reason(&answer.stderr)))
+        }
+    }
+
+    async fn set_up_rclone(self, config: &Path) -> Result<(), CliError> {
+        let address = &self.0.address;
+        // rclone goes on without a configuration that it cannot find.
+        read(config)?;
+        let exists = list_with_rclone(address, Some(config)).await.map_err(|why| unreachable_remote(address, &why))?;
+        if !exists {
+            let created = programs::output_of(&mut rclone("mkdir", address, Some(config))).await;
+            created.map_err(|why| unreachable_remote(address, &why))?;
+        }
+        // It is read again, because rclone may have renewed a token in it.
+        let text = read(config)?;
+        self.write(ACCOUNT, format!("{address}\n").as_bytes())?;
+        self.write(MOUNT_LOG, b"")?;
+        self.write(RCLONE_CONFIG, &text)
+    }
+
+    async fn set_up_ssh(self, expected: Option<&str>, output: Output) -> Result<(), CliError> {
+        let address = &self.0.address;
+        let host_key = HostKey::fetch(address).await?;
+        self.write(ACCOUNT, format!("{}\n", address.account).as_bytes())?;
+        self.write(SSH_CONFIG, ssh_config(&self.0.login_dir)?.as_bytes())?;
+        if !self.file(SSH_KEY).exists() {
+            let mut keygen = Command::new("ssh-keygen");
+            keygen.args(["-q", "-t", "ed25519", "-N", "", "-C", &format!("nuthatch@{}", host_name()), "-f"]);
+            let created = programs::output_of(keygen.arg(self.file(SSH_KEY))).await;
+            created.map_err(|why| CliError::new("internal", format!("cannot create an SSH key: {why}")))?;
+        }
+
+        let is_known = read(&self.file(KNOWN_HOSTS)).is_ok_and(|known| *known == *host_key.line);
+        if !is_known || expected.is_some() {
+            self.confirm(&host_key, expected, output)?;
+            self.write(KNOWN_HOSTS, &host_key.line)?;
+        }
+        loop {
+            match self.attempt().await {
+                Ok(()) => return Ok(()),
+                Err(Refusal::KeyNotAccepted) if input::can_ask(output) => {
+                    output.note_verbatim(&self.key_request()?);
+                    if !input::agrees("Have you added it?") {
+                        return Err(CliError::cancelled("the SSH key was not added. Nothing was changed"));
+                    }
+                }
+                Err(Refusal::KeyNotAccepted) => return Err(self.key_not_accepted()?),
+                Err(Refusal::HostKeyChanged) => return Err(unreachable_remote(address, "its host key keeps changing")),
+                Err(Refusal::Other(why)) => return Err(unreachable_remote(address, &why)),
+            }
+        }
+    }
+
+    /// Fails unless the user vouches for the host's key.
+    fn confirm(self, key: &HostKey, expected: Option<&str>, output: Output) -> Result<(), CliError> {
+        let HostKey { fingerprint, kind, .. } = key;
+        let presented = format!("{} has the host key {fingerprint} {kind}", self.0.address.account);
+        let compare = "Compare it with the fingerprint that the server's owner gives you.";
+        match expected.map(|expected| expected.trim().trim_end_matches('=')) {
+            Some(expected) if [expected.to_owned(), format!("SHA256:{expected}")].contains(fingerprint) => Ok(()),
+            Some(_) => Err(CliError::new("denied", format!("{presented}, and --host-key names another"))
+                .hint("Give the fingerprint for that algorithm. If it differs too, this is not the server you mean.")),
+            None if input::can_ask(output) => {
+                output.note(&format!("{presented}. {compare}"));
+                let agrees = input::agrees("Is it the same?");
+                agrees.then_some(()).ok_or_else(|| CliError::cancelled("the host key was not confirmed"))
+            }
+            None => Err(CliError::new("denied", format!("{presented}, which you have not confirmed")).hint(format!(
+                "{compare} If it is the same, repeat this command with --host-key {fingerprint}\n{}",
+                self.key_request()?
+            ))),
+        }
+    }
+
+    fn key_request(self) -> Result<String, CliError> {
+        let key = input::read_file(&self.file(SSH_KEY).with_extension("pub"))?;
+        Ok(format!("This line must be in .ssh/authorized_keys of that account:\n{}", key.trim()))
+    }
+
+    fn key_not_accepted(self) -> Result<CliError, CliError> {
+        let message = format!("{} does not accept this machine's SSH key", self.0.address.account);
+        Ok(CliError::new("denied", message)
+            .hint(format!("Check the user name, add the key, and run this command again. {}", self.key_request()?)))
+    }
+
+    /// Finds the directory that an SFTP address means. Only its last component is created, so that a mistyped path fails.
+    async fn locate(self) -> Result<RemoteAddress, CliError> {
+        let readings = self.0.address.readings();
+        if let Some((found, _)) = Mount::first_existing(readings.clone(), Some(self)).await? {
+            return Ok(found);
+        }
+        for reading in &readings {
+            let Some((above, name)) = reading.split_last() else { continue };
+            let Some((_, mount)) = Mount::first_existing(vec![above], Some(self)).await? else { continue };
+            fs::create_dir(mount.point().join(name)).map_err(|error| {
+                CliError::new("denied", format!("cannot create {reading}: {error}"))
+                    .hint("Choose a directory in which that account may write.")
+            })?;
+            return Ok(reading.clone());
+        }
+        Err(CliError::not_found(format!("neither {} nor the directory above it exists", self.0.address))
+            .hint("Check the path, or create the directory on the server. Nothing was added."))
+    }
+}
+
+impl HostKey {
+    /// Connects without logging in.
+    async fn fetch(address: &RemoteAddress) -> Result<Self, CliError> {
+        let unwritable = |error| CliError::file("write to", &std::env::temp_dir(), &error);
+        let scratch = tempfile::tempdir().map_err(unwritable)?;
+        let remote = Remote { address: address.clone(), login_dir: scratch.path().into() };
+        let login = Login(&remote);
+        login.write(SSH_CONFIG, ssh_config(scratch.path())?.as_bytes())?;
+
+        let options = ["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"];
+        let answer = programs::run(&mut ssh(address, &login.config(), &options)).await;
+        let answer = answer.map_err(|why| unreachable_remote(address, &why))?;
+        let file = login.file(KNOWN_HOSTS);
+        let line = read(&file).map_err(|_| unreachable_remote(address, &programs::reason(&answer.stderr)))?;
+
+        let listed =
+            programs::output_of(Command::new("ssh-keygen").args(["-l", "-E", "sha256", "-f"]).arg(&file)).await;
+        let listed = listed.map_err(|why| unreachable_remote(address, &why))?;
+        match listed.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, fingerprint, .., kind] => Ok(Self { line, fingerprint: fingerprint.into(), kind: kind.into() }),
+            _ => Err(unreachable_remote(address, "its host key has no fingerprint")),
+        }
+    }
+}
+
+fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
+    text_file::read_bytes(file, FILE_BYTES_MAX).map_err(|error| CliError::file("read", file, &error))
+}
+
+pub(super) fn unreachable_remote(address: &RemoteAddress, why: &str) -> CliError {
+    CliError::new("retry", format!("cannot reach {address}: {why}"))
+        .hint("Check the address and the login. Nothing was changed.")
+}
+
+fn ssh_config(directory: &Path) -> Result<String, CliError> {
+    let has_no_escape = |c: char| c.is_control() || "\"\\$".contains(c);
+    let Some(path) = directory.to_str().filter(|path| !path.contains(has_no_escape)) else {
+        return Err(CliError::usage(format!("ssh cannot use the directory {directory:?}"))
+            .hint("Choose one without quotes, backslashes and dollar signs."));
+    };
+    let path = path.replace('%', "%%");
+    Ok(format!("IdentityFile \"{path}/{SSH_KEY}\"\nUserKnownHostsFile \"{path}/{KNOWN_HOSTS}\"\n{SSH_OPTIONS}"))
+}
+
+/// A command that starts the SFTP subsystem, and ends at once.
+fn ssh(address: &RemoteAddress, config: &Path, options: &[&str]) -> Command {
+    let mut command = Command::new("ssh");
+    command.arg("-F").arg(config).args(options);
+    if let Account::Sftp { user, host, port } = &address.account {
+        command.args(user.as_ref().map(|user| format!("-l{user}")));
+        command.args(port.map(|port| format!("-p{port}")));
+        command.args(["-s", "--", host.trim_matches(['[', ']']), "sftp"]);
+    }
+    command
+}
+
+fn rclone(verb: &str, address: &RemoteAddress, config: Option<&Path>) -> Command {
+    let mut command = Command::new("rclone");
+    command.args([verb, "--retries=1", "--low-level-retries=2", "--contimeout=15s"]);
+    if let Some(config) = config {
+        command.arg("--ask-password=false").arg("--config").arg(config);
+    }
+    command.arg("--").arg(address.argument());
+    command
+}
+
+/// Returns whether the directory exists. rclone would mount a remote that it cannot read, too.
+pub(super) async fn list_with_rclone(address: &RemoteAddress, config: Option<&Path>) -> Result<bool, String> {
+    let answer = programs::run(&mut rclone("lsf", address, config)).await?;
+    match answer.status.code() {
+        Some(0) => Ok(true),
+        Some(RCLONE_NO_DIRECTORY) => Ok(false),
+        _ => Err(programs::reason(&answer.stderr)),
+    }
+}

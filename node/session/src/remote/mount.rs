@@ -1,0 +1,258 @@
+//! Mounts a remote with sshfs or rclone, which runs as a child process.
+//!
+//! Invariant: a mount ends with the process that has made it, even if that is killed. It has no write cache, so a file
+//! that was synced and closed is on the remote.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read as _, Seek as _},
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use env::{Clock as _, run_blocking};
+use node_host::{SystemClock, ThreadPool, os, private_dir, remote_fs};
+use tokio::time::timeout;
+
+use super::{
+    Login, Remote, RemoteAddress,
+    address::Account,
+    login::{list_with_rclone, unreachable_remote},
+    programs::{self, LOGIN_TIMEOUT},
+};
+use crate::error::CliError;
+
+/// The time for a login at which a person may have to type.
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL: Duration = Duration::from_millis(20);
+/// Waits until its input is closed, and then unmounts `$1`. sshfs and rclone end by themselves after that.
+const UNMOUNT_AT_EOF: &str = r#"trap '' HUP INT TERM; read -r _; fusermount3 -uzq -- "$1"; rmdir -- "$1""#;
+/// The server resolves links, so that none leads to a file of this machine. The kernel keeps names for long, because it
+/// looks them up one at a time; sshfs asks the server again after 20 seconds.
+const SSHFS_OPTIONS: &str = "reconnect,follow_symlinks,fsname=nuthatch-remote,entry_timeout=600";
+/// SSH keeps 2 MB in flight on each connection, which is 66 MB/s at a round trip of 30 ms.
+const SSHFS_CONNECTIONS: &str = "max_conns=4";
+const RCLONE_OPTIONS: [&str; 5] =
+    ["--vfs-cache-mode=off", "--dir-cache-time=20s", "--contimeout=15s", "--timeout=60s", "--low-level-retries=3"];
+
+/// The process that keeps a copy's remote mounted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Supervisor {
+    /// A command, which keeps the mount's errors out of its output.
+    Command,
+    /// The node that serves the copy, which logs them.
+    Node,
+    /// The systemd service that mounts for a sandboxed storage.
+    Service {
+        /// The storage's group, which alone may reach the mount besides root.
+        group: u32,
+    },
+}
+
+/// A mounted remote. Dropping it unmounts.
+pub struct Mount {
+    point: PathBuf,
+    program: Child,
+    unmounter: Child,
+}
+
+impl Mount {
+    /// Mounts a copy's remote at `point`. Returns None if another process has done so.
+    pub async fn of_copy(remote: &Remote, point: &Path, supervisor: Supervisor) -> Result<Option<Self>, CliError> {
+        let is_service = matches!(supervisor, Supervisor::Service { .. });
+        if remote_fs::is_mounted(point) {
+            // A program that was killed leaves a mount that fails every call.
+            let answer = timeout(LOGIN_TIMEOUT, stat(point)).await;
+            let answer = answer.map_err(|_| unreachable_remote(&remote.address, &programs::no_answer()))?;
+            let is_dead = answer.is_err_and(|error| error.kind() == io::ErrorKind::NotConnected);
+            if !is_dead && !is_service {
+                return Ok(None);
+            }
+            let unmounted =
+                programs::output_of(tokio::process::Command::new("fusermount3").arg("-uz").arg(point)).await;
+            unmounted.map_err(|why| CliError::new("busy", format!("cannot unmount {}: {why}", point.display())))?;
+        }
+        programs::require(&remote.address)?;
+        private_dir(point).map_err(|error| CliError::file("create", point, &error))?;
+        if let (Supervisor::Service { group }, Some(above)) = (supervisor, point.parent()) {
+            open_to_group(above, group).map_err(|error| CliError::file("change the owner of", above, &error))?;
+        }
+        let mount = Self::start(&remote.address, Some(Login(remote)), point, supervisor).await?;
+        mount.map(Some).ok_or_else(|| CliError::not_found(format!("there is no directory {}", remote.address)))
+    }
+
+    /// Mounts the first of these directories that exists, at a temporary place. Without a login, the mount is read-only
+    /// and uses the user's own.
+    pub(super) async fn first_existing(
+        addresses: Vec<RemoteAddress>,
+        login: Option<Login<'_>>,
+    ) -> Result<Option<(RemoteAddress, Self)>, CliError> {
+        for address in addresses {
+            programs::require(&address)?;
+            // A `TempDir` would delete the remote's files if it were still mounted.
+            let point =
+                tempfile::Builder::new().prefix("nuthatch-remote-").tempdir().and_then(|it| it.keep().canonicalize());
+            let point = point.map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error))?;
+            match Self::start(&address, login, &point, Supervisor::Command).await {
+                Ok(Some(mount)) => return Ok(Some((address, mount))),
+                failed => {
+                    let _ = fs::remove_dir(&point);
+                    failed?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns None if the remote has no such directory.
+    async fn start(
+        address: &RemoteAddress,
+        login: Option<Login<'_>>,
+        point: &Path,
+        supervisor: Supervisor,
+    ) -> Result<Option<Self>, CliError> {
+        let config = login.map(Login::config);
+        if address.is_rclone() {
+            let exists = list_with_rclone(address, config.as_deref()).await;
+            if !exists.map_err(|why| unreachable_remote(address, &why))? {
+                return Ok(None);
+            }
+        }
+        let mut command = mount_command(address, config.as_deref(), point, supervisor);
+        let log = (supervisor == Supervisor::Command).then(|| open_log(login)).transpose()?;
+        let mut mount = Self::spawn(&mut command, point, log.as_ref())
+            .map_err(|error| CliError::file("run", Path::new(command.get_program()), &error))?;
+
+        let limit = if login.is_some() { LOGIN_TIMEOUT } else { PROMPT_TIMEOUT };
+        let is_ready = timeout(limit, mount.becomes_ready()).await;
+        if is_ready.map_err(|_| unreachable_remote(address, &programs::no_answer()))? {
+            mount.forbid_links().await;
+            return Ok(Some(mount));
+        }
+        let mut errors = Vec::new();
+        if let Some(mut log) = log {
+            let _ = log.rewind().and_then(|()| log.read_to_end(&mut errors));
+        }
+        let why = programs::reason(&errors);
+        let is_missing =
+            !address.is_rclone() && why.ends_with(": No such file or directory") && !why.starts_with("fuse");
+        if is_missing { Ok(None) } else { Err(unreachable_remote(address, &why)) }
+    }
+
+    fn spawn(command: &mut Command, point: &Path, log: Option<&File>) -> io::Result<Self> {
+        if let Some(log) = log {
+            command.stderr(log.try_clone()?);
+        }
+        let mut unmounter = Command::new("/bin/sh");
+        unmounter.args(["-c", UNMOUNT_AT_EOF, "sh"]).arg(point).process_group(0);
+        let mut unmounter = unmounter.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        match command.stdin(Stdio::null()).stdout(Stdio::null()).spawn() {
+            Ok(program) => Ok(Self { point: point.into(), program, unmounter }),
+            Err(error) => unmounter.wait().and(Err(error)),
+        }
+    }
+
+    /// Returns false if the program ends instead. sshfs mounts before it logs in, and answers only afterwards.
+    async fn becomes_ready(&mut self) -> bool {
+        let clock = SystemClock::new();
+        while self.is_running() {
+            if remote_fs::is_mounted(&self.point)
+                && stat(&self.point).await.is_ok()
+                && remote_fs::is_mounted(&self.point)
+            {
+                return true;
+            }
+            clock.sleep(POLL).await;
+        }
+        false
+    }
+
+    /// A hostile server could present a link in spite of `follow_symlinks`. Only root can set this flag, from Linux 5.10.
+    async fn forbid_links(&self) {
+        if os::is_elevated() {
+            let mut remount = tokio::process::Command::new("mount");
+            remount.args(["--internal-only", "--no-mtab", "-o", "remount,bind,nosuid,nodev,nosymfollow"]);
+            if let Err(why) = programs::output_of(remount.arg(&self.point)).await {
+                tracing::debug!(why, "the mount still follows symbolic links");
+            }
+        }
+    }
+
+    fn is_running(&mut self) -> bool {
+        matches!(self.program.try_wait(), Ok(None))
+    }
+
+    /// The mount point.
+    pub fn point(&self) -> &Path {
+        &self.point
+    }
+
+    /// Waits until the program has crashed, or somebody else has unmounted the remote.
+    pub async fn ended(&mut self) -> CliError {
+        let clock = SystemClock::new();
+        while self.is_running() {
+            clock.sleep(Duration::from_secs(1)).await;
+        }
+        CliError::new("retry", format!("the remote is no longer mounted at {}", self.point.display()))
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        // `wait` closes its input. No data is pending, because there is no write cache.
+        let _ = self.unmounter.wait();
+        let _ = self.program.kill();
+        let _ = self.program.wait();
+    }
+}
+
+/// Without a configuration, the mount is read-only, and stays in the terminal's process group so that ssh can ask.
+fn mount_command(address: &RemoteAddress, config: Option<&Path>, point: &Path, supervisor: Supervisor) -> Command {
+    let is_shared = matches!(supervisor, Supervisor::Service { .. });
+    let mut command = Command::new(if address.is_rclone() { "rclone" } else { "sshfs" });
+    if let Account::Sftp { port, .. } = address.account {
+        let (uid, gid) = os::user_ids();
+        command.args(["-f", "-o", SSHFS_OPTIONS, "-o", &format!("uid={uid},gid={gid}")]);
+        command.args(port.map(|port| format!("-oport={port}")));
+        command.args(is_shared.then_some("-oallow_other"));
+        match config {
+            Some(config) => command.args(["-o", SSHFS_CONNECTIONS, "-F"]).arg(config),
+            None => command.args(["-o", "ro,ConnectTimeout=15,ServerAliveInterval=15"]),
+        };
+    } else {
+        command.arg("mount").args(RCLONE_OPTIONS).args(is_shared.then_some("--allow-other"));
+        match config {
+            Some(config) => command.arg("--ask-password=false").arg("--config").arg(config),
+            None => command.arg("--read-only"),
+        };
+        // rclone would report the service as ready in place of this process.
+        command.arg("--").env_remove("NOTIFY_SOCKET");
+    }
+    if config.is_some() {
+        command.process_group(0);
+    }
+    command.arg(address.argument()).arg(point);
+    command
+}
+
+fn open_log(login: Option<Login<'_>>) -> Result<File, CliError> {
+    let Some(path) = login.map(Login::mount_log) else {
+        return tempfile::tempfile().map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error));
+    };
+    let opened = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path);
+    opened.map_err(|error| CliError::file("write", &path, &error))
+}
+
+fn open_to_group(directory: &Path, group: u32) -> io::Result<()> {
+    std::os::unix::fs::chown(directory, None, Some(group))?;
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o750))
+}
+
+/// Runs on a thread of its own, because it blocks for as long as the remote hangs.
+async fn stat(point: &Path) -> io::Result<()> {
+    let thread = ThreadPool::of(1)?;
+    let point = point.to_path_buf();
+    run_blocking(&thread, move || fs::metadata(point).map(drop)).await
+}

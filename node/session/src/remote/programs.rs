@@ -1,0 +1,81 @@
+//! Finds and runs the programs that reach a remote.
+
+use std::{
+    fs::OpenOptions,
+    process::{Output, Stdio},
+    time::Duration,
+};
+
+use node_host::text::safe;
+use tokio::{process::Command, time::timeout};
+
+use super::RemoteAddress;
+use crate::error::CliError;
+
+/// The time in which a remote must accept a login.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The characters that are shown of another program's error.
+const REASON_CHARS_MAX: usize = 300;
+const FUSE_DEVICE: &str = "/dev/fuse";
+
+/// Fails unless this machine can mount the remote.
+pub fn require(address: &RemoteAddress) -> Result<(), CliError> {
+    let programs: &[(&str, &str)] = if address.is_rclone() {
+        &[("rclone", "rclone"), ("fusermount3", "fuse3")]
+    } else {
+        &[("ssh", "openssh-client"), ("sshfs", "sshfs"), ("fusermount3", "fuse3")]
+    };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = |program: &str| std::env::split_paths(&path).any(|directory| directory.join(program).is_file());
+    let (missing, packages): (Vec<&str>, Vec<&str>) =
+        programs.iter().copied().filter(|(program, _)| !is_installed(program)).unzip();
+    if !missing.is_empty() {
+        return Err(CliError::not_found(format!(
+            "{address} needs {}, which this machine lacks",
+            missing.join(" and ")
+        ))
+        .hint(format!("On Debian and Ubuntu, run `apt install {}`.", packages.join(" "))));
+    }
+    OpenOptions::new().read(true).write(true).open(FUSE_DEVICE).map(drop).map_err(|error| {
+        CliError::invalid(format!("{address} needs FUSE, but {FUSE_DEVICE} cannot be opened: {error}")).hint(
+            "Run `modprobe fuse`, and this command as root. A container needs that device and the capability SYS_ADMIN.",
+        )
+    })
+}
+
+/// Runs a program to its end. The error is the reason why it gave no answer.
+pub async fn run(command: &mut Command) -> Result<Output, String> {
+    let program = command.as_std().get_program().to_string_lossy().into_owned();
+    match timeout(LOGIN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await {
+        Ok(output) => output.map_err(|error| format!("cannot run {program}: {error}")),
+        Err(_) => Err(no_answer()),
+    }
+}
+
+/// Runs a program that must succeed, and returns its output.
+pub async fn output_of(command: &mut Command) -> Result<String, String> {
+    let output = run(command).await?;
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into())
+    } else {
+        Err(reason(&output.stderr))
+    }
+}
+
+pub fn no_answer() -> String {
+    "it did not answer in time".into()
+}
+
+/// The last line of a program's errors that says why it failed. It may come from the remote.
+pub fn reason(errors: &[u8]) -> String {
+    let text = String::from_utf8_lossy(errors);
+    // sshfs adds one of these lines to every error of ssh.
+    let is_telling =
+        |line: &&str| !line.is_empty() && !line.starts_with("read: ") && *line != "remote host has disconnected";
+    let line = text.lines().map(str::trim).rfind(is_telling).unwrap_or("the connection was closed");
+    // rclone begins with the time and a level.
+    let levels = ["CRITICAL: ", "ERROR : ", "NOTICE: "];
+    let line = levels.iter().find_map(|level| line.split_once(level)).map_or(line, |(_, rest)| rest);
+    let line: String = line.trim_end_matches('.').chars().take(REASON_CHARS_MAX).collect();
+    safe(&line).to_string()
+}
