@@ -80,6 +80,7 @@ mod recovery;
 mod recovery_job;
 mod recovery_key;
 mod recovery_tokens;
+mod remotes;
 mod removal;
 mod report;
 mod restic;

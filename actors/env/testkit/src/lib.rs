@@ -1,4 +1,4 @@
-//! Fakes of the `env` traits, child processes and a TCP proxy, for tests and benchmarks.
+//! Fakes of the `env` traits, child processes, a TCP proxy and an SFTP server, for tests and benchmarks.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests fail by panic")]
 #![allow(clippy::disallowed_methods, reason = "this crate plays the outside world")]
 
@@ -7,6 +7,8 @@ mod disk;
 mod inert;
 mod process;
 pub mod proxy;
+#[cfg(unix)]
+pub mod sftp;
 mod temporary_files;
 
 pub use self::{

@@ -3,6 +3,7 @@
 use std::fs;
 
 use serde_json::Value;
+use testkit::sftp::SftpServer;
 
 use super::{
     read, root,
@@ -58,8 +59,8 @@ fn the_quick_start_takes_three_commands_four_questions_and_two_hundred_words() {
     assert_eq!(terminals.stop("ada"), 2);
 }
 
-/// Makes the household that the drill assumes, and takes the words and the sheet's lines from it.
-fn before_the_fire(terminals: &mut Terminals) {
+/// Makes the household that the drill assumes, and takes the words and the sheet's lines from it. Returns the sheet.
+fn before_the_fire(terminals: &mut Terminals, add_copy: impl FnOnce(&Terminals)) -> String {
     terminals.prepare("server", DOCUMENTS);
     terminals.prepare("server", "mkdir /home/shared && echo 'Sunday at noon' >/home/shared/plans.txt");
     terminals.prepare("server", "mkdir -p /mnt/usb && umask 077 && echo 'correct horse battery staple' >passphrase");
@@ -73,35 +74,83 @@ fn before_the_fire(terminals: &mut Terminals) {
         let token = made["token"].as_str().unwrap();
         terminals.prepare(machine, &format!("echo {token} | nuthatch enroll --name {machine} && nuthatch backup"));
     }
-    let add = format!("nuthatch storage copy add usb --dir /mnt/usb --any-dir --port {}", reserve_port());
-    terminals.prepare("server", &add);
+    add_copy(terminals);
     terminals.prepare("laptop", "nuthatch backup --description 'not on the disk'");
 
     let sheet = terminals.prepare("server", "nuthatch storage copy list --sheet");
-    assert!(sheet.contains("nuthatch setup --root-key - --from MOUNT_POINT --dir NEW_DISK"), "{sheet}");
     let lines = sheet.lines().skip_while(|line| !line.starts_with("1: ")).take_while(|line| !line.is_empty());
     terminals.answers.insert("(the numbered lines of the sheet)", lines.collect::<Vec<_>>().join("\n"));
+    sheet
+}
+
+/// Takes a step of the drill, and returns its output.
+fn take(terminals: &mut Terminals, step: &Step) -> String {
+    let said = terminals.take(step);
+    if matches!(step, Step::Lose(machine) if machine == "server") {
+        fs::remove_dir_all(terminals.path("mnt/old")).unwrap();
+    }
+    said
 }
 
 #[test]
 #[ignore = "needs script"]
 fn the_drill_after_a_fire_works_as_printed() {
     let mut terminals = Terminals::new();
-    before_the_fire(&mut terminals);
-    let mut said = String::new();
-    for step in steps(&read(&root().join(DRILL))) {
-        said += &terminals.take(&step);
-        if matches!(&step, Step::Lose(machine) if machine == "server") {
-            fs::remove_dir_all(terminals.path("mnt/old")).unwrap();
-        }
-    }
+    let add = format!("nuthatch storage copy add usb --dir /mnt/usb --any-dir --port {}", reserve_port());
+    let sheet = before_the_fire(&mut terminals, |terminals| _ = terminals.prepare("server", &add));
+    assert!(sheet.contains("nuthatch setup --root-key - --from MOUNT_POINT --dir NEW_DISK"), "{sheet}");
+    let said: String = steps(&read(&root().join(DRILL))).iter().map(|step| take(&mut terminals, step)).collect();
 
     // Both disks of this test are directories on one file system.
     let (preview, rest) = said.split_once("Continue? [y/N]").unwrap();
     assert!(preview.contains("The new storage is on the copy's disk"), "{preview}");
     assert!(rest.contains("A recovery key or escrow that opens them is not affected"), "{rest}");
     assert!(rest.contains("neither restores nor backs up the server's own folders"), "{rest}");
+    assert_all_is_back(&terminals, "/mnt/usb");
+}
 
+/// The page's commands with the sheet's address in place of the mount point, and the one command that it adds for this.
+#[test]
+#[ignore = "needs root, FUSE, sshd, sshfs and script"]
+fn the_drill_after_a_fire_works_with_the_sheet_and_an_sftp_copy() {
+    let mut terminals = Terminals::for_root();
+    let server = SftpServer::start(&terminals.path("sshd"), &terminals.path("far")).unwrap();
+    server.install_owner_login(&terminals.path("")).unwrap();
+    // Installs the key that a refused `command` names, and returns the step in which the user confirms the host's key.
+    let log_in = |terminals: &Terminals, command: String| {
+        server.authorize(&terminals.prepare("server", &format!("! {command} 2>&1"))).unwrap();
+        Step::Type { machine: "server".into(), command, shown: vec!["Is it the same? [y/N]".into(), "> y".into()] }
+    };
+    let port = reserve_port();
+    let sheet = before_the_fire(&mut terminals, |terminals| {
+        let add =
+            format!("nuthatch storage copy add box --remote sftp://root@{}/backups --port {port}", server.address);
+        log_in(terminals, add.clone());
+        terminals.prepare("server", &format!("{add} --host-key {}", server.fingerprint().unwrap()));
+    });
+    let address = sheet.split_whitespace().skip_while(|word| *word != "--from").nth(1).unwrap();
+
+    let adapt = |text: &str| {
+        text.replace("/mnt/usb/nuthatch-copy", address).replace("/mnt/usb", address).replace(" usb", " box")
+    };
+    let mut said = String::new();
+    for mut step in steps(&read(&root().join(DRILL))) {
+        if let Step::Type { command, shown, .. } = &mut step {
+            *command = adapt(command);
+            *shown = shown.iter().filter(|line| !line.contains("unmount")).map(|line| adapt(line)).collect();
+            if command.ends_with("storage copy run box") {
+                let adopt = said.split('`').find(|quoted| quoted.ends_with("--adopt")).expect("the rebuild's advice");
+                let confirm = log_in(&terminals, format!("{adopt} --port {port}"));
+                terminals.take(&confirm);
+            }
+        }
+        said += &take(&mut terminals, &step);
+    }
+    assert_all_is_back(&terminals, "\"$TOP\"/far");
+}
+
+/// Compares the restored files, and checks that the directory `copy` has the laptop's newest snapshot.
+fn assert_all_is_back(terminals: &Terminals, copy: &str) {
     assert_eq!(read(&terminals.path("home/friend/urgent/letter.txt")), "Dear Bob\n");
     let files = terminals.path("home/ada");
     for restored in ["home/desk/back", "home/attic/back", "home/laptop/from-server"] {
@@ -111,5 +160,5 @@ fn the_drill_after_a_fire_works_as_printed() {
         let listed = terminals.prepare("laptop", &format!("nuthatch snapshot show latest --json {options}"));
         serde_json::from_str::<Value>(&listed).unwrap()["id"].as_str().unwrap().to_owned()
     };
-    assert_eq!(newest("--from-storage /mnt/usb"), newest(""), "the round has reached the disk");
+    assert_eq!(newest(&format!("--from-storage {copy}")), newest(""), "the round has reached the copy");
 }

@@ -7,7 +7,10 @@ use std::{
     collections::BTreeMap,
     fs,
     io::Write as _,
-    os::unix::{fs::chown, process::CommandExt as _},
+    os::unix::{
+        fs::{chown, symlink},
+        process::CommandExt as _,
+    },
     path::PathBuf,
     process::{Command, Stdio},
 };
@@ -32,8 +35,18 @@ pub(super) struct Terminals {
 
 impl Terminals {
     pub(super) fn new() -> Self {
+        Self::of(Uid::effective().is_root().then(|| User::from_name("nobody").unwrap().unwrap()))
+    }
+
+    /// Machines on which root can use FUSE, and has neither systemd nor the directories of the real machine.
+    pub(super) fn for_root() -> Self {
+        let terminals = Self::of(None);
+        symlink("/bin/false", terminals.path("systemctl")).unwrap();
+        terminals
+    }
+
+    fn of(user: Option<User>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let user = Uid::effective().is_root().then(|| User::from_name("nobody").unwrap().unwrap());
         if let Some(user) = &user {
             chown(dir.path(), Some(user.uid.as_raw()), Some(user.gid.as_raw())).unwrap();
         }
@@ -53,6 +66,9 @@ impl Terminals {
         let mut command = isolated(program);
         if let Some(user) = &self.user {
             command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+        } else if Uid::effective().is_root() {
+            let home = self.path("home").join(machine);
+            command.env("NUTHATCH_HOME", home.join("operator")).env("NUTHATCH_DATA_DIR", home.join("client"));
         }
         let mut line = line.replace("/mnt/", "\"$TOP\"/mnt/").replace("/home/", "\"$TOP\"/home/");
         if let Some((file, to)) = line.strip_prefix("scp ").and_then(|rest| rest.split_once(' ')) {
