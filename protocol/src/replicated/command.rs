@@ -414,7 +414,8 @@ impl Command {
             | Self::Prune { .. }
             | Self::RecordUsage { .. }
             | Self::Reindexed { .. } => cluster_version::RETENTION,
-            Self::RequestCopy { .. } | Self::ClaimLocation { .. } | Self::Copy { .. } => cluster_version::COPIES,
+            Self::RequestCopy { .. } | Self::ClaimLocation { .. } => cluster_version::COPIES,
+            Self::Copy { step, .. } => step.level(),
             Self::ReplaceKeysByToken { .. } | Self::AdmitReader { .. } => cluster_version::RECOVERY,
             Self::RecordFindings { .. } => cluster_version::FINDINGS,
             Self::RecordComparison { .. } => cluster_version::COMPARISONS,

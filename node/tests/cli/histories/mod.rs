@@ -9,6 +9,7 @@ mod disasters;
 mod disks;
 mod draw;
 mod files;
+mod holdings;
 mod household;
 mod jobs;
 mod machine;

@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
-use node_host::{human, text::word};
+use control::copies::{is_incomplete, returned};
+use node_host::{
+    human,
+    text::{safe, word},
+};
 use node_session::{
     error::CliError,
     options::args::HomeArgs,
+    remote::adopt_command,
     render::trash::amount,
     session::OperatorSession,
     terminal::{json_help, output::Output},
@@ -14,12 +19,13 @@ use protocol::{
     failure::Code,
     record::Location,
     replicated::{CopyProgress, CopyRequest, LocationState},
+    time::UnixMillis,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    list::{StateJson, progress_text},
+    list::{StateJson, omission_text, progress_text},
     local_disk::LocalDisk,
 };
 use crate::storage::damage::{DamageWatch, advice_after_round};
@@ -72,7 +78,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let request = CopyRequest { prune: args.prune, read: args.read };
         let state = disk.serve(session, Box::pin(follow(session, &location, request, output))).await;
         let lacks_service = location.settings.is_removable && !is_primary && disk.config().is_none();
-        let state = state.map_err(|error| if lacks_service { advise_adoption(error, name) } else { error })?;
+        let state = state.map_err(|error| if lacks_service { advise_adoption(error, &location) } else { error })?;
 
         let mut lines = Vec::from_iter((!is_primary).then(|| round_text(name, &state)));
         if let Some(sweep) = state.sweep.as_ref().filter(|_| args.prune) {
@@ -89,19 +95,28 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             let repaired = human::counted(total(&state).saturating_sub(total(&before)), "object");
             lines.push(format!("Read all objects of {name:?}, and repaired {repaired}."));
         }
-        if location.settings.is_removable && !is_primary {
-            lines.push("You can unmount the disk.".into());
-        }
-        output.result(Report { name: name.clone(), state: StateJson::new(&state) }, || lines.join("\n"));
+        lines.extend(disk.parting_line().filter(|_| !is_primary).map(str::to_owned));
+        disk.warn(output);
+        output.result(Report { name: name.clone(), state: StateJson::new(&state, &location.settings) }, || {
+            lines.join("\n")
+        });
         Ok(())
     })
     .await
 }
 
 /// Explains the failed round of a disk for which this machine has no service.
-fn advise_adoption(error: CliError, name: &str) -> CliError {
+fn advise_adoption(error: CliError, copy: &Location) -> CliError {
+    let name = &copy.storage.name;
     if error.code != "retry" {
         return error;
+    }
+    if let Some(address) = copy.settings.remote() {
+        return error.hint(format!(
+            "This machine has no login for that remote, so run this command on the one that has. If this machine has \
+             replaced it, run {}.",
+            adopt_command(name, &address)
+        ));
     }
     error.hint(format!(
         "This machine is not set up to serve that disk, so run this command on the one that is. If this machine has \
@@ -110,7 +125,7 @@ fn advise_adoption(error: CliError, name: &str) -> CliError {
     ))
 }
 
-/// Runs a round and prints its progress. A round that had to leave damaged objects out is an error.
+/// Runs a round and prints its progress. It is an error if the copy cannot restore a snapshot afterwards.
 pub(super) async fn follow(
     session: &OperatorSession,
     location: &Location,
@@ -131,17 +146,25 @@ pub(super) async fn follow(
             printed_at = now;
         }
     };
+    // This orchestrator may not have the record of a new copy yet.
+    let before = session.operator.location_state(location.storage.repository, location.slot).await.unwrap_or_default();
     let state = session.operator.run_copy(location.storage.repository, location.slot, request, print).await;
     let state = state.map_err(|failure| match failure.code {
         Code::Unavailable => CliError::new("retry", format!("the run of {name:?} failed: {}", failure.message))
             .hint("The work so far is kept. Fix the cause, and run this command again."),
         _ => failure.into(),
     })?;
-    let Some(round) = state.round.filter(|round| round.damaged > 0) else { return Ok(state) };
-    let damaged = human::counted(round.damaged, "damaged object");
+    // The leader starts the first round of a new copy by itself, so it may have ended before this request.
+    let is_new = |at: UnixMillis| before.round.is_none_or(|round| round.began <= at);
+    if let Some(backups) = state.returned_backups().filter(|backups| is_new(backups.at)) {
+        output.note(&format!("Warning: {} {}", safe(&returned::text(name, &backups)), returned::ADVICE));
+    }
     let (storage, _) = super::named(session, name).await?;
-    let error = CliError::new("corrupt", format!("{name:?} has received everything except {damaged} of the primary"));
-    Err(error.hint(advice_after_round(&storage, location)))
+    if location.slot == storage.primary().slot || !is_incomplete(&state) {
+        return Ok(state);
+    }
+    let error = CliError::new("corrupt", format!("{name:?} has received everything except {}", omission_text(&state)));
+    Err(error.hint(advice_after_round(session, location).await?))
 }
 
 /// Describes a copy after a complete round.

@@ -24,6 +24,7 @@ use node_session::{
     error::{CliError, Exit},
     home::Home,
     lookup::choose,
+    remote::RemoteAddress,
     session::{OperatorSession, operator_env},
     storage::{location, probe, storages},
     systemd::STORAGE_CONFIG,
@@ -45,15 +46,15 @@ pub struct RebuildArgs {
     /// Rebuild the cluster of this root key: the recovery sheet, a copy of root.json, or - to type it from the sheet.
     #[arg(long, value_name = "FILE", conflicts_with_all = FOR_FIRST_SERVER)]
     root_key: Option<PathBuf>,
-    /// The copy to rebuild from: a disk's mount point or an S3 address. Its objects fill the new storage, and it stays
-    /// a copy.
+    /// The copy to rebuild from: a disk's mount point, or an S3, sftp: or rclone: address. Its objects fill the new
+    /// storage, and it stays a copy.
     #[arg(long, value_name = "LOCATION", conflicts_with_all = FOR_FIRST_SERVER)]
     from: Option<String>,
     /// Leave out another storage or location that is lost, as for `cluster rebuild`. Can be repeated.
-    #[arg(long, value_name = "NAME", requires = "root_key")]
+    #[arg(long, value_name = "NAME", conflicts_with = "join")]
     without: Vec<String>,
     /// Rebuild without asking. Without it, a script gets only a preview.
-    #[arg(long, requires = "root_key")]
+    #[arg(long, conflicts_with = "join")]
     yes: bool,
 }
 
@@ -61,9 +62,15 @@ pub struct RebuildArgs {
 const FOR_FIRST_SERVER: [&str; 5] = ["name", "sources", "machines", "irreversible", "recovery_key"];
 
 /// Whether the flags ask for a rebuild, or an earlier run has left one unfinished.
-pub fn is_wanted(args: &Args, earlier: Option<&State>) -> bool {
+pub fn is_wanted(args: &Args, earlier: Option<&State>) -> Result<bool, CliError> {
     let is_unfinished = earlier.is_some_and(|state| state.rebuild.is_some() && state.stage < Stage::Done);
-    is_unfinished || args.rebuild.root_key.is_some() || args.rebuild.from.is_some()
+    let RebuildArgs { root_key, from, without, yes } = &args.rebuild;
+    // An earlier run has saved the root key.
+    let has_key = root_key.is_some() || earlier.is_some_and(|state| state.rebuild.is_some());
+    if !has_key && (*yes || !without.is_empty()) {
+        return Err(CliError::usage("--yes and --without apply only to a rebuild, which needs --root-key"));
+    }
+    Ok(is_unfinished || root_key.is_some() || from.is_some())
 }
 
 /// Rebuilds the cluster. `found` is the location that the questions for a new cluster have come across.
@@ -147,6 +154,9 @@ fn names_same_locations(args: &Args, state: &State) -> Result<bool, CliError> {
     let primary = state.directory.as_ref().map(|path| path.display().to_string()).or(state.bucket.clone());
     // A flag may name a disk or a bucket, and leave out the subdirectory or the prefix.
     let names = |given: &str, recorded: &str| -> Result<bool, CliError> {
+        if RemoteAddress::is_meant(given) {
+            return Ok(RemoteAddress::parse(given)?.readings().iter().any(|reading| reading.to_string() == recorded));
+        }
         let given = match location::parse(given)? {
             Address::Directory(path) => path.canonicalize().unwrap_or(path),
             Address::Bucket(_) => location::read_storage(given, &args.options, storage::STORAGE)?.url().into(),
