@@ -119,7 +119,6 @@ impl Loss {
     /// Whether no source, no file and little data seems to be gone, so that only replaced data explains the loss.
     pub fn has_kept_its_size(&self) -> bool {
         let Some((before, after)) = self.before.as_ref().zip(self.after.as_ref()) else { return false };
-        let before = before.not_excluded_until(after);
         after.sources == before.sources && after.files >= before.files && !is_lost(before.bytes, after.bytes)
     }
 }

@@ -51,16 +51,11 @@ impl Contents {
         }
     }
 
-    /// These contents without the files that the policy has excluded until a `later` snapshot of the same series.
-    pub fn not_excluded_until(&self, later: &Self) -> Self {
-        let ExcludedFiles { files, bytes } = later.excluded.since(self.excluded);
-        Self { files: self.files.saturating_sub(files), bytes: self.bytes.saturating_sub(bytes), ..self.clone() }
-    }
-
-    /// Whether `later` is blank, or has less than half of the files or bytes.
-    fn shrinks_to(&self, later: &Self) -> bool {
+    /// Whether `later` is blank, or has less than half of the files or bytes that were not `excluded` in between.
+    fn shrinks_to(&self, later: &Self, excluded: ExcludedFiles) -> bool {
         let is_blank = self.files > 0 && later.files == 0;
-        is_blank || has_halved(self.size(), later.size())
+        let rest = self.size().minus(TreeSize { chunks: excluded.files, bytes: excluded.bytes });
+        is_blank || has_halved(rest, later.size())
     }
 
     /// A manifest does not count chunks, so its files stand in for them.
@@ -151,8 +146,7 @@ impl<'a> ShrinkageSearch<'a> {
         // A missing source can start a new series. The smaller backup is deliberate if the old one goes on, or if its
         // sources are the policy's, because only an edit changes those.
         let is_deliberate = after.is_of_policy || self.continued.contains(&other.commit.series);
-        let from_start = Contents { excluded: ExcludedFiles::default(), ..before.clone() };
-        (covers_all || covers_some && !is_deliberate) && from_start.not_excluded_until(after).shrinks_to(after)
+        (covers_all || covers_some && !is_deliberate) && before.shrinks_to(after, after.excluded)
     }
 
     /// The ages of the snapshots that are held, or that were held when the chosen one was made.
@@ -172,7 +166,7 @@ impl<'a> ShrinkageSearch<'a> {
 
     fn has_shrunk(&self, from: usize, to: usize) -> bool {
         let both = self.contents(self.series[from]).zip(self.contents(self.series[to]));
-        both.is_some_and(|(before, after)| before.not_excluded_until(after).shrinks_to(after))
+        both.is_some_and(|(before, after)| before.shrinks_to(after, after.excluded.since(before.excluded)))
     }
 
     fn has_unconfirmed_loss_after(&self, age: usize) -> bool {

@@ -376,7 +376,9 @@ fn what_a_policy_drops_or_excludes_is_no_loss() {
     assert!(found(&["/data", "/home"], small.clone()).is_empty());
     assert_eq!(found(&["/home/ada"], small.clone()), [0]);
     small.excluded.files = 90;
-    assert!(found(&["/home/ada"], small).is_empty());
+    assert!(found(&["/home/ada"], small.clone()).is_empty());
+    small.excluded.files = 100;
+    assert_eq!(found(&["/home/ada"], Contents { files: 0, ..small }), [0], "an empty snapshot restores nothing");
 }
 
 fn job(name: &str) -> JobName {
