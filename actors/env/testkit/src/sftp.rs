@@ -36,9 +36,11 @@ impl SftpServer {
         let home =
             home.to_str().filter(is_plain).ok_or_else(|| io::Error::other(format!("sshd cannot start in {home:?}")))?;
         let config = keys.join("sshd_config");
+        // The default key exchange costs the client 0.4 s of processor time for each connection.
         let text = format!(
             "HostKey {:?}\nAuthorizedKeysFile {:?}\nAuthenticationMethods publickey\nStrictModes no\n\
-             DisableForwarding yes\nSubsystem sftp internal-sftp\nForceCommand internal-sftp -d {home}\n",
+             DisableForwarding yes\nKexAlgorithms curve25519-sha256\n\
+             Subsystem sftp internal-sftp\nForceCommand internal-sftp -d {home}\n",
             keys.join("host"),
             keys.join("authorized"),
         );
