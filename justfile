@@ -90,6 +90,9 @@ distant *ARGS: (compare "distant" ARGS)
 # The rounds of a copy beside `rclone copy`: `just compare-copy --s3 URL --bucket NAME`.
 compare-copy *ARGS: (compare "--copy" ARGS)
 
+# The rounds of an SFTP copy beside `rclone copy`, at a round trip of 30 ms. It needs root, sshd and sshfs.
+compare-sftp *ARGS: (compare "--sftp 30" ARGS)
+
 # The CPU time of idle orchestrators in one minute, and the time of a fail-over.
 idle *ARGS: (compare "--idle 60" ARGS)
 

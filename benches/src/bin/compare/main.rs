@@ -23,12 +23,14 @@ mod prune;
 mod remote;
 mod report;
 mod round;
+mod sftp;
 mod tree;
 
 use std::{
     fs,
     path::{Path, PathBuf},
     process::ExitCode,
+    time::Duration,
 };
 
 use benches::{error::BenchError, node::beside, target};
@@ -108,6 +110,10 @@ struct Arguments {
     /// With --copy, measure the leader's time and memory for so many tiny objects, and for a tenth of them.
     #[arg(long, value_name = "COUNT", requires = "copy", conflicts_with_all = ["scale", "orchestrators"], value_parser = clap::value_parser!(u64).range(10..))]
     objects: Option<u64>,
+    /// Time the rounds of a copy on a local SFTP server beside `rclone copy` instead, at a round trip of so many
+    /// milliseconds. It needs root, sshd and sshfs.
+    #[arg(long, value_name = "MS", conflicts_with_all = ["s3", "against", "parts", "tools", "idle"])]
+    sftp: Option<u64>,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
@@ -121,7 +127,7 @@ enum Mode {
 impl Arguments {
     /// Whether the benchmark runs no other backup program, and makes its own files.
     fn is_solo(&self) -> bool {
-        self.copy || self.idle.is_some()
+        self.copy || self.idle.is_some() || self.sftp.is_some()
     }
 }
 
@@ -203,6 +209,7 @@ fn compare(arguments: &Arguments) -> Result<(), BenchError> {
     if arguments.is_solo() {
         let targets = rounds(arguments, &tools, &nuthatch, remote.as_ref(), |round| match *arguments {
             Arguments { idle: Some(seconds), .. } => idle::run(round, seconds),
+            Arguments { sftp: Some(millis), .. } => sftp::beside_rclone(round, Duration::from_millis(millis)),
             Arguments { objects: Some(objects), .. } => copy::many_objects(round, objects),
             _ => copy::beside_rclone(round),
         })?;
