@@ -26,7 +26,7 @@ pub fn confirm_exclusion(
         ledger.history_in(&snapshot.client, &snapshot.repository).filter(is_earlier).collect();
 
     // The ledger does not know when the predecessor began, but that was after the backup before it had ended.
-    let previous = earlier.iter().rfind(|it| it.commit.complete && it.commit.sequence < stated.base);
+    let previous = earlier.iter().find(|it| it.commit.complete && it.commit.sequence < stated.base);
     let after = previous.map_or(UnixMillis(0), |previous| ledger.corrected(previous.at));
     let revisions =
         excluding_revisions((records, ledger), enrollment, series.job(), (after, ledger.corrected(snapshot.at)));
