@@ -91,8 +91,8 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
         page.calls(&STORAGE_CALLS, &[("storage", &storage), ("copy", &copy)], &calls);
     }
     usage(&context, page);
-    let has_incomplete_copy = storages.iter().flat_map(|it| it.shortfalls().into_values()).any(|it| it.snapshots > 0);
-    clients(&context, has_incomplete_copy, page);
+    let incomplete = storages.iter().flat_map(|it| it.shortfalls().into_values()).filter(|it| it.snapshots > 0);
+    clients(&context, incomplete.map(|it| it.began).max(), page);
 }
 
 /// Adds the counts and durations of requests.
@@ -246,7 +246,8 @@ fn client_check(who: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut P
     page.gauge("client_last_check_snapshot_bytes", help, &labels, Some(scope.bytes_total));
 }
 
-fn clients(context: &Context, has_incomplete_copy: bool, page: &mut Page) {
+/// `incomplete_round` is the start of the last round that has left a copy incomplete.
+fn clients(context: &Context, incomplete_round: Option<UnixMillis>, page: &mut Page) {
     let mut judge = health::judge(context);
     let now = context.now();
     let mut after = None;
@@ -298,7 +299,8 @@ fn clients(context: &Context, has_incomplete_copy: bool, page: &mut Page) {
                 );
             }
             let help = "Time of the client's newest snapshot that a copy of the storage holds.";
-            let copied = health.newest_copied().flatten().or(has_incomplete_copy.then_some(UnixMillis(0)));
+            let may_have_lost = health.newest.is_some() && Some(enrollment.at) < incomplete_round;
+            let copied = health.newest_copied().and_then(|at| at.or(may_have_lost.then_some(UnixMillis(0))));
             page.time("client_last_copied_timestamp_seconds", help, &who, copied);
             client_check(who, ledger.last_passed_check(&enrollment.client), page);
             client_verdict(who, &MachineVerdict::of(&health), page);

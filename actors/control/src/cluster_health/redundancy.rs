@@ -98,11 +98,14 @@ fn promotion(storage: &StorageHealth, wording: &Wording) -> Option<String> {
     let is_healthy = |name: &String| standby.contains(name) && !is_unfit(name);
     let filled = storage.copies.iter().filter_map(|(name, complete)| {
         let began = complete.or_else(|| Some(storage.incomplete_copy(name)?.began))?;
-        Some((began, name))
+        // A copy with damage of its own is the last choice.
+        let has_all_of_primary = storage.incomplete_copy(name).is_none_or(|it| it.curable == 0);
+        Some((has_all_of_primary, began, name))
     });
-    let (began, name) = filled.filter(|(_, name)| is_healthy(name)).max()?;
+    let (_, began, name) = filled.filter(|(.., name)| is_healthy(name)).max()?;
     let is_incomplete = storage.incomplete_copy(name).is_some();
-    let omission = if is_incomplete { " The copy also lacks data that the primary had already lost." } else { "" };
+    let omission =
+        if is_incomplete { " The copy also lacks data of earlier ones, which that command names." } else { "" };
     Some(format!(
         " If it stays down, {} makes the copy {name:?} the primary, so that backups continue there. Snapshots made \
          after {} then cannot be restored until the old primary returns.{omission}",

@@ -88,10 +88,12 @@ fn describe(
     }
 
     for (about, issue) in copy_issues(locations, record, now) {
-        // The issue of an emptied copy already explains why its rounds fail.
-        let is_explained = storage.issues.iter().any(|(known, found)| *known == about && found.kind == issue.kind);
-        if !is_explained {
-            storage.issues.push((about, issue));
+        // A location has one alert of each kind.
+        match storage.issues.iter_mut().find(|(known, found)| *known == about && found.kind == issue.kind) {
+            None => storage.issues.push((about, issue)),
+            // The issue of an emptied copy already explains why its rounds fail.
+            Some(_) if issue.kind == IssueKind::CopyFailing => {}
+            Some((_, found)) => found.text += &format!(" {}", issue.text),
         }
     }
     storage
@@ -189,12 +191,18 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
 
 fn incomplete(storage: &str, copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
     let snapshots = if shortfall.snapshots == 1 { "snapshot" } else { "snapshots" };
+    let holdings = copies::Holdings::of(&copy.state);
+    let is_exact = !holdings.damage().has_unlisted_snapshots && holdings.damage().unchecked.is_empty();
+    let bound = if is_exact { "" } else { "up to " };
     let text = format!(
-        "The copy {} of the storage {storage} lacks data, and cannot restore {} {snapshots} from before its last round.",
+        "The copy {} of the storage {storage} lacks data, and cannot restore {bound}{} {snapshots} from before its last \
+         round.",
         copy.name, shortfall.snapshots
     );
     let run = Cure::RunCopy(&copy.name);
-    let advice = if shortfall.curable == 0 {
+    let advice = if copy.state.damage().is_none() {
+        format!("Once all orchestrators run 0.6.0, {run} finds out which ones.")
+    } else if shortfall.curable == 0 {
         "The primary lacks that data too. Follow the advice for the machines whose snapshots are damaged. This warning \
          then ends, or asks for a round."
             .to_owned()

@@ -12,7 +12,7 @@ use control::{
     ledger::{KnownDamage, PruneGeneration},
 };
 use protocol::{
-    failure::Failure,
+    failure::{Code, Failure},
     ids::{ClientId, DomainId},
     names::ObjectKey,
     replicated::{CopyPhase, CopyRound, CopyStep, LocationState},
@@ -111,9 +111,15 @@ impl Task {
             let only_copy = Missing { objects: only_copy, clients: copy.omitted.differing_from(&primary.omitted) };
             // A primary that is full must not keep new snapshots from the copy.
             let repaired = Box::pin(self.repair_primary(&start, only_copy, repairable, &mut returned, memory)).await;
-            let replaced =
-                concurrent::select(&damaged, self.own.bytes_in_flight(), |object, _| self.repair_both(object)).await?;
-            has_replaced |= !replaced.is_empty();
+            // Neither must an object that cannot be replaced, as under a credential that may not delete.
+            let replacing =
+                concurrent::select(&damaged, self.own.bytes_in_flight(), |object, _| self.repair_both(object));
+            let (replaced, unreplaced) = match replacing.await {
+                Ok(replaced) => (replaced, None),
+                Err(failure) if failure.code == Code::Fenced => return Err(failure),
+                Err(failure) => (Listing::default(), Some(failure)),
+            };
+            has_replaced |= !replaced.is_empty() || unreplaced.is_some();
             if !Box::pin(self.send_forward(&start, only_primary, &mut sent)).await? {
                 self.pause_after_interruption(&mut interruptions).await;
                 continue;
@@ -143,7 +149,7 @@ impl Task {
             memory.round = Some(LastRound { listing, damage: start.damage, is_unhindered: skipped.is_empty() });
             // The scrub and the sweep that follow read this round from the ledger.
             self.context.log.sync().await?;
-            return repaired.map(drop);
+            return unreplaced.map_or(repaired.map(drop), Err);
         }
         Err(Failure::retry("prunes or incomplete listings kept interrupting the round; it will be tried again"))
     }

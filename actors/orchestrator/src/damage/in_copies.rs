@@ -54,7 +54,7 @@ async fn request_repair(
             Verdict::Bad { suspect, .. } if suspect.is_missing => is_missing |= Some(key.name.lease) <= copied,
             Verdict::Bad { .. } => corrupt.push(*key),
             // On a disk this is a bad sector. A provider's passing errors must raise no alarm.
-            Verdict::Unknown { again: Some(_), .. } if copy.settings.is_removable => corrupt.push(*key),
+            Verdict::Unknown { again: Some(_), .. } if copy.settings.is_disk() => corrupt.push(*key),
             Verdict::Sound | Verdict::Unknown { again: Some(_), .. } => {}
             Verdict::Unknown { again: None, .. } => break,
         }
