@@ -82,7 +82,7 @@ impl RemoteAddress {
 
     /// The name of its login's directory. The directories of one SFTP account share a key, so that correcting a path
     /// needs no new one. The names of rclone's remotes are unique only within one configuration.
-    pub(super) fn login_name(&self) -> String {
+    pub fn login_name(&self) -> String {
         if self.is_rclone() { self.file_name() } else { short_hash(&self.account.to_string()) }
     }
 }

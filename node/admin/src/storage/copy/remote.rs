@@ -58,6 +58,12 @@ impl NewRemote {
                 .map_err(|error| CliError::file("create", SYSTEM_CONFIGS.as_ref(), &error))?;
             (Path::new(SYSTEM_CONFIGS).join("remotes"), PathBuf::from(SYSTEM_MOUNTS))
         };
+        // The same address can mean another account in another configuration, whose login would replace this one.
+        let is_taken = |configs: &Path| is_login_used(&logins.join(address.login_name()), configs);
+        if address.is_rclone() && earlier.is_none() && logins.parent().is_some_and(is_taken) {
+            return Err(CliError::invalid(format!("another copy already uses {address}"))
+                .hint("Choose another directory, or give this remote another name in rclone's configuration."));
+        }
         let remote = Box::pin(Login::set_up(&address, &logins, &login, output)).await?;
 
         // Its mount would end under this command, and may have the old login.
@@ -72,14 +78,19 @@ impl NewRemote {
 
 /// Deletes the login of a removed copy, unless another configuration in `configs` uses it.
 pub(super) fn forget_login(remote: &Remote, configs: &Path, output: Output) {
-    let Ok(entries) = fs::read_dir(configs) else { return };
-    let files =
-        entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_some_and(|it| it == "toml"));
-    let mut others = files.filter_map(|file| Settings::load(&file).ok()?.storage?.remote);
-    if others.any(|other| other.login_dir == remote.login_dir) {
+    if is_login_used(&remote.login_dir, configs) {
         return;
     }
     if let Err(error) = fs::remove_dir_all(&remote.login_dir) {
         output.note(&format!("Note: The login in {} could not be removed: {error}", remote.login_dir.display()));
     }
+}
+
+/// Whether a configuration in `configs` names this login. It may, if they cannot be listed.
+fn is_login_used(login_dir: &Path, configs: &Path) -> bool {
+    let Ok(entries) = fs::read_dir(configs) else { return true };
+    let files =
+        entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_some_and(|it| it == "toml"));
+    let mut remotes = files.filter_map(|file| Settings::load(&file).ok()?.storage?.remote);
+    remotes.any(|remote| remote.login_dir == login_dir)
 }
