@@ -89,7 +89,13 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     let not_copied = not_copied(session, &storage, &state).await?;
     let mut would = Vec::new();
     if !not_copied.is_empty() {
-        let verb = if runs_round { "first copy" } else { "go on without" };
+        let verb = if !runs_round {
+            "go on without"
+        } else if not_copied.iter().any(|snapshot| snapshot.incomplete) {
+            "first copy what the primary still has of"
+        } else {
+            "first copy"
+        };
         would.push(format!("{verb} {}", describe(&not_copied)));
     }
     would.extend([format!("make all machines store their backups at {url}"), format!("keep {old:?} as a copy")]);

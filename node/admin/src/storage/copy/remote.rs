@@ -62,7 +62,7 @@ impl NewRemote {
         let is_taken = |configs: &Path| is_login_used(&logins.join(address.login_name()), configs);
         if address.is_rclone() && earlier.is_none() && logins.parent().is_some_and(is_taken) {
             return Err(CliError::invalid(format!("another copy already uses {address}"))
-                .hint("Choose another directory, or give this remote another name in rclone's configuration."));
+                .hint("If this is another account, give it another name in rclone's configuration."));
         }
         let remote = Box::pin(Login::set_up(&address, &logins, &login, output)).await?;
 
