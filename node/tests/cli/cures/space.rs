@@ -56,6 +56,8 @@ fn advice_cures_a_disk_that_one_waiting_backup_has_filled() {
     assert!(!advice.text.contains("nuthatch forget"), "{}", advice.text);
     advice.says("The unfinished backup of \"c\" is waiting for space").command("order pause").run();
     advice.command("policy set").filling("exclude+=PATTERN", "exclude+=videos").run();
+    // The backup may start again for the exclusion before the pause stops it, and holds nothing between its two leases.
+    eventually(|| fleet.client("c", &["schedule", "status"]).well(), |status| status["running"].is_null());
     eventually(|| fleet.operator(&["storage", "free"]).well(), |it| number(&it["bytes_used"], "unfinished") == 0);
     advice.command("storage free").run();
     advice.command("order resume").run();
