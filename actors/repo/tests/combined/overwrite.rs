@@ -137,11 +137,9 @@ impl Pair {
 
     /// Whether the mode promises to leave the bytes of the target's file as they are.
     fn is_kept(&self, mode: Overwrite, len: std::cmp::Ordering) -> bool {
-        let is_cut = len.is_lt() && self.newer == 0;
         match mode {
-            Overwrite::Refuse => true,
-            Overwrite::Never => !is_cut,
-            Overwrite::IfNewer => self.newer >= 0 && !is_cut,
+            Overwrite::Refuse | Overwrite::Never => true,
+            Overwrite::IfNewer => self.newer >= 0,
             Overwrite::IfChanged => len.is_eq() && self.newer == 0,
             Overwrite::Always | Overwrite::Continue(_) => false,
         }
@@ -158,25 +156,38 @@ async fn restore_in_every_mode(pairs: &[Pair]) {
         world.files.dir(&target);
         let is_refused = mode == Overwrite::Refuse && pairs.iter().any(|pair| !matches!(pair.end, End::Absent));
         let mut expected = Vec::new();
+        // The files that are too short although they have the snapshot's time, each with its name and its wanted bytes.
+        let mut short = Vec::new();
         for (number, (pair, wanted)) in pairs.iter().zip(&sources).enumerate() {
             let found =
                 pair.found().map(|found| found.write(&world, &format!("{target}/{number}"), MTIME + 60 * pair.newer));
             let kept = found.filter(|found| pair.is_kept(mode, found.len().cmp(&wanted.len())));
+            if !is_refused && pair.newer == 0 && kept.as_ref().is_some_and(|kept| kept.len() < wanted.len()) {
+                short.push((PathBuf::from(number.to_string()), wanted));
+            }
             let bytes = kept.or_else(|| (!is_refused).then(|| wanted.clone()));
             expected.extend(bytes.map(|bytes| (PathBuf::from(number.to_string()), bytes)));
         }
 
         let mut job = world.restore_job(Some("/src"), &target);
         job.options.overwrite = mode;
-        match repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await {
-            Ok(outcome) => assert!(!is_refused && outcome.problems.count == 0, "{mode:?}: {outcome:?}"),
-            Err(error) => assert!(is_refused, "{mode:?}: {error}"),
-        }
+        let restored = repo::restore(world.context.clone(), job, Arc::new(Progress::default())).await;
+        assert_eq!(restored.is_err(), is_refused, "{mode:?}: {restored:?}");
+        let problems = restored.map(|outcome| outcome.problems.named).unwrap_or_default();
+        let is_reported = |name: &PathBuf| problems.iter().any(|it| it.path == format!("{target}/{}", name.display()));
+        assert_eq!(short.iter().filter(|(name, _)| is_reported(name)).count(), problems.len(), "{problems:?}");
 
         let after = world.files.seen(&target);
         assert!(after.keys().eq(expected.iter().map(|(name, _)| name)), "{mode:?} leaves {:?}", after.keys());
         for (name, bytes) in &expected {
-            assert!(after[name].data.bytes() == *bytes, "{mode:?} leaves wrong bytes in file {}", name.display());
+            let left = after[name].data.bytes();
+            if let Some((_, wanted)) = short.iter().find(|(short, _)| short == name) {
+                if left == **wanted {
+                    continue;
+                }
+                assert!(is_reported(name) || !wanted.starts_with(bytes), "{mode:?} silently keeps a cut file");
+            }
+            assert!(left == *bytes, "{mode:?} leaves wrong bytes in file {}", name.display());
         }
     }
 }
