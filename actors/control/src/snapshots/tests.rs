@@ -365,7 +365,7 @@ fn series_with_more_sources_counts_unless_it_continues() {
 }
 
 #[test]
-fn what_a_policy_drops_or_excludes_is_no_loss() {
+fn dropped_sources_and_exclusions_of_a_policy_are_no_loss() {
     let all = [in_series(snapshot(0), 2), snapshot(1)];
     let found = |earlier: &[&str], later: Contents| {
         let earlier =

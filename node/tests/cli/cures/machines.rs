@@ -135,10 +135,10 @@ fn held_after_an_intended_deletion(fleet: &Fleet) {
 fn policy_that_excludes_nearly_everything(fleet: &Fleet) {
     enroll(fleet, "strict", &["keep_last=1"]);
     for number in 0..200_u32 {
-        crate::trees::put_noise(&fleet.path(&format!("strict-files/work/{number}")), number.to_le_bytes(), 1500);
+        crate::trees::put_noise(&fleet.path(&format!("strict-files/plan/{number}")), number.to_le_bytes(), 1500);
     }
     fleet.client("strict", &["backup"]).well();
-    fleet.set("client:strict", &["exclude+=work"]);
+    fleet.set("client:strict", &["exclude+=plan"]);
     fleet.client("strict", &["backup"]).well();
     let excluded = Issue::of_machine(fleet, "strict", "mostly_excluded");
 

@@ -136,7 +136,7 @@ fn a_hold_from_a_summary_ends_when_its_data_is_back() {
 }
 
 #[test]
-fn a_hold_from_a_summary_remembers_what_the_policy_has_excluded_since() {
+fn a_hold_from_a_summary_remembers_later_exclusions() {
     let mut series = Series::calm();
     let clean = series.files[..60].to_vec();
     series.replace(0..60).back_up(5);

@@ -31,7 +31,7 @@ use crate::{
     view::{View, snapshot::Snapshot},
 };
 
-/// What a backup needs to know of the last complete snapshot of its series.
+/// The last complete snapshot of a backup's series, as far as exclusions concern it.
 #[derive(Default)]
 pub struct Predecessor {
     excluded_files: ExcludedFiles,
