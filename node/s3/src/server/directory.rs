@@ -21,7 +21,10 @@ use protocol::{
     limits::{OBJECT_PATH_BYTES_MAX, STORAGE_PATH_DEPTH_MAX},
     names::is_path,
 };
-use rustix::fs::{Mode, OFlags};
+use rustix::{
+    fs::{Mode, OFlags},
+    io::Errno,
+};
 
 use super::{
     remote::{self, READ_AHEAD_DIRECTORIES},
@@ -228,8 +231,7 @@ impl Directory {
 
     /// Opens an object for reading; `NotFound` if there is none.
     pub fn open_object(&self, bucket: &str, key: &Key) -> io::Result<(File, Facts)> {
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::open(self.object(bucket, key)?, flags, Mode::empty())?);
+        let file = open_without_atime(&self.object(bucket, key)?)?;
         let facts = Facts::of(&file.metadata()?)?;
         Ok((file, facts))
     }
@@ -327,6 +329,18 @@ fn walk(path: &Path, above: &str, query: &Query, reads_ahead: bool, page: &mut P
         }
     }
     Ok(())
+}
+
+/// Opens a file for reading. The orchestrator reads the marker every few seconds, and on a file system that records
+/// every access, as ZFS may, that would keep the disk from sleeping.
+pub(super) fn open_without_atime(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = match rustix::fs::open(path, flags | OFlags::NOATIME, Mode::empty()) {
+        // Only the owner may ask for that.
+        Err(Errno::PERM) => rustix::fs::open(path, flags, Mode::empty()),
+        opened => opened,
+    };
+    Ok(opened?.into())
 }
 
 #[cfg(test)]

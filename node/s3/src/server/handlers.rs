@@ -130,6 +130,7 @@ impl S3 for Handlers {
         let input = request.input;
         let key = key_of(&input.key)?;
         let body = input.body.ok_or_else(|| s3_error!(IncompleteBody))?;
+        self.trash.note_write();
         // The answer comes before the body, so that it need not be sent.
         let early = key.clone();
         let len = input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0);

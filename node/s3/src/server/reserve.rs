@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -38,6 +38,8 @@ pub struct Reserve {
     directory: PathBuf,
     /// The size of the last refused upload, or 0 once that would fit.
     refused_bytes: AtomicU64,
+    /// Whether a file could be created although the file system has reported no free inode ever since.
+    hides_free_inodes: AtomicBool,
     statistics: Recent<Option<Arc<StatVfs>>>,
 }
 
@@ -51,7 +53,8 @@ impl Reserve {
     /// The reserve on the file system of `directory`.
     pub fn of(directory: &Path) -> Self {
         let statistics = Recent::new(remote_fs::is_remote(directory));
-        Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0), statistics }
+        let hides_free_inodes = AtomicBool::new(false);
+        Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0), hides_free_inodes, statistics }
     }
 
     fn statistics(&self) -> Option<Arc<StatVfs>> {
@@ -111,17 +114,25 @@ impl Reserve {
             (0, _) => true,
             // Some network and FUSE file systems always report this.
             (_, 0) => self.can_create_file(),
-            (total, free) => free > kept_free(RESERVE_INODES_MAX.min(total / RESERVE_DIVISOR)),
+            (total, free) => {
+                self.hides_free_inodes.store(false, Relaxed);
+                free > kept_free(RESERVE_INODES_MAX.min(total / RESERVE_DIVISOR))
+            }
         };
         has_bytes && has_inodes
     }
 
     fn can_create_file(&self) -> bool {
+        // The orchestrator asks every few seconds, and a test each time would keep the disk from sleeping.
+        if self.hides_free_inodes.load(Relaxed) {
+            return true;
+        }
         let path = self.directory.join(INODE_TEST);
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let created = rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR).map(drop);
         // A concurrent test may have removed it.
         let _ = fs::remove_file(&path);
+        self.hides_free_inodes.store(created.is_ok(), Relaxed);
         created != Err(Errno::NOSPC)
     }
 }

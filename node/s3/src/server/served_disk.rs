@@ -4,16 +4,14 @@
 //!
 //! Invariant: no request is answered from a directory whose id differs from the one that it had at the start.
 
-#![expect(clippy::disallowed_methods, reason = "the built-in storage runs only on real disks")]
-
 use std::{
-    fs,
+    io::Read as _,
     path::{Path, PathBuf},
 };
 
 use node_host::remote_fs;
 
-use super::{directory_id::FILE, remote::Recent};
+use super::{directory::open_without_atime, directory_id::FILE, remote::Recent};
 
 /// The identity of the directory at the time when the storage started.
 #[derive(Debug)]
@@ -27,12 +25,18 @@ impl ServedDisk {
     /// Reads the id of the storage directory `root`.
     pub fn of(root: &Path) -> Self {
         let file = root.join(FILE);
-        Self { id: fs::read(&file).ok(), file, is_swapped: Recent::new(remote_fs::is_remote(root)) }
+        Self { id: read(&file), file, is_swapped: Recent::new(remote_fs::is_remote(root)) }
     }
 
     /// Whether the directory now has another id. An empty mount point has none, and the missing marker reveals it.
     pub fn is_swapped(&self) -> bool {
-        let compare = || self.id.as_ref().is_some_and(|id| fs::read(&self.file).is_ok_and(|found| found != *id));
+        let compare = || self.id.as_ref().is_some_and(|id| read(&self.file).is_some_and(|found| found != *id));
         self.is_swapped.get(|is_swapped| !is_swapped, compare)
     }
+}
+
+fn read(file: &Path) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    open_without_atime(file).ok()?.read_to_end(&mut bytes).ok()?;
+    Some(bytes)
 }

@@ -6,6 +6,9 @@
 //! saved in `trash/clock`. A crash loses the time since the last save, which only keeps objects for longer. The wall
 //! clock merely labels each entry for `restore`.
 //!
+//! So that an idle disk can sleep, the clock is saved and batches expire soon after an upload or a delete, and
+//! otherwise only once a day.
+//!
 //! A removable disk runs for minutes at a time, so a part of each absence counts too. That part is less than the
 //! retention, so one wrong clock cannot expire a recent delete.
 
@@ -17,7 +20,10 @@ mod tests;
 use std::{
     fmt, fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -35,8 +41,11 @@ pub use crate::client::built_in::RETENTION_DAYS;
 
 /// The deletes of this period share a directory, the batch, and expire together.
 const BATCH_SECS: u64 = 3600;
-/// The interval at which the clock is saved and expired batches are removed.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+/// The interval at which the clock is saved and expired batches are removed while the disk is in use. Disks wait longer
+/// than this before they sleep.
+const BUSY_INTERVAL: Duration = Duration::from_secs(240);
+/// The same for an idle disk. It exceeds the interval of the daily ledger backup, which wakes the disk anyway.
+const IDLE_INTERVAL: Duration = Duration::from_secs(25 * 3600);
 /// The file with the running time in seconds.
 const CLOCK: &str = "clock";
 /// The file in the storage directory that marks a removable disk.
@@ -70,6 +79,8 @@ pub struct Trash {
     naming: Mutex<()>,
     /// The disk whose running time this is. The trash of another disk has a clock of its own.
     disk: ServedDisk,
+    /// Whether the storage has started, or was asked to write, since the clock was last saved.
+    is_disk_awake: AtomicBool,
 }
 
 impl fmt::Debug for Trash {
@@ -96,7 +107,13 @@ impl Trash {
             clock,
             naming: Mutex::new(()),
             disk: ServedDisk::of(root),
+            is_disk_awake: AtomicBool::new(true),
         })
+    }
+
+    /// Notes a request that writes to the disk, so that the trash does its own writing before the disk sleeps.
+    pub(super) fn note_write(&self) {
+        self.is_disk_awake.store(true, Relaxed);
     }
 
     fn running_secs(&self) -> u64 {
@@ -105,6 +122,7 @@ impl Trash {
 
     /// Moves an object's file into the trash and makes its new name durable. Returns false if there is no such file.
     pub(super) fn take(&self, file: &Path, bucket: &str, key: &Key) -> io::Result<bool> {
+        self.note_write();
         for _ in 0..TRIES_MAX {
             if if_found(fs::symlink_metadata(file))?.is_none() {
                 return Ok(false);
@@ -158,6 +176,17 @@ impl Trash {
         result
     }
 
+    /// Waits until the disk is awake anyway, or has been idle for `IDLE_INTERVAL`.
+    async fn wait_for_disk(&self) {
+        let deadline = self.clock.monotonic() + IDLE_INTERVAL;
+        loop {
+            self.clock.sleep(BUSY_INTERVAL).await;
+            if self.is_disk_awake.swap(false, Relaxed) || self.clock.monotonic() >= deadline {
+                return;
+            }
+        }
+    }
+
     /// Expires batches and saves the clock until the storage stops.
     pub(super) async fn expire_until_stopped(
         self: Arc<Self>,
@@ -172,7 +201,7 @@ impl Trash {
             }
             stops = tokio::select! {
                 _ = stopping.wait_for(|stop| *stop) => true,
-                () = self.clock.sleep(EXPIRY_INTERVAL) => false,
+                () = self.wait_for_disk() => false,
             };
             let trash = self.clone();
             if let Err(error) = run_blocking(&*blocking, move || trash.save_clock()).await {

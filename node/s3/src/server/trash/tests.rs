@@ -83,6 +83,21 @@ fn only_running_time_counts_across_restarts() {
     assert_eq!(storage.run_for(BATCH_SECS), 0);
 }
 
+#[tokio::test]
+async fn an_idle_disk_is_left_alone_for_a_day() {
+    let storage = Storage::new();
+    let wait = async || {
+        let began = storage.clock.monotonic();
+        storage.trash.wait_for_disk().await;
+        storage.clock.monotonic() - began
+    };
+    assert_eq!(wait().await, BUSY_INTERVAL, "the start has woken the disk");
+    assert_eq!(wait().await, IDLE_INTERVAL);
+    storage.put_and_delete("a", "1");
+    assert_eq!(wait().await, BUSY_INTERVAL);
+    assert_eq!(wait().await, IDLE_INTERVAL);
+}
+
 #[test]
 fn damaged_clock_file_shortens_nothing() {
     let mut storage = Storage::new();
