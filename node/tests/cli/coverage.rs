@@ -92,6 +92,15 @@ fn block_device_that_is_named_as_a_source_is_read() {
     }
     put(&fleet.path("list"), &device);
     fleet.client("a", &["backup", "--files-from", &fleet.file("list")]).fails(1, "invalid", &["--read-special"]);
+
+    // While the device is open, Linux keeps its cached pages. They do not follow a write from below.
+    let _open = fs::File::open(&device).unwrap();
+    assert!(fs::read(&device).unwrap() == vec![7; 1 << 20]);
+    shell(&format!("printf new | dd of={} bs=1 seek=70001 conv=notrunc", fleet.file("volume")));
+    fleet.client("a", &["backup", &device]).well();
+    run(&mut fleet.client_command("a", &["restore", &format!("latest:{device}"), &fleet.file("image")]));
+    let image = fleet.path("image").join(device.rsplit('/').next().unwrap());
+    assert!(fs::read(image).unwrap() == fs::read(fleet.path("volume")).unwrap(), "the image has stale blocks");
 }
 
 #[test]

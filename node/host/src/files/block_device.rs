@@ -1,4 +1,7 @@
 //! Block devices: one that is read as if it were a regular file, and one that an image is written to.
+//!
+//! Invariant: reads bypass the page cache. A mounted file system or a virtual machine writes past the device's cached
+//! pages, which would then give an image the blocks of an earlier backup.
 
 use std::{
     io,
@@ -11,9 +14,14 @@ use ::env::files::{Kind, Metadata, Name, SourceFile, TargetDevice, TargetFile as
 use rustix::fs::{Mode, OFlags, SeekFrom};
 
 use super::{
-    regular::{HostSource, HostTarget},
+    regular::{HostTarget, again},
     stat,
 };
+
+/// The alignment of direct reads, in memory and on the device. No device has larger sectors.
+const ALIGNMENT: usize = 64 << 10;
+/// The length of one read. The kernel does not read ahead of direct reads, so they must be long.
+const READ_BYTES: usize = 4 << 20;
 
 fn refusal() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, "it is not a block device")
@@ -21,7 +29,13 @@ fn refusal() -> io::Error {
 
 /// An open block device.
 pub struct BlockDevice {
-    source: HostSource,
+    file: OwnedFd,
+    /// The position of the next read.
+    offset: u64,
+    /// Has an aligned part of `READ_BYTES`.
+    buffer: Vec<u8>,
+    /// The bytes of `buffer` that the device has at `offset`.
+    unread: Range<usize>,
     /// The attributes at the time it was opened. Those of a device node do not follow its content.
     metadata: Metadata,
 }
@@ -33,7 +47,8 @@ impl BlockDevice {
         if stat::kind_of(rustix::fs::stat(path)?.st_mode)? != Kind::BlockDevice {
             return Err(refusal());
         }
-        let file = rustix::fs::open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = rustix::fs::open(path, flags, Mode::empty())?;
         let node = stat::of(&file)?;
         if node.kind != Kind::BlockDevice {
             return Err(refusal());
@@ -43,7 +58,19 @@ impl BlockDevice {
             return Err(io::Error::other("the device is empty or has no medium"));
         }
         let metadata = Metadata { kind: Kind::File, len, allocated: len, links: 1, rdev: 0, ..node };
-        Ok(Self { source: HostSource::new(file), metadata })
+        // The flag only kept the opening from waiting for a medium.
+        rustix::fs::fcntl_setfl(&file, OFlags::DIRECT)?;
+        Ok(Self { file, offset: 0, buffer: vec![0; READ_BYTES + ALIGNMENT], unread: 0..0, metadata })
+    }
+
+    /// Reads the sectors at `offset` into the buffer. At the end of the device, nothing is unread afterwards.
+    fn fill(&mut self) -> io::Result<()> {
+        let start = self.buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
+        let skipped = self.offset % ALIGNMENT as u64;
+        let aligned = &mut self.buffer[start..start + READ_BYTES];
+        let len = again(|| rustix::io::pread(&self.file, &mut *aligned, self.offset - skipped))?;
+        self.unread = start + len.min(skipped as usize)..start + len;
+        Ok(())
     }
 }
 
@@ -53,7 +80,14 @@ impl SourceFile for BlockDevice {
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.source.read(buffer)
+        if self.unread.is_empty() {
+            self.fill()?;
+        }
+        let len = self.unread.len().min(buffer.len());
+        buffer[..len].copy_from_slice(&self.buffer[self.unread.start..][..len]);
+        self.unread.start += len;
+        self.offset += len as u64;
+        Ok(len)
     }
 
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
@@ -61,7 +95,10 @@ impl SourceFile for BlockDevice {
     }
 
     fn seek(&mut self, offset: u64) {
-        self.source.seek(offset);
+        if offset != self.offset {
+            self.offset = offset;
+            self.unread = 0..0;
+        }
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
