@@ -2,8 +2,10 @@
 
 use std::{io, path::Path};
 
-use ::env::disk::Marker;
-use rustix::fs::{AtFlags, CWD, StatxFlags};
+use ::env::{disk::Marker, files::FileTime};
+use rustix::fs::CWD;
+
+use crate::files::stat;
 
 /// QEMU's VM generation id: a GUID that the host changes whenever the machine is rolled back ("Virtual Machine
 /// Generation ID", Microsoft 2012). Root can read it if the kernel has the driver.
@@ -13,14 +15,12 @@ const MACHINE_GENERATION_BYTES_MAX: u64 = 4096;
 
 /// The fingerprint of a file.
 pub fn of(path: &Path) -> io::Result<Marker> {
-    let wanted = StatxFlags::INO | StatxFlags::CTIME | StatxFlags::BTIME;
-    let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, wanted)?;
-    let nanos = |secs: i64, nanos: u32| i128::from(secs) * 1_000_000_000 + i128::from(nanos);
-    let has_birth = found.stx_mask & StatxFlags::BTIME.bits() != 0;
+    let found = stat::at(CWD, path.as_os_str())?;
+    let nanos = |time: FileTime| i128::from(time.secs) * 1_000_000_000 + i128::from(time.nanos);
     Ok(Marker {
-        inode: found.stx_ino,
-        born_ns: has_birth.then(|| nanos(found.stx_btime.tv_sec, found.stx_btime.tv_nsec)),
-        changed_ns: nanos(found.stx_ctime.tv_sec, found.stx_ctime.tv_nsec),
+        inode: found.inode,
+        born_ns: found.birth.map(nanos),
+        changed_ns: nanos(found.ctime),
         machine: machine_generation(),
     })
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::fleet::{Fleet, put};
+use super::fleet::{Fleet, put, run};
 
 /// Maps the given file, and changes the byte at each requested offset.
 const PROGRAM: &str = "
@@ -26,6 +26,23 @@ const REST: Duration = Duration::from_millis(2100);
 #[test]
 #[ignore = "needs python3"]
 fn backup_detects_mmap_write_with_unchanged_mtime() {
+    change_through_mapping(|backup| backup);
+}
+
+#[test]
+#[ignore = "needs root and python3"]
+fn backup_in_a_container_detects_mmap_write_of_its_host() {
+    change_through_mapping(|backup| {
+        let mut contained = Command::new("unshare");
+        contained.args(["--pid", "--fork", "--mount-proc"]).arg(backup.get_program()).args(backup.get_args());
+        contained.envs(backup.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        contained.env("NUTHATCH_HOST_ROOT", "/");
+        contained
+    });
+}
+
+/// Changes a file twice through one mapping, and backs it up after each change with the command that `wrap` returns.
+fn change_through_mapping(wrap: impl Fn(Command) -> Command) {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let database = fleet.path("source/database");
@@ -39,7 +56,10 @@ fn backup_detects_mmap_write_with_unchanged_mtime() {
         writeln!(input, "{offset}").unwrap();
         said.read_line(&mut String::new()).unwrap();
     };
-    let backup = || fleet.client("c", &["snapshot", "create", database.to_str().unwrap()]).well();
+    let backup = || {
+        let command = fleet.client_command("c", &["snapshot", "create", database.to_str().unwrap(), "--json"]);
+        run(&mut wrap(command)).well()
+    };
 
     store(0);
     while fs::metadata(&database).unwrap().modified().unwrap().elapsed().is_ok_and(|rest| rest < REST) {

@@ -353,7 +353,7 @@ pub trait Files: Send + Sync {
     /// Whether this process may set any owner.
     fn may_set_owner(&self) -> bool;
     /// The inode numbers, without devices, of files that visible processes have memory-mapped for writing. `None` if
-    /// there are too many to examine.
+    /// there are too many to examine, or if the processes that use these files are hidden.
     fn mapped(&self) -> Option<BTreeSet<u64>>;
 
     /// Opens the block device at a path that somebody named, following links. It appears as a regular file with the

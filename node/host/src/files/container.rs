@@ -1,6 +1,6 @@
 //! The files of a container's host, under the paths that they have on the host.
 //!
-//! Invariant: the kernel resolves every path, with its absolute links and `..`, inside the host's root.
+//! Invariant: every path, with its absolute links and `..`, is resolved inside the host's root.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,7 +8,7 @@ use std::{
     fs,
     io::{self, Read as _},
     os::{
-        fd::OwnedFd,
+        fd::{AsFd as _, OwnedFd},
         unix::{ffi::OsStringExt as _, fs::MetadataExt as _},
     },
     path::{Path, PathBuf},
@@ -16,9 +16,9 @@ use std::{
 };
 
 use ::env::{Files, files::Directory};
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{Mode, OFlags};
 
-use super::{HostFiles, directory::HostDirectory};
+use super::{HostFiles, directory::HostDirectory, in_root};
 
 /// Names the directory at which the host's root is mounted.
 const VARIABLE: &str = "NUTHATCH_HOST_ROOT";
@@ -26,12 +26,30 @@ const VARIABLE: &str = "NUTHATCH_HOST_ROOT";
 const DEFAULT_ROOT: &str = "/host";
 /// The size up to which the host's lists of users and groups are read.
 const ACCOUNTS_BYTES_MAX: u64 = 16 << 20;
+/// The inode number of the machine's own namespace of process ids, which Linux has fixed as `PROC_PID_INIT_INO`.
+const HOST_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
+
+/// Whether this process runs in the image that `deploy/container/build` makes.
+pub fn is_in_own_image() -> bool {
+    ["/bin/sh", "/etc/fstab"].iter().all(|path| fs::symlink_metadata(path).is_err())
+}
+
+/// The directory of the host's root, if this process is in a container that backs up its host.
+fn host_root() -> Option<PathBuf> {
+    let named = std::env::var_os(VARIABLE).filter(|root| !root.is_empty());
+    named.map(PathBuf::from).or_else(|| is_in_own_image().then(|| DEFAULT_ROOT.into()))
+}
+
+/// Whether this process reads a host's files, also in a volume, without seeing the memory maps of the host's processes.
+pub fn hides_host_processes() -> bool {
+    let shares_process_ids = || fs::metadata("/proc/self/ns/pid").is_ok_and(|found| found.ino() == HOST_PID_NAMESPACE);
+    let may_read_maps = || fs::OpenOptions::new().read(true).open("/proc/1/maps").is_ok();
+    host_root().is_some() && !(shares_process_ids() && may_read_maps())
+}
 
 /// The host's files, if this process is in a container and no source names one of the container's own volumes.
 pub fn outside(data_dir: &Path, sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
-    let is_absent = |path: &&str| fs::symlink_metadata(path).is_err();
-    let in_own_image = || ["/bin/sh", "/etc/fstab"].iter().all(is_absent).then(|| DEFAULT_ROOT.into());
-    let root = PathBuf::from(std::env::var_os(VARIABLE).filter(|root| !root.is_empty()).or_else(in_own_image)?);
+    let root = host_root()?;
     let is_mounted = |source: &&PathBuf| source.starts_with(&root) || is_on_volume(source);
     if let Some(mounted) = sources.iter().find(is_mounted) {
         if let Some(other) = sources.iter().find(|source| !is_mounted(source)) {
@@ -66,7 +84,7 @@ impl Outside {
     fn open(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let root = rustix::fs::open(&self.root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         let flags = flags | OFlags::RDONLY | OFlags::CLOEXEC;
-        Ok(rustix::fs::openat2(root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT)?)
+        Ok(in_root::open(root.as_fd(), path, flags)?)
     }
 
     /// The names in the host's `/etc/passwd` or `/etc/group`, by their ids. Without the file, a snapshot has only ids.

@@ -13,6 +13,8 @@ mod descriptors;
 mod directory;
 #[cfg(target_os = "linux")]
 mod handle;
+#[cfg(target_os = "linux")]
+mod in_root;
 mod limitations;
 #[cfg(target_os = "linux")]
 mod linux;
@@ -27,7 +29,7 @@ mod reflink;
 mod regular;
 #[cfg(target_os = "linux")]
 mod snapshot_mounts;
-mod stat;
+pub(crate) mod stat;
 mod xattrs;
 
 use std::{
@@ -124,6 +126,10 @@ impl Files for HostFiles {
     }
 
     fn mapped(&self) -> Option<BTreeSet<u64>> {
+        #[cfg(target_os = "linux")]
+        if container::hides_host_processes() {
+            return None;
+        }
         memory_maps::mapped()
     }
 }

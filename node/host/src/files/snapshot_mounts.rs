@@ -8,25 +8,35 @@ use std::{
     os::fd::BorrowedFd,
 };
 
-use rustix::fs::{AtFlags, StatxFlags};
+use rustix::{
+    fs::{AtFlags, StatxFlags, major, minor},
+    io::Errno,
+};
 
 use super::{DIRECTORY_PREFIX, SNAPSHOT_MOUNT_SOURCE, stat};
 
 /// Whether `name` in a directory is on such a file system. An empty name means the directory itself.
-///
-/// The kernel tells the device of a FUSE file system without asking its server, and also to users who have no access,
-/// provided that no other attribute is requested.
 pub fn contains(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
-    let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
-    let Ok(found) = rustix::fs::statx(directory, name, flags, StatxFlags::empty()) else { return false };
     // File systems without a block device have major number 0.
-    if found.stx_dev_major != 0 {
-        return false;
-    }
+    let Ok((0, minor)) = device_numbers(directory, name) else { return false };
     let Ok(table) = OpenOptions::new().read(true).open("/proc/self/mountinfo") else { return false };
-    let device = format!("0:{}", found.stx_dev_minor);
+    let device = format!("0:{minor}");
     let mut lines = BufReader::new(table).split(b'\n').map_while(Result::ok);
     lines.any(|line| is_snapshot_mount(&String::from_utf8_lossy(&line), &device))
+}
+
+/// The major and minor number of an entry's file system.
+///
+/// `statx` tells the device of a FUSE file system without asking its server, and also to users who have no access,
+/// provided that no other attribute is requested. A kernel without it answers only those who have access.
+fn device_numbers(directory: BorrowedFd<'_>, name: &OsStr) -> rustix::io::Result<(u32, u32)> {
+    let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
+    match rustix::fs::statx(directory, name, flags | AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) {
+        Err(Errno::NOSYS | Errno::PERM) => {
+            rustix::fs::statat(directory, name, flags).map(|found| (major(found.st_dev), minor(found.st_dev)))
+        }
+        found => found.map(|found| (found.stx_dev_major, found.stx_dev_minor)),
+    }
 }
 
 /// Replaces the error of a `stat` if the entry is such a mount.
