@@ -4,6 +4,7 @@ mod blocking;
 #[cfg(target_os = "linux")]
 pub mod built_in_hooks;
 mod cache;
+mod cipher;
 mod clock;
 pub mod desktop;
 mod disk;
@@ -21,6 +22,7 @@ mod http_client;
 pub mod human;
 mod installer;
 pub mod local;
+mod memory_dir;
 mod net;
 pub mod notify;
 pub mod os;
@@ -42,6 +44,8 @@ pub mod tunnel;
 mod windows_files;
 pub mod windows_formats;
 
+#[cfg(target_os = "linux")]
+pub use self::files::container::is_in_own_image;
 #[cfg(unix)]
 pub use self::files::{HostFiles, SNAPSHOT_MOUNT_SOURCE};
 #[cfg(windows)]
@@ -49,12 +53,14 @@ pub use self::windows_files::HostFiles;
 pub use self::{
     blocking::ThreadPool,
     cache::{CacheSettings, PageCache, client_cache},
+    cipher::fastest_cipher,
     clock::{OsRandom, SystemClock},
     disk::{DataDir, read_json_or_warn},
     hooks::Hooks,
     host::ThisHost,
     http_client::tls_error,
     installer::{REPORTED, ThisProgram, Unwritten, install_program, remove_retired},
+    memory_dir::MemoryDir,
     net::UdpNet,
     os::{FileLock, host_name, lock_file, private_dir, sync_dir},
 };

@@ -2,10 +2,10 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use env::{Clock, Env};
+use env::{Clock, Disk, Env};
 use node_host::{
-    CacheSettings, DataDir, Hooks, HostFiles, OsRandom, PageCache, SystemClock, ThisHost, ThreadPool, UdpNet,
-    notify::Notifiers,
+    CacheSettings, DataDir, Hooks, HostFiles, MemoryDir, OsRandom, PageCache, SystemClock, ThisHost, ThreadPool,
+    UdpNet, notify::Notifiers,
 };
 use node_s3::client::S3Storages;
 
@@ -19,6 +19,7 @@ pub struct EnvSettings {
 }
 
 /// The `Env` of a real machine, with what has to be closed at the end.
+#[derive(Clone)]
 pub struct RealEnv {
     env: Env,
     cache: Arc<PageCache>,
@@ -28,20 +29,29 @@ impl RealEnv {
     /// Opens the data directory and the cache. Call it within a tokio runtime.
     /// An unusable cache directory is no error: the cache is then in memory only.
     pub async fn open(settings: &EnvSettings) -> io::Result<Self> {
+        Self::on(Arc::new(DataDir::open(&settings.data)?), Some(settings.data.clone()), &settings.cache).await
+    }
+
+    /// The same without a data directory. Its small files are kept in memory.
+    pub async fn in_memory(cache: &CacheSettings) -> io::Result<Self> {
+        Self::on(Arc::new(MemoryDir::default()), None, cache).await
+    }
+
+    async fn on(disk: Arc<dyn Disk>, data: Option<PathBuf>, cache: &CacheSettings) -> io::Result<Self> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let blocking = Arc::new(ThreadPool::new()?);
-        let cache = Arc::new(PageCache::open(&settings.cache).await?);
+        let cache = Arc::new(PageCache::open(cache).await?);
         let notifier = Arc::new(Notifiers { clock: clock.clone(), actions: Hooks::default() });
         let env = Env {
             clock: clock.clone(),
             rng: Arc::new(OsRandom),
             net: Arc::new(UdpNet),
-            disk: Arc::new(DataDir::open(&settings.data)?),
+            disk,
             files: Arc::new(HostFiles::new()),
             storages: Arc::new(S3Storages::new(clock, blocking.clone())),
             cache: cache.clone(),
             blocking,
-            host: Arc::new(ThisHost { data: settings.data.clone(), actions: Hooks::default() }),
+            host: Arc::new(ThisHost { data, actions: Hooks::default() }),
             notifier,
         };
         Ok(Self { env, cache })

@@ -61,8 +61,17 @@ pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
              kit with --kit-file.",
         ));
     }
-    let cache = CacheSettings { directory: None, memory_bytes: READER_MEMORY_BYTES, disk_bytes: 0 };
-    open(EnvSettings { data: path.to_path_buf(), cache }).await
+    open(EnvSettings { data: path.to_path_buf(), cache: reader_cache() }).await
+}
+
+/// The environment of a reader that has other keys than a data directory's, or none.
+pub(crate) async fn memory_env() -> Result<RealEnv, CliError> {
+    let opened = RealEnv::in_memory(&reader_cache()).await;
+    opened.map_err(|error| CliError::new("internal", format!("cannot start the threads and the cache: {error}")))
+}
+
+fn reader_cache() -> CacheSettings {
+    CacheSettings { directory: None, memory_bytes: READER_MEMORY_BYTES, disk_bytes: 0 }
 }
 
 async fn open(settings: EnvSettings) -> Result<RealEnv, CliError> {
@@ -151,6 +160,12 @@ impl OperatorSession {
         let (seed, cluster) = home.admin()?;
         let operator = Operator::new(real.env(), *seed, cluster.trust()?)?;
         Ok(Self { real, home, operator })
+    }
+
+    /// A second connection from the same directory, with another key. End it with [`Operator::close`].
+    pub fn with_key(&self, seed: &[u8; 32]) -> Result<Self, CliError> {
+        let operator = Operator::new(self.env(), *seed, self.operator.trust())?;
+        Ok(Self { real: self.real.clone(), home: Home::of(self.env()), operator })
     }
 
     /// The seams.

@@ -31,8 +31,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// This machine.
 #[derive(Debug)]
 pub struct ThisHost {
-    /// The node's data directory.
-    pub data: PathBuf,
+    /// The node's data directory, if it has one.
+    pub data: Option<PathBuf>,
     /// Its hooks.
     pub actions: Hooks,
 }
@@ -87,7 +87,7 @@ impl Host for ThisHost {
 
     #[cfg(target_os = "linux")]
     fn outside_container(&self, sources: &[protocol::path::PathBuf]) -> Option<std::sync::Arc<dyn ::env::Files>> {
-        crate::files::container::outside(&self.data, sources)
+        crate::files::container::outside(self.data.as_deref()?, sources)
     }
 
     fn take_snapshots(&self, disk: &dyn Disk, scope: Scope<'_>) -> Snapshots {
@@ -104,7 +104,8 @@ impl Host for ThisHost {
     }
 
     fn scratch(&self) -> io::Result<protocol::path::PathBuf> {
-        let path = self.data.join(::env::client_files::SCRATCH);
+        let data = self.data.as_ref().ok_or_else(crate::memory_dir::no_directory)?;
+        let path = data.join(::env::client_files::SCRATCH);
         match fs::remove_dir_all(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => private_dir(&path).map(|_| protocol::path::from_host(&path)),

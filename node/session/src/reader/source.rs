@@ -2,28 +2,25 @@
 
 use actors_client::{LocalLink, LocalReader, Reader};
 use env::Env;
-use tempfile::TempDir;
 
 use super::ChainGaps;
 use crate::{
     error::CliError,
     real_env::RealEnv,
     remote::OpenRemote,
-    session::{ClientSession, reader_env},
+    session::{ClientSession, memory_env},
 };
 
 /// The environment of a reader.
 pub(super) struct Workspace {
     real: RealEnv,
-    /// An empty stand-in for the data directory, if the reader has other keys or none.
-    _scratch: Option<TempDir>,
     /// The mount that the reader reads from.
     _remote: Option<OpenRemote>,
 }
 
 impl Workspace {
     pub fn of(real: RealEnv) -> Self {
-        Self { real, _scratch: None, _remote: None }
+        Self { real, _remote: None }
     }
 
     /// Keeps a remote mounted until it is closed.
@@ -33,9 +30,7 @@ impl Workspace {
 
     /// An environment without a data directory.
     pub async fn scratch() -> Result<Self, CliError> {
-        let failed = |error| CliError::file("create a directory in", &std::env::temp_dir(), &error);
-        let scratch = tempfile::tempdir().map_err(failed)?;
-        Ok(Self { real: reader_env(scratch.path()).await?, _scratch: Some(scratch), _remote: None })
+        Ok(Self::of(memory_env().await?))
     }
 
     pub fn env(&self) -> &Env {

@@ -32,7 +32,7 @@ use node_session::{
     terminal::output::Output,
 };
 use protocol::{
-    crypto::{adoption::AdoptionCode, aead::Cipher},
+    crypto::adoption::AdoptionCode,
     failure::Code,
     limits,
     record::{Layer, LocationSettings, Selector, Storage, StorageCredential, StorageFlag, Trust},
@@ -111,7 +111,7 @@ pub async fn configure(
             state.stage = Stage::StorageAdded;
             state.save(home)?;
             if domains(session).await?.is_empty() {
-                session.create_domain(&name, &storage.name, Trust::Trusting, Cipher::Aes256Gcm).await?;
+                session.create_domain(&name, &storage.name, Trust::Trusting, node_host::fastest_cipher()).await?;
             }
             Box::pin(set_policy(session, Selector::Cluster, &answers.policy)).await?.consequences.note(output);
             if let Some(key) = answers.recovery_key {
