@@ -48,6 +48,8 @@ pub(crate) use self::process::go_on_as;
 const QUIET: &str = "openraft=off,foyer=off,foyer_storage=off,foyer_memory=off,chitchat=warn,quinn=warn,s3s=off";
 /// Index pages that a node keeps in memory, in bytes, if it reads none.
 const CACHE_BYTES: usize = 1 << 20;
+/// The directory in which an orchestrator keeps encrypted tree nodes.
+const TREE_CACHE: &str = "tree-cache";
 
 /// The options of a node that are not in its configuration.
 #[derive(Debug, Clone, Copy)]
@@ -110,7 +112,9 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
         // The agent has a separate cache, so that commands can lock theirs while it runs.
         client_cache(&settings.data_dir.join(actors_client::state::AGENT_CACHE.name))
     } else {
-        CacheSettings { directory: None, memory_bytes: CACHE_BYTES, disk_bytes: 0 }
+        let keeps_nodes = settings.roles.contains(&RoleName::Orchestrator);
+        let directory = keeps_nodes.then(|| settings.data_dir.join(TREE_CACHE));
+        CacheSettings { directory, memory_bytes: CACHE_BYTES, disk_bytes: 0 }
     };
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await.map_err(unusable)?;
     let mut env = real.env().clone();

@@ -122,6 +122,12 @@ impl Node {
         self.child.0.wait().unwrap().code()
     }
 
+    /// Asks it to end, and waits until it has.
+    pub fn stop(&mut self) {
+        self.signal(rustix::process::Signal::TERM);
+        self.child.0.wait().unwrap();
+    }
+
     /// Kills it; when this returns it holds nothing any more.
     pub fn kill(&mut self) {
         self.child.kill();

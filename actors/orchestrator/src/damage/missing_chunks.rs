@@ -179,18 +179,35 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// Reads nodes of the base. Unreadable ones are ignored, because the base only serves to save work.
     async fn base_level(&self, nodes: BTreeSet<ChunkId>) -> Result<BaseLevel, Failure> {
-        let nodes: Vec<ChunkId> = nodes.into_iter().collect();
         let mut level = BaseLevel::default();
-        self.read_nodes(&nodes, &mut Missing::default(), &mut |_, needs| {
+        let mut add = |_: ChunkId, needs: Needs| {
             // Use only as much of a large base as fits in half the memory budget.
             if level.nodes.len() + level.chunks.len() + needs.nodes.len() + needs.chunks.len() <= IDS_MAX / 2 {
                 level.nodes.extend(needs.nodes);
                 level.chunks.extend(needs.chunks);
             }
-            Ok(())
-        })
-        .await?;
+            Ok::<_, Failure>(())
+        };
+        let mut unread = Vec::new();
+        for id in nodes {
+            match self.kept_needs(&id).await? {
+                Some(needs) => add(id, needs)?,
+                None => unread.push(id),
+            }
+        }
+        self.read_nodes(&unread, &mut Missing::default(), &mut add).await?;
         Ok(level)
+    }
+
+    /// The references of a node of the base, if the leader has kept it. The storage may have lost it since.
+    pub async fn kept_needs(&self, id: &ChunkId) -> Result<Option<Needs>, Failure> {
+        let kept = self.reads.kept_node(id).await.filter(|encrypted| chunk::id_of(encrypted) == *id);
+        let Some(encrypted) = kept else { return Ok(None) };
+        let Some(needs) = self.keepers.iter().find_map(|keeper| node::needs(keeper, &encrypted).ok()) else {
+            return Ok(None);
+        };
+        self.reads.spend((needs.nodes.len() + needs.chunks.len()) * ID_BYTES)?;
+        Ok(Some(needs))
     }
 
     /// Returns the references of a few nodes, and adds nodes without an intact copy to `missing`.
@@ -361,7 +378,10 @@ impl<'a> MissingChunkFinder<'a> {
             let mut ours = None;
             for keeper in &self.keepers {
                 match node::needs(keeper, sealed) {
-                    Ok(needs) => return Ok(Read::Needs(needs)),
+                    Ok(needs) => {
+                        self.reads.keep_node(&home.id, sealed);
+                        return Ok(Read::Needs(needs));
+                    }
                     Err(error) => ours = ours.or(error.is_ours().then_some(error)),
                 }
             }

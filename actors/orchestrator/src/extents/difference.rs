@@ -48,6 +48,10 @@ pub trait Trees: Sync {
     async fn locate(&self, nodes: &[ChunkId], reach: Reach) -> Result<Option<Vec<NodeBatch>>, Failure>;
     /// Passes the references of these nodes to the callback. Returns false if a node is missing.
     async fn needs(&self, batch: NodeBatch, on_node: OnNode<'_>) -> Result<bool, Failure>;
+    /// The references of a node, if they are known without a request.
+    async fn kept_needs(&self, _node: &ChunkId) -> Result<Option<Needs>, Failure> {
+        Ok(None)
+    }
     /// The stored lengths of those of these sorted chunks that are known.
     async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure>;
 }
@@ -236,7 +240,7 @@ pub async fn compare(
         let mut below = Difference::default();
         for nodes in node_batches::lookups(&level.ids()) {
             let Some(batches) = trees.locate(nodes, Reach::beside(base)).await? else { return Ok(None) };
-            for batch in batches {
+            for mut batch in batches {
                 let mut add_node = |node: ChunkId, needs: Needs| {
                     let references = level.0.get(&node).copied().unwrap_or(0);
                     below.add(&needs.nodes, references);
@@ -247,6 +251,14 @@ pub async fn compare(
                     }
                     check(level.0.len() + below.0.len() + totals.waiting())
                 };
+                let is_of_base = |node: &ChunkId| level.0.get(node).is_some_and(|references| *references < 0);
+                let of_base: Vec<ChunkId> = batch.homes.keys().copied().filter(is_of_base).collect();
+                for node in of_base {
+                    if let Some(needs) = trees.kept_needs(&node).await? {
+                        batch.homes.remove(&node);
+                        add_node(node, needs)?;
+                    }
+                }
                 let is_complete = trees.needs(batch, &mut add_node).await?;
                 let is_full = totals.waiting() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE);
                 if !is_complete || is_full && !totals.drain(trees).await? {

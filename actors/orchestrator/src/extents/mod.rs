@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use control::retention::{Changes, PartialChange, Step, confirm_exclusion, is_judged};
 use protocol::{
     failure::{Code, Failure},
-    format::commit::CommitBody,
+    format::{commit::CommitBody, node::Needs},
     ids::{ChunkId, ClientId},
     limits,
     replicated::{
@@ -79,6 +79,10 @@ impl Trees for StoredTrees<'_> {
         let mut missing = Missing::default();
         self.finder.needs(batch, &mut missing, on_node).await?;
         Ok(missing.chunks == 0)
+    }
+
+    async fn kept_needs(&self, node: &ChunkId) -> Result<Option<Needs>, Failure> {
+        self.finder.kept_needs(node).await
     }
 
     async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {

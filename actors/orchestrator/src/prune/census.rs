@@ -25,7 +25,7 @@ use protocol::{
 use super::{
     Activity,
     archive::{Archive, is_archive},
-    mark::{Mark, PackListing, PackSource, Tree, Walk, cache_name},
+    mark::{Mark, NodeSource, PackListing, PackSource, Tree, Walk, cache_name},
 };
 use crate::{
     context::Context,
@@ -109,6 +109,26 @@ pub async fn take(
     preview: Option<PruneOptions>,
     activity: &Activity,
 ) -> Result<Census, Failure> {
+    take_from(context, store, preview, NodeSource::Storage, activity).await
+}
+
+/// The first mark of a run.
+pub async fn first(context: &Context, store: &DomainStore, activity: &Activity) -> Result<Census, Failure> {
+    take_from(context, store, None, NodeSource::StorageIntoCache, activity).await
+}
+
+/// The second mark of a run. The first has read the tree nodes from the storage, so this one need not.
+pub async fn second(context: &Context, store: &DomainStore, activity: &Activity) -> Result<Census, Failure> {
+    take_from(context, store, None, NodeSource::Cache, activity).await
+}
+
+async fn take_from(
+    context: &Context,
+    store: &DomainStore,
+    preview: Option<PruneOptions>,
+    node_source: NodeSource,
+    activity: &Activity,
+) -> Result<Census, Failure> {
     context.log.sync().await?;
     let (input, mut usage) = roots(context, store, preview)?;
 
@@ -130,7 +150,7 @@ pub async fn take(
     classify(store, &input, &mark, &mut vanished).await?;
 
     activity.begin("finding the data that snapshots need", input.members.len());
-    let mut walk = Walk::new(&mark);
+    let mut walk = Walk::reading(&mark, node_source);
     for member in &input.members {
         let walked = walk_member(store, source, &mut walk, member).await;
         walked.map_err(|it| Failure::new(it.code, format!("client {:?}: {}", member.name, it.message)))?;

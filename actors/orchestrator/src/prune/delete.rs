@@ -44,7 +44,7 @@ impl Run<'_> {
         let strays = strays::find(context, store).await?;
         strays::check_known(context, &strays, options)?;
 
-        let mut census = census::take(context, store, None, self.activity).await?;
+        let mut census = census::second(context, store, self.activity).await?;
         census.check_complete()?;
         let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
         let unneeded = self.unneeded(&census.mark, &retired).await?;

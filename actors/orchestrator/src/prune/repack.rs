@@ -3,7 +3,10 @@
 //! Invariant: a copy is hashed, stored and published for the whole domain before its source is retired. Its table is
 //! encrypted with the source's index key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -79,7 +82,7 @@ impl Run<'_> {
         // Concurrent uploads would compete for the last free space, and could all fail where one would have fitted.
         let is_full = !sources.is_empty() && self.store.objects.is_full().await.unwrap_or(false);
         let in_flight = if is_full { 1 } else { PACKS_IN_FLIGHT };
-        let gap = if is_bucket(&self.store).await { BUCKET_GAP_BYTES } else { RangeLimits::ORCHESTRATOR.gap };
+        let gap = if self.may_pay_for_downloads().await { BUCKET_GAP_BYTES } else { RangeLimits::ORCHESTRATOR.gap };
 
         sources.sort_by_key(group_of);
         let unread = Unread { sources: sources.into_iter().peekable(), copied: BTreeSet::new(), gap };
@@ -106,6 +109,14 @@ impl Run<'_> {
         drop(stored);
         self.publish_copies(&mut copies).await?;
         Ok(copies)
+    }
+
+    async fn may_pay_for_downloads(&self) -> bool {
+        let is_on_site = {
+            let records = self.context.records.set().read();
+            records.storage(&self.store.repository).is_some_and(|storage| is_on_site(&storage.endpoint))
+        };
+        !is_on_site && is_bucket(&self.store).await
     }
 
     /// Fills one pack from the next sources that share an index key and a kind of content. None if no source is left.
@@ -201,6 +212,22 @@ impl Run<'_> {
     }
 }
 
+/// Whether an endpoint has a private address or name, which no provider that charges for downloads has.
+fn is_on_site(endpoint: &str) -> bool {
+    const PRIVATE_SUFFIXES: [&str; 5] = [".localhost", ".local", ".lan", ".home.arpa", ".internal"];
+    let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+    let host = match rest.strip_prefix('[') {
+        Some(bracketed) => bracketed.split(']').next(),
+        None => rest.split([':', '/']).next(),
+    };
+    let host = host.unwrap_or_default();
+    match host.parse() {
+        Ok(IpAddr::V4(address)) => address.is_private() || address.is_loopback(),
+        Ok(IpAddr::V6(address)) => address.is_unique_local() || address.is_loopback(),
+        Err(_) => !host.contains('.') || PRIVATE_SUFFIXES.iter().any(|suffix| host.ends_with(suffix)),
+    }
+}
+
 /// Sources share a new pack only if they agree in this. A copy keeps its index key, so that the same recovery kits open it,
 /// and tree nodes stay apart from file data.
 fn group_of(source: &MarkedPack) -> (u32, bool) {
@@ -243,6 +270,16 @@ mod tests {
             },
             built,
         )
+    }
+
+    #[test]
+    fn only_private_endpoints_are_on_site() {
+        for host in ["192.168.1.9:9000", "[fd00::1]:3900", "127.0.0.1", "nas:9000", "nas.local/s3"] {
+            assert!(is_on_site(&format!("https://{host}")), "{host}");
+        }
+        for host in ["s3.example.org", "203.0.113.7:9000", "[2001:db8::1]", "local.example.org/nas.local"] {
+            assert!(!is_on_site(&format!("https://{host}")), "{host}");
+        }
     }
 
     #[test]

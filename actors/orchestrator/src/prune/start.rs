@@ -39,7 +39,7 @@ impl Run<'_> {
 
         // A damaged pack can go only after its intact chunks have another location.
         context.rescues.wait(context, (store.repository, store.domain)).await;
-        let census = census::take(context, store, None, self.activity).await?;
+        let census = census::first(context, store, self.activity).await?;
         if !census.missing_data.is_empty()
             && let Err(failure) = Box::pin(inventory::check_all(context, store.repository, store.domain)).await
         {

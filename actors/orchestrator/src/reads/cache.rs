@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use control::Ledger;
-use env::Env;
+use env::{Cache, Env};
 use protocol::{
     ids::{DomainId, RepositoryId},
     limits,
@@ -174,6 +174,11 @@ impl ReadCache {
         };
         let value = tokio::time::timeout(TIMEOUT, cell.get_or_init(load_and_count)).await.ok()?;
         value.clone()?.downcast().ok()
+    }
+
+    /// The tree nodes, which outlast a restart.
+    pub(super) fn nodes(&self) -> &dyn Cache {
+        &*self.env.cache
     }
 
     /// The spool for a turn that begins now.

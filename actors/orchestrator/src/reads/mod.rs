@@ -4,6 +4,9 @@
 //! marks, audits, scrubs and requests cannot reach it. A read through the cache decides nothing unless it succeeds and
 //! verifies. Otherwise the caller repeats it at the storage, and only that answer can make an object suspect or a
 //! snapshot incomplete.
+//!
+//! The tree nodes that they read also stay on the leader's disk, for the day on which their snapshot is the base of a
+//! comparison. A node that only a new snapshot has is never taken from there.
 
 mod cache;
 
@@ -21,7 +24,7 @@ use probe::Limit;
 use protocol::{
     failure::Failure,
     format::commit::{CommitBody, CommitObject},
-    ids::Sha256,
+    ids::{ChunkId, Sha256},
     limits,
     names::{ObjectKey, ObjectPrefix},
     replicated::SnapshotRecord,
@@ -110,6 +113,18 @@ impl Reads {
     /// Whether `spooled` needs no request for this range.
     pub fn is_spooled(&self, store: &DomainStore, object: ObjectKey, range: Range<u64>) -> bool {
         self.spool.get().zip(store.cache_key(object, Part::Bytes)).is_some_and(|(spool, key)| spool.has(key, range))
+    }
+
+    /// A tree node that an earlier turn has read. The bytes are not verified, and say nothing about the storage.
+    pub async fn kept_node(&self, id: &ChunkId) -> Option<Bytes> {
+        self.cache.as_ref()?.nodes().node(&id.0).await
+    }
+
+    /// Keeps a verified tree node for later turns.
+    pub fn keep_node(&self, id: &ChunkId, encrypted: &[u8]) {
+        if let Some(cache) = &self.cache {
+            cache.nodes().insert_node(id.0, encrypted);
+        }
     }
 
     /// Reads and verifies a snapshot's commit through the cache. None says nothing about the commit.

@@ -22,7 +22,7 @@ use foyer::{
 use self::{nodes::NodeCache, temporary::UnnamedFile};
 use super::{
     ThreadPool,
-    os::{FileLock, lock_file, private_dir},
+    os::{FileLock, lock_file, private_dir, space},
 };
 
 /// The size and location of the cache.
@@ -32,7 +32,7 @@ pub struct CacheSettings {
     pub directory: Option<PathBuf>,
     /// Bytes of pages in memory.
     pub memory_bytes: usize,
-    /// Bytes of pages on disk, at least `BLOCK_BYTES` times four to be of any use.
+    /// Bytes of pages on disk, at least `BLOCK_BYTES` times four to be of any use. With 0, only tree nodes are there.
     pub disk_bytes: usize,
 }
 
@@ -52,6 +52,9 @@ pub fn client_cache(directory: &Path) -> CacheSettings {
 
 /// The bytes of tree nodes on disk. Half of that, the directories of about four million files, stays cached for certain.
 const NODES_DISK_BYTES: u64 = 1 << 30;
+
+/// A cache of only tree nodes takes at most the free space divided by this, because the Raft log shares its disk.
+const FREE_SPACE_DIVISOR: u64 = 8;
 
 /// foyer's unit of eviction. A page must fit into it.
 const BLOCK_BYTES: usize = 16 << 20;
@@ -95,15 +98,21 @@ pub struct PageCache {
 #[derive(Debug)]
 struct LazyNodes {
     directory: PathBuf,
+    bytes_max: u64,
     cache: OnceLock<Option<Mutex<NodeCache>>>,
     thread: ThreadPool,
 }
 
 impl LazyNodes {
+    fn new(directory: &Path, bytes_max: u64) -> io::Result<Arc<Self>> {
+        let thread = ThreadPool::of(1)?;
+        Ok(Arc::new(Self { directory: directory.into(), bytes_max, cache: OnceLock::new(), thread }))
+    }
+
     /// Blocks.
     fn open(&self) -> Option<MutexGuard<'_, NodeCache>> {
         let cache = self.cache.get_or_init(|| {
-            let opened = NodeCache::open(&self.directory, NODES_DISK_BYTES);
+            let opened = NodeCache::open(&self.directory, self.bytes_max);
             opened.inspect_err(|error| tracing::debug!(%error, "tree nodes cannot be cached")).ok().map(Mutex::new)
         });
         Some(cache.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
@@ -141,6 +150,12 @@ impl PageCache {
     async fn on_disk(settings: &CacheSettings, directory: &PathBuf) -> io::Result<Self> {
         private_dir(directory)?;
         let lock = lock_file(&directory.join("lock"))?;
+        if settings.disk_bytes == 0 {
+            let bytes_max = NODES_DISK_BYTES.min(space(directory)?.free / FREE_SPACE_DIVISOR);
+            let pages = memory(settings).storage().build().await.map_err(io::Error::other)?;
+            let nodes = LazyNodes::new(directory, bytes_max)?;
+            return Ok(Self { pages, nodes: Some(nodes), directory: None, _lock: Some(lock) });
+        }
         let device = FsDeviceBuilder::new(directory)
             .with_capacity(settings.disk_bytes.max(BLOCK_BYTES))
             .build()
@@ -151,8 +166,8 @@ impl PageCache {
             .build()
             .await
             .map_err(io::Error::other)?;
-        let nodes = LazyNodes { directory: directory.clone(), cache: OnceLock::new(), thread: ThreadPool::of(1)? };
-        Ok(Self { pages, nodes: Some(Arc::new(nodes)), directory: Some(directory.clone()), _lock: Some(lock) })
+        let nodes = LazyNodes::new(directory, NODES_DISK_BYTES)?;
+        Ok(Self { pages, nodes: Some(nodes), directory: Some(directory.clone()), _lock: Some(lock) })
     }
 
     /// Whether pages outlive the process.

@@ -5,9 +5,10 @@ use std::fs;
 use super::{add, proxy::Proxy, restore_by_kit, start};
 use crate::{
     agent::eventually,
-    fleet::{Fleet, put, run},
+    fleet::{Fleet, Node, put, run},
     kits::keep,
     shared::objects,
+    trees::noise,
 };
 
 fn cluster() -> (Fleet, Proxy) {
@@ -42,6 +43,48 @@ fn leader_does_not_download_a_tree_pack_for_each_level() {
     // The jobs share one download, and the preview of `forget` makes its own if it comes first.
     let reads = proxy.take_pack_reads();
     assert!((pack_bytes(&fleet)..3 * pack_bytes(&fleet)).contains(&reads.bytes), "{reads:?}");
+}
+
+#[test]
+fn daily_backup_and_prune_do_not_read_scattered_directories_one_by_one() {
+    const DIRECTORIES: usize = 1200;
+    const CHANGED: usize = 25;
+    let (mut fleet, proxy) = cluster();
+    let write = |fleet: &Fleet, directory: usize, day: u8| {
+        let path = fleet.path(&format!("source/{directory:04}"));
+        fs::create_dir_all(&path).unwrap();
+        fs::write(path.join("inline"), noise(format!("{directory} {day}"), 500)).unwrap();
+        if directory.is_multiple_of(12) {
+            fs::write(path.join("file"), noise(format!("{directory} {day} file"), 6000)).unwrap();
+        }
+    };
+    for directory in 0..DIRECTORIES {
+        write(&fleet, directory, 0);
+    }
+    // The next backup would read younger files again.
+    std::thread::sleep(std::time::Duration::from_millis(2100));
+    fleet.back_up("a").well();
+    wait_for_leader(&fleet);
+
+    // A restart empties the caches that a day would.
+    fleet.orchestrator.stop();
+    fleet.orchestrator = Node::start(&fleet.path("orchestrator.toml"), &["listening on ", "code "]);
+    for directory in (0..DIRECTORIES).step_by(DIRECTORIES / CHANGED) {
+        write(&fleet, directory, 1);
+    }
+    fleet.operator(&["storage", "prune", "--dry-run"]).well();
+    proxy.take_pack_reads();
+    fleet.back_up("a").well();
+    wait_for_leader(&fleet);
+    let daily = proxy.take_pack_reads();
+    assert!(daily.requests < CHANGED / 3, "{daily:?}");
+
+    let oldest = fleet.client("a", &["snapshot", "list"]).json()["snapshots"][0]["id"].as_str().unwrap().to_owned();
+    fleet.operator(&["snapshot", "forget", "--client", "a", "--now", "--yes", &oldest]).well();
+    proxy.take_pack_reads();
+    fleet.operator(&["storage", "prune", "--now", "--max-unused", "0"]).well();
+    let prune = proxy.take_pack_reads();
+    assert!(prune.requests < CHANGED + 12, "{prune:?}");
 }
 
 #[test]

@@ -27,6 +27,7 @@ use self::partitions::Partitions;
 pub use self::{
     cache::cache_name,
     load::PackListing,
+    nodes::NodeSource,
     read::{
         Home, PackSource, TABLES_IN_FLIGHT, Visitor, download_table, read_chunks, read_chunks_across, reread_table,
     },

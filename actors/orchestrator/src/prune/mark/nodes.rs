@@ -4,10 +4,11 @@
 //! downloaded into a spool, so that requests and downloads stay in proportion to the packs.
 //!
 //! Invariant: the spool lasts for one client of one mark. A node that it does not yield intact is read from the source.
+//! Only a mark that repeats another takes nodes from the leader's cache.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use env::Env;
+use env::{Cache, Env};
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     failure::Failure,
@@ -32,16 +33,37 @@ pub struct NodeReader<'a> {
     source: &'a dyn PackSource,
     spool: Spool<ObjectName>,
     costs: RangeCosts,
+    cache: Arc<dyn Cache>,
+    node_source: NodeSource,
+}
+
+/// The place from which a walk takes its tree nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeSource {
+    /// The storage, so that the walk notices a node that is lost there.
+    Storage,
+    /// The same, for a mark that will be repeated. The nodes are offered to the leader's cache.
+    StorageIntoCache,
+    /// The leader's cache, as far as it has them. An id fixes a node's references, so the same data is marked.
+    Cache,
 }
 
 impl<'a> NodeReader<'a> {
-    pub fn new(env: &Env, source: &'a dyn PackSource) -> Self {
+    pub fn new(env: &Env, source: &'a dyn PackSource, node_source: NodeSource) -> Self {
         let spool = Spool::new(env.cache.clone(), env.blocking.clone(), DiskLimits::METADATA);
-        Self { source, spool, costs: RangeCosts::default() }
+        Self { source, spool, costs: RangeCosts::default(), cache: env.cache.clone(), node_source }
     }
 
     /// Visits each node that one of its homes has.
     pub async fn read(&mut self, wanted: BTreeMap<ChunkId, Vec<Home>>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
+        let wanted = self.read_cached(wanted, visit).await?;
+        let cache = (self.node_source == NodeSource::StorageIntoCache).then(|| self.cache.clone());
+        let visit = &mut |id: &ChunkId, encrypted: &[u8]| {
+            if let Some(cache) = &cache {
+                cache.insert_node(id.0, encrypted);
+            }
+            visit(id, encrypted)
+        };
         let downloads: Vec<_> = self.whole_packs(&wanted).into_iter().map(|pack| self.download(pack)).collect();
         stream::iter(downloads).buffer_unordered(PACKS_IN_FLIGHT).count().await;
 
@@ -58,6 +80,26 @@ impl<'a> NodeReader<'a> {
         }
         tokio::task::yield_now().await;
         read_chunks_across(NODE_COST as u32, self.source, unread, visit).await.map(drop)
+    }
+
+    /// Visits the nodes that the cache has, and returns the others. A node without a home stays unread.
+    async fn read_cached(
+        &self,
+        wanted: BTreeMap<ChunkId, Vec<Home>>,
+        visit: &mut Visitor<'_>,
+    ) -> Result<BTreeMap<ChunkId, Vec<Home>>, Failure> {
+        if self.node_source != NodeSource::Cache {
+            return Ok(wanted);
+        }
+        let mut unread = BTreeMap::new();
+        for (id, homes) in wanted {
+            let cached = if homes.is_empty() { None } else { self.cache.node(&id.0).await };
+            match cached.filter(|encrypted| chunk::id_of(encrypted) == id) {
+                Some(encrypted) => visit(&id, &encrypted)?,
+                None => _ = unread.insert(id, homes),
+            }
+        }
+        Ok(unread)
     }
 
     /// Counts the waste of reading these nodes by ranges, and returns the packs that are better read whole.

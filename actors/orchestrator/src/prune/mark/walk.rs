@@ -13,7 +13,11 @@ use protocol::{
     limits,
 };
 
-use super::{Mark, PackSource, nodes::NodeReader, partitions::Reference};
+use super::{
+    Mark, PackSource,
+    nodes::{NodeReader, NodeSource},
+    partitions::Reference,
+};
 
 /// Nodes that are read together, and their bytes. The latter bounds the references that wait in memory.
 const NODES_AT_ONCE: usize = 1024;
@@ -151,12 +155,18 @@ pub struct Walk<'a> {
     waiting_bytes: usize,
     /// The nodes of the waiting clients and of the current one, each without its descendants.
     found: Vec<Found>,
+    node_source: NodeSource,
 }
 
 impl<'a> Walk<'a> {
     /// Begins the walk of a mark whose tables are loaded.
     pub fn new(mark: &'a Mark) -> Self {
-        Self { mark, results: Vec::new(), waiting: Vec::new(), waiting_bytes: 0, found: Vec::new() }
+        Self::reading(mark, NodeSource::Storage)
+    }
+
+    /// The same, with a choice of the nodes' source.
+    pub fn reading(mark: &'a Mark, node_source: NodeSource) -> Self {
+        Self { mark, results: Vec::new(), waiting: Vec::new(), waiting_bytes: 0, found: Vec::new(), node_source }
     }
 
     /// Walks the snapshots of the next client; None stands for an unreadable commit. Returns whether all nodes were read.
@@ -172,7 +182,7 @@ impl<'a> Walk<'a> {
 
         let client = (self.results.len() + self.waiting.len()) as u32;
         let first = self.found.len();
-        let mut reader = NodeReader::new(&self.mark.env, source);
+        let mut reader = NodeReader::new(&self.mark.env, source, self.node_source);
         let mut nodes = Nodes::default();
         nodes.graph.roots = vec![None; trees.len()];
 
