@@ -24,21 +24,11 @@ pub fn release_promptly() {
     set_default(IMMEDIATE_PURGE_KIB, BLOCK_KIB);
 }
 
-/// Keeps freed blocks below this size for a moment, because page faults in fresh memory are expensive.
-fn reuse_below(block_kib: c_long) {
-    const DELAY_MS: c_long = 20;
-    set_default(IMMEDIATE_PURGE_KIB, block_kib);
-    set_default(PURGE_DELAY_MS, DELAY_MS);
-}
-
-/// Reuses the buffers of a restore. It allocates one of about the same size for every response, and page faults would
-/// cost a quarter of its processor time.
-pub fn reuse_restore_buffers() {
-    reuse_below(12 << 10);
-}
-
-/// Reuses buffers up to the size of a pack. Page faults would cost the built-in storage half of its processor time for
-/// a download, and the leader a quarter of its time for a copy.
+/// Reuses buffers up to the size of a pack for a moment. Page faults would cost the built-in storage half of its processor
+/// time for a download, and the leader a quarter of its time for a copy.
 pub fn reuse_pack_buffers() {
-    reuse_below(32 << 10);
+    const BLOCK_KIB: c_long = 32 << 10;
+    const DELAY_MS: c_long = 20;
+    set_default(IMMEDIATE_PURGE_KIB, BLOCK_KIB);
+    set_default(PURGE_DELAY_MS, DELAY_MS);
 }

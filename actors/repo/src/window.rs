@@ -2,6 +2,8 @@
 //!
 //! The window doubles for as long as that raises the throughput. A step that gains nothing is taken back, and is tried
 //! again later. The window halves when the storage makes requests fail, which is how providers throttle.
+//!
+//! Memory follows the window in both directions, except on a link so fast that the processor is the limit.
 
 use std::{
     sync::{
@@ -22,6 +24,10 @@ const REST_ROUNDS: u32 = 4;
 const SLOW_TRANSFER: Duration = Duration::from_secs(7);
 /// The bytes that each request counts for, so that many small ones are seen to gain from a larger window.
 const REQUEST_BYTES: u64 = 256 << 10;
+/// The bytes per second and core above which a connection is fast: the initial window of those feeds every core.
+const FAST_RATE_PER_CORE: f64 = 64e6;
+/// The rate of a shorter transfer shows mostly buffers.
+const RATED_BYTES_MIN: u64 = 4 << 20;
 
 /// The state of the search for the best window.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +44,9 @@ pub(crate) struct Window {
     before_growth: Option<(usize, f64)>,
     rest_rounds: u32,
     retries: u64,
+    fast_rate: f64,
+    /// Whether any transfer has reached that rate. Slower ones may only have waited for the processor.
+    is_link_fast: bool,
 }
 
 /// The totals of the transfers that began at the current size. A round ends with as many as the window holds.
@@ -63,7 +72,7 @@ pub(crate) struct Started {
 impl Window {
     /// A window that starts at `configured` and never exceeds it, or else one that starts small. `retries` is the
     /// current value of [`Objects::retries`](crate::Objects::retries).
-    pub fn new(configured: Option<usize>, retries: u64) -> Self {
+    pub fn new(configured: Option<usize>, cores: usize, retries: u64) -> Self {
         let configured = configured.map(|transfers| transfers.clamp(1, limits::TRANSFERS_MAX));
         let initial = configured.unwrap_or(limits::TRANSFERS_INITIAL);
         Self {
@@ -77,7 +86,14 @@ impl Window {
             before_growth: None,
             rest_rounds: 0,
             retries,
+            fast_rate: FAST_RATE_PER_CORE * cores as f64,
+            is_link_fast: false,
         }
+    }
+
+    /// The transfers that deserve memory. On a fast link, a larger window helps only requests that are short.
+    pub fn long_transfers(&self) -> usize {
+        if self.is_link_fast { self.size.min(self.initial) } else { self.size }
     }
 
     pub fn size(&self) -> usize {
@@ -107,6 +123,10 @@ impl Window {
         self.advance(now);
         self.running -= 1;
 
+        let seconds = now.saturating_sub(started.at).as_secs_f64();
+        let rated_bytes = bytes.filter(|bytes| *bytes >= RATED_BYTES_MIN && seconds > 0.0);
+        self.is_link_fast |= rated_bytes.is_some_and(|bytes| bytes as f64 / seconds > self.fast_rate);
+
         let is_current = started.round == self.round.number;
         let is_throttled = std::mem::replace(&mut self.retries, retries) < retries;
         if is_throttled && (is_current || !self.round.is_recovering) {
@@ -115,7 +135,7 @@ impl Window {
         let Some(bytes) = bytes.filter(|_| is_current) else { return };
         self.round.transfers += 1;
         self.round.bytes += bytes + REQUEST_BYTES;
-        self.round.seconds += now.saturating_sub(started.at).as_secs_f64();
+        self.round.seconds += seconds;
         self.round.busy_seconds += self.busy_seconds - started.busy_seconds;
         if self.round.transfers >= self.size && self.round.seconds > 0.0 {
             self.end_round();
@@ -164,7 +184,7 @@ impl Window {
     }
 }
 
-/// A job's memory for data in flight, with a permit for each byte. It grows with the window, up to the job's budget.
+/// A job's memory for data in flight, with a permit for each byte. It follows the window, up to the job's budget.
 pub(crate) struct Credit {
     pub permits: Arc<Semaphore>,
     initial_bytes: usize,
@@ -178,11 +198,23 @@ impl Credit {
         Arc::new(Self { permits, initial_bytes, bytes_max, bytes: initial_bytes.into() })
     }
 
-    /// Adds the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`.
+    /// The memory that holds data now.
+    pub fn bytes_in_use(&self) -> usize {
+        self.bytes.load(Relaxed).saturating_sub(self.permits.available_permits())
+    }
+
+    /// Sets the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`. Memory that is in use is
+    /// taken back by a later call. Calls must not overlap.
     pub fn cover(&self, transfers: usize, transfer_bytes: usize) {
         let further = transfers.saturating_sub(limits::TRANSFERS_INITIAL);
-        let bytes = (self.initial_bytes + further * transfer_bytes).min(self.bytes_max);
-        self.permits.add_permits(bytes.saturating_sub(self.bytes.fetch_max(bytes, Relaxed)));
+        let wanted = (self.initial_bytes + further * transfer_bytes).min(self.bytes_max).max(self.initial_bytes);
+        let granted = self.bytes.load(Relaxed);
+        if wanted > granted {
+            self.bytes.fetch_add(wanted - granted, Relaxed);
+            self.permits.add_permits(wanted - granted);
+        } else {
+            self.bytes.fetch_sub(self.permits.forget_permits(granted - wanted), Relaxed);
+        }
     }
 }
 
@@ -202,7 +234,7 @@ mod tests {
 
     /// The sizes of a window in 30 rounds on a link with these rates, whose provider refuses more than `tolerated`.
     fn sizes(configured: Option<usize>, connection_rate: f64, link_rate: f64, tolerated: usize) -> Vec<usize> {
-        let mut window = Window::new(configured, 0);
+        let mut window = Window::new(configured, 2, 0);
         let mut now = Duration::ZERO;
         let mut retries = 0;
         let round = |_| {
@@ -237,10 +269,33 @@ mod tests {
     }
 
     #[test]
+    fn a_fast_link_gets_no_further_memory_unless_more_cores_can_use_it() {
+        for (cores, expected) in [(2, 4), (16, 8)] {
+            let mut window = Window::new(None, cores, 0);
+            for started in [(); 4].map(|()| window.start(Duration::ZERO)) {
+                window.finish(started, Duration::from_millis(40), Some(16_000_000), 0);
+            }
+            assert_eq!(window.size(), 8);
+            assert_eq!(window.long_transfers(), expected);
+        }
+    }
+
+    #[test]
+    fn credit_that_is_in_use_is_taken_back_once_it_is_free() {
+        let credit = Credit::new(100, 200);
+        credit.cover(14, 10);
+        let in_use = credit.permits.try_acquire_many(170).unwrap();
+        credit.cover(4, 10);
+        drop(in_use);
+        credit.cover(4, 10);
+        assert_eq!(credit.permits.available_permits(), 100);
+    }
+
+    #[test]
     fn credit_follows_the_window_within_the_budget_of_the_machine() {
         assert_eq!([256, 1024, 16 << 10, 64 << 10].map(|mib| memory_budget(mib << 20) >> 20), [96, 128, 224, 512]);
         let credit = Credit::new(100, 200);
-        for (transfers, bytes) in [(4, 100), (8, 140), (4, 140), (32, 200)] {
+        for (transfers, bytes) in [(4, 100), (8, 140), (4, 100), (32, 200)] {
             credit.cover(transfers, 10);
             assert_eq!(credit.permits.available_permits(), bytes);
         }

@@ -129,7 +129,7 @@ impl Drop for Turn {
         state.send_modify(|state| {
             state.window.finish(self.started, clock.monotonic(), self.stored_bytes, objects.retries());
             if self.stored_bytes.is_some() && state.rate.is_none() {
-                credit.cover(state.window.size(), UPLOAD_BYTES);
+                credit.cover(state.window.long_transfers(), UPLOAD_BYTES);
             }
         });
     }

@@ -4,7 +4,10 @@
 //! Invariant: a chunk is returned only if it hashes to its id and its key is the hash of its payload. If one copy is
 //! damaged, the others are tried.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -48,6 +51,8 @@ pub struct Fetcher {
 #[derive(Clone)]
 pub(super) struct BatchDecryptor {
     buffers: Arc<Buffers>,
+    /// Decryptors that are not in use, each with a buffer as large as a chunk. There is at most one for each core.
+    idle: Arc<Mutex<Vec<ChunkDecryptor>>>,
     /// The keys that decrypt the chunks. Without them, the stored bytes are returned.
     keys: Option<Arc<Keys>>,
 }
@@ -74,7 +79,7 @@ impl Fetcher {
     pub fn new(context: Context, index: Arc<Index>, in_flight: usize) -> Self {
         let buffers = Arc::new(Buffers::new(BUFFERS_KEPT));
         let in_flight = in_flight.clamp(1, limits::TRANSFERS_MAX);
-        let decryptor = BatchDecryptor { buffers, keys: Some(context.keys.clone()) };
+        let decryptor = BatchDecryptor { buffers, idle: Arc::default(), keys: Some(context.keys.clone()) };
         Self { context, index, in_flight, requests: Arc::new(Semaphore::new(in_flight)), read_ahead: None, decryptor }
     }
 
@@ -267,7 +272,9 @@ fn open_into(
 impl BatchDecryptor {
     /// Decrypts chunks, given with their stored bytes, and keeps their order. Blocks.
     pub fn open_all(&self, chunks: Vec<(ChunkRef, Bytes)>) -> Result<Opened, RepoError> {
-        let mut opener = ChunkDecryptor::new()?;
+        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let reused = idle().pop();
+        let mut opener = reused.map_or_else(ChunkDecryptor::new, Ok)?;
         let mut plain = self.buffers.take();
         plain.clear();
         plain.reserve_exact(chunks.iter().map(|(reference, _)| reference.len as usize).sum());
@@ -277,6 +284,7 @@ impl BatchDecryptor {
             let result = open_into(&mut opener, self.keys.as_deref(), &sealed, &reference, &mut plain);
             opened.push((reference.id, result.map(|()| from..plain.len())));
         }
+        idle().push(opener);
         let plain = self.buffers.share(plain);
         Ok(opened.into_iter().map(|(id, range)| (id, range.map(|range| plain.slice(range)))).collect())
     }

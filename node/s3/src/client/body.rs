@@ -11,12 +11,13 @@ use std::{
 };
 
 use ::env::store::{StoreError, Throttle};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream;
 use protocol::limits::STORE_ERROR_BYTES_MAX;
 use tokio::io::AsyncReadExt as _;
 
 use super::{
+    body_buffers::BodyBuffer,
     connection::{Response, StorageConnection},
     response::unclear,
 };
@@ -58,12 +59,13 @@ pub async fn body_of(
         return too_long();
     }
     // One spare byte lets the last read detect the end without growing the buffer.
-    let mut body = BytesMut::with_capacity(announced.unwrap_or(SLICE_BYTES) + 1);
+    let mut buffer = BodyBuffer::new(announced.unwrap_or(SLICE_BYTES) + 1);
+    let body = &mut buffer.bytes;
     loop {
         if body.capacity() == body.len() {
             body.reserve(SLICE_BYTES);
         }
-        let read = line.soon(what, &response.route, response.stream.read_buf(&mut body)).await?;
+        let read = line.soon(what, &response.route, response.stream.read_buf(body)).await?;
         let read = match read {
             // The storage has closed the connection, and TLS's words for that would point at the network.
             Err(error) if announced.is_some() && is_early_end(&error) => break,
@@ -81,7 +83,7 @@ pub async fn body_of(
             let reason = format!("the answer broke off after {} of {len} bytes", body.len());
             Err(StoreError::Unclear { what: what.to_string(), reason })
         }
-        _ => Ok(body.freeze()),
+        _ => Ok(buffer.freeze()),
     }
 }
 
@@ -140,6 +142,9 @@ pub fn cut(whole: Bytes, range: &Range<u64>) -> Bytes {
 }
 
 /// An error answer's body, or nothing if it does not come: the status says enough.
-pub async fn error_of(line: &StorageConnection, what: &str, response: Response) -> Bytes {
+pub async fn error_of(line: &StorageConnection, what: &str, mut response: Response) -> Bytes {
+    if let Some(document) = response.error_document.take() {
+        return document;
+    }
     body_of(line, what, response, STORE_ERROR_BYTES_MAX).await.unwrap_or_default()
 }

@@ -79,7 +79,7 @@ impl Downloads {
     /// `transfers` is the number of concurrent requests, if it is not to be found automatically.
     pub fn new(view: &View, transfers: Option<usize>, memory_bytes: usize) -> Self {
         let context = view.context.clone();
-        let window = Window::new(transfers, context.objects.retries());
+        let window = Window::new(transfers, context.cores(), context.objects.retries());
         let credit = Credit::new(NEAR_BYTES + 2 * RANGE_BYTES_MAX, context.memory_budget(memory_bytes) - OTHER_BYTES);
         let unreported_bytes = Arc::<AtomicU64>::default();
         let (sender, plans) = mpsc::channel(1);

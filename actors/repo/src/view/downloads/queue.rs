@@ -62,7 +62,7 @@ impl Queue {
         let mut waiting = VecDeque::<Queued>::new();
         let mut running = FuturesUnordered::new();
         loop {
-            credit.cover(window.size(), RANGE_BYTES_MAX);
+            credit.cover(window.long_transfers(), RANGE_BYTES_MAX);
             let next_len = waiting.front().map_or(0, |queued| queued.request.len() as u32);
             let may_start = !waiting.is_empty() && window.running() < window.size();
             tokio::select! {
