@@ -51,8 +51,10 @@ impl Credentials {
         params.not_after = date_time_ymd(4096, 1, 1);
         let certificate = params.self_signed(&pair).map_err(refuse)?.der().clone();
         #[allow(deprecated, reason = "the providers with a post-quantum key exchange cannot be simulated")]
-        let provider = Arc::new(ring::default_provider());
-        Ok(Self { provider, certificate, key })
+        let mut provider = ring::default_provider();
+        // The provider prefers P-384, which is many times slower. It stays, because callers of other releases offer it first.
+        provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+        Ok(Self { provider: Arc::new(provider), certificate, key })
     }
 
     /// The TLS configuration for accepting connections.
