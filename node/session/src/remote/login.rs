@@ -50,6 +50,25 @@ LogLevel ERROR
 #[derive(Clone, Copy)]
 pub struct Login<'a>(pub &'a Remote);
 
+/// The configuration of rclone that a copy had before a command replaced it.
+pub struct SavedLogin {
+    remote: Remote,
+    config: Zeroizing<Vec<u8>>,
+}
+
+impl SavedLogin {
+    /// Returns None for an SFTP login, whose key is never replaced.
+    pub fn of(remote: &Remote) -> Option<Self> {
+        let config = read(&Login(remote).file(RCLONE_CONFIG)).ok()?;
+        Some(Self { remote: remote.clone(), config })
+    }
+
+    /// Puts it back, unless the login has been removed.
+    pub fn restore(self) -> Result<(), CliError> {
+        if self.remote.login_dir.exists() { Login(&self.remote).write(RCLONE_CONFIG, &self.config) } else { Ok(()) }
+    }
+}
+
 /// The reason why a login has failed.
 enum Refusal {
     HostKeyChanged,

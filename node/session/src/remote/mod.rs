@@ -12,12 +12,11 @@ mod programs;
 
 use std::path::PathBuf;
 
-use node_host::text::word;
 
 pub use self::address::RemoteAddress;
 #[cfg(target_os = "linux")]
 pub use self::{
-    login::Login,
+    login::{Login, SavedLogin},
     mount::{Mount, Supervisor},
 };
 use crate::{error::CliError, storage::recovery::COPY_SUBDIRECTORY};
@@ -85,6 +84,5 @@ impl OpenRemote {
 
 /// The command that sets up the login and the mount of an existing copy again.
 pub fn adopt_command(name: &str, address: &str) -> String {
-    let config = if address.starts_with(address::RCLONE) { " --rclone-config FILE" } else { "" };
-    format!("`nuthatch storage copy add {} --remote {}{config} --adopt`", word(name), word(address))
+    control::advice::Cure::AdoptRemote(name, address).to_string()
 }

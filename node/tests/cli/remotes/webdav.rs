@@ -89,6 +89,13 @@ fn copy_survives_a_cut_and_restores_through_rclone() {
     assert!(added["remote"] == ADDRESS && added["write_cache"] == false, "{added}");
     household.assert_remote_is_current();
 
+    // This login works, but the copy cannot move there. The rounds below need the earlier login.
+    let fleet = &household.fleet;
+    put(&fleet.path("other/backups/nuthatch-copy"), "not a directory");
+    put(&fleet.path("other.conf"), &format!("[dav]\ntype = alias\nremote = {}", fleet.file("other")));
+    let adopted = household.add(&["--adopt", "--remote", ADDRESS, "--rclone-config", &fleet.file("other.conf")]);
+    assert!(adopted.stdout.contains("nuthatch-copy"), "{}", adopted.stdout);
+
     household.back_up(3, 2);
     server.line.fail_after(Fault::Cut, 1 << 20);
     household.update();

@@ -154,6 +154,14 @@ impl DiskService {
         Ok(())
     }
 
+    /// Starts the units of a remote again, unless they have been removed. It does not wait for a remote that is down.
+    pub async fn resume_remote(&self) -> Result<(), CliError> {
+        match self.units().filter(|_| self.role.remote.is_some() && self.config.exists()) {
+            Some(units) => units.start_in_background().await,
+            None => Ok(()),
+        }
+    }
+
     /// Creates the disk's directory and writes the configuration.
     async fn install(session: &OperatorSession, home: &Path, disk: &Disk, used: &[String]) -> Result<Self, CliError> {
         let is_service = !disk.options.no_service && systemd::has_units(&["nuthatch-copy@.service"]).await;

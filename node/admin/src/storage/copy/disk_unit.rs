@@ -39,6 +39,10 @@ impl Units {
         systemd::run("systemctl", &["start", unit]).await
     }
 
+    pub async fn start_in_background(&self) -> Result<(), CliError> {
+        self.systemctl(&["start", "--no-block"]).await
+    }
+
     pub async fn stop(&self) -> Result<(), CliError> {
         self.systemctl(&["stop"]).await?;
         // A unit that has refused another disk may have used up its starts. The command fails if it has not.

@@ -134,8 +134,8 @@ impl LocalDisk {
             };
         }
         disk_identity::check_remote(service.directory(), &self.location, &address).err().unwrap_or_else(|| {
-            error
-                .hint(format!("The work so far is kept. Check that {address} is not full, and run this command again."))
+            let check = format!("Check that {address} works and is not full");
+            error.hint(format!("The work so far is kept. {check}, and run this command again."))
         })
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use node_session::{
     error::CliError,
-    remote::{Login, LoginOptions, Mount, Remote, RemoteAddress, Supervisor},
+    remote::{Login, LoginOptions, Mount, Remote, RemoteAddress, SavedLogin, Supervisor},
     settings::Settings,
     systemd,
     terminal::output::Output,
@@ -73,6 +73,18 @@ impl NewRemote {
         let mount_point = mounts.join(remote.address.file_name());
         let mount = Box::pin(Mount::of_copy(&remote, &mount_point, Supervisor::Command)).await?;
         Ok((Disk { directory: mount_point.join(SUBDIRECTORY), mount_point, remote: Some(remote), options }, mount))
+    }
+}
+
+/// Lets a copy go on with its earlier login and service, after a failed attempt to replace them.
+pub(super) async fn resume(service: Option<&DiskService>, login: Option<SavedLogin>, output: Output) {
+    let restored = login.map_or(Ok(()), SavedLogin::restore);
+    let resumed = match service {
+        Some(service) => service.resume_remote().await,
+        None => Ok(()),
+    };
+    if let Err(error) = restored.and(resumed) {
+        output.note(&format!("Note: The copy's earlier service could not be started again: {error}"));
     }
 }
 
