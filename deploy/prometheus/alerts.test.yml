@@ -61,3 +61,24 @@ tests:
               summary: The cluster has no quorum, so backups have stopped
               description: "For details and next steps, run `nuthatch cluster status`."
       - { eval_time: 20m, alertname: NuthatchNoLeader }
+  - interval: 1m
+    input_series:
+      # An orchestrator is cut off, and takes every machine for late. Then the others lose the quorum too.
+      - series: 'nuthatch_orchestrator_has_quorum{instance="one"}'
+        values: "1x10 0x10"
+      - series: 'nuthatch_orchestrator_has_quorum{instance="two"}'
+        values: "0x21"
+      - series: 'nuthatch_client_concern{instance="two", client="3fa9", name="ada", kind="late", severity="critical"}'
+        values: "1x21"
+      - series: 'nuthatch_cluster_concern{instance="two", about="home", kind="no_quorum", severity="critical"}'
+        values: "1x21"
+    alert_rule_test:
+      - { eval_time: 10m, alertname: NuthatchClientNotProtected }
+      - { eval_time: 10m, alertname: NuthatchClusterFailing }
+      - eval_time: 20m
+        alertname: NuthatchClientNotProtected
+        exp_alerts:
+          - exp_labels: { client: "3fa9", name: ada, kind: late, severity: critical }
+            exp_annotations:
+              summary: "ada is not protected: late"
+              description: "For the cause and next steps, run `nuthatch client show 3fa9`."

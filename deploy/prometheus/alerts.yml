@@ -1,5 +1,7 @@
 # Alert rules for the orchestrators' metrics (metrics_listen). Scrape every orchestrator. Each evaluates all clients
 # independently, so these rules fire even if the leader, which sends Nuthatch's own alerts, fails to report a problem.
+# An orchestrator that is cut off from a working quorum sees no new backups, so its health issues do not count.
+# NuthatchOrchestratorDown reports it instead.
 groups:
   - name: nuthatch
     rules:
@@ -7,8 +9,9 @@ groups:
         # `nuthatch alert silence` holds back every kind but those about the stored snapshots.
         expr: >-
           max by (client, name, kind) (
-            nuthatch_client_concern{severity="critical"} unless on (client) nuthatch_client_concern{kind="silenced"}
+            (nuthatch_client_concern{severity="critical"} unless on (client) nuthatch_client_concern{kind="silenced"}
             or nuthatch_client_concern{severity="critical", kind=~"damaged|unfounded|forgotten|held|copied"})
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -17,22 +20,29 @@ groups:
       - alert: NuthatchClientNeedsALook
         expr: >-
           max by (client, name, kind) (
-            nuthatch_client_concern{severity="warning"} unless on (client) nuthatch_client_concern{kind="silenced"}
+            (nuthatch_client_concern{severity="warning"} unless on (client) nuthatch_client_concern{kind="silenced"}
             or nuthatch_client_concern{severity="warning", kind=~"damaged|unfounded|forgotten|held|copied"})
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.name }} needs attention: {{ $labels.kind }}"
           description: "For the cause and next steps, run `nuthatch client show {{ $labels.client }}`."
       - alert: NuthatchClusterFailing
-        expr: max by (about, kind) (nuthatch_cluster_concern{severity="critical"})
+        expr: >-
+          max by (about, kind) (
+            nuthatch_cluster_concern{severity="critical"}
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "Backups are at risk: {{ $labels.kind }} ({{ $labels.about }})"
           description: "For the cause and next steps, run `nuthatch status`."
       - alert: NuthatchClusterNeedsAttention
-        expr: max by (about, kind) (nuthatch_cluster_concern{severity="warning"})
+        expr: >-
+          max by (about, kind) (
+            nuthatch_cluster_concern{severity="warning"}
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
         for: 15m
         labels: { severity: warning }
         annotations:
