@@ -6,7 +6,7 @@ use protocol::{record::Selector, replicated::Enrollment};
 
 use crate::{
     Ledger, RecordSet,
-    advice::{Cure, client_word, size_argument},
+    advice::{Cure, client_word, sentences::fold, size_argument},
     policy::Selection,
     units::{Rounding, rounded_size},
 };
@@ -60,15 +60,14 @@ fn advice(records: &RecordSet, client: &Enrollment, field: &str, used: u64) -> S
     let setting = format!("{field}={}", size_argument(used.saturating_mul(2)));
     let storage = selection.as_ref().and_then(|selection| selection.storage(records).ok());
     let storage = storage.map_or("STORAGE", |storage| &storage.name);
-    format!(
-        "An admin can raise the quota, for example with {set_policy}. To store less instead, list the \
-         snapshots with {list_snapshots}, forget some with {forget}, and measure again with \
-         {measure_usage}.",
-        set_policy = Cure::SetPolicy(&policy, &setting),
+    let store_less = format!(
+        "To store less instead, list the snapshots with {list_snapshots}, forget some with {forget}, and measure again \
+         with {measure_usage}.",
         list_snapshots = Cure::ListSnapshots(&name),
         forget = Cure::Forget(&name),
         measure_usage = Cure::MeasureUsage(storage)
-    )
+    );
+    fold(&format!("An admin can raise the quota with {}.", Cure::SetPolicy(&policy, &setting)), &store_less)
 }
 
 /// A size for messages, in decimal units.

@@ -142,10 +142,7 @@ fn a_storage_that_orchestrators_do_not_reach_stands_in_the_status() {
     let (named, problems) = unreachable(&fleet);
     assert!(named["main"].is_string(), "{named}");
     let said = problems[0].as_str().unwrap();
-    assert!(
-        said.starts_with("No orchestrator reaches the storage main (") && said.contains("Check the storage"),
-        "{said}"
-    );
+    assert!(said.starts_with("The storage main cannot be reached") && said.contains("Check the storage"), "{said}");
     fleet.restart_storage();
     assert_eq!(unreachable(&fleet).0, json!({}));
 }

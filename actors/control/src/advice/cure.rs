@@ -139,6 +139,8 @@ pub enum Cure<'a> {
     AddBucket(&'a str),
     /// Accepts a copy that was emptied.
     AdoptCopy(&'a Storage),
+    /// Does the same for a copy on the remote with this address, or gives it a new login.
+    AdoptRemote(&'a str, &'a str),
     /// Runs a round to a copy.
     RunCopy(&'a str),
     /// Also reads and repairs its objects.
@@ -147,6 +149,8 @@ pub enum Cure<'a> {
     SweepCopy(&'a str),
     /// Makes a copy the primary, after a preview.
     PromoteCopy(&'a str),
+    /// Tests the renewal of a location's locks, and starts it again.
+    RenewLocks(&'a str),
     /// Shows what a copy can give up.
     FreeCopy(&'a str),
     /// Replaces an orchestrator.
@@ -184,7 +188,7 @@ impl Cure<'_> {
             Self::ExportPolicies => "nuthatch policy export policies".into(),
             Self::ApplyPolicies => "nuthatch policy apply policies --yes".into(),
             Self::ListSnapshots(client) => format!("nuthatch snapshot retention {}", word(client)),
-            Self::ReleaseHolds(client) => format!("nuthatch snapshot retention {} --release-holds", word(client)),
+            Self::ReleaseHolds(client) => format!("nuthatch snapshot release-holds {}", word(client)),
             Self::Forget(client) => format!("nuthatch snapshot forget --client {} SNAPSHOT --yes", word(client)),
             Self::ForgetNow(client) => format!("nuthatch snapshot forget --client {} --now ID", word(client)),
             Self::Undelete(client) => format!("nuthatch snapshot undelete --client {} SNAPSHOT", word(client)),
@@ -243,10 +247,15 @@ impl Cure<'_> {
             Self::AdoptCopy(storage) => {
                 format!("nuthatch storage copy add {} --adopt {}", word(&storage.name), address(Some(storage)))
             }
+            Self::AdoptRemote(copy, address) => {
+                let config = if address.starts_with("rclone:") { " --rclone-config FILE" } else { "" };
+                format!("nuthatch storage copy add {} --remote {}{config} --adopt", word(copy), word(address))
+            }
             Self::RunCopy(copy) => format!("nuthatch storage copy run {}", word(copy)),
             Self::PromoteCopy(copy) => format!("nuthatch storage copy promote {}", word(copy)),
             Self::ReadCopy(copy) => format!("nuthatch storage copy run {} --read", word(copy)),
             Self::SweepCopy(copy) => format!("nuthatch storage copy run {} --prune", word(copy)),
+            Self::RenewLocks(name) => format!("nuthatch storage copy set {} --renew-locks", word(name)),
             Self::FreeCopy(copy) => format!("nuthatch storage copy free {}", word(copy)),
             Self::ReplaceOrchestrator(name) => {
                 format!("nuthatch orchestrator add NAME=HOST:PORT#CODE --replace {}", word(name))

@@ -8,6 +8,7 @@ pub mod sentences;
 use protocol::{ids::ClientId, record::Storage};
 
 pub use self::cure::Cure;
+use self::sentences::fold;
 
 /// Quotes a name as one word of a POSIX shell. Orchestrators write advice without knowing the reader's system.
 pub fn word(name: &str) -> String {
@@ -57,20 +58,18 @@ pub fn restore_trash() -> String {
 
 /// The advice for a primary that refuses uploads for lack of space.
 pub fn free_space(storage: &str) -> String {
-    format!(
-        "Enlarge the disk or raise the quota, or run {} on the server to see what can go \
-         today. A disk that has free bytes may lack inodes, which `df -i` shows. Do not delete objects \
-         by hand, because snapshots share them.",
-        Cure::FreeStorage(storage)
+    fold(
+        &format!("Run {} on the server to see what can go today.", Cure::FreeStorage(storage)),
+        "Or enlarge the disk, or raise the quota. A disk that has free bytes may lack inodes, which `df -i` shows. Do \
+         not delete objects by hand, because snapshots share them.",
     )
 }
 
 /// The advice for a primary that fails. Its record may not be at hand.
 pub fn check_storage(storage: &str, record: Option<&Storage>) -> String {
-    format!(
-        "Check the storage: it must be running, and its disk must be mounted and working. If its \
-         credential has changed, run {}.",
-        Cure::AdoptStorage(storage, record)
+    fold(
+        "Check the storage: it must be running, and its disk must be mounted and working.",
+        &format!("If its credential has changed, run {}.", Cure::AdoptStorage(storage, record)),
     )
 }
 
@@ -89,7 +88,7 @@ mod tests {
         let client = ClientId([7; 16]);
         assert_eq!(client_word("ada-laptop.lan", &client), "ada-laptop.lan");
         for name in ["keep_last=1", "--yes", "my laptop"] {
-            let command = format!("`nuthatch snapshot retention {} --release-holds`", client.short());
+            let command = format!("`nuthatch snapshot release-holds {}`", client.short());
             assert_eq!(Cure::ReleaseHolds(&client_word(name, &client)).to_string(), command);
         }
     }

@@ -8,6 +8,104 @@ use protocol::failure::{Code, Failure};
 
 use super::word;
 
+/// Opens the folded part of a text. Health issues have no field for it, and older programs print it as it is.
+const FOLD: &str = "Details: ";
+/// The most words of an error that stand before the fold.
+const BRIEF_WORDS_MAX: usize = 22;
+
+/// Joins a text and its folded part.
+pub fn fold(shown: &str, folded: &str) -> String {
+    match (shown, folded) {
+        (_, "") => shown.into(),
+        ("", _) => format!("{FOLD}{folded}"),
+        _ => format!("{shown} {FOLD}{folded}"),
+    }
+}
+
+/// Separates them again. A command is never cut.
+pub fn unfold(text: &str) -> (&str, &str) {
+    let opens_sentence = |before: &str| before.is_empty() || before.ends_with(". ");
+    let is_outside_command = |before: &str| before.matches('`').count().is_multiple_of(2);
+    let mut folds = text.match_indices(FOLD).map(|(at, _)| text.split_at(at));
+    match folds.find(|(before, _)| opens_sentence(before) && is_outside_command(before)) {
+        Some((shown, folded)) => (shown.trim_end(), &folded[FOLD.len()..]),
+        None => (text, ""),
+    }
+}
+
+/// The first sentence with its full stop, and the rest. A full stop in a command, a quote or parentheses ends nothing.
+pub fn first_sentence(text: &str) -> (&str, &str) {
+    let mut quote = None;
+    let mut depth = 0_usize;
+    for (at, letter) in text.char_indices() {
+        match (quote, letter) {
+            (Some(open), _) if letter == open => quote = None,
+            (None, '`' | '"') => quote = Some(letter),
+            (None, '(') => depth += 1,
+            (None, ')') => depth = depth.saturating_sub(1),
+            (None, '.') if depth == 0 && text[at..].starts_with(". ") => return (&text[..=at], &text[at + 2..]),
+            _ => {}
+        }
+    }
+    (text, "")
+}
+
+/// The start of an error, which is short and has no command, and whatever a reader of the start still lacks.
+pub fn brief(error: &str) -> (&str, &str) {
+    let (sentence, rest) = first_sentence(error);
+    let too_long = sentence.match_indices(' ').nth(BRIEF_WORDS_MAX - 1).map(|(at, _)| at);
+    let Some(limit) = too_long.into_iter().chain(sentence.find('`')).min() else {
+        return (sentence.trim_end_matches('.'), rest);
+    };
+    let start = &sentence[..limit];
+    let clause_end = [": ", "; ", ", ", " ("].iter().filter_map(|mark| start.rfind(mark)).max();
+    (start[..clause_end.unwrap_or(limit)].trim_end(), error)
+}
+
+/// The reason why an orchestrator cannot use a location.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outage {
+    /// It answers, and has no marker.
+    Empty,
+    /// It holds another repository.
+    Foreign,
+    /// It refuses the credential.
+    Refused,
+    /// It has not answered in time.
+    Silent,
+    /// Anything else, such as a refused connection.
+    Other,
+}
+
+/// The outage that an error reports.
+pub fn outage(error: &str) -> Outage {
+    let known = [
+        ("its marker is missing", Outage::Empty),
+        ("not even its marker", Outage::Empty),
+        ("its marker names another repository", Outage::Foreign),
+        ("the storage refused ", Outage::Refused),
+        ("timed out", Outage::Silent),
+    ];
+    known.into_iter().find(|(words, _)| error.contains(words)).map_or(Outage::Other, |(_, outage)| outage)
+}
+
+/// A way to bring back an orchestrator that does not take part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Remedy {
+    /// Confirming that its disk was not rolled back.
+    Vouch,
+    /// Replacing it.
+    Replace,
+}
+
+/// The least destructive remedy that such an orchestrator names.
+pub fn remedy_of_unfit(reason: &str) -> Option<Remedy> {
+    if reason.contains("`nuthatch node vouch") {
+        return Some(Remedy::Vouch);
+    }
+    reason.contains("--replace NAME").then_some(Remedy::Replace)
+}
+
 /// The reason why a machine's keys are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lockout {

@@ -8,7 +8,7 @@ use protocol::{
 };
 
 use super::ClusterIssues;
-use crate::advice::{Cure, check_storage};
+use crate::{advice::Cure, problem};
 
 /// The most names that are reported, and the most ids for each.
 const LISTED_MAX: usize = 5;
@@ -19,23 +19,13 @@ impl ClusterIssues {
     pub fn check_configuration(&mut self, storages: &[Storage], domains: &[Domain]) {
         self.add_addresses(storages);
         if storages.is_empty() {
-            let text = "The cluster has no storage for backups.";
-            self.raise(IssueKind::NoStorage, text, format!("Add one with {}.", Cure::AddStorage));
+            self.add(problem::storages::none());
         }
-        for text in shared_domain_names(domains).into_iter().chain(shared_storage_names(storages)) {
-            self.raise(IssueKind::Configuration, text, "");
+        for warning in shared_domain_names(domains).into_iter().chain(shared_storage_names(storages)) {
+            self.add(problem::storages::shared_name(&warning));
         }
         for storage in storages.iter().filter(|storage| storage.has(StorageFlag::CopiesUnsigned)) {
-            let text = format!(
-                "On the storage {:?}, a client can copy any object that the cluster's key may read, because the server \
-                 obeys an unsigned x-amz-copy-source.",
-                storage.name
-            );
-            let advice = format!(
-                "Apply the policy from `nuthatch storage policy`, then run {}.",
-                Cure::AdoptStorage(&storage.name, Some(storage))
-            );
-            self.raise(IssueKind::Configuration, text, advice).about(&storage.name);
+            self.add(problem::storages::unsigned_copy_source(storage)).about(&storage.name);
         }
     }
 
@@ -49,10 +39,10 @@ impl ClusterIssues {
                 _ => None,
             };
             if let Some(storage) = failing {
-                // The advice may go on with the promotion of a copy.
-                let general = check_storage(&storage.name, None);
-                let rest = issue.next_step.strip_prefix(&general).unwrap_or_default();
-                issue.next_step = check_storage(&storage.name, Some(storage)) + rest;
+                let name = if issue.about.is_empty() { "NAME" } else { &storage.name };
+                let general = Cure::AdoptStorage(name, None).to_string();
+                let specific = Cure::AdoptStorage(&storage.name, Some(storage)).to_string();
+                issue.advice = issue.advice.replace(&general, &specific);
             }
         }
     }

@@ -4,12 +4,15 @@ use std::fmt;
 
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
-use crate::health::{
-    table::{describe, new_issue},
-    verdict::{Coverage, Tone},
+use crate::{
+    health::{
+        table::describe,
+        verdict::{Coverage, Tone},
+    },
+    problem::{Problem, storages},
 };
 
-/// One health issue of the cluster. It displays as its text, followed by its next step.
+/// One health issue of the cluster. It displays as its whole text, followed by its whole advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterIssue {
     /// The check that failed.
@@ -20,8 +23,8 @@ pub struct ClusterIssue {
     pub severity: Severity,
     /// The issue, in whole sentences.
     pub text: String,
-    /// The remedy. It is empty if the text already contains it.
-    pub next_step: String,
+    /// The remedies, which may be empty.
+    pub advice: String,
     /// Whether it often ends by itself within seconds, as an election does.
     pub is_transient: bool,
 }
@@ -30,7 +33,20 @@ impl ClusterIssue {
     /// A health issue of a storage or an orchestrator.
     pub fn of(about: &str, HealthIssue { kind, severity, text, advice }: HealthIssue) -> Self {
         let is_transient = describe(kind.clone()).is_transient;
-        Self { kind, about: about.into(), severity, text, next_step: advice, is_transient }
+        Self { kind, about: about.into(), severity, text, advice, is_transient }
+    }
+
+    /// Its parts, for people.
+    pub fn problem(&self) -> Problem {
+        Problem::read(&self.text, &self.advice)
+    }
+
+    /// Words it again, with a fact that its detector did not have.
+    pub(super) fn reword(&mut self, reword: impl FnOnce(&HealthIssue) -> HealthIssue) {
+        let Self { kind, severity, text, advice, .. } = self.clone();
+        let reworded = reword(&HealthIssue { kind, severity, text, advice });
+        self.text = reworded.text;
+        self.advice = reworded.advice;
     }
 
     pub(super) fn about(&mut self, name: &str) {
@@ -40,8 +56,8 @@ impl ClusterIssue {
 
 impl fmt::Display for ClusterIssue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let space = if self.next_step.is_empty() { "" } else { " " };
-        write!(f, "{}{space}{}", self.text, self.next_step)
+        let space = if self.advice.is_empty() { "" } else { " " };
+        write!(f, "{}{space}{}", self.text, self.advice)
     }
 }
 
@@ -121,6 +137,20 @@ impl ClusterIssues {
         self.0.iter().filter(|issue| issue.severity == Severity::Info)
     }
 
+    /// Whether an issue only follows from another one, so that people need not see both.
+    pub fn is_consequence(&self, issue: &ClusterIssue) -> bool {
+        let stops_writes =
+            |other: &ClusterIssue| matches!(other.kind, IssueKind::StorageUnreachable | IssueKind::StorageFull);
+        issue.kind == IssueKind::LedgerBackup && self.problems().any(stops_writes)
+    }
+
+    /// Explains the outage of a storage by this directory, which is missing on the storage's machine.
+    pub fn blame_missing_disk(&mut self, storage: &str, directory: &str) {
+        for issue in self.iter_mut().filter(|it| it.kind == IssueKind::StorageUnreachable && it.about == storage) {
+            issue.reword(|unreachable| storages::not_mounted(unreachable, directory));
+        }
+    }
+
     /// Whether the cluster can commit changes.
     pub fn can_commit(&self) -> bool {
         !self.0.iter().any(|it| describe(it.kind.clone()).blocks_commits)
@@ -160,17 +190,8 @@ impl ClusterIssues {
         self.verdict(coverage).tone().min(best)
     }
 
-    /// Adds an issue with the usual severity of its kind.
-    pub fn raise(
-        &mut self,
-        kind: IssueKind,
-        text: impl Into<String>,
-        next_step: impl Into<String>,
-    ) -> &mut ClusterIssue {
-        self.add(new_issue(kind, text, next_step))
-    }
-
-    pub(super) fn add(&mut self, issue: HealthIssue) -> &mut ClusterIssue {
+    /// Adds an issue of the cluster as a whole.
+    pub fn add(&mut self, issue: HealthIssue) -> &mut ClusterIssue {
         let index = self.0.len();
         self.0.push(ClusterIssue::of("", issue));
         &mut self.0[index]

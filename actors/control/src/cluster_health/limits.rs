@@ -9,11 +9,11 @@ use protocol::{
     ids::{ClientId, RepositoryId},
     limits,
     record::{Storage, StorageFlag},
-    replicated::{HealthIssue, IssueKind, Severity, cluster_version},
+    replicated::{HealthIssue, Severity, cluster_version},
     time::UnixMillis,
 };
 
-use crate::{Ledger, RecordSet, advice::Cure, health::table::new_issue, units::duration_text};
+use crate::{Ledger, RecordSet, problem};
 
 /// The age from which a snapshot should have been published and attested, in seconds. Both usually take seconds.
 const OVERDUE_SECS: u64 = 3600;
@@ -23,12 +23,6 @@ const BACKLOG_GRACE: Duration = Duration::from_secs(3 * 3600);
 const PRUNE_BATCHES_MAX: u64 = 2 * limits::PRUNE_INTERVAL_SECS / limits::PRUNE_WAIT_SECS;
 /// The number of domains that are reported for a storage.
 const DOMAINS_MAX: usize = 8;
-
-const DIVIDE: &str = "divide the fleet between two clusters, as docs/cluster.md describes";
-
-fn warning(text: String, advice: String) -> HealthIssue {
-    new_issue(IssueKind::Limit, text, advice)
-}
 
 /// Whether three quarters of a limit are used.
 fn is_near(used: usize, limit: usize) -> bool {
@@ -53,67 +47,31 @@ fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Op
     if volumes < limit / 2 {
         return None;
     }
-    let text = format!(
-        "The ledger backup uses {volumes} of its {limit} volumes. At the limit, the ledger is no longer backed up."
-    );
 
-    let mut steps = Vec::new();
-    if ledger.cluster_version() < cluster_version::FLOORS {
-        steps.push("Upgrade every orchestrator, so that prunes can drop the records of old snapshots.".to_owned());
-    }
+    let needs_upgrade = ledger.cluster_version() < cluster_version::FLOORS;
     let is_used = |storage: &&Storage| ledger.reuses().any(|((repository, _), _)| *repository == storage.repository);
     let mut used = records.storages().filter(is_used);
-    if let Some(storage) = used.find(|storage| ledger.prune_schedule(&storage.repository).1.is_none()) {
-        steps.push(format!(
-            "Run {}: a storage that is never pruned keeps a record of every backup.",
-            Cure::EnablePrunes(&storage.name)
-        ));
-    }
+    let unpruned = used.find(|storage| ledger.prune_schedule(&storage.repository).1.is_none());
     // A pruned ledger stays the same size, so a large fleet may stay above the half for good.
-    let is_steady = steps.is_empty();
-    steps.push(format!(
-        "A prune drops a record 15 days after it has purged the snapshot, once every copy has had a round. If the \
-         number still grows, back up less often, keep fewer snapshots, or {DIVIDE}."
-    ));
+    let is_steady = !needs_upgrade && unpruned.is_none();
     let severity = if is_steady && !is_near(volumes, limit) { Severity::Info } else { Severity::Warning };
-    Some(HealthIssue { severity, ..warning(text, steps.join(" ")) })
+    Some(problem::limits::ledger_backup(volumes, needs_upgrade, unpruned.map(|it| it.name.as_str()), severity))
 }
 
 /// One signed record lists all policies.
 fn policies(records: &RecordSet) -> Option<HealthIssue> {
     let index = records.policy_index().ok()??;
     let bytes = codec::encode(index).len();
-    is_near(bytes, limits::RECORD_BYTES_MAX).then(|| {
-        let text = format!(
-            "The {} policies use {}% of the space in their index. At the limit, no policy can be added.",
-            index.policies.len(),
-            bytes * 100 / limits::RECORD_BYTES_MAX
-        );
-        let advice = format!(
-            "Run {export_policies}, move the settings that machines share into the file of a tag or \
-             domain, and delete the files that are no longer needed. Then run {apply_policies}.",
-            export_policies = Cure::ExportPolicies,
-            apply_policies = Cure::ApplyPolicies
-        );
-        warning(text, advice)
-    })
+    let percent = bytes * 100 / limits::RECORD_BYTES_MAX;
+    is_near(bytes, limits::RECORD_BYTES_MAX).then(|| problem::limits::policies(index.policies.len(), percent))
 }
 
 fn signed_records(count: usize) -> Option<HealthIssue> {
-    let limit = limits::LIST_ITEMS_MAX;
-    is_near(count, limit).then(|| {
-        let text = format!("The cluster has {count} signed records. Commands cannot list more than {limit}.");
-        warning(text, format!("Each token is a record, so enroll many machines with one token, or {DIVIDE}."))
-    })
+    is_near(count, limits::LIST_ITEMS_MAX).then(|| problem::limits::signed_records(count))
 }
 
 fn alerts(count: usize) -> Option<HealthIssue> {
-    let limit = limits::ALERTS_MAX;
-    is_near(count, limit).then(|| {
-        let text = format!("The cluster keeps {count} of at most {limit} alerts. At the limit, new ones are not sent.");
-        let advice = format!("Fix the issues that {} shows, and revoke the machines that are gone.", Cure::ListClients);
-        warning(text, advice)
-    })
+    is_near(count, limits::ALERTS_MAX).then(|| problem::limits::alerts(count))
 }
 
 /// A recovery takes a key certificate too, so the refusal would come at the worst time.
@@ -122,18 +80,7 @@ fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIs
     let near = ledger.enrollments().filter(|enrollment| is_near(enrollment.certificate_number as usize, limit));
     let worst = near.filter(|it| !records.client_revoked(&it.client)).max_by_key(|it| it.certificate_number)?;
     let name = records.client_name(worst);
-    let text = format!(
-        "The machine {name:?} has had {} of at most {limit} sets of keys. At the limit, it can be neither recovered \
-         nor given new keys.",
-        worst.certificate_number
-    );
-    // The new enrollment usually has the same name, so the advice gives the id.
-    let advice = format!(
-        "Keep its recovery kit for the old snapshots, and enroll it again with a new token and data \
-         directory. Once it has backed up, run {}.",
-        Cure::RevokeClient(&worst.client.short())
-    );
-    Some(warning(text, advice))
+    Some(problem::limits::key_certificates(name, &worst.client.short(), worst.certificate_number as usize))
 }
 
 /// The issues of a storage's domains, each with the name of its subject.
@@ -148,23 +95,13 @@ pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Sto
         // A run with --now does not wait between its batches.
         let waits = is_scheduled && ledger.prune_options(repository, id).is_some_and(|options| !options.now);
         if waits && ledger.batches_of_unfinished_prune(repository, id) >= PRUNE_BATCHES_MAX {
-            let text = format!("The scheduled prunes of {about} do not keep up: they delete one batch a day.");
-            let advice = format!(
-                "Run {} while no restore is running, to catch up. If this returns, back up less \
-                 often, or enroll machines in another domain.",
-                Cure::PruneNow(&storage.name)
-            );
-            issues.push((about.clone(), warning(text, advice)));
+            issues.push((about.clone(), problem::limits::slow_prunes(&about, &storage.name)));
         }
 
         let limit = limits::SHARED_SEGMENTS_MAX;
         let shared = reuse.published().values().filter(|segment| segment.scope.is_none()).count();
         if is_near(shared, limit) {
-            let text = format!(
-                "The index of {about} has {shared} of at most {limit} segments. At the limit, new backups are no \
-                 longer published or attested."
-            );
-            issues.push((about, warning(text, "Keep fewer snapshots, or enroll machines in another domain.".into())));
+            issues.push((about.clone(), problem::limits::segments(&about, shared)));
         }
     }
     issues.truncate(DOMAINS_MAX);
@@ -195,18 +132,8 @@ impl Backlog {
         }
 
         let since = *self.since.get_or_insert(now);
-        self.issue = (since + BACKLOG_GRACE <= now).then(|| {
-            let text = format!(
-                "The leader does not keep up with the backups, so damage is found late. Machines whose backups have \
-                 waited for over {}: {unpublished} for publishing, and {unattested} for attestation.",
-                duration_text(Duration::from_secs(OVERDUE_SECS))
-            );
-            let advice = format!(
-                "After a rebuild or a large import, this ends by itself. Otherwise read the leader's log for errors. \
-                 If it has none, move the orchestrators closer to the storage, back up less often, or {DIVIDE}."
-            );
-            warning(text, advice)
-        });
+        let waited = Duration::from_secs(OVERDUE_SECS);
+        self.issue = (since + BACKLOG_GRACE <= now).then(|| problem::limits::backlog(waited, unpublished, unattested));
     }
 
     /// The issue, if the backlog has lasted.

@@ -4,16 +4,16 @@
 
 use protocol::{
     record::Location,
-    replicated::{DeleteProtection, HealthIssue, IssueKind, LocationState, Severity},
+    replicated::{DeleteProtection, HealthIssue, LocationState, Severity},
     time::UnixMillis,
     wire::StorageSpace,
 };
 
 use super::space::{self, Reading};
 use crate::{
-    advice::{self, Cure, sentences},
-    health::{issues, table::new_issue},
-    quota::size,
+    advice::sentences,
+    health::issues,
+    problem::{self, storages::Subject},
 };
 
 /// The last answers of a location to an orchestrator. They stand while the location is offline.
@@ -61,36 +61,14 @@ impl LocationCase<'_> {
         &self.location.storage.name
     }
 
-    /// The subject of a sentence about the location.
-    fn subject(&self) -> String {
-        if self.is_primary {
-            format!("The storage {}", self.storage)
-        } else {
-            format!("The copy {} of the storage {}", self.name(), self.storage)
-        }
+    fn subject(&self) -> Subject<'_> {
+        if self.is_primary { Subject::Primary(self.storage) } else { Subject::Copy(self.name()) }
     }
 
     /// A primary without its marker is reported as unreachable.
     fn emptied(&self) -> Option<HealthIssue> {
-        if !self.findings.is_emptied {
-            return None;
-        }
-        let text = format!("{} no longer holds the repository, so nothing can be restored from it.", self.subject());
-        let mut steps = vec!["Check that the right disk is mounted.".to_owned()];
-        let is_disk = self.location.settings.is_removable;
-        if is_disk || self.findings.reading.disk.is_some() {
-            steps.push(advice::restore_trash());
-        } else {
-            steps.push(advice::undelete(self.name()));
-        }
-        if !is_disk {
-            steps.push(format!(
-                "If they are gone for good, {} accepts the empty copy.",
-                Cure::AdoptCopy(&self.location.storage)
-            ));
-        }
-        steps.push(format!("Then run {}.", Cure::RunCopy(self.name())));
-        Some(new_issue(IssueKind::CopyFailing, text, steps.join(" ")))
+        let is_built_in = self.findings.reading.disk.is_some();
+        self.findings.is_emptied.then(|| problem::copies::emptied(self.location, is_built_in))
     }
 
     /// A full primary is reported from the leader's fresher list, which also has the buckets that refuse uploads.
@@ -101,50 +79,15 @@ impl LocationCase<'_> {
         if self.is_primary || !(self.findings.reading.is_full || has_refused) {
             return None;
         }
-        let text = format!("{} is full and receives no new backups.", self.subject());
-        let advice = format!(
-            "{free_copy} shows what it can give up. To keep everything, enlarge it or remove other files \
-             from its disk, and run {}.",
-            Cure::RunCopy(self.name()),
-            free_copy = Cure::FreeCopy(self.name())
-        );
-        Some(HealthIssue { severity: Severity::Warning, ..new_issue(IssueKind::StorageFull, text, advice) })
+        Some(problem::copies::full(self.name()))
     }
 
     /// The issue of a location that is short of space but still accepts uploads.
     fn shortage(&self) -> Option<HealthIssue> {
         let space = self.space.filter(|_| !self.findings.reading.is_full)?;
-        let severity = space::shortage(&space, self.stored)?;
-        let subject = self.subject();
-        let capacity = size(space.capacity);
-        let (kind, text) = if severity == Severity::Critical {
-            (IssueKind::StorageFull, format!("{subject} has reached its stated capacity of {capacity}."))
-        } else {
-            let forecast = space::forecast(&space).map(|it| format!(" At its recent growth, it is {it}."));
-            let forecast = forecast.unwrap_or_default();
-            let free = size(space.free);
-            (
-                IssueKind::StorageLow,
-                format!("{subject} is running out of space: {free} of {capacity} are free.{forecast}"),
-            )
-        };
-        Some(new_issue(kind, text, self.space_advice(&space)))
-    }
-
-    fn space_advice(&self, space: &StorageSpace) -> String {
-        if !self.is_primary {
-            return format!(
-                "Enlarge its disk, remove other files from it, or keep fewer snapshots. {} then measures it again.",
-                Cure::RunCopy(self.name())
-            );
-        }
-        let enlarge = if space.is_stated {
-            let capacity = space::ample_capacity(space, self.stored);
-            format!("Raise it, for example with {}", Cure::SetCapacity(self.storage, capacity))
-        } else {
-            "Enlarge the disk".to_owned()
-        };
-        format!("{enlarge}, keep fewer snapshots, or run {} to see what can go today.", Cure::FreeStorage(self.storage))
+        let is_used_up = space::shortage(&space, self.stored)? == Severity::Critical;
+        let ample = space::ample_capacity(&space, self.stored);
+        Some(problem::storages::short_of_space(self.subject(), &space, is_used_up, ample))
     }
 
     fn expiry(&self) -> Option<HealthIssue> {
@@ -152,23 +95,14 @@ impl LocationCase<'_> {
         if self.is_primary {
             return Some(issues::expiring(self.storage, rule));
         }
-        let text = format!("{} is set to destroy its backups. {rule}", self.subject());
-        let advice = format!(
-            "Remove that expiration from the bucket: even the newest snapshots reuse old objects. Then run {} to send \
-             the expired objects again.",
-            Cure::RunCopy(self.name())
-        );
-        Some(HealthIssue { severity: Severity::Warning, ..new_issue(IssueKind::Lifecycle, text, advice) })
+        Some(problem::copies::expiring(self.name(), rule))
     }
 
-    /// A primary is tested by each prune run, which then stops. For a copy this is only a note, because some providers
-    /// cannot delay deletion, and such a copy still protects against fire and rot.
+    /// A primary is tested by each prune run, which then stops.
     fn deletion(&self) -> Option<HealthIssue> {
         let protection = self.state.protection.as_ref().filter(|_| !self.is_primary)?;
         let DeleteProtection::Immediate(why) = protection else { return None };
-        let text = format!("{} deletes without delay, so ransomware on the server could destroy it.", self.subject());
-        let advice = format!("{why} After a change, {} tests it again.", Cure::SweepCopy(self.name()));
-        Some(HealthIssue { severity: Severity::Info, ..new_issue(IssueKind::Configuration, text, advice) })
+        Some(problem::copies::deletes_at_once(self.name(), why))
     }
 }
 
@@ -177,7 +111,7 @@ mod tests {
     use protocol::{
         ids::RepositoryId,
         record::{LocationSettings, Storage},
-        replicated::{CopyError, CopyRound},
+        replicated::{CopyError, CopyRound, IssueKind},
     };
 
     use super::*;

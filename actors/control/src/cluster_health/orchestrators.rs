@@ -7,7 +7,7 @@ use protocol::{
 };
 
 use super::{Answers, ClusterIssues, ClusterView, Wording};
-use crate::advice::{Cure, sentences};
+use crate::problem::cluster;
 
 /// The number of issues that are taken from one orchestrator.
 const REPORTED_MAX: usize = 32;
@@ -20,34 +20,15 @@ pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, issues: &mut Cl
         let Err(failure) = status else { continue };
         let name = &node.name;
         let error = &failure.message;
-        let replace = Cure::ReplaceOrchestrator(name);
         let issue = match seen {
-            Ok(seen) if seen.readiness == Readiness::Unfit => issues.raise(
-                IssueKind::OrchestratorDown,
-                format!("{name} runs and does not take part: {}.", sentences::with_orchestrator_name(&seen.why, name)),
-                "",
-            ),
-            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => issues.raise(
-                IssueKind::OrchestratorDown,
-                format!("{name} runs, but is still starting or has an empty disk."),
-                format!("If its data was lost, run {replace} with the code that it printed at startup."),
-            ),
-            Ok(seen) if seen.readiness == Readiness::Removed => issues.raise(
-                IssueKind::OrchestratorDown,
-                format!("{name} reports that it was removed, but the keyset still lists it."),
-                format!("Replace it with {replace}."),
-            ),
+            Ok(seen) if seen.readiness == Readiness::Unfit => issues.add(cluster::unfit(name, &seen.why)),
+            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => {
+                issues.add(cluster::waiting(name))
+            }
+            Ok(seen) if seen.readiness == Readiness::Removed => issues.add(cluster::removed(name)),
             // A running orchestrator must not be replaced. Its peers notice within seconds if it has stopped.
-            _ if is_seen_alive(view, node) => issues.raise(
-                IssueKind::Network,
-                format!("{name} does not answer this machine ({error}), but the other orchestrators reach it."),
-                "Unless it has just stopped, check the network and the routers between this machine and it.",
-            ),
-            _ => issues.raise(
-                IssueKind::OrchestratorDown,
-                format!("{name} does not answer ({error})."),
-                format!("Start it, or read its log. If its disk is lost, replace it with {replace}."),
-            ),
+            _ if is_seen_alive(view, node) => issues.add(cluster::unreachable_from_here(name, error)),
+            _ => issues.add(cluster::down(name, error)),
         };
         issue.is_transient |= seen.as_ref().is_ok_and(|seen| seen.readiness == Readiness::Waiting);
         issue.about(name);
@@ -60,11 +41,14 @@ fn is_seen_alive(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
 
 /// Passes on the health issues that only one orchestrator can detect.
 pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
-    let has_storages = !view.storages().is_empty();
+    let storages = view.storages();
+    let has_storages = !storages.is_empty();
+    // The others report locks that end only in case the leader does not.
+    let is_lock_reported = storages.iter().flat_map(|it| &it.issues).any(|(_, issue)| issue.kind == IssueKind::Lock);
     for (node, status) in view.statuses() {
         // A lifecycle rule is an issue of its storage, and is repeated here only for older programs.
         let own = status.health_issues().into_iter().filter(|it| it.kind != IssueKind::Lifecycle || !has_storages);
-        for issue in own.take(REPORTED_MAX) {
+        for issue in own.filter(|it| it.kind != IssueKind::Lock || !is_lock_reported).take(REPORTED_MAX) {
             // Whichever orchestrator leads reports the limits of the cluster, and a new leader must keep their alert.
             if issue.kind == IssueKind::Limit {
                 issues.add(issue);
@@ -84,16 +68,7 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
         };
         let free = (wording.bytes)(disk.free);
         let total = (wording.bytes)(disk.total);
-        issues
-            .raise(
-                IssueKind::OrchestratorDisk,
-                format!(
-                    "{} has {free} left of {total} on the disk of its data directory ({}).",
-                    node.name, disk.directory
-                ),
-                "Free some space there. An orchestrator stops taking part while its disk is full.",
-            )
-            .about(&node.name);
+        issues.add(cluster::disk_nearly_full(&node.name, &free, &total, &disk.directory)).about(&node.name);
     }
 }
 
@@ -107,10 +82,6 @@ pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, issues: &mut C
         let nodes = view.nodes.iter().zip(&answers.inspections);
         let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent != newest));
         let names: Vec<&str> = outdated.map(|((node, _), _)| node.name.as_str()).collect();
-        issues.raise(
-            IssueKind::Versions,
-            format!("The orchestrators run different versions, {oldest} and {newest}."),
-            format!("Upgrade {}, one orchestrator at a time.", names.join(", ")),
-        );
+        issues.add(cluster::different_programs(oldest, newest, &names.join(", ")));
     }
 }

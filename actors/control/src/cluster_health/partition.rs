@@ -1,9 +1,9 @@
 //! Finds the orchestrators that answer the caller but do not reach each other, and the sides that they form.
 
-use protocol::{record::Orchestrator, replicated::IssueKind, wire::NodeStatus};
+use protocol::{record::Orchestrator, wire::NodeStatus};
 
 use super::{ClusterIssues, ClusterView, quorum};
-use crate::voting::quorum::Acknowledged;
+use crate::{problem::cluster, voting::quorum::Acknowledged};
 
 /// Whether the orchestrator with this status receives packets from another one.
 pub(super) fn hears(status: &NodeStatus, other: &Orchestrator) -> bool {
@@ -47,20 +47,12 @@ pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) -> bool 
     let sides = sides(view, &quorum);
     if sides.len() > 1 {
         let sentences: Vec<String> = sides.iter().map(|side| describe(side, &quorum)).collect();
-        issues.raise(
-            IssueKind::Network,
-            format!("The network between the orchestrators is partitioned. {}", sentences.join(" ")),
-            "Check the network between the sides (UDP). Do not stop or replace an orchestrator meanwhile.",
-        );
+        issues.add(cluster::partitioned(&sentences));
         return true;
     }
 
     for [node, other] in broken_links(view, &quorum) {
-        issues.raise(
-            IssueKind::Network,
-            format!("{} cannot reach {}, although both answer this machine.", node.name, other.name),
-            format!("Check the network between them (UDP to {}).", other.address),
-        );
+        issues.add(cluster::broken_link(&node.name, &other.name, &other.address));
     }
     false
 }
@@ -68,7 +60,6 @@ pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) -> bool 
 fn describe(side: &[&Orchestrator], quorum: &Acknowledged) -> String {
     let names: Vec<&str> = side.iter().map(|node| node.name.as_str()).collect();
     let has_quorum = quorum.has_quorum() && side.iter().any(|node| quorum.acknowledging.contains(&node.voter));
-    let ability =
-        if has_quorum { "has the quorum, and serves backups" } else { "has no quorum, and serves only restores" };
+    let ability = if has_quorum { "has the quorum" } else { "has no quorum" };
     format!("The side with {} {ability}.", names.join(" and "))
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use protocol::{record::Orchestrator, replicated::IssueKind, wire::NodeStatus};
+use protocol::{record::Orchestrator, wire::NodeStatus};
 
 use super::{Answers, ClusterIssues, ClusterView, consensus::is_lagging, partition};
-use crate::{advice::Cure, voting::quorum::Acknowledged};
+use crate::{problem::cluster, voting::quorum::Acknowledged};
 
 /// The number of orchestrators that form a quorum of `voters`.
 pub fn size(voters: usize) -> usize {
@@ -79,42 +79,10 @@ pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     let votes_of = |side: &Vec<&Orchestrator>| side.iter().filter(|node| view.voters.contains(&node.id())).count();
     let largest_side = partition::sides(view, &quorum).iter().map(votes_of).max().unwrap_or(0);
     if online < needed {
-        raise_too_few(voters, online, issues);
+        issues.add(cluster::too_few_orchestrators(voters, online, needed));
     } else if largest_side < needed {
-        issues.raise(
-            IssueKind::NoQuorum,
-            format!(
-                "The cluster has no quorum: it needs {needed} of its {voters} voting orchestrators to reach each \
-                 other. {CONSEQUENCE}"
-            ),
-            "Check the network between the orchestrators (UDP), and start any that are stopped.",
-        );
+        issues.add(cluster::no_connected_quorum(voters, needed));
     } else {
-        issues.raise(
-            IssueKind::NoLeader,
-            "The orchestrators have not elected a leader. An election takes a few seconds after a failure.",
-            "If this persists, check the network between the orchestrators (UDP).",
-        );
+        issues.add(cluster::no_leader());
     }
-}
-
-const CONSEQUENCE: &str = "Backups have stopped, but machines can still restore, and no stored data is lost.";
-
-fn raise_too_few(voters: usize, online: usize, issues: &mut ClusterIssues) {
-    let needed = size(voters);
-    let mut text = format!(
-        "The cluster has no quorum: it has {online} of {voters} voting orchestrators online and needs {} more. \
-         {CONSEQUENCE}",
-        needed - online
-    );
-    if voters - online >= needed {
-        text += " If the others are only cut off from here, they may have a quorum among themselves.";
-    }
-    let next_step = format!(
-        "Start the missing orchestrators. If they have moved, run {reconnect}. If their disks are lost for good, \
-         stop the remaining ones and run {rebuild}.",
-        reconnect = Cure::Reconnect,
-        rebuild = Cure::Rebuild
-    );
-    issues.raise(IssueKind::NoQuorum, text, next_step);
 }

@@ -139,7 +139,7 @@ fn promotion_is_advised_only_for_the_newest_copy_that_can_take_over() {
             seen.unreachable.push(Unreachable { storage: "main".into(), why: "no route".into() });
         }
         let issues = check_health(&roster, &answers, UnixMillis(NOW));
-        problems(&issues).into_iter().find(|problem| problem.contains("No orchestrator reaches")).unwrap()
+        problems(&issues).into_iter().find(|problem| problem.contains("cannot be reached")).unwrap()
     };
     assert!(advice(&["old", "new", "full", "empty"].map(String::from)).contains("`nuthatch storage copy promote new"));
     assert!(!advice(&["empty".into()]).contains("promote"));

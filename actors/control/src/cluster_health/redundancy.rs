@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use protocol::{record::Storage, replicated::IssueKind, wire::StorageHealth};
+use protocol::{record::Storage, replicated::IssueKind, time::UnixMillis, wire::StorageHealth};
 
 use super::{ClusterIssues, ClusterView, Wording, quorum};
-use crate::{advice::Cure, network::addresses};
+use crate::{network::addresses, problem};
 
 /// The issues of a copy that should not become the primary.
 const UNFIT: [IssueKind; 3] = [IssueKind::CopyDamaged, IssueKind::StorageFull, IssueKind::Lifecycle];
@@ -79,14 +79,16 @@ pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &Wording, issues
     }
     let storages = view.storages();
     for issue in issues.iter_mut().filter(|issue| issue.kind == IssueKind::StorageUnreachable) {
-        let storage = storages.iter().find(|storage| storage.name == issue.about);
-        if let Some(advice) = storage.and_then(|storage| promotion(storage, wording)) {
-            issue.next_step += &advice;
-        }
+        let Some(storage) = storages.iter().find(|storage| storage.name == issue.about) else { continue };
+        let Some((copy, began)) = successor(storage) else { continue };
+        let is_incomplete = storage.incomplete_copy(copy).is_some();
+        let as_of = (wording.time)(began);
+        issue.reword(|unreachable| problem::storages::with_promotion(unreachable, copy, &as_of, is_incomplete));
     }
 }
 
-fn promotion(storage: &StorageHealth, wording: &Wording) -> Option<String> {
+/// The best copy to promote, and the start of its last round.
+fn successor(storage: &StorageHealth) -> Option<(&str, UnixMillis)> {
     let standby = storage.standby_copies();
     // The rounds of every copy fail while the primary is down, so neither that nor lateness speaks against one.
     let is_unfit = |name: &String| {
@@ -103,15 +105,7 @@ fn promotion(storage: &StorageHealth, wording: &Wording) -> Option<String> {
         Some((has_all_of_primary, began, name))
     });
     let (_, began, name) = filled.filter(|(.., name)| is_healthy(name)).max()?;
-    let is_incomplete = storage.incomplete_copy(name).is_some();
-    let omission =
-        if is_incomplete { " The copy also lacks data of earlier ones, which that command names." } else { "" };
-    Some(format!(
-        " If it stays down, {} makes the copy {name:?} the primary, so that backups continue there. Snapshots made \
-         after {} then cannot be restored until the old primary returns.{omission}",
-        Cure::PromoteCopy(name),
-        (wording.time)(began)
-    ))
+    Some((name.as_str(), began))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Describes a storage from the ledger and the last answers of its locations: its space, its prune runs and its copies.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use protocol::{
     ids::RepositoryId,
@@ -17,11 +17,9 @@ use super::{
     space,
 };
 use crate::{
-    Ledger, RecordSet,
-    advice::Cure,
-    copies,
-    health::{issues, table::new_issue},
-    units::duration_text,
+    Ledger, RecordSet, copies,
+    health::issues,
+    problem::{self, Problem, copies::Gap},
 };
 
 /// The number of stopped prune runs that are reported for a storage. They usually have one cause.
@@ -93,7 +91,11 @@ fn describe(
             None => storage.issues.push((about, issue)),
             // The issue of an emptied copy already explains why its rounds fail.
             Some(_) if issue.kind == IssueKind::CopyFailing => {}
-            Some((_, found)) => found.text += &format!(" {}", issue.text),
+            Some((_, found)) => {
+                let other = Problem::from(&issue);
+                found.text =
+                    Problem::from(&*found).cause(other.headline).explain(other.cause).explain(other.explanation).text();
+            }
         }
     }
     storage
@@ -118,113 +120,55 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
     let mut found = Vec::new();
     let about = |location: &LocationStatus| format!("{name}/{}", location.name);
     if storage.copies.is_empty() {
-        let text = format!("The storage {name} has no second copy. If it is lost, all backups in it are lost.");
-        let advice = format!(
-            "Add a disk with {add_disk}, or a bucket with {add_bucket}.",
-            add_disk = Cure::AddDisk(name),
-            add_bucket = Cure::AddBucket(name)
-        );
-        found.push((name.clone(), new_issue(IssueKind::NoCopy, text, advice)));
+        found.push((name.clone(), problem::copies::none(name)));
     }
     for copy in &storage.copies {
-        let run = Cure::RunCopy(&copy.name);
+        let mut add = |issue| found.push((about(copy), issue));
+        let error = copy.state.error.as_ref();
         if copies::is_late(copy, now) {
-            let advice = if copy.settings.is_disk() {
-                format!("Plug its disk in, and run {run}.")
-            } else {
-                format!("{} shows its state, and {run} tries again.", Cure::ListCopies)
-            };
-            found.push((about(copy), new_issue(IssueKind::CopyLate, late_text(name, copy), advice)));
+            let as_of = copy.state.round.map(|round| round.began);
+            add(problem::copies::late(&copy.name, &copy.settings, as_of, error.map(|it| it.message.as_str())));
         }
         if copy.settings.has_write_cache() {
-            let text = format!(
-                "The copy {} of the storage {name} is on a mount with a write cache, so it may lack backups that it has \
-                 confirmed.",
-                copy.name
-            );
-            let advice = format!("Mount it with `rclone mount --vfs-cache-mode off`, and run {run}.");
-            found.push((about(copy), new_issue(IssueKind::CopyFailing, text, advice)));
+            add(problem::copies::write_cache(&copy.name));
         }
         // A disk is expected to be offline.
-        if let Some(error) = copy.state.error.as_ref().filter(|_| !copy.settings.is_removable) {
+        if let Some(error) = error.filter(|_| !copy.settings.is_disk()) {
             let is_lasting = error.since.plus_secs(COPY_FAILURE_GRACE_SECS) <= now;
-            let since = error.since.utc();
-            let message = error.message.trim_end_matches('.');
-            let text =
-                format!("The copy {} of the storage {name} has been failing since {since}: {message}.", copy.name);
-            let mut advice = format!("Once the cause is fixed, {run} tries again.");
-            if let Some(location) = record.and_then(|record| record.location(copy.slot)) {
-                advice +=
-                    &format!(" If the copy's credential has changed, run {}.", Cure::AdoptCopy(&location.storage));
-            }
             let severity = if is_lasting { Severity::Warning } else { Severity::Info };
-            found.push((about(copy), HealthIssue { severity, ..new_issue(IssueKind::CopyFailing, text, advice) }));
+            let location = record.and_then(|record| record.location(copy.slot));
+            add(problem::copies::failing(&copy.name, location.as_ref(), error.since, &error.message, severity));
         }
-        if let Some(problem) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
-            let problem = problem.trim_end_matches('.');
-            let text = format!("The copy {} of the storage {name} has failed its check: {problem}.", copy.name);
-            let advice = format!("Once the cause is fixed, {} checks it again.", Cure::SweepCopy(&copy.name));
-            found.push((about(copy), new_issue(IssueKind::CopyDamaged, text, advice)));
+        if let Some(error) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
+            add(problem::copies::failed_check(&copy.name, error));
         }
         if let Some(shortfall) = copy.state.shortfall().filter(|shortfall| shortfall.snapshots > 0) {
-            found.push((about(copy), incomplete(name, copy, &shortfall)));
+            add(incomplete(copy, &shortfall));
         }
         if let Some(backups) = copy.state.returned_backups().filter(|it| now < it.at.plus_secs(REPAIRS_RECENT_SECS)) {
-            let text = copies::returned::text(&copy.name, &backups);
-            let advice = format!("{} This warning ends after a week.", copies::returned::ADVICE);
-            found.push((about(copy), new_issue(IssueKind::Repaired, text, advice)));
+            add(problem::copies::returned_backups(&copy.name, &backups));
         }
     }
     for location in std::iter::once(&storage.primary).chain(&storage.copies) {
         let Some(repairs) = copies::recent_repairs(location, now) else { continue };
-        let objects = if repairs.recent == 1 { "object was" } else { "objects were" };
-        let count = repairs.recent;
-        let at = repairs.at.utc();
-        let text =
-            format!("{count} missing or damaged {objects} repaired in {}, most recently at {at}.", location.name);
-        let advice =
-            "Check that disk or bucket, because it may be failing. This warning ends after a week without repairs.";
-        found.push((about(location), new_issue(IssueKind::Repaired, text, advice)));
+        found.push((about(location), problem::storages::repaired(&location.name, repairs.recent, repairs.at)));
     }
     found
 }
 
-fn incomplete(storage: &str, copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
-    let snapshots = if shortfall.snapshots == 1 { "snapshot" } else { "snapshots" };
+fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
     let holdings = copies::Holdings::of(&copy.state);
     let is_exact = !holdings.damage().has_unlisted_snapshots && holdings.damage().unchecked.is_empty();
-    let bound = if is_exact { "" } else { "up to " };
-    let text = format!(
-        "The copy {} of the storage {storage} lacks data, and cannot restore {bound}{} {snapshots} from before its last \
-         round.",
-        copy.name, shortfall.snapshots
-    );
-    let run = Cure::RunCopy(&copy.name);
-    let advice = if copy.state.damage().is_none() {
-        format!("Once all orchestrators run 0.6.0, {run} finds out which ones.")
+    let gap = if copy.state.damage().is_none() {
+        Gap::Unknown
     } else if shortfall.curable == 0 {
-        "The primary lacks that data too. Follow the advice for the machines whose snapshots are damaged. This warning \
-         then ends, or asks for a round."
-            .to_owned()
+        Gap::Shared
     } else if copy.settings.is_disk() {
-        format!("The primary has data that it lacks. Plug its disk in, and run {run}.")
+        Gap::OnDisk
     } else {
-        format!("The primary has data that it lacks. The next round sends it, and {run} starts one now.")
+        Gap::Online
     };
-    new_issue(IssueKind::CopyDamaged, text, advice)
-}
-
-fn late_text(storage: &str, copy: &LocationStatus) -> String {
-    let state = match copy.state.round {
-        Some(round) => format!("has no backups from after {}", round.began.utc()),
-        None => "is not complete yet".to_owned(),
-    };
-    let limit = duration_text(Duration::from_secs(copy.settings.max_age_secs));
-    let mut text = format!("The copy {} of the storage {storage} {state}; its age limit is {limit}.", copy.name);
-    if let Some(error) = &copy.state.error {
-        text += &format!(" The last attempt failed: {}.", error.message.trim_end_matches('.'));
-    }
-    text
+    problem::copies::incomplete(&copy.name, shortfall.snapshots, is_exact, gap)
 }
 
 #[cfg(test)]
@@ -252,5 +196,7 @@ mod tests {
         assert_eq!(issues(LocationSettings::default(), 3599), [(IssueKind::CopyFailing, Severity::Info)]);
         assert_eq!(issues(LocationSettings::default(), 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
         assert_eq!(issues(LocationSettings::removable(), 3600), []);
+        let remote = LocationSettings::removable().with_remote(Some("sftp://box/backups".into()));
+        assert_eq!(issues(remote, 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
     }
 }

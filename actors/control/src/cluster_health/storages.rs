@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use protocol::replicated::IssueKind;
 
 use super::{Answers, ClusterIssues, ClusterView};
-use crate::advice;
+use crate::problem;
 
 /// Reports the storages that are full, and the issues that an orchestrator has found for each storage.
 pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
@@ -16,8 +16,7 @@ pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut Clus
         None => storages.iter().filter(|it| it.is_full).map(|it| it.name.clone()).collect(),
     };
     for name in &full {
-        let text = format!("The storage {name} is full and accepts no backups.");
-        issues.raise(IssueKind::StorageFull, text, advice::free_space(name)).about(name);
+        issues.add(problem::storages::full(name)).about(name);
     }
     for (about, issue) in storages.into_iter().flat_map(|storage| storage.issues) {
         if !(matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull) && full.contains(&about)) {
@@ -37,22 +36,11 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &m
     let asked = answers.examinations.iter().flatten().count();
     for (storage, (error, names)) in unreachable {
         if names.len() == asked {
-            issues
-                .raise(
-                    IssueKind::StorageUnreachable,
-                    format!(
-                        "No orchestrator reaches the storage {storage} ({error}). Backups to it cannot be committed."
-                    ),
-                    advice::check_storage(storage, None),
-                )
-                .about(storage);
+            let is_built_in = view.storages().iter().any(|it| it.name == storage && it.is_built_in());
+            issues.add(problem::storages::unreachable(storage, error, is_built_in)).about(storage);
         } else {
             let names = names.join(", ");
-            let issue = issues.raise(
-                IssueKind::Network,
-                format!("The storage {storage} is unreachable from {names} ({error}). Other orchestrators reach it."),
-                format!("Check the network of {names}."),
-            );
+            let issue = issues.add(problem::storages::partly_unreachable(storage, &names, error));
             // Each check of it may take until a timeout.
             issue.is_transient = false;
             issue.about(storage);

@@ -168,10 +168,13 @@ fn a_storage_that_orchestrators_do_not_reach_is_reported_once() {
             }
         })
     };
-    warns(&cut_off(&[1]), &["storage main is unreachable from o2 (connection refused)", "Check the network of o2"]);
+    warns(
+        &cut_off(&[1]),
+        &["storage main is unreachable from o2. Reason: connection refused.", "Check the network of o2"],
+    );
     let all = cut_off(&[0, 1, 2]);
     assert_eq!((problems(&all).len(), warnings(&all).len(), all.verdict(None)), (1, 0, Verdict::Failing), "{all:?}");
-    let words = ["No orchestrator reaches the storage main (connection refused)", "--adopt"];
+    let words = ["The storage main cannot be reached", "connection refused", "--adopt"];
     words.iter().for_each(|word| assert!(problems(&all)[0].contains(word), "{word:?}: {all:?}"));
 }
 

@@ -2,13 +2,12 @@
 
 use protocol::{
     limits,
-    replicated::IssueKind,
     time::UnixMillis,
     wire::{NodeStatus, TimeAhead},
 };
 
 use super::{ClusterIssues, ClusterView, Wording};
-use crate::advice::Cure;
+use crate::problem::cluster;
 
 /// The clock skew that causes a warning, in milliseconds. Storages refuse tickets at 15 minutes.
 const SKEW_MS_MAX: u64 = 60_000;
@@ -49,35 +48,13 @@ pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, 
     };
     for (node, status) in view.statuses().filter(|(_, status)| skew(status.clock) > SKEW_MS_MAX) {
         let redirects = skew(status.clock) > limits::CLOCKS_APART_MS_MAX;
-        let effect = if redirects { " It redirects backups and restores to the other orchestrators." } else { "" };
-        issues.raise(
-            IssueKind::Clocks,
-            format!("{}'s clock is {} the others.{effect}", node.name, offset(status.clock, reference)),
-            "Set its clock with NTP.",
-        );
+        issues.add(cluster::wrong_clock(&node.name, &offset(status.clock, reference), redirects));
     }
     if skew(now) > SKEW_MS_MAX {
-        let whose = if view.statuses().count() == 1 { "orchestrator's" } else { "orchestrators'" };
-        issues.raise(
-            IssueKind::Clocks,
-            format!(
-                "This machine's clock is {} the {whose}. Storages refuse requests whose time is 15 minutes off.",
-                offset(now, reference)
-            ),
-            "Set the wrong clock with NTP.",
-        );
+        issues.add(cluster::wrong_local_clock(&offset(now, reference), view.statuses().count()));
     }
     if let Some((status, ahead)) = ahead(view) {
-        issues.raise(
-            IssueKind::Clocks,
-            format!(
-                "The cluster's time is {}, which is {} the clocks, because most of them were once wrong. New tokens \
-                 expire before they can be used. The date is wrong on {}.",
-                (wording.time)(status.decided),
-                offset(status.decided, status.clock),
-                misdated(&ahead, wording)
-            ),
-            format!("Once all clocks are right, run {}.", Cure::SetTime),
-        );
+        let time = (wording.time)(status.decided);
+        issues.add(cluster::time_ahead(&time, &offset(status.decided, status.clock), &misdated(&ahead, wording)));
     }
 }

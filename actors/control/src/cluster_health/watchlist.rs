@@ -92,7 +92,7 @@ fn condition(cluster_issue: &ClusterIssue, cluster: &str) -> Condition {
         kind: cluster_issue.kind.clone(),
         severity: cluster_issue.severity,
         text: bounded(&cluster_issue.text),
-        advice: bounded(&cluster_issue.next_step),
+        advice: bounded(&cluster_issue.advice),
     };
     let about = if cluster_issue.about.is_empty() { cluster.to_owned() } else { bounded(&cluster_issue.about) };
     Condition { client: None, about, tags: Vec::new(), notify: Vec::new(), issue }

@@ -2,9 +2,11 @@
 
 use protocol::replicated::ReturnedBackups;
 
-/// The steps that save the files of such backups.
-pub const ADVICE: &str = "The cluster was probably rebuilt from an older copy. Restore what you need with `nuthatch restore \
-    ID DEST --kit-file FILE --from-storage LOCATION` before the next prune, which may delete their data.";
+/// The likeliest reason for such backups.
+pub const CAUSE: &str = "The cluster was probably rebuilt from an older copy.";
+/// The step that saves their files.
+pub const ADVICE: &str = "Restore what you need with `nuthatch restore ID DEST --kit-file FILE --from-storage LOCATION` \
+    before the next prune, which may delete their data.";
 
 /// One sentence that names the backups.
 pub fn text(copy: &str, backups: &ReturnedBackups) -> String {

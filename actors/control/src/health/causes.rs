@@ -2,25 +2,25 @@
 
 use protocol::replicated::Cause;
 
-use crate::{advice::Cure, damage::Rescue};
+use crate::{
+    advice::{Cure, sentences::fold},
+    damage::Rescue,
+};
 
-/// Writes the advice for the machine with this `client_word`.
+/// Writes the advice for the machine with this `client_word`. It has at most one command before its fold.
 type Adviser = fn(&str) -> String;
 
 fn repair(client: &str) -> String {
-    format!(
-        "{} Otherwise run {back_up} to upload the data again. Then run {check} to check it.",
-        Rescue::AnyCopy,
-        back_up = Cure::BackUp(client),
-        check = Cure::Check(client)
+    fold(
+        &format!("Run {} to upload the data again.", Cure::BackUp(client)),
+        &format!("{} Then run {} to check it.", Rescue::AnyCopy, Cure::Check(client)),
     )
 }
 
 fn diagnose(client: &str) -> String {
-    format!(
-        "For details, run {diagnose}, or {schedule_status} on the machine.",
-        diagnose = Cure::Diagnose(client),
-        schedule_status = Cure::ScheduleStatus
+    fold(
+        &format!("For the reason, run {}.", Cure::Diagnose(client)),
+        &format!("{} on the machine shows it too.", Cure::ScheduleStatus),
     )
 }
 
@@ -31,26 +31,28 @@ pub fn words(cause: Cause) -> (&'static str, Adviser) {
             format!("Check the machine's network connection, and run {}.", Cure::ClusterStatus)
         }),
         Cause::REFUSED => ("a request was refused", |client| {
-            format!(
-                "{diagnose} shows the reason. The client may have reached its quota, or the storage may refuse \
-                 uploads, which {cluster_status} shows.",
-                diagnose = Cure::Diagnose(client),
-                cluster_status = Cure::ClusterStatus
+            fold(
+                &format!("{} shows the reason.", Cure::Diagnose(client)),
+                &format!(
+                    "The client may have reached its quota, or the storage may refuse uploads, which {} shows.",
+                    Cure::ClusterStatus
+                ),
             )
         }),
         Cause::DAMAGED => ("stored data is damaged or missing", repair),
         Cause::ORIGINAL_DIFFERS => ("an unmodified file on the machine differs from its intact backup", |client| {
-            format!(
-                "The machine's disk may be failing, and the backup may be the only good version. {diagnose} names the \
-                 file. On the machine, run {restore} with its path, compare the two versions, and keep the good one. \
-                 Then run {check}.",
-                diagnose = Cure::Diagnose(client),
-                restore = Cure::Restore("latest:PATH"),
-                check = Cure::Check(client)
+            fold(
+                &format!("The machine's disk may be failing. {} names the file.", Cure::Diagnose(client)),
+                &format!(
+                    "The backup may be the only good version. On the machine, run {restore} with its path, compare the \
+                     two versions, and keep the good one. Then run {check}.",
+                    restore = Cure::Restore("latest:PATH"),
+                    check = Cure::Check(client)
+                ),
             )
         }),
         Cause::SOURCE_MISSING => ("a source path in the policy does not exist", |client| {
-            format!("Mount the path, or change `sources`. {} lists the sources.", Cure::ExplainPolicy(client))
+            fold("Mount the path, or change `sources`.", &format!("{} lists the sources.", Cure::ExplainPolicy(client)))
         }),
         Cause::FILE_ERRORS => ("files could not be read", diagnose),
         Cause::BEFORE => ("a `before` hook failed", diagnose),
@@ -74,33 +76,37 @@ pub fn words(cause: Cause) -> (&'static str, Adviser) {
             format!("{} shows its state.", Cure::ShowClient(client))
         }),
         Cause::CHECKING => ("a check is running", |client| {
-            format!(
-                "Wait for it to finish, or stop it with {pause} and then {resume}. A lower `verify_read` makes \
-                 checks faster.",
-                pause = Cure::Pause(client),
-                resume = Cure::Resume(client)
+            fold(
+                "Wait for it to finish.",
+                &format!(
+                    "Or stop it with {pause} and then {resume}. A lower `verify_read` makes checks faster.",
+                    pause = Cure::Pause(client),
+                    resume = Cure::Resume(client)
+                ),
             )
         }),
         Cause::STALLED => {
             ("it made no progress for hours", |_| "Check the machine for a hung mount, and exclude it.".into())
         }
         Cause::NOT_ALLOWED => ("the machine does not allow upgrades by policy", |_| {
-            "Upgrade nuthatch there by hand, or ask its owner to set `upgrade = true` under [client] in its \
-             configuration."
-                .into()
+            fold(
+                "Upgrade nuthatch there by hand.",
+                "Or ask its owner to set `upgrade = true` under [client] in its configuration.",
+            )
         }),
         Cause::NOT_FETCHED => ("the release could not be downloaded, or has no build for this machine", |client| {
-            format!("Check the URL in `upgrade_from`. For details, run {}.", Cure::Diagnose(client))
+            fold("Check the URL in `upgrade_from`.", &format!("{} shows the error.", Cure::Diagnose(client)))
         }),
         Cause::NOT_SIGNED => ("the release is not signed with the cluster's release key", |_| {
-            "`nuthatch release status` shows that key, and `nuthatch release sign` signs a release with it.".into()
+            fold("Sign it with `nuthatch release sign`.", "`nuthatch release status` shows that key.")
         }),
         Cause::TAKEN_BACK => ("the new version did not work and was rolled back", diagnose),
         Cause::NOT_INSTALLED => ("the new version could not be installed", diagnose),
         Cause::NO_RESTORE_DIRECTORY => ("the machine does not allow ordered restores", |_| {
-            "On the machine, set `restore_dir` under [client] in the configuration file, for example to \
-             \"/var/lib/nuthatch-restores\", and restart the agent. Then repeat the order."
-                .into()
+            fold(
+                "On the machine, set `restore_dir` under [client] in the configuration file, and restart the agent.",
+                "An example is \"/var/lib/nuthatch-restores\". Then repeat the order.",
+            )
         }),
         Cause::NOT_SELF_TESTED => ("ordered restores are off until the self-test has passed on the machine", |_| {
             "On the machine, run `nuthatch self-test` as an administrator. Then repeat the order.".into()
@@ -112,9 +118,10 @@ pub fn words(cause: Cause) -> (&'static str, Adviser) {
             format!("Check the spelling, or name an earlier snapshot. {} lists them.", Cure::ListSnapshots(client))
         }),
         Cause::NOT_RESTORED => ("files could not be restored", |_| {
-            "Check that `restore_dir` on the machine has free space, and that only the agent's user can write to it. \
-             The agent's log has the details."
-                .into()
+            fold(
+                "Check that `restore_dir` on the machine has free space.",
+                "Only the agent's user may be able to write to it. The agent's log has the errors.",
+            )
         }),
         Cause::STORAGE_FULL => {
             ("the storage is full", |_| "Enlarge the storage, or run `nuthatch storage free` on the server.".into())

@@ -1,9 +1,9 @@
 //! The health issues about a machine's checks: one has failed, or none has passed for too long.
 
-use protocol::replicated::{Cause, HealthIssue, IssueKind, Severity};
+use protocol::replicated::HealthIssue;
 
-use super::{Case, table::new_issue};
-use crate::{Ledger, advice::Cure, units::duration_text};
+use super::Case;
+use crate::{Ledger, problem::backups};
 
 impl Case<'_> {
     /// A failed check, or else the lack of a passed one.
@@ -13,31 +13,10 @@ impl Case<'_> {
 
     fn check_failed(&self) -> Option<HealthIssue> {
         let report = self.report?;
-        let (text, advice) = if let Some(cause) = report.check.and_then(|run| run.failed) {
-            let (why, mut advice) = self.explain(cause);
-            if cause == Cause::DAMAGED {
-                advice = format!(
-                    "{advice} If the check still fails, only older snapshots may have that data: {verify_data} on the \
-                     machine lists the files. Restore what you need from those snapshots, and then give them up with \
-                     {forget}.",
-                    verify_data = Cure::VerifyData,
-                    forget = Cure::Forget(&self.word())
-                );
-            }
-            (format!("The last check failed: {why}."), advice)
-        } else {
-            let copy = report.damaged_copy()?;
-            (
-                format!("The last check of the copy {copy:?} found damaged or missing data."),
-                format!(
-                    "The orchestrators repair the copy in its next round, which {list_copies} shows. Then run \
-                     {check} to check it again.",
-                    list_copies = Cure::ListCopies,
-                    check = Cure::Check(&self.word())
-                ),
-            )
-        };
-        Some(new_issue(IssueKind::CheckFailed, text, advice))
+        Some(match report.check.and_then(|run| run.failed) {
+            Some(cause) => backups::check_failed(&self.word(), cause),
+            None => backups::check_of_copy_failed(&self.word(), &report.damaged_copy()?),
+        })
     }
 
     fn unchecked(&self, ledger: &Ledger) -> Option<HealthIssue> {
@@ -53,25 +32,7 @@ impl Case<'_> {
             return None;
         }
 
-        let limit = duration_text(limit);
-        let text = match passed {
-            Some(at) => format!("The last passed check was at {}; the age limit is {limit}.", at.utc()),
-            None => format!("No check has passed within {limit} of the first backup."),
-        };
-        if self.has_next_run {
-            let advice = format!(
-                "Run {}. Scheduled checks wait while the machine is paused or outside the policy's \
-                 windows, and as `on_battery` and `on_metered` say.",
-                Cure::Check(&self.word())
-            );
-            return Some(new_issue(IssueKind::Unchecked, text, advice));
-        }
-        // The owner may have chosen to do without the agent.
-        let advice = format!(
-            "Only the agent runs checks. {} To do without them, run {set_for_client}.",
-            self.start_advice(),
-            set_for_client = Cure::SetForClient(&self.word(), "verify=manual")
-        );
-        Some(HealthIssue { severity: Severity::Info, ..new_issue(IssueKind::Unchecked, text, advice) })
+        let idle = (!self.has_next_run).then(|| self.idle());
+        Some(backups::unchecked(&self.word(), passed, limit, idle))
     }
 }

@@ -2,19 +2,18 @@
 
 use protocol::{
     limits,
-    replicated::{HealthIssue, IssueKind, Severity, cluster_version},
+    replicated::{HealthIssue, cluster_version},
     time::UnixMillis,
 };
 
 use super::{
     Case,
     summaries::{Held, HeldSnapshots},
-    table::new_issue,
 };
 use crate::{
     Ledger, RecordSet,
-    advice::Cure,
     policy::{EXCLUSIONS_STATED_SINCE, excluding_revisions, is_older},
+    problem::machines::{self, Hold},
     retention::Reason,
 };
 
@@ -40,64 +39,30 @@ impl Case<'_> {
         held.sort_by_key(|snapshot| (snapshot.reason != Reason::BeforeChange, snapshot.is_damaged));
         let (first, others) = held.split_first()?;
 
-        let date = |snapshot: &Held| ledger.corrected(snapshot.at).utc();
-        let loss = match first.reason {
-            Reason::BeforeChange => "have replaced or lost more files than is usual for this machine",
-            Reason::BeforeMissingSource => "lack a source or disk that earlier ones have",
-            _ => "have shrunk to less than half",
+        let date = |snapshot: &Held| ledger.corrected(snapshot.at);
+        let named = |other: &&Held| format!("{} of {}", other.id.short(), date(other).utc());
+        let hold = Hold {
+            id: first.id.short(),
+            at: date(first),
+            reason: first.reason,
+            is_damaged: first.is_damaged,
+            revision: self.unstated_exclusion((records, ledger), first),
+            others: others.iter().take(limits::HOLDS_MAX).map(named).collect(),
         };
-        let id = first.id.short();
-        let mut text =
-            format!("The backups after {} {loss}. A hold keeps the data from expiring, in snapshot {id}.", date(first));
-        if !others.is_empty() {
-            let named = others.iter().take(limits::HOLDS_MAX);
-            let named: Vec<String> = named.map(|other| format!("{} of {}", other.id.short(), date(other))).collect();
-            text += &format!(" Also held: {}.", named.join(", "));
-        }
-
-        if let Some(revision) = self.unstated_exclusion((records, ledger), first) {
-            text += &format!(" The likely cause is policy revision {revision}, which added exclusions at that time.");
-        }
-        let text = self.about_job_of(first, text);
-
-        let is_replaced = first.reason == Reason::BeforeChange;
-        let severity = if is_replaced { Severity::Critical } else { Severity::Warning };
-        let check = if is_replaced {
-            "Check the machine for ransomware and for deleted files."
-        } else {
-            "Check the machine's disks and exclusions."
-        };
-        let caveat =
-            if first.is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
-        let advice = format!(
-            "{check}{caveat} To get the files back, run {restore} on it. If the change is intended, run \
-             {release_holds}.",
-            restore = Cure::Restore(&id),
-            release_holds = Cure::ReleaseHolds(&self.word())
-        );
-        Some(HealthIssue { severity, ..new_issue(IssueKind::Held, text, advice) })
+        Some(self.about_job_of(first, machines::held(&self.word(), &hold)))
     }
 
     /// Asks for a confirmation if a change of the policy has left almost nothing, because a mistyped pattern does that.
     pub(super) fn mostly_excluded(&self, ledger: &Ledger, held: &HeldSnapshots) -> Option<HealthIssue> {
         let first = held.held.iter().find(|snapshot| snapshot.reason == Reason::MostlyExcluded)?;
-        let text = format!(
-            "A change of the policy excludes more than nine tenths of the data in snapshot {} of {}. A hold keeps that \
-             snapshot from expiring.",
-            first.id.short(),
-            ledger.corrected(first.at).utc()
-        );
-        let advice = format!(
-            "If that is intended, run {}. Otherwise remove the exclusion, and the next backup ends the hold.",
-            Cure::ReleaseHolds(&self.word())
-        );
-        Some(new_issue(IssueKind::MostlyExcluded, self.about_job_of(first, text), advice))
+        let issue = machines::mostly_excluded(&self.word(), &first.id.short(), ledger.corrected(first.at));
+        Some(self.about_job_of(first, issue))
     }
 
-    fn about_job_of(&self, snapshot: &Held, text: String) -> String {
+    fn about_job_of(&self, snapshot: &Held, issue: HealthIssue) -> HealthIssue {
         match self.terms.jobs.iter().find(|job| job.name.id() == snapshot.job) {
-            Some(job) => self.about_job(&job.name, &text),
-            None => text,
+            Some(job) => HealthIssue { text: self.about_job(&job.name, &issue.text), ..issue },
+            None => issue,
         }
     }
 

@@ -10,7 +10,6 @@ mod held;
 pub mod issues;
 mod jobs;
 mod observed;
-mod recovery;
 mod reported;
 pub mod sighting;
 pub mod storage_access;
@@ -30,27 +29,26 @@ use std::{
 use protocol::{
     failure::Failure,
     ids::{ClientId, Hash},
-    limits,
-    record::Silence,
-    replicated::{Cause, ClientReport, Enrollment, HealthIssue, IssueKind, Severity},
+    replicated::{ClientReport, Enrollment, HealthIssue},
     system::System,
     time::UnixMillis,
     wire::{Health, RunningBackup},
 };
 
+use self::terms::JobTerms;
 pub use self::{
     causes::words,
     observed::{Observed, StorageState, is_of_storage},
     summaries::{Summaries, Totals},
     terms::Terms,
 };
-use self::{table::new_issue, terms::JobTerms};
 use crate::{
     Ledger, RecordSet,
-    advice::{Cure, client_word},
+    advice::client_word,
     damage::Rescue,
     ledger::{Protection, Reported},
     policy::{self, Layers, Selection},
+    problem::{backups::Idle, machines},
 };
 
 /// An agent repeats an unchanged report at this interval, as a heartbeat and in case orchestrators have lost it.
@@ -136,7 +134,6 @@ impl Judge {
         issues.extend(case.held((records, ledger), &held));
         issues.extend(case.mostly_excluded(ledger, &held));
         issues.extend(case.without_kit(records, ledger));
-        issues.extend(case.unfinished_recovery());
         issues.extend(case.cloned(ledger));
         issues.extend(case.read_by_kit(ledger));
         issues.extend(case.over_quota(records, ledger));
@@ -147,13 +144,13 @@ impl Judge {
             issues.push(obstacle);
         }
         let silence = records.silence(client, now);
-        issues.extend(silence.map(|silence| case.silenced(silence)));
+        issues.extend(silence.map(|silence| machines::silenced(&case.word(), silence.until, &silence.reason)));
         issues.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
         // A job and the whole machine can have the same kind of issue, and each kind has one alert.
         let mut kinds = BTreeSet::new();
         issues.retain(|issue| kinds.insert(issue.kind.clone()));
 
-        let report = case.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() });
+        let report = case.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
         let mut health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
             newest: jobs.leading.newest,
@@ -217,7 +214,7 @@ impl Judge {
         let storage = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records));
         match storage {
             Ok(storage) => case.blocked(storage, self.observed.storages.get(&storage.repository).copied()),
-            Err(failure) => Some(case.unusable_policy(&failure)),
+            Err(failure) => Some(machines::unusable_policy(&failure.to_string())),
         }
     }
 
@@ -242,42 +239,17 @@ impl Case<'_> {
         client_word(self.name, &self.enrollment.client)
     }
 
-    /// The description of a cause, and the advice for this client.
-    fn explain(&self, cause: Cause) -> (&'static str, String) {
-        let (why, advise) = words(cause);
-        (why, advise(&self.word()))
-    }
-
-    /// The advice that gets scheduled backups going.
-    fn start_advice(&self) -> String {
-        match self.report.and_then(ClientReport::system) {
-            _ if self.is_locked_out => format!(
-                "Run {recover} on the machine that replaces it. If there will be none, run {revoke_client}.",
-                recover = Cure::Recover,
-                revoke_client = Cure::RevokeClient(&self.word())
-            ),
-            Some(System::Linux) | None => format!(
-                "Start the agent on the machine with `systemctl enable --now nuthatch-client`. Without \
-                 systemd, {} there shows the command.",
-                Cure::ScheduleStatus
-            ),
-            Some(_) => "Start the agent on the machine with `nuthatch node service install`.".into(),
+    /// The reason why nothing is scheduled, for a machine whose agent has announced no run.
+    fn idle(&self) -> Idle {
+        if self.is_locked_out {
+            return Idle::LockedOut;
         }
+        Idle::Stopped(self.report.and_then(ClientReport::system).unwrap_or_default())
     }
 
     fn too_many_jobs(&self) -> Option<HealthIssue> {
         let name = self.terms.surplus_job.as_ref()?;
-        let text = format!("The machine has more than {} jobs, so the job {name} does not run.", limits::JOBS_MAX);
-        let advice =
-            format!("Remove a job from one of its policies. {} lists them.", Cure::ExplainPolicy(&self.word()));
-        Some(HealthIssue { severity: Severity::Critical, ..new_issue(IssueKind::Policy, text, advice) })
-    }
-
-    fn unusable_policy(&self, failure: &Failure) -> HealthIssue {
-        let text = format!("The client cannot back up: {failure}.");
-        let advice =
-            format!("If this persists, find a working revision with {} and roll back to it.", Cure::PolicyHistory);
-        HealthIssue { severity: Severity::Critical, ..new_issue(IssueKind::Policy, text, advice) }
+        Some(machines::too_many_jobs(&self.word(), name.as_str()))
     }
 
     /// A machine without a snapshot is shown as new instead.
@@ -285,61 +257,31 @@ impl Case<'_> {
         self.protection.newest?;
         let jobs = &self.terms.jobs;
         let is_manual = jobs.iter().all(JobTerms::is_manual);
-        let advice = if is_manual && !self.terms.has_named_jobs() {
-            format!("If that is not intended, run {}.", Cure::SetForClient(&self.word(), "schedule=daily"))
+        let idle = if is_manual && !self.terms.has_named_jobs() {
+            None
         } else if !is_manual && !self.has_next_run {
-            self.start_advice()
+            Some(self.idle())
         } else {
             return None;
         };
-        let mut text =
-            "Nothing is scheduled on the machine. It is backed up only when somebody starts a backup.".to_owned();
-        if is_manual && jobs.iter().all(|job| job.overdue.is_none()) {
-            text += " It is never reported as late, because its policy has no `overdue` limit.";
-        }
-        Some(new_issue(IssueKind::Manual, text, advice))
-    }
-
-    fn silenced(&self, silence: &Silence) -> HealthIssue {
-        let reason = if silence.reason.is_empty() { String::new() } else { format!(" ({})", silence.reason) };
-        let text = format!("Alerts are silenced until {}{reason}.", silence.until.utc());
-        new_issue(IssueKind::Silenced, text, format!("To end the silence, run {}.", Cure::Unsilence(&self.word())))
+        let is_never_late = is_manual && jobs.iter().all(|job| job.overdue.is_none());
+        Some(machines::manual(&self.word(), idle, is_never_late))
     }
 
     fn damaged(&self, records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Option<HealthIssue> {
-        let (severity, which) = match self.protection {
-            Protection { lacking: 0, .. } => return None,
-            Protection { is_behind: true, .. } => (Severity::Critical, "The newest snapshot"),
-            _ => (Severity::Warning, "An earlier snapshot"),
-        };
-        let text =
-            format!("{which} cannot be fully restored, because some of its data is missing, damaged or archived.");
+        if self.protection.lacking == 0 {
+            return None;
+        }
         let rescue = Rescue::of_client(records, ledger, client);
-        let advice = format!(
-            "{rescue} Otherwise run {back_up} to upload again the data that the machine still has. Restore \
-             what you need from the snapshots that stay damaged, and give them up with {forget_now}.",
-            back_up = Cure::BackUp(&self.word()),
-            forget_now = Cure::ForgetNow(&self.word())
-        );
-        Some(HealthIssue { severity, ..new_issue(IssueKind::Damaged, text, advice) })
+        Some(machines::damaged(&self.word(), self.protection.is_behind, &rescue))
     }
 
     fn outdated(&self) -> Option<HealthIssue> {
         let agent = self.report.map(|report| report.agent.as_str());
         let values = &self.terms.values;
-        let has = agent.map_or_else(
-            || "The client has never reported its version".into(),
-            |agent| format!("The client runs {agent}"),
-        );
         let is_older = |than: &&semver::Version| policy::is_older(agent, than);
-        let (kind, text) =
-            match (values.least_version.as_ref().filter(is_older), values.wanted_version.as_ref().filter(is_older)) {
-                (Some(least), _) => {
-                    (IssueKind::Outdated, format!("{has}; the policy requires {least} or later for backups."))
-                }
-                (_, Some(wanted)) => (IssueKind::Behind, format!("{has}; the policy recommends {wanted} or later.")),
-                _ => return None,
-            };
-        Some(new_issue(kind, text, "Upgrade nuthatch on the machine."))
+        let least = values.least_version.as_ref().filter(is_older);
+        let version = least.or(values.wanted_version.as_ref().filter(is_older))?;
+        Some(machines::outdated(agent, version, least.is_some()))
     }
 }

@@ -5,15 +5,12 @@ use std::collections::BTreeMap;
 use protocol::{
     ids::{ClientId, RepositoryId},
     record::Storage,
-    replicated::{Cause, HealthIssue, IssueKind, Severity},
+    replicated::{Cause, HealthIssue},
     wire::{RunningBackup, StorageCopies},
 };
 
-use super::{
-    Case,
-    table::{describe, new_issue},
-};
-use crate::advice::{Cure, free_space};
+use super::{Case, table::describe};
+use crate::problem::machines;
 
 /// An orchestrator's recent observations.
 #[derive(Debug, Default)]
@@ -45,19 +42,13 @@ pub fn is_of_storage(issue: &HealthIssue) -> bool {
 impl Case<'_> {
     /// The issue of a client whose storage accepts no backups.
     pub(super) fn blocked(&self, storage: &Storage, state: Option<StorageState>) -> Option<HealthIssue> {
-        let (kind, why, advice) = match state {
-            Some(StorageState::Full) => (IssueKind::StorageFull, "is full", free_space(&storage.name)),
-            Some(StorageState::Unreachable) => {
-                (IssueKind::StorageUnreachable, "is unreachable", format!("For the cause, run {}.", Cure::Status))
-            }
+        match state {
+            Some(StorageState::Full) => Some(machines::storage_full(&storage.name)),
+            Some(StorageState::Unreachable) => Some(machines::storage_unreachable(&storage.name)),
             // A bucket shows that it is full only to those who upload. One client's word counts for that client alone.
-            None if self.waits_for() == Some(Cause::STORAGE_FULL) => {
-                (IssueKind::Failing, "has no space for its uploads", free_space(&storage.name))
-            }
-            Some(StorageState::HasSpace) | None => return None,
-        };
-        let text = format!("The machine is not protected, because its storage {} {why}.", storage.name);
-        Some(HealthIssue { severity: Severity::Critical, ..new_issue(kind, text, advice) })
+            None if self.waits_for() == Some(Cause::STORAGE_FULL) => Some(machines::uploads_refused(&storage.name)),
+            Some(StorageState::HasSpace) | None => None,
+        }
     }
 
     /// The reason why the running backup waits.

@@ -5,12 +5,11 @@ use std::ops::Range;
 
 use protocol::{
     record::Storage,
-    replicated::{HealthIssue, IssueKind, Severity},
+    replicated::{HealthIssue, Severity},
     time::UnixMillis,
 };
 
-use super::table::new_issue;
-use crate::advice::Cure;
+use crate::problem::storages::{self, Subject};
 
 /// The time before a certificate's end from which it is reported.
 const NOTICE_MS: u64 = 21 * 86_400_000;
@@ -42,16 +41,8 @@ impl StorageAccess<'_> {
         found.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
     }
 
-    fn subject(&self) -> String {
-        if self.is_primary {
-            format!("the storage {}", self.storage)
-        } else {
-            format!("the copy {} of the storage {}", self.location.name, self.storage)
-        }
-    }
-
-    fn consequence(&self) -> &'static str {
-        if self.is_primary { "Backups and restores fail after that." } else { "The copy cannot be used after that." }
+    fn subject(&self) -> Subject<'_> {
+        if self.is_primary { Subject::Primary(self.storage) } else { Subject::Copy(&self.location.name) }
     }
 
     fn certificate_issue(&self, now: UnixMillis) -> Option<HealthIssue> {
@@ -62,28 +53,11 @@ impl StorageAccess<'_> {
         }
         let is_due = left_ms <= end.since(start) / LAST_PART_DIVISOR;
         let severity = if is_due { Severity::Warning } else { Severity::Info };
-        let text =
-            format!("The TLS certificate of {} is valid until {}. {}", self.subject(), end.utc(), self.consequence());
-        let advice = format!("Renew the certificate of {}, and make the server load it.", self.location.endpoint);
-        Some(HealthIssue { severity, ..new_issue(IssueKind::Certificate, text, advice) })
+        Some(storages::certificate_ends(self.subject(), &self.location.endpoint, end, severity))
     }
 
     fn credential_issue(&self) -> Option<HealthIssue> {
-        if !self.is_credential_temporary {
-            return None;
-        }
-        let text = format!(
-            "The credential of {} has a session token, so it will expire. {}",
-            self.subject(),
-            self.consequence()
-        );
-        let cure = if self.is_primary {
-            Cure::AdoptStorage(self.storage, Some(self.location))
-        } else {
-            Cure::AdoptCopy(self.location)
-        };
-        let advice = format!("Nuthatch cannot renew it. Create a permanent access key, and give it to {cure}.");
-        Some(new_issue(IssueKind::Configuration, text, advice))
+        self.is_credential_temporary.then(|| storages::temporary_credential(self.subject(), self.location))
     }
 }
 

@@ -117,6 +117,7 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::ObjectsDamaged => row(Warning, "Stored data is missing or damaged"),
         IssueKind::Archived => row(Critical, "A storage has moved data to an archive class"),
         IssueKind::Lifecycle => row(Critical, "A bucket is set to delete backups").alerted_at_once(),
+        IssueKind::Lock => row(Warning, "The locks of {} are not being renewed"),
         IssueKind::Prune => row(Warning, "A scheduled prune has stopped early").alerted_at_once(),
         IssueKind::Integrity => row(Critical, "Data was deleted that should have stayed"),
         IssueKind::CopyLate => row(Warning, "The copy {} is out of date").alerted_at_once(),

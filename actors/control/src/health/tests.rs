@@ -1,6 +1,6 @@
 use protocol::{
     record::{Layer, Payload, Revocation, Selector},
-    replicated::{Cause, Command, Run, TornFiles},
+    replicated::{Cause, Command, IssueKind, Run, Severity, TornFiles},
 };
 
 use super::{verdict::MachineVerdict, *};

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     cluster_health::space::forecast,
     health::verdict::{MachineVerdict, Tone},
+    problem::Problem,
     schedule::civil,
     text::{count, counted, safe, share},
     units::{Rounding, rounded_size},
@@ -97,7 +98,8 @@ impl Tables<'_> {
     pub fn all(&self, changes: Option<&[Change]>) -> Vec<Table> {
         let issues = Some(self.issues()).filter(|table| !table.rows.is_empty());
         let jobs = Some(self.jobs()).filter(|table| !table.rows.is_empty());
-        let rest = [self.storages(), self.copies(), self.changes(changes)];
+        let locks = Some(self.locks()).filter(|table| !table.rows.is_empty());
+        let rest = [self.storages(), self.copies()].into_iter().chain(locks).chain([self.changes(changes)]);
         issues.into_iter().chain([self.machines()]).chain(jobs).chain(rest).collect()
     }
 
@@ -141,7 +143,7 @@ impl Tables<'_> {
             if names.len() > NAMES_MAX {
                 about += &format!(" and {} more", count((names.len() - NAMES_MAX) as u64));
             }
-            let issue = Cell::new(format!("{text} {advice}").trim_end());
+            let issue = Cell::new(Problem::read(text, advice).short());
             vec![Cell::new(about), Cell::status(severity.name(), Tone::of(severity)), issue]
         });
         let columns = [Column::new("About", "name"), Column::new("Severity", "word"), Column::new("Issue", "prose")];
@@ -281,6 +283,18 @@ impl Tables<'_> {
         let columns =
             [Column::new("Copy", "name"), Column::new("Storage", "word"), Column::new("Has all backups until", "time")];
         self.table("Copies", &columns, rows.into_iter(), "There is no second copy of the backups.")
+    }
+
+    fn locks(&self) -> Table {
+        let mut rows = Vec::new();
+        for StorageReport { health, .. } in &self.report.storages {
+            for (name, status) in health.locks() {
+                rows.push(vec![Cell::new(&name), Cell::new(&health.name), self.time_or(status.until, "not locked")]);
+            }
+        }
+        let columns =
+            [Column::new("Location", "name"), Column::new("Storage", "word"), Column::new("Locked until", "time")];
+        self.table("Object Lock", &columns, rows.into_iter(), "No locks are renewed.")
     }
 
     /// The newest come first.

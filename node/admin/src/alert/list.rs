@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use control::problem::Problem;
 use node_host::{
     human,
     notify::{message, message::AlertJson},
@@ -63,8 +64,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             let about = &alert.condition.about;
             let issue = &alert.condition.issue;
             let notified = if alert.notified.is_empty() { "none".into() } else { alert.notified.join(",") };
+            let summary = Problem::from(issue).summary();
             let cells =
-                [&human::time(alert.since), about, issue.kind.name(), message::label(alert), &notified, &issue.text];
+                [&human::time(alert.since), about, issue.kind.name(), message::label(alert), &notified, &summary];
             rows.push(cells.map(|cell| text::safe(cell).into()).to_vec());
         }
         human::columns(&rows, &[])

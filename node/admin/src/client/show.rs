@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use control::{
     health::verdict::{LastGood, MachineVerdict},
+    problem::Problem,
     snapshots::JobNames,
 };
 use node_host::human;
@@ -12,11 +13,17 @@ use node_session::{
     keys::custody,
     lookup::{clients, domain::domains},
     options::args::HomeArgs,
-    render::{activity, check, jobs, route::RouteJson},
+    render::{activity, check, jobs, protection::FOLD_HINT, route::RouteJson},
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
-use protocol::{failure::Code, ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis, wire::ClientStatus};
+use protocol::{
+    failure::Code,
+    ids::SnapshotId,
+    replicated::{Severity, SnapshotRecord},
+    time::UnixMillis,
+    wire::ClientStatus,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -31,6 +38,9 @@ pub struct Args {
     /// The client's name or id prefix.
     #[arg(value_name = "CLIENT")]
     client: String,
+    /// Also show the other causes of each health issue, and the further steps.
+    #[arg(short, long)]
+    verbose: bool,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -106,12 +116,13 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     output.result_with_advice(report, || {
         let health = client.health().unwrap_or_default();
         let jobs = jobs::table(&health.jobs(), activity::paused_until(&health), now);
-        format!("{}{jobs}\n{}", details(&client, domain.as_deref(), now), snapshot_table(&snapshots, &damaged, &names))
+        let details = details(&client, domain.as_deref(), now, args.verbose);
+        format!("{details}{jobs}\n{}", snapshot_table(&snapshots, &damaged, &names))
     });
     Ok(())
 }
 
-fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> String {
+fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis, is_verbose: bool) -> String {
     let enrollment = &client.enrollment;
     let health = client.health().unwrap_or_default();
     let [verdict, newest, next] = summary::health_cells(client, now);
@@ -152,7 +163,19 @@ fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis) -> Stri
     ]
     .map(|(label, value)| vec![label.to_owned(), value])
     .to_vec();
-    rows.extend(health.issues.iter().map(|it| vec![it.kind.to_string(), format!("{} {}", it.text, it.advice)]));
+    let mut has_folded = false;
+    for issue in &health.issues {
+        let problem = Problem::from(issue);
+        rows.push(vec![issue.kind.to_string(), problem.short()]);
+        if is_verbose {
+            rows.push(vec![String::new(), problem.details()]);
+        } else {
+            has_folded |= issue.severity > Severity::Info && !problem.details().is_empty();
+        }
+    }
+    if has_folded {
+        rows.push(vec![String::new(), FOLD_HINT.into()]);
+    }
     rows.retain(|row| !row[1].is_empty());
     human::columns(&rows, &[])
 }

@@ -1,6 +1,7 @@
 //! The text and JSON of messages, and the rendering of webhook templates.
 
 use ::env::notifier::Notice;
+use control::problem::Problem;
 use minijinja::{Environment, UndefinedBehavior, value::Serde};
 use protocol::replicated::{Alert, Severity};
 use schemars::JsonSchema;
@@ -78,10 +79,12 @@ fn paragraph(alert: &Alert) -> String {
     let issue = &alert.condition.issue;
     let since = alert.since;
     let reference = format!("{}, {}, alert {}", issue.severity.name(), issue.kind, alert.id());
+    let problem = Problem::from(issue);
+    let summary = problem.summary();
     match alert.over {
-        None => format!("{headline}\n{}\n{}\nStarted at {since} ({reference}).", issue.text, issue.advice),
+        None => format!("{headline}\n{summary}\n{}\nStarted at {since} ({reference}).", problem.next_step),
         Some(over) => {
-            format!("{headline}\nIt reported: {}\nStarted at {since}, resolved at {over} ({reference}).", issue.text)
+            format!("{headline}\nIt reported: {summary}\nStarted at {since}, resolved at {over} ({reference}).")
         }
     }
 }

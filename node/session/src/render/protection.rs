@@ -2,7 +2,11 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use control::health::{is_of_storage, verdict::MachineVerdict};
+use control::{
+    advice::sentences::fold,
+    health::{is_of_storage, verdict::MachineVerdict},
+    problem::Problem,
+};
 use node_host::{human, text};
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
@@ -12,18 +16,44 @@ use protocol::{
 /// The most health issues that are listed for all clients together.
 const LISTED_MAX: usize = 20;
 
-/// A health issue of one client, escaped for a terminal.
+/// The line that ends a list of issues whose details are not shown.
+pub const FOLD_HINT: &str = "Add --verbose for other causes and further steps.";
+
+/// A health issue, escaped for a terminal.
 pub struct Issue {
-    /// The client's name and the issue.
+    /// Its label, its headline and its cause.
     pub text: String,
-    /// The remedy, which may be empty.
+    /// The next step, which may be empty.
     pub next_step: String,
+    /// The folded part, which may be empty.
+    pub details: String,
 }
 
 impl Issue {
-    /// The issue and its remedy on one line.
+    /// A problem after a label, such as `Warning: ` or a client's name.
+    pub fn new(label: &str, problem: &Problem) -> Self {
+        Self {
+            text: text::safe(&format!("{label}{}", problem.summary())).into(),
+            next_step: text::safe(&problem.next_step).into(),
+            details: text::safe(&problem.details()).into(),
+        }
+    }
+
+    /// The issue and its next step on one line.
     pub fn line(&self) -> String {
         format!("{} {}", self.text, self.next_step).trim_end().into()
+    }
+
+    /// The same with the details, for scripts.
+    pub fn whole_line(&self) -> String {
+        fold(&self.line(), &self.details)
+    }
+
+    /// The issue, and indented below it the next step and perhaps the details.
+    pub fn paragraph(&self, has_details: bool) -> String {
+        let details = if has_details { fold("", &self.details) } else { String::new() };
+        let below = [&self.next_step, &details].into_iter().filter(|line| !line.is_empty());
+        below.fold(self.text.clone(), |text, line| format!("{text}\n  {line}"))
     }
 }
 
@@ -46,14 +76,12 @@ pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
     let more = (more > 0).then(|| Issue {
         text: format!("{} not shown.", human::counted(more as u64, "more issue")),
         next_step: "Run `nuthatch client show NAME` to see all issues of a client.".into(),
+        details: String::new(),
     });
     let issue = |(name, issue): (&str, HealthIssue)| {
         let others = sharing.get(&issue.text).filter(|others| **others > 0);
         let others = others.map(|others| format!(" (and {} more)", human::count(*others))).unwrap_or_default();
-        Issue {
-            text: text::safe(&format!("{name}{others}: {}", issue.text)).into(),
-            next_step: text::safe(&issue.advice).into(),
-        }
+        Issue::new(&format!("{name}{others}: "), &Problem::from(&issue))
     };
     all.into_iter().take(LISTED_MAX).map(issue).chain(more).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, process::Stdio};
 
-use control::advice::Cure;
+use control::advice::{Cure, sentences::unfold};
 use serde_json::Value;
 
 use crate::{
@@ -44,8 +44,11 @@ impl<'a> Issue<'a> {
             let text = issue["advice"].as_str().unwrap().to_owned();
 
             // People read the text output, so it must have the same advice.
-            let printed = run(nuthatch().args(&self.listing).env("NUTHATCH_HOME", self.fleet.path("home")));
-            if printed.stdout.contains(&text) { Ok(text) } else { Err(format!("without `{text}`: {printed:?}")) }
+            let home = self.fleet.path("home");
+            let printed = run(nuthatch().args(&self.listing).arg("--verbose").env("NUTHATCH_HOME", home));
+            let (step, folded) = unfold(&text);
+            let is_printed = printed.stdout.contains(step) && printed.stdout.contains(folded);
+            if is_printed { Ok(text) } else { Err(format!("without `{text}`: {printed:?}")) }
         };
 
         // Each attempt reads both outputs again, because a figure in the advice can change between two readings.

@@ -53,6 +53,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::Lifecycle | IssueKind::Configuration => {
             Followed(locations::advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once)
         }
+        IssueKind::Lock => Followed(crate::locks::renewed_locks_outlast_an_attack_by_the_buckets_owner),
         IssueKind::CopyFailing => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
         IssueKind::NoCopy | IssueKind::CopyLate => Followed(locations::advice_cures_a_missing_and_a_late_copy),
         IssueKind::Limit => Followed(limits::advice_cures_too_many_policies),
@@ -120,7 +121,11 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
             Followed(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
         }
         Cure::SweepCopy(..) => Followed(locations::advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once),
+        Cure::RenewLocks(..) => Followed(crate::locks::renewed_locks_outlast_an_attack_by_the_buckets_owner),
         Cure::RestoreTrash | Cure::AdoptCopy(..) => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
+        Cure::AdoptRemote(..) => {
+            Typed(crate::remotes::sftp::copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key)
+        }
         Cure::AddDisk(..) => Followed(locations::advice_cures_a_missing_and_a_late_copy),
         Cure::FreeCopy(..) => Followed(disks::advice_cures_a_formatted_a_full_and_a_small_disk),
         Cure::Refill(..) => Followed(crate::histories::fixed_cases_keep_every_rule),

@@ -75,14 +75,14 @@ pub fn advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once() {
     assert!(check.code == 1 && check.stdout.contains("old-backups"), "{check:?}");
 
     let lifecycle = Issue::of_cluster(&fleet, "lifecycle");
-    let advice = lifecycle.advice("The copy far of the storage main is set to destroy its backups");
+    let advice = lifecycle.advice("The copy far is set to destroy its backups");
     advice.says("Remove that expiration");
     proxy.set(&[Quirk::NoTrash]);
     advice.command("storage copy run").run();
     lifecycle.assert_clears();
 
     let deletion = Issue::of_cluster(&fleet, "configuration");
-    let advice = deletion.advice("The copy far of the storage main deletes without delay");
+    let advice = deletion.advice("The copy far deletes without delay");
     advice.says("Turn on bucket versioning");
     proxy.set(&[]);
     advice.command("storage copy run").run();
@@ -163,7 +163,7 @@ fn advice_cures_an_unplugged_disk_that_is_short_of_space_or_full() {
     let low = Issue::of_cluster(&fleet, "storage_low");
     let full = Issue::of_cluster(&fleet, "storage_full");
 
-    let advice = low.advice("The copy usb of the storage main is running out of space");
+    let advice = low.advice("The copy usb is running out of space");
     advice.says("remove other files");
     fs::remove_dir_all(fleet.path("usb/videos")).unwrap();
     advice.command("storage copy run").run();
@@ -173,7 +173,7 @@ fn advice_cures_an_unplugged_disk_that_is_short_of_space_or_full() {
     plant(&fleet.path("laptop-files/more"), 2, 8);
     back_up(&fleet, 2);
     assert_eq!(fleet.operator(&["storage", "copy", "run", "usb"]).code, 1);
-    let advice = full.advice("The copy usb of the storage main is full");
+    let advice = full.advice("The copy usb is full");
     assert_eq!(fleet.operator(&["status"]).code, 0, "backups still work");
     advice.command("storage copy free").run().says("Add --yes");
     advice.says("remove other files");
@@ -191,7 +191,7 @@ pub fn advised_promotion_replaces_a_primary_that_stays_down() {
 
     let unreachable = Issue::of_cluster(&fleet, "storage_unreachable");
     // The advice has a date, which JSON writes in another form.
-    let advice = Advice::printed(&fleet, &["status"], 1);
+    let advice = Advice::printed(&fleet, &["status", "--verbose"], 1);
     advice.says("cannot be restored until the old primary returns");
     advice.command("storage copy promote").run().says("--yes");
     advice.command("storage copy promote").adding(&["--yes"]).run();

@@ -127,8 +127,8 @@ fn held_after_an_intended_deletion(fleet: &Fleet) {
     let advice = held.advice("have shrunk");
     advice.command("restore").on("tidy").filling("restored", &fleet.file("back")).run();
     assert!(restored_path(&fleet.path("tidy-files/videos"), &fleet.path("back")).is_dir());
-    let preview = advice.command("snapshot retention").run();
-    preview.says("changed nothing").command("snapshot retention").run();
+    let preview = advice.command("snapshot release-holds").run();
+    preview.says("changed nothing").command("snapshot release-holds").run();
     held.assert_clears();
 }
 
@@ -142,8 +142,8 @@ fn policy_that_excludes_nearly_everything(fleet: &Fleet) {
     fleet.client("strict", &["backup"]).well();
     let excluded = Issue::of_machine(fleet, "strict", "mostly_excluded");
 
-    let preview = excluded.advice("nine tenths").command("snapshot retention").run();
-    preview.says("changed nothing").command("snapshot retention").run();
+    let preview = excluded.advice("nine tenths").command("snapshot release-holds").run();
+    preview.says("changed nothing").command("snapshot release-holds").run();
     excluded.assert_clears();
 }
 

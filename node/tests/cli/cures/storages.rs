@@ -43,7 +43,7 @@ fn unreachable_while_it_is_stopped(fleet: &mut Fleet) {
     fleet.storage.kill();
     let unreachable = Issue::of_cluster(fleet, "storage_unreachable");
 
-    unreachable.advice("No orchestrator reaches the storage main").says("it must be running");
+    unreachable.advice("The storage main cannot be reached").says("it must be running");
     let storage = Node::start(&fleet.path("storage.toml"), &["serving "]);
     unreachable.assert_clears();
     fleet.storage = storage;
@@ -57,7 +57,7 @@ fn unreachable_with_an_old_credential(fleet: &mut Fleet) {
     let unreachable = Issue::of_cluster(fleet, "storage_unreachable");
 
     for storage in ["main", "other"] {
-        let advice = unreachable.advice(&format!("No orchestrator reaches the storage {storage}"));
+        let advice = unreachable.advice(&format!("The storage {storage} cannot be reached"));
         advice.says("If its credential has changed").command("storage add").filling("FILE", &fleet.file("key")).run();
     }
     unreachable.assert_clears();

@@ -51,7 +51,7 @@ fn stopped_prune(fleet: &Fleet) {
     let stopped = Issue::of_cluster(fleet, "prune");
 
     let advice = stopped.advice("has stopped");
-    advice.says("until that is fixed");
+    advice.says("Once that is fixed");
     packs.iter().zip(contents).for_each(|(pack, bytes)| fs::write(pack, bytes).unwrap());
     advice.command("storage prune main").run();
     advice.command("storage prune main --now").run();

@@ -3,7 +3,7 @@
 //! Every round that succeeds is followed by a restore with the kit from the remote's own directory.
 
 mod line;
-mod sftp;
+pub mod sftp;
 mod webdav;
 
 use std::{env, fs, process::Command};

@@ -53,7 +53,7 @@ fn config(household: &Household) -> PathBuf {
 
 #[test]
 #[ignore = "needs root, FUSE, sshd and sshfs"]
-fn copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key() {
+pub fn copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key() {
     let household = Household::new();
     let fleet = &household.fleet;
     let Account { server, line, address } = Account::of(&household);

@@ -9,7 +9,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use control::cluster_health::quorum;
+use control::{cluster_health::quorum, problem::Problem};
 use node_admin::{audit, cluster::status, orchestrator};
 use node_host::{human, notify, notify::message};
 use node_session::error::CliError;
@@ -169,6 +169,7 @@ struct AlertRow {
     client: Option<String>,
     text: Prose,
     advice: Prose,
+    details: Option<Prose>,
     since: Moment,
     notified: String,
 }
@@ -196,12 +197,14 @@ pub(super) async fn alerts(
     let mut alerts = Vec::new();
     for alert in &all[pager.range.clone()] {
         let issue = &alert.condition.issue;
+        let problem = Problem::from(issue);
         alerts.push(AlertRow {
             badge: Badge::new(if alert.over.is_some() { "good" } else { tone(issue.severity) }, message::label(alert)),
             about: shown(&alert.condition.about),
             client: alert.condition.client.map(|client| client.to_string()),
-            text: Prose::new(&issue.text),
-            advice: Prose::new(&issue.advice),
+            text: Prose::new(&problem.summary()),
+            advice: Prose::new(&problem.next_step),
+            details: Some(problem.details()).filter(|details| !details.is_empty()).as_deref().map(Prose::new),
             since: Moment::new(alert.since, fleet.now()),
             notified: if alert.notified.is_empty() { "nobody".into() } else { shown(&alert.notified.join(", ")) },
         });

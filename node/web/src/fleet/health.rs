@@ -6,6 +6,7 @@ use actors_operator::Survey;
 use axum::http::StatusCode;
 use control::cluster_health::{ClusterIssue, ClusterIssues};
 use node_admin::cluster::status;
+use node_session::home::sheet::Sheet;
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
     wire::{NodeStatus, StorageHealth},
@@ -31,7 +32,7 @@ pub(super) struct ClusterHealth {
     pub(super) storages: Vec<StorageHealth>,
     /// `None` if no orchestrator has said.
     pub(super) has_alert_target: Option<bool>,
-    /// Whether this directory has the root key, and no printed copy of it is confirmed.
+    /// Whether this directory has the root key, and no current sheet is confirmed.
     pub(super) lacks_sheet: bool,
 }
 
@@ -41,9 +42,10 @@ pub(super) struct HealthCache {
     checking: Arc<Mutex<()>>,
 }
 
-/// The problems and warnings, the most severe first.
+/// The problems and warnings, the most severe first, without those that only follow from another.
 pub(super) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
-    cluster_issues.problems().chain(cluster_issues.warnings()).map(Issue::of).collect()
+    let serious = cluster_issues.problems().chain(cluster_issues.warnings());
+    serious.filter(|issue| !cluster_issues.is_consequence(issue)).map(Issue::of).collect()
 }
 
 impl ClusterHealth {
@@ -52,7 +54,7 @@ impl ClusterHealth {
             Ok((Survey { roster, issues: cluster_issues, .. }, _)) => {
                 let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
                 let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
-                let lacks_sheet = fleet.session.home.lacks_sheet();
+                let lacks_sheet = super::read(Sheet::is_missing(&fleet.session)).await.unwrap_or(false);
                 Self { cluster_issues, storages: status::storages(&roster), has_alert_target, lacks_sheet }
             }
             // An owner sees only one machine, whose own issues include those of its storage.

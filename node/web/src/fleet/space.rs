@@ -1,7 +1,7 @@
 //! The gauge of a storage's space, and the state of its copies.
 
 use askama::Template;
-use control::{cluster_health::space, copies};
+use control::{cluster_health::space, copies, locks};
 use node_host::human;
 use protocol::{
     time::UnixMillis,
@@ -18,11 +18,15 @@ pub(super) struct Gauge {
     figure: String,
     percent: Option<u64>,
     summary: String,
+    /// A sentence for each location that renews its locks.
+    locks: Vec<String>,
 }
 
 impl Gauge {
-    pub(super) fn new(storage: &StorageHealth) -> Self {
+    pub(super) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
+        let locked = storage.locks().into_iter();
         Self {
+            locks: locked.map(|(name, status)| locks::sentence(&shown(&name), &status, now, human::time)).collect(),
             tone: space::severity(storage).map_or("info", tone),
             figure: match storage.space {
                 _ if storage.is_full => "Full".into(),
@@ -61,7 +65,7 @@ impl StorageCards {
         Self {
             name: shown(&storage.name),
             repository: storage.repository.to_string(),
-            gauge: Gauge::new(storage),
+            gauge: Gauge::new(storage, now),
             copies: copies.collect(),
         }
     }
@@ -95,7 +99,7 @@ impl CopyRow {
             _ if copy.settings.has_write_cache() => Badge::new("warning", "write cache"),
             (Some(progress), ..) => Badge::new("info", progress.phase.name()),
             _ if copies::is_incomplete(state) => Badge::new("warning", "incomplete"),
-            (_, Some(_), _) if copy.settings.is_removable => Badge::new("neutral", "offline"),
+            (_, Some(_), _) if copy.settings.is_disk() => Badge::new("neutral", "offline"),
             (_, Some(_), _) => Badge::new("warning", "retrying"),
             (.., Some(round)) if round.stored == 0 => Badge::new("neutral", "empty"),
             (.., Some(_)) => Badge::new("good", "complete"),

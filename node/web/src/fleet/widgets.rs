@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use askama::Template;
-use control::cluster_health::ClusterIssue;
+use control::{cluster_health::ClusterIssue, problem::Problem};
 use node_host::{human, text};
 use protocol::{replicated::Severity, time::UnixMillis};
 
@@ -80,22 +80,32 @@ impl Moment {
     }
 }
 
-/// A health issue and its remedy.
+/// A health issue and its next step, with the other possibilities folded.
 #[derive(Template)]
 #[template(path = "fleet/issue.html")]
 pub(super) struct Issue {
     tone: &'static str,
-    text: Prose,
-    advice: Option<Prose>,
+    headline: Prose,
+    cause: Option<Prose>,
+    next_step: Option<Prose>,
+    details: Option<Prose>,
 }
 
 impl Issue {
     pub(super) fn of(issue: &ClusterIssue) -> Self {
-        Self::new(issue.severity, &issue.text, &issue.next_step)
+        Self::new(issue.severity, &issue.text, &issue.advice)
     }
 
     pub(super) fn new(severity: Severity, text: &str, advice: &str) -> Self {
-        Self { tone: tone(severity), text: Prose::new(text), advice: (!advice.is_empty()).then(|| Prose::new(advice)) }
+        let problem = Problem::read(text, advice);
+        let part = |text: &str| (!text.is_empty()).then(|| Prose::new(text));
+        Self {
+            tone: tone(severity),
+            headline: Prose::new(&problem.headline),
+            cause: part(&problem.cause),
+            next_step: part(&problem.next_step),
+            details: part(&problem.details()),
+        }
     }
 }
 
@@ -136,6 +146,14 @@ pub(super) struct Paged {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_issue_has_a_bold_headline_and_folds_its_other_steps() {
+        let page = Issue::new(Severity::Warning, "It is <down>. It rains.", "Wait. Details: Or <go>.").to_string();
+        let (shown, folded) = page.split_once("<details").unwrap();
+        assert!(shown.contains(".</strong> It rains.") && shown.contains("Wait.") && !shown.contains("Or "), "{page}");
+        assert!(folded.contains("Or ") && !page.contains("<down>") && !page.contains("<go>"), "{page}");
+    }
 
     #[test]
     fn any_page_number_gives_a_range_inside_the_table() {

@@ -17,7 +17,7 @@ use protocol::{
 };
 
 use super::{Case, terms::JobTerms};
-use crate::{Ledger, RecordSet, ledger::Protection, run_outcome::is_mostly_unread};
+use crate::{Ledger, RecordSet, ledger::Protection, problem::Problem, run_outcome::is_mostly_unread};
 
 /// The causes of failure about which a backup of named paths says nothing.
 const OF_POLICY: [Cause; 6] =
@@ -105,12 +105,12 @@ impl Case<'_> {
     fn merge(&self, mut of_kind: Vec<(&JobName, HealthIssue)>) -> Option<HealthIssue> {
         of_kind.sort_by_key(|(_, issue)| Reverse(issue.severity));
         let ((job, worst), others) = of_kind.split_first()?;
-        let mut text = self.about_job(job, &worst.text);
+        let mut problem = Problem::from(worst);
         if !others.is_empty() {
             let names: Vec<&str> = others.iter().map(|(job, _)| job.as_str()).collect();
-            text += &format!(" Also affected: {}.", names.join(", "));
+            problem = problem.cause(format!("Also affected: {}.", names.join(", ")));
         }
-        Some(HealthIssue { text, ..worst.clone() })
+        Some(HealthIssue { text: self.about_job(job, &problem.text()), ..worst.clone() })
     }
 }
 

@@ -90,7 +90,7 @@ fn frequent_job_hides_the_lateness_of_no_other() {
 
     let health = machine.health(110);
     let text = &health.issues[0].text;
-    assert!(text.starts_with("Job main: ") && text.ends_with("Also affected: usb."), "{text}");
+    assert!(text.starts_with("Job main: ") && text.contains("Also affected: usb."), "{text}");
     assert_eq!(health.newest, Some(UnixMillis(HOUR)));
     assert!(!MachineVerdict::of(&health).is_protected);
 }

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use actors_operator::Roster;
 use control::cluster_health::{ClusterIssue, redundancy::SinglePoint, time};
 use node_session::{
-    render::{protection::Issue, space::SpaceJson},
+    render::{
+        protection::Issue,
+        space::{LockJson, SpaceJson},
+    },
     storage,
 };
 use protocol::{
@@ -57,7 +60,7 @@ impl<'a> ClusterIssueJson<'a> {
             severity: issue.severity.name(),
             about: Some(issue.about.as_str()).filter(|about| !about.is_empty()),
             text: &issue.text,
-            advice: &issue.next_step,
+            advice: &issue.advice,
         }
     }
 }
@@ -85,6 +88,7 @@ struct StorageJson {
     #[serde(flatten)]
     space: SpaceJson,
     copies: Vec<CopyJson>,
+    locks: Vec<LockJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -97,8 +101,9 @@ struct CopyJson {
 impl StorageJson {
     fn of(storage: StorageHealth) -> Self {
         let space = SpaceJson::of(&storage);
+        let locks = LockJson::all(&storage);
         let copies = storage.copies.into_iter().map(|(name, at)| CopyJson { name, complete_ms: at.map(|at| at.0) });
-        Self { name: storage.name, bytes_stored: storage.stored, space, copies: copies.collect() }
+        Self { name: storage.name, bytes_stored: storage.stored, space, copies: copies.collect(), locks }
     }
 }
 
@@ -112,7 +117,7 @@ struct Error {
 impl<'a> Report<'a> {
     pub(super) fn of(status: &'a Status) -> Self {
         let problems: Vec<String> = status.cluster_issues.problems().map(line).collect();
-        let concerns: Vec<String> = status.client_issues.iter().map(Issue::line).collect();
+        let concerns: Vec<String> = status.client_issues.iter().map(Issue::whole_line).collect();
         let is_failure = status.verdict().stops_backups();
         let causes = if problems.is_empty() { &concerns } else { &problems };
         Self {

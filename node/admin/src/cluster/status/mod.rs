@@ -1,6 +1,7 @@
 //! The `cluster status` command: queries the orchestrators and prints what `control::cluster_health` finds.
 
 mod json;
+mod local_disk;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -14,6 +15,7 @@ use control::{
         redundancy::{SinglePoint, single_points},
     },
     health::verdict::Coverage,
+    problem::Problem,
 };
 use node_host::text::safe;
 use node_session::{
@@ -41,9 +43,9 @@ const RETRY_BUDGET: Duration = Duration::from_secs(4);
 /// Show the health of the cluster and what needs attention.
 ///
 /// The first line gives the overall health and the number of protected machines. A machine is protected if it has a
-/// complete snapshot with files and no critical issue, such as a late backup. Each issue follows with its remedy, and then
-/// the space of each storage, the age of its copies and the list of orchestrators. The last lines say whether an
-/// orchestrator can be stopped, and name any single point of failure.
+/// complete snapshot with files and no critical issue, such as a late backup. Each issue follows with its next step, and
+/// then the space of each storage, the age of its copies and the list of orchestrators. With several orchestrators, the
+/// last lines say whether one can be stopped, and name any single point of failure.
 ///
 /// On an enrolled machine without an operator's directory, `nuthatch status` shows that machine's backups instead.
 ///
@@ -56,7 +58,7 @@ Examples:
   nuthatch cluster status
   nuthatch cluster status --verbose"))]
 pub struct Args {
-    /// Also show the keyset, the cluster version and the Raft state of each orchestrator.
+    /// Also show other causes and further steps for each issue, and the state of the ledger and of Raft.
     #[arg(short, long)]
     verbose: bool,
     /// The operator's directory.
@@ -94,14 +96,14 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     output.result_with_advice(json::Report::of(&status), || text::render(&status, args.verbose));
     // The text already lists the issues.
     if output.is_json() {
-        status.cluster_issues.problems().for_each(|problem| output.note(&format!("Problem: {}", line(problem))));
-        status.cluster_issues.warnings().for_each(|warning| output.note(&format!("Note: {}", line(warning))));
+        status.cluster_issues.problems().for_each(|it| output.note(&Issue::new("Problem: ", &it.problem()).line()));
+        status.cluster_issues.warnings().for_each(|it| output.note(&Issue::new("Note: ", &it.problem()).line()));
         status.client_issues.iter().for_each(|issue| output.note(&issue.line()));
     }
     Ok(if status.verdict().stops_backups() { Exit::Failed } else { Exit::Success })
 }
 
-/// A finding and its next step on one line, escaped.
+/// A finding and all its advice on one line, escaped.
 fn line(issue: &ClusterIssue) -> String {
     safe(&issue.to_string()).into_owned()
 }
@@ -113,6 +115,7 @@ pub async fn check_cluster(session: &OperatorSession) -> Result<(Survey, Vec<Sto
     // The status is most needed when little answers, so a failure here is no reason to withhold it.
     if let (Ok(domains), Ok(storages)) = (&domains, &storages) {
         survey.issues.check_configuration(storages, domains);
+        local_disk::explain_outages(&mut survey.issues, storages, session);
     }
     Ok((survey, storages.unwrap_or_default()))
 }
@@ -158,8 +161,8 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
             Err(failure) => {
                 // The quorum may have been lost since the survey.
                 (survey, storages) = check_cluster(session).await?;
-                let text = format!("The health of the clients is unknown ({failure}).");
-                survey.issues.raise(IssueKind::Network, text, "Run this command again.");
+                let problem = Problem::new("The health of the clients is unknown.").error(&failure.to_string());
+                survey.issues.add(problem.step("Run this command again.").issue(IssueKind::Network));
             }
         }
     }

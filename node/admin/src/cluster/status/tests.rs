@@ -1,6 +1,7 @@
 use control::{
     cluster_health::{ClusterIssue, ClusterIssues, Verdict},
     health::verdict::{Coverage, Tone},
+    problem::Problem,
 };
 use node_session::render::{activity, protection};
 use protocol::{
@@ -48,15 +49,25 @@ fn every_kind_is_shown_and_decides_the_verdict() {
             advice: "Fix it.".into(),
         };
         let cluster_issues = ClusterIssues::from_iter([ClusterIssue::of("main", issue.clone())]);
-        assert_eq!(issues(&cluster_issues, &[], None), "Problem: Broken.\n  Fix it.", "{kind}");
+        assert_eq!(issues(&cluster_issues, &[], None, false), "Problem: Broken.\n  Fix it.", "{kind}");
         assert_eq!(cluster_issues.verdict(None).tone(), Tone::Critical, "{kind}");
 
         let clients = [client(Health { issues: vec![issue], ..Health::default() })];
         let none = ClusterIssues::default();
-        assert_eq!(issues(&none, &protection::issues(&clients), None), "a: Broken.\n  Fix it.", "{kind}");
+        assert_eq!(issues(&none, &protection::issues(&clients), None, false), "a: Broken.\n  Fix it.", "{kind}");
         assert_eq!(none.verdict(Coverage::of(&clients)).tone(), Tone::Critical, "{kind}");
         assert!(list_text(&clients, NOW).ends_with(&format!("Clients: 1 {kind}.")), "{kind}");
     }
+}
+
+#[test]
+fn details_and_consequences_are_shown_only_on_request() {
+    let outage = Problem::new("Down.").step("Start it.").otherwise("Or wait.").issue(IssueKind::StorageUnreachable);
+    let consequence = Problem::new("No ledger backup.").issue(IssueKind::LedgerBackup);
+    let cluster_issues = ClusterIssues::from_iter([outage, consequence].map(|issue| ClusterIssue::of("main", issue)));
+    let text = |verbose| issues(&cluster_issues, &[], None, verbose);
+    assert_eq!(text(false), format!("Problem: Down.\n  Start it.\n{}", protection::FOLD_HINT));
+    assert_eq!(text(true), "Problem: Down.\n  Start it.\n  Details: Or wait.\nProblem: No ledger backup.");
 }
 
 #[test]

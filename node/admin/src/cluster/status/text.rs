@@ -2,13 +2,13 @@
 
 use actors_operator::Roster;
 use control::{
-    cluster_health::{ClusterIssues, Verdict},
+    cluster_health::{ClusterIssue, ClusterIssues, Verdict},
     health::verdict::Coverage,
 };
 use node_host::{human, text::safe};
 use node_session::{
     render::{
-        protection::{self, Issue},
+        protection::{self, FOLD_HINT, Issue},
         space,
     },
     storage,
@@ -24,7 +24,7 @@ pub(super) fn render(status: &Status, verbose: bool) -> String {
     let headline = headline(&status.roster.keyset.name, status.verdict(), coverage);
     let sections = [
         headline,
-        issues(&status.cluster_issues, &status.client_issues, status.coverage),
+        issues(&status.cluster_issues, &status.client_issues, status.coverage, verbose),
         storages(status),
         orchestrators(&status.roster, verbose),
         details(status, verbose),
@@ -68,18 +68,23 @@ pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>)
     }
 }
 
-pub(super) fn issues(cluster_issues: &ClusterIssues, of_clients: &[Issue], coverage: Option<Coverage>) -> String {
-    let mut lines = Vec::new();
-    let mut add = |label: &str, text: &str, next_step: &str| {
-        lines.push(format!("{label}{}", safe(text)));
-        if !next_step.is_empty() {
-            lines.push(format!("  {}", safe(next_step)));
-        }
-    };
-    cluster_issues.problems().for_each(|it| add("Problem: ", &it.text, &it.next_step));
-    cluster_issues.warnings().for_each(|it| add("Warning: ", &it.text, &it.next_step));
-    of_clients.iter().for_each(|it| add("", &it.text, &it.next_step));
-    cluster_issues.notes().for_each(|it| add("Note: ", &it.text, &it.next_step));
+pub(super) fn issues(
+    cluster_issues: &ClusterIssues,
+    of_clients: &[Issue],
+    coverage: Option<Coverage>,
+    verbose: bool,
+) -> String {
+    let is_shown = |issue: &&ClusterIssue| verbose || !cluster_issues.is_consequence(issue);
+    let problems = cluster_issues.problems().filter(is_shown).map(|it| Issue::new("Problem: ", &it.problem()));
+    let warnings = cluster_issues.warnings().map(|it| Issue::new("Warning: ", &it.problem()));
+    let of_cluster: Vec<Issue> = problems.chain(warnings).collect();
+    let serious = || of_cluster.iter().chain(of_clients);
+
+    let mut lines: Vec<String> = serious().map(|issue| issue.paragraph(verbose)).collect();
+    lines.extend(cluster_issues.notes().map(|note| Issue::new("Note: ", &note.problem()).paragraph(verbose)));
+    if !verbose && serious().any(|issue| !issue.details.is_empty()) {
+        lines.push(FOLD_HINT.into());
+    }
     if cluster_issues.verdict(coverage) == Verdict::Healthy && coverage.is_some_and(|coverage| coverage.total == 0) {
         lines.insert(
             0,
@@ -116,8 +121,11 @@ fn orchestrators(roster: &Roster, verbose: bool) -> String {
 }
 
 fn details(status: &Status, verbose: bool) -> String {
-    let mut lines = vec![safe(&status.maintenance_advice).into_owned()];
-    if let Some((at, backup)) = status.answers.ledger_backup().and_then(|backup| Some((backup.at?, backup))) {
+    // The owner of a single server has no choice to make about it, and a failing ledger backup is an issue.
+    let shows_upkeep = verbose || status.roster.nodes.len() > 1;
+    let mut lines = Vec::from_iter(shows_upkeep.then(|| safe(&status.maintenance_advice).into_owned()));
+    let ledger_backup = status.answers.ledger_backup().filter(|_| shows_upkeep);
+    if let Some((at, backup)) = ledger_backup.and_then(|backup| Some((backup.at?, backup))) {
         let clients = human::counted(backup.clients, "client");
         let snapshots = human::counted(backup.snapshots, "snapshot");
         lines.push(format!("The ledger was last backed up at {}, with {clients} and {snapshots}.", human::time(at)));

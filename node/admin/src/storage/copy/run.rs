@@ -157,7 +157,8 @@ pub(super) async fn follow(
     // The leader starts the first round of a new copy by itself, so it may have ended before this request.
     let is_new = |at: UnixMillis| before.round.is_none_or(|round| round.began <= at);
     if let Some(backups) = state.returned_backups().filter(|backups| is_new(backups.at)) {
-        output.note(&format!("Warning: {} {}", safe(&returned::text(name, &backups)), returned::ADVICE));
+        let text = returned::text(name, &backups);
+        output.note(&format!("Warning: {} {} {}", safe(&text), returned::CAUSE, returned::ADVICE));
     }
     let (storage, _) = super::named(session, name).await?;
     if location.slot == storage.primary().slot || !is_incomplete(&state) {

@@ -2,7 +2,7 @@
 
 mod account;
 mod survey;
-pub(super) mod trash;
+pub(crate) mod trash;
 mod unfinished;
 
 use std::path::PathBuf;

@@ -14,8 +14,9 @@ use protocol::record::{Location, Storage};
 use serde_json::Value;
 
 /// The files that `setup` writes: without systemd in the operator's directory, and otherwise for the service.
-const HOME_CONFIG: &str = "server.toml";
-const SERVICE_CONFIG: &str = "/etc/nuthatch/storage.toml";
+pub const HOME_CONFIG: &str = "server.toml";
+/// The latter.
+pub const SERVICE_CONFIG: &str = "/etc/nuthatch/storage.toml";
 
 /// The trash of the storage that a configuration file describes.
 pub struct Trash {

@@ -1,7 +1,7 @@
 //! Describes how the sources of a snapshot were read, for `snapshot create` and `snapshot show`.
 
 use node_host::{
-    human,
+    human, os,
     text::{safe, safe_path},
 };
 use node_session::terminal::output::Output;
@@ -67,6 +67,11 @@ pub fn note(outcome: &Outcome, output: Output) {
     if outcome.shortfall.kept_files > 0 {
         let files = human::counted(outcome.shortfall.kept_files, "unreadable file");
         output.note(&format!("Kept the previous version of {files}."));
+    }
+    // An ordinary user never gets a file system snapshot, so that is no news. `snapshot show` has the readings.
+    let is_usual = |reading: &Reading| reading.method == Reading::LIVE;
+    if !os::is_elevated() && outcome.readings.iter().all(is_usual) {
+        return;
     }
     for reading in outcome.readings.iter().take(PRINTED_MAX) {
         output.note(&safe(&format!("Read {}.", text(reading))));

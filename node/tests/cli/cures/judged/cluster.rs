@@ -75,7 +75,7 @@ impl Facts for Vec<Node> {
             examinations: self.iter().map(|node| Ok(node.diagnostics.clone())).collect(),
         };
         let issues = check(&view, &answers, NOW, &Wording::PLAIN);
-        issues.iter().find(|issue| issue.kind == *kind).map(|issue| issue.next_step.clone())
+        issues.iter().find(|issue| issue.kind == *kind).map(|issue| issue.advice.clone())
     }
 }
 

@@ -1,0 +1,304 @@
+//! The problems of a machine's backups and checks. `client` is the machine as a word of a command.
+
+use std::time::Duration;
+
+use protocol::{
+    replicated::{Cause, HealthIssue, IssueKind, Severity},
+    system::System,
+    time::UnixMillis,
+};
+
+use super::{Problem, machines::UPGRADE};
+use crate::{
+    advice::{Cure, sentences::fold},
+    health::words,
+    policy::JOBS_SINCE,
+    units::duration_text,
+};
+
+/// The reason why a machine's agent starts no backups.
+#[derive(Debug, Clone, Copy)]
+pub enum Idle {
+    /// Its keys are revoked.
+    LockedOut,
+    /// The agent does not run on a machine with this system.
+    Stopped(System),
+}
+
+impl Idle {
+    /// The advice that gets scheduled backups going.
+    pub(super) fn advice(self, client: &str) -> String {
+        match self {
+            Self::LockedOut => fold(
+                &format!("Run {} on the machine that replaces it.", Cure::Recover),
+                &format!("If there will be none, run {}.", Cure::RevokeClient(client)),
+            ),
+            Self::Stopped(System::Linux) => fold(
+                "Start the agent on the machine with `systemctl enable --now nuthatch-client`.",
+                &format!("Without systemd, {} there shows the command.", Cure::ScheduleStatus),
+            ),
+            Self::Stopped(_) => "Start the agent on the machine with `nuthatch node service install`.".into(),
+        }
+    }
+}
+
+/// The likeliest reason why a job is late.
+#[derive(Debug, Clone, Copy)]
+pub enum Delay {
+    Idle(Idle),
+    /// A backup is running, and may wait for this cause.
+    Running(Option<Cause>),
+    /// The machine's program does not know jobs.
+    TooOld,
+    /// The machine last reported at this time.
+    Silent(UnixMillis),
+    Waiting(Cause),
+    Failed(Cause),
+    Manual,
+    Unknown,
+}
+
+impl Delay {
+    fn add_to(self, problem: Problem, client: &str) -> Problem {
+        let explained = |problem: Problem, opening: &str, cause| {
+            let (why, advise) = words(cause);
+            problem.cause(format!("{opening} {why}.")).step(advise(client))
+        };
+        match self {
+            Self::Idle(idle @ Idle::LockedOut) => problem.cause("Its keys are revoked.").step(idle.advice(client)),
+            Self::Idle(idle) => problem.cause("No backup is scheduled on the machine.").step(idle.advice(client)),
+            Self::Running(Some(cause)) => explained(problem, "The running backup is waiting because", cause),
+            Self::Running(None) => problem.cause("A backup is running now.").step("Wait for it to finish."),
+            Self::TooOld => problem.cause(format!("Jobs need nuthatch {JOBS_SINCE} or later.")).step(UPGRADE),
+            Self::Silent(at) => problem
+                .explain(format!("The client last reported at {}.", at.utc()))
+                .step("Check whether the machine is off or offline.")
+                .otherwise(format!("If it is gone for good, run {}.", Cure::RevokeClient(client))),
+            Self::Waiting(cause) => explained(problem, "The next backup is waiting because", cause),
+            Self::Failed(cause) => explained(problem, "The last attempt failed:", cause),
+            Self::Manual => {
+                problem.cause("Its schedule is manual.").step("Check the timer or cron job that starts it.")
+            }
+            Self::Unknown => {
+                problem.step("Check whether the machine is off or offline, or its agent has stopped.").otherwise(
+                    format!("Once the agent is connected, {} shows why it does not back up.", Cure::Diagnose(client)),
+                )
+            }
+        }
+    }
+}
+
+/// The start of the time in which a job has made no backup.
+#[derive(Debug, Clone, Copy)]
+pub enum Since {
+    Backup(UnixMillis),
+    Enrollment(UnixMillis),
+    /// A named job has never made one.
+    Never,
+}
+
+pub fn late(client: &str, since: Since, overdue: Duration, has_later_imports: bool, delay: Delay) -> HealthIssue {
+    let limit = duration_text(overdue);
+    let mut problem = match since {
+        Since::Backup(at) => Problem::new("Backups are late.")
+            .cause(format!("The last backup was at {}.", at.utc()))
+            .explain(format!("The age limit is {limit}.")),
+        Since::Never => Problem::new(format!("It has made no backup within {limit}.")),
+        Since::Enrollment(at) => Problem::new(format!("The machine has made no backup within {limit}."))
+            .explain(format!("It enrolled at {}.", at.utc())),
+    };
+    if has_later_imports {
+        problem = problem.cause("Later snapshots were imported, and do not count.");
+    }
+    delay.add_to(problem, client).issue(IssueKind::Late)
+}
+
+/// `is_certain` says that the later snapshots are known to have other paths.
+fn off_policy(since: UnixMillis, is_certain: bool) -> (Problem, Severity) {
+    let (severity, later) = if is_certain {
+        (Severity::Critical, "have other paths or exclusions")
+    } else {
+        (Severity::Warning, "may cover other paths")
+    };
+    let problem = Problem::new(format!("No backup has followed the policy since {}.", since.utc()))
+        .explain(format!("Later snapshots were made by hand, and {later}."));
+    (problem, severity)
+}
+
+/// Only backups by hand keep a machine with an agent from being late.
+pub fn unscheduled(client: &str, since: UnixMillis, delay: Delay) -> HealthIssue {
+    let (problem, severity) = off_policy(since, true);
+    delay.add_to(problem, client).issue_as(IssueKind::Unscheduled, severity)
+}
+
+/// The same without a known reason. `derived_limit` is the age limit, if it would end with the schedule.
+pub fn only_by_hand(client: &str, since: UnixMillis, is_certain: bool, derived_limit: Option<Duration>) -> HealthIssue {
+    let (problem, severity) = off_policy(since, is_certain);
+    let mut commands = Cure::SetForClient(client, "schedule=manual").to_string();
+    if let Some(limit) = derived_limit {
+        commands += &format!(" and {}", Cure::SetForClient(client, &format!("overdue={}", duration_text(limit))));
+    }
+    problem
+        .step("Check that the agent is running on the machine.")
+        .otherwise(format!("If a timer is to start all its backups, run {commands}."))
+        .issue_as(IssueKind::Unscheduled, severity)
+}
+
+pub fn failed(client: &str, cause: Cause, severity: Severity) -> HealthIssue {
+    let (why, advise) = words(cause);
+    Problem::new(format!("The last backup failed: {why}.")).step(advise(client)).issue_as(IssueKind::Failing, severity)
+}
+
+pub fn empty(client: &str, has_unread: bool) -> HealthIssue {
+    let headline = if has_unread {
+        "The last backup contains no current files, because it could not read any."
+    } else {
+        "The last backup contains no files."
+    };
+    Problem::new(headline)
+        .step("Check that the disk is mounted.")
+        .otherwise(format!("{} shows why a file is excluded.", Cure::TestPolicy(client)))
+        .issue(IssueKind::Empty)
+}
+
+fn file_errors(client: &str, headline: String) -> Problem {
+    Problem::new(headline).step(format!("For the paths and the reason for each, run {}.", Cure::Diagnose(client)))
+}
+
+pub fn mostly_unread(client: &str, unread: u64, read: u64) -> HealthIssue {
+    let headline = format!("The last backup could not read {unread} files or directories, and read only {read}.");
+    file_errors(client, headline).issue_as(IssueKind::FileErrors, Severity::Critical)
+}
+
+pub fn unread(client: &str, count: u64) -> HealthIssue {
+    let headline = match count {
+        1 => "The last backup could not read a file, a directory or a disk.".to_owned(),
+        _ => format!("The last backup could not read {count} files, directories or disks."),
+    };
+    file_errors(client, headline).issue(IssueKind::FileErrors)
+}
+
+pub fn lapsed(paths: u64) -> HealthIssue {
+    let headline = match paths {
+        1 => "A backup of named paths no longer reads a file or directory that still exists.".to_owned(),
+        _ => format!("A backup of named paths no longer reads {paths} files or directories that still exist."),
+    };
+    Problem::new(headline)
+        .step(format!("{} on the machine lists them, each with the reason.", Cure::ShowLatest))
+        .otherwise(
+            "If that backup is not the latest, give its id instead. This issue ends when the same paths or the \
+             policy's sources are backed up without such paths.",
+        )
+        .issue(IssueKind::FileErrors)
+}
+
+pub fn missed(count: u32) -> HealthIssue {
+    Problem::new(format!("The client missed {count} of its scheduled backups; the last backup caught up."))
+        .issue(IssueKind::Missed)
+}
+
+fn torn(files: u64) -> Problem {
+    Problem::new(match files {
+        1 => "1 file changed while it was backed up, and may be unusable after a restore.".to_owned(),
+        _ => format!("{files} files changed while they were backed up, and may be unusable after a restore."),
+    })
+}
+
+pub fn torn_in_job(client: &str, files: u64, severity: Severity) -> HealthIssue {
+    torn(files)
+        .step(format!("For the paths, run {}.", Cure::Diagnose(client)))
+        .otherwise("Set `fs_snapshot=auto` for the job, or dump databases with a hook and exclude their files.")
+        .issue_as(IssueKind::Inconsistent, severity)
+}
+
+/// The facts about files that changed while `main` or a backup of named paths read them.
+#[derive(Debug, Clone, Copy)]
+pub struct Torn {
+    pub files: u64,
+    pub is_in_named_paths: bool,
+    pub system: System,
+    pub are_snapshots_off: bool,
+}
+
+/// A report has only the number of files, so the advice must fit every reason.
+pub fn torn_in_main(client: &str, facts: Torn, severity: Severity) -> HealthIssue {
+    let remedy = match facts.system {
+        System::Windows => "Otherwise check with `nuthatch self-test` that shadow copies work there. They are used \
+                            unless the policy has `fs_snapshot=off`."
+            .into(),
+        System::MacOs => "Otherwise dump databases with a hook and exclude their files.".into(),
+        _ if facts.are_snapshots_off => format!(
+            "Otherwise run {}, or dump databases with a hook and exclude their files.",
+            Cure::SetForClient(client, "fs_snapshot=auto")
+        ),
+        _ => "Otherwise move the files to Btrfs, LVM or ZFS, or dump them with a hook and exclude them. The same \
+              command says why no file system snapshot was used."
+            .to_owned(),
+    };
+    let mut problem = torn(facts.files)
+        .step(format!("{} on the machine lists the files, each with the reason.", Cure::ShowLatest))
+        .otherwise("If the backup leaves out a database's journal, back up both.")
+        .otherwise(remedy);
+    if facts.is_in_named_paths {
+        problem = problem.otherwise(
+            "A backup of named paths has such files. If it is not the latest, give its id instead. This issue ends \
+             when the same paths or the policy's sources are backed up without such files.",
+        );
+    }
+    problem.issue_as(IssueKind::Inconsistent, severity)
+}
+
+pub fn cloud_only(items: u64, severity: Severity) -> HealthIssue {
+    let headline = match items {
+        1 => "1 cloud-only file or folder is not backed up.".to_owned(),
+        _ => format!("{items} cloud-only files or folders are not backed up."),
+    };
+    Problem::new(headline)
+        .step("Make the files available offline on the machine.")
+        .otherwise(format!("Or exclude their folders. {} on the machine lists them.", Cure::DryRun))
+        .issue_as(IssueKind::CloudOnly, severity)
+}
+
+pub fn check_failed(client: &str, cause: Cause) -> HealthIssue {
+    let (why, advise) = words(cause);
+    let mut problem = Problem::new(format!("The last check failed: {why}.")).step(advise(client));
+    if cause == Cause::DAMAGED {
+        problem = problem.otherwise(format!(
+            "If the check still fails, only older snapshots may have that data: {verify_data} on the machine lists the \
+             files. Restore what you need from those snapshots, and then give them up with {forget}.",
+            verify_data = Cure::VerifyData,
+            forget = Cure::Forget(client)
+        ));
+    }
+    problem.issue(IssueKind::CheckFailed)
+}
+
+pub fn check_of_copy_failed(client: &str, copy: &str) -> HealthIssue {
+    Problem::new(format!("The last check of the copy {copy:?} found damaged or missing data."))
+        .step(format!("Its next round repairs it. Then run {}.", Cure::Check(client)))
+        .otherwise(format!("{} shows the rounds.", Cure::ListCopies))
+        .issue(IssueKind::CheckFailed)
+}
+
+/// The owner of a machine without a running agent may have chosen that, so it gets only a note.
+pub fn unchecked(client: &str, passed: Option<UnixMillis>, limit: Duration, idle: Option<Idle>) -> HealthIssue {
+    let limit = duration_text(limit);
+    let problem = Problem::new(match passed {
+        Some(at) => format!("The last passed check was at {}; the age limit is {limit}.", at.utc()),
+        None => format!("No check has passed within {limit} of the first backup."),
+    });
+    let Some(idle) = idle else {
+        return problem
+            .step(format!("Run {}.", Cure::Check(client)))
+            .otherwise(
+                "Scheduled checks wait while the machine is paused or outside the policy's windows, and as \
+                 `on_battery` and `on_metered` say.",
+            )
+            .issue(IssueKind::Unchecked);
+    };
+    problem
+        .cause("Only the agent runs checks.")
+        .step(idle.advice(client))
+        .otherwise(format!("To do without them, run {}.", Cure::SetForClient(client, "verify=manual")))
+        .issue_as(IssueKind::Unchecked, Severity::Info)
+}

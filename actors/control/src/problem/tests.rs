@@ -1,0 +1,333 @@
+//! Renders every health issue and cluster problem. With `--nocapture`, the first test prints them for proofreading.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use protocol::{
+    ids::SnapshotId,
+    record::{Location, LocationSettings, Storage},
+    replicated::{
+        Cause, Ownership, ReturnedBackups,
+        Severity::{Critical, Warning},
+    },
+    system::System,
+    time::UnixMillis,
+    wire::StorageSpace,
+};
+
+use super::{
+    backups::{Delay, Idle, Since, Torn},
+    copies::Gap,
+    machines::Hold,
+    storages::Subject,
+    *,
+};
+use crate::{
+    advice::{Cure, refill},
+    health::{issues, words},
+    quota::Exceeded,
+    retention::Reason,
+    testing::storage_named,
+};
+
+const MEDIAN_WORDS_MAX: usize = 25;
+const WORDS_MAX: usize = 50;
+
+const AT: UnixMillis = UnixMillis(1_800_000_000_000);
+const DAYS: Duration = Duration::from_secs(2 * 86_400);
+const PC: &str = "laptop";
+const REFUSED: &str = "the storage refused nuthatch: HTTP 403 (SignatureDoesNotMatch). Check the secret key.";
+const DOWN: &str = "the storage request for nuthatch failed: cannot connect to nas.lan:9300: connection refused";
+const SILENT: &str = "cannot reach 192.0.2.7:7300: no answer";
+const RULE: &str = "The lifecycle rule \"old\" deletes all objects after 30 days.";
+const MOVED: &str = "the data directory /var/lib/n was moved or restored (its files are copies). If it was restored: \
+    `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`. If it was moved, run `nuthatch node vouch`";
+
+fn storage(name: &str) -> Storage {
+    Storage { endpoint: "https://s3.example.org".into(), region: "north".into(), ..storage_named(name) }
+}
+
+/// An error with advice of its own, as a prune or a check of a copy writes it.
+fn loss() -> String {
+    format!("snapshot 3fa9 of laptop needs a pack that is missing. {}", Rescue::AnyCopy)
+}
+
+/// Each cause that has a description of its own.
+fn causes() -> Vec<Cause> {
+    let mut described = BTreeSet::new();
+    (0..1000).map(Cause).filter(|cause| described.insert(words(*cause).0)).collect()
+}
+
+fn of_backups() -> Vec<HealthIssue> {
+    let idle = [Idle::LockedOut, Idle::Stopped(System::Linux), Idle::Stopped(System::Windows)];
+    let others = [Delay::Running(None), Delay::TooOld, Delay::Silent(AT), Delay::Manual, Delay::Unknown];
+    let with_cause =
+        [Delay::Running(Some(Cause::STORAGE_FULL)), Delay::Waiting(Cause::WINDOW), Delay::Failed(Cause::UNREACHABLE)];
+    let delays = idle.map(Delay::Idle).into_iter().chain(others).chain(with_cause);
+    let torn = |system, are_snapshots_off| Torn { files: 2, is_in_named_paths: true, system, are_snapshots_off };
+
+    let mut all = Vec::from_iter(delays.map(|delay| backups::late(PC, Since::Backup(AT), DAYS, false, delay)));
+    all.extend([
+        backups::late(PC, Since::Enrollment(AT), DAYS, true, Delay::Unknown),
+        backups::late(PC, Since::Never, DAYS, false, Delay::Unknown),
+        backups::unscheduled(PC, AT, Delay::Waiting(Cause::PAUSED)),
+        backups::only_by_hand(PC, AT, false, Some(DAYS)),
+        backups::failed(PC, Cause::SOURCE_MISSING, Warning),
+        backups::failed(PC, Cause::REFUSED, Warning),
+        backups::empty(PC, true),
+        backups::mostly_unread(PC, 90, 2),
+        backups::unread(PC, 3),
+        backups::lapsed(3),
+        backups::missed(2),
+        backups::torn_in_job(PC, 2, Warning),
+        backups::torn_in_main(PC, torn(System::Linux, true), Warning),
+        backups::torn_in_main(PC, torn(System::Windows, false), Warning),
+        backups::cloud_only(3, Warning),
+        backups::check_failed(PC, Cause::DAMAGED),
+        backups::check_failed(PC, Cause::ORIGINAL_DIFFERS),
+        backups::check_of_copy_failed(PC, "usb"),
+        backups::unchecked(PC, Some(AT), DAYS, None),
+        backups::unchecked(PC, None, DAYS, Some(idle[1])),
+    ]);
+    all
+}
+
+fn of_machines() -> Vec<HealthIssue> {
+    let hold = |reason, revision| {
+        let others = vec![format!("77c0aa12 of {}", AT.utc())];
+        Hold { id: "3fa9bb34".into(), at: AT, reason, is_damaged: true, revision, others }
+    };
+    let raise = format!("An admin can raise the quota with {}.", Cure::SetPolicy("client:laptop", "quota=4GB"));
+    let exceeded = Exceeded { text: "This client stores 2.0 GB, and its quota is 2.0 GB.".into(), advice: raise };
+    let version = semver::Version::new(0, 6, 0);
+    vec![
+        machines::damaged(PC, true, &Rescue::Copies(vec!["usb".into(), "far".into()])),
+        machines::damaged(PC, false, &Rescue::Copies(Vec::new())),
+        machines::held(PC, &hold(Reason::BeforeChange, None)),
+        machines::held(PC, &hold(Reason::BeforeMissingSource, Some(7))),
+        machines::mostly_excluded(PC, "3fa9bb34", AT),
+        machines::forgotten_by_owner(PC, 2),
+        machines::over_quota(&exceeded),
+        machines::storage_full("main"),
+        machines::storage_unreachable("main"),
+        machines::uploads_refused("main"),
+        machines::no_kit(Warning),
+        machines::earlier_escrow_key(Ownership::Company),
+        machines::earlier_escrow_key(Ownership::Personal),
+        machines::cloned(),
+        machines::read_by_kit(AT),
+        machines::unfinished_recovery(),
+        machines::too_many_jobs(PC, "photos"),
+        machines::unusable_policy("the policy names the storage \"far\", which does not exist"),
+        machines::ignored_settings(),
+        machines::manual(PC, None, true),
+        machines::manual(PC, Some(Idle::Stopped(System::Linux)), false),
+        machines::paused(PC, AT),
+        machines::silenced(PC, AT, "holiday"),
+        machines::outdated(Some("nuthatch/0.5.0"), &version, true),
+        machines::outdated(None, &version, false),
+        machines::upgrade_failed(PC, "0.6.0", Cause::NOT_SIGNED),
+    ]
+}
+
+fn of_storages() -> Vec<HealthIssue> {
+    let main = Subject::Primary("main");
+    let empty = format!("its marker is missing: check that its disk is mounted. {}", refill(&storage("main")));
+    let space = |is_stated| StorageSpace { capacity: 1 << 40, free: 1 << 36, is_stated, growth_per_day: Some(1 << 32) };
+    vec![
+        storages::none(),
+        storages::unreachable("main", &empty, true),
+        storages::unreachable("main", &empty, false),
+        storages::unreachable("main", "its marker names another repository, 0f3a, so it is not used", true),
+        storages::unreachable("main", REFUSED, false),
+        storages::unreachable("main", DOWN, false),
+        storages::not_mounted(&storages::unreachable("main", &empty, true), "/mnt/backup/nuthatch"),
+        storages::with_promotion(&storages::unreachable("main", DOWN, false), "far", &AT.utc(), true),
+        storages::partly_unreachable("main", "two", DOWN),
+        storages::full("main"),
+        storages::short_of_space(main, &space(true), true, 1 << 41),
+        storages::short_of_space(main, &space(false), false, 1 << 41),
+        storages::short_of_space(Subject::Copy("usb"), &space(false), false, 1 << 41),
+        storages::damaged_objects("3 objects", false, "main", &Rescue::Copies(vec!["usb".into()])),
+        storages::damaged_objects("1 object", true, "main", &Rescue::Copies(Vec::new())),
+        storages::repaired("usb", 2, AT),
+        storages::locks_blocked("far", "its credential may not set retention"),
+        storages::locks_late("far", "Some backups in far are not locked."),
+        storages::certificate_ends(main, "https://s3.example.org", AT, Warning),
+        storages::temporary_credential(main, &storage("main")),
+        storages::unsigned_copy_source(&storage("main")),
+        storages::shared_name(
+            "2 domains are called \"home\" (0f3a, 77c0). Commands need the id in place of that name.",
+        ),
+    ]
+}
+
+fn location(settings: LocationSettings) -> Location {
+    Location { slot: 1, storage: storage("far"), settings, since: AT }
+}
+
+fn remote() -> Location {
+    location(LocationSettings::removable().with_remote(Some("sftp://box.example.org/backups".into())))
+}
+
+fn of_copies() -> Vec<HealthIssue> {
+    let bucket = location(LocationSettings::default());
+    let disk = location(LocationSettings::removable());
+    let no_versions = "The storage does not keep deleted objects. Turn on bucket versioning. Or keep another copy.";
+    let returned = ReturnedBackups { at: AT, count: 1, newest: vec![(PC.into(), SnapshotId([3; SnapshotId::LEN]))] };
+    let mut all = vec![
+        copies::none("main"),
+        copies::late("usb", &disk.settings, Some(AT), Some(DOWN)),
+        copies::late("far", &bucket.settings, None, Some(DOWN)),
+        copies::write_cache("far"),
+        copies::failing("far", Some(&bucket), AT, DOWN, Warning),
+        copies::failing("far", Some(&bucket), AT, REFUSED, Warning),
+        copies::failing("far", Some(&remote()), AT, DOWN, Warning),
+        copies::emptied(&bucket, false),
+        copies::emptied(&disk, true),
+        copies::emptied(&remote(), true),
+        copies::full("usb"),
+        copies::expiring("far", RULE),
+        copies::deletes_at_once("far", no_versions),
+        copies::failed_check("far", &loss()),
+        copies::returned_backups("usb", &returned),
+    ];
+    all.extend(
+        [Gap::Unknown, Gap::Shared, Gap::OnDisk, Gap::Online].map(|gap| copies::incomplete("usb", 2, true, gap)),
+    );
+    all
+}
+
+fn of_cluster() -> Vec<HealthIssue> {
+    let sides = ["The side with one has no quorum.".into(), "The side with two and three has the quorum.".into()];
+    vec![
+        cluster::too_few_orchestrators(3, 1, 2),
+        cluster::no_connected_quorum(3, 2),
+        cluster::no_leader(),
+        cluster::unfit("two", MOVED),
+        cluster::unfit("two", "its log is damaged: run `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`"),
+        cluster::waiting("two"),
+        cluster::removed("two"),
+        cluster::unreachable_from_here("two", SILENT),
+        cluster::down("two", SILENT),
+        cluster::disk_nearly_full("two", "100 MB", "40.0 GB", "/var/lib/nuthatch-orchestrator"),
+        cluster::partitioned(&sides),
+        cluster::broken_link("one", "two", "192.0.2.7:7300"),
+        cluster::not_voting("two"),
+        cluster::removed_voters("1 removed orchestrator"),
+        cluster::old_keyset("two", 3, 4),
+        cluster::records_differ(),
+        cluster::lagging("two", "900 changes"),
+        cluster::different_programs("nuthatch/0.5.0", "nuthatch/0.6.0", "two"),
+        cluster::too_old("two", 10, 1, 9),
+        cluster::version_held_back(9, 10, "two is not up to date"),
+        cluster::wrong_clock("two", "20 minutes ahead of", true),
+        cluster::wrong_local_clock("20 minutes behind", 3),
+        cluster::time_ahead(&AT.utc(), "3 days ahead of", "31 snapshots, 2 clients"),
+        cluster::rebuilding(),
+        cluster::ledger_backup(DOWN, Some(&AT.utc()), None),
+        cluster::tokens_overused("1 token"),
+        cluster::clients_cloned("A client is"),
+        cluster::leases_overdue("2 leases"),
+        limits::ledger_backup(200, false, Some("main"), Warning),
+        limits::policies(900, 80),
+        limits::signed_records(750_000),
+        limits::alerts(15_000),
+        limits::key_certificates(PC, "3fa9bb34", 48),
+        limits::slow_prunes("main/home", "main"),
+        limits::segments("main/home", 3000),
+        limits::backlog(Duration::from_secs(3600), 2, 3),
+    ]
+}
+
+fn of_one_orchestrator() -> Vec<HealthIssue> {
+    vec![
+        issues::of_cluster(IssueKind::OrchestratorDown, Critical, "An orchestrator is down."),
+        issues::unconfirmed_disk(&["two".into()]),
+        issues::cut_off(),
+        issues::clocks_disagree(),
+        issues::unfounded(),
+        issues::unseen(DAYS),
+        issues::forged(Some("two"), AT, "a client is missing", 2),
+        issues::cloned_orchestrator("two", &"192.0.2.7:7300".parse().unwrap()),
+        issues::unreached("ops"),
+        issues::unreported("ops"),
+        issues::rejected_recipients("ops", "ada@example.org: 550 no such user"),
+        issues::prune_stopped("main", &loss()),
+        issues::integrity_check_failed("a pack that snapshot 3fa9 needs was deleted"),
+        issues::expiring("main", RULE),
+        issues::archived("domain/1/pack/2"),
+    ]
+}
+
+fn all() -> Vec<HealthIssue> {
+    [of_backups(), of_machines(), of_storages(), of_copies(), of_cluster(), of_one_orchestrator()].concat()
+}
+
+/// A name in backticks, such as that of a field, is no command.
+fn commands(text: &str) -> usize {
+    text.split('`').skip(1).step_by(2).filter(|code| code.contains(' ')).count()
+}
+
+#[test]
+fn every_problem_is_short_and_has_at_most_one_command_before_the_fold() {
+    let mut lengths = Vec::new();
+    for issue in all() {
+        let problem = Problem::from(&issue);
+        let short = problem.short();
+        let length = short.split_whitespace().count();
+        println!("{length:3} {}: {short}\n      {}", issue.kind, problem.details());
+        assert!(commands(&short) <= 1 && length <= WORDS_MAX, "{short}");
+        assert!(!problem.next_step.is_empty() || problem.alternatives.is_empty(), "no step comes first: {issue:?}");
+        assert_eq!((problem.text(), problem.advice()), (issue.text, issue.advice));
+        lengths.push(length);
+    }
+    lengths.sort_unstable();
+    let median = lengths[lengths.len() / 2];
+    println!("{} problems; median {median} words, longest {}", lengths.len(), lengths[lengths.len() - 1]);
+    assert!(median <= MEDIAN_WORDS_MAX, "{median}");
+
+    for cause in causes() {
+        let short = Problem::from(&backups::failed(PC, cause, Warning)).short();
+        assert!(commands(&short) <= 1 && short.split_whitespace().count() <= WORDS_MAX, "{short}");
+    }
+}
+
+#[test]
+fn every_kind_and_every_wording_has_a_sample() {
+    let kinds: BTreeSet<IssueKind> = all().into_iter().map(|issue| issue.kind).collect();
+    for kind in IssueKind::ALL {
+        assert!(kinds.contains(&kind), "{kind} has no sample");
+    }
+    for (module, source) in [
+        ("backups", include_str!("backups.rs")),
+        ("cluster", include_str!("cluster.rs")),
+        ("copies", include_str!("copies.rs")),
+        ("limits", include_str!("limits.rs")),
+        ("machines", include_str!("machines.rs")),
+        ("storages", include_str!("storages.rs")),
+        ("issues", include_str!("../health/issues.rs")),
+    ] {
+        for (name, _) in source.lines().filter_map(|line| line.strip_prefix("pub fn ")?.split_once('(')) {
+            assert!(include_str!("tests.rs").contains(&format!("{module}::{name}(")), "{module}::{name} has no sample");
+        }
+    }
+}
+
+#[test]
+fn a_long_error_is_folded_whole_and_a_name_cannot_cut_a_command() {
+    let problem = Problem::new("It failed.").error("usb is gone: run `nuthatch a. b`, or `nuthatch c`. Sorry.");
+    assert_eq!(problem.summary(), "It failed. Reason: usb is gone.");
+    assert_eq!(problem.details(), "usb is gone: run `nuthatch a. b`, or `nuthatch c`. Sorry.");
+    assert!(Problem::new("It failed.").error(&"word ".repeat(200)).short().split(' ').count() < 30);
+
+    let full = Problem::from(&copies::full("a. Details: b"));
+    assert!(full.next_step.contains("free 'a. Details: b'` shows"), "{full:?}");
+}
+
+#[test]
+fn a_remote_gets_advice_about_its_login_and_not_about_a_disk() {
+    for issue in [copies::emptied(&remote(), true), copies::failing("far", Some(&remote()), AT, DOWN, Warning)] {
+        assert!(issue.advice.contains("--remote sftp://box.example.org/backups --adopt"), "{issue:?}");
+        assert!(!issue.advice.contains("disk") && !issue.advice.contains("--endpoint"), "{issue:?}");
+    }
+}

@@ -1,0 +1,42 @@
+//! Finds out whether a storage is unreachable because its disk on this machine is not mounted.
+//!
+//! No orchestrator knows the directory of a built-in storage, but the server's configuration does.
+
+use std::path::PathBuf;
+
+use control::{
+    advice::sentences::{Outage, outage},
+    cluster_health::{ClusterIssue, ClusterIssues},
+};
+use node_session::{session::OperatorSession, settings::Settings};
+use protocol::{record::Storage, replicated::IssueKind};
+
+use crate::storage::free::trash::{HOME_CONFIG, SERVICE_CONFIG};
+
+/// Names the missing directory in the issue of each storage that this machine should serve.
+pub(super) fn explain_outages(issues: &mut ClusterIssues, storages: &[Storage], session: &OperatorSession) {
+    for storage in storages {
+        // A disk that has let a request time out could hang this command too.
+        let may_lack_disk = |issue: &ClusterIssue| {
+            issue.kind == IssueKind::StorageUnreachable
+                && issue.about == storage.name
+                && matches!(outage(&issue.text), Outage::Empty | Outage::Other)
+        };
+        if !issues.iter().any(may_lack_disk) {
+            continue;
+        }
+        let configs = [PathBuf::from(session.home.location()).join(HOME_CONFIG), SERVICE_CONFIG.into()];
+        let mut directories = configs.iter().filter_map(|config| directory_of(storage, Settings::load(config).ok()?));
+        if let Some(missing) = directories.find(|it| matches!(it.join("buckets").try_exists(), Ok(false))) {
+            issues.blame_missing_disk(&storage.name, &missing.to_string_lossy());
+        }
+    }
+}
+
+/// The directory of a configuration's built-in storage, if that answers at the storage's address.
+fn directory_of(storage: &Storage, settings: Settings) -> Option<PathBuf> {
+    let role = settings.storage?;
+    let (host, port) = storage.endpoint.strip_prefix("https://")?.rsplit_once(':')?;
+    let is_named = role.names.iter().any(|name| name == host.trim_matches(['[', ']']));
+    (is_named && port.parse() == Ok(role.listen.port())).then_some(role.dir)
+}
