@@ -2,6 +2,7 @@
 
 use std::{
     env::var,
+    fs,
     io::{BufRead as _, BufReader},
     path::PathBuf,
     process::{Child, Command, Stdio},
@@ -14,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
-    agent::polls,
+    agent::{eventually, polls},
     fleet::{Done, Node, nuthatch, put, run},
     host::{reserve_port, setup_ports, split_line},
     shared::{number, plant},
@@ -113,6 +114,12 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
     let _agent = Running(agent.unwrap());
     assert!(polls().any(|()| site.run("client list").well()["clients"][0]["health"] == "good"));
     site.assert_restores("back", "");
+    // A restore by the kit needs no temporary directory.
+    site.run("key export --output kit").well();
+    for options in ["by-cluster", "from-disk --from-storage disk"] {
+        let mut restore = site.command(&format!("restore latest {options} --kit-file kit --json"));
+        run(restore.env("TMPDIR", site.path("missing"))).well();
+    }
     let again = run(site.setup("--dir disk").arg("--json")).well();
     assert_eq!((&again["token"], &again["pruning"]), (&Value::Null, &Value::Bool(true)), "{again}");
     site.run("setup --source /other").fails(1, "invalid", &["--source", "policy set"]);
@@ -123,6 +130,52 @@ fn setup_and_enroll_are_enough_for_a_scheduled_backup() {
     server.0.wait().unwrap();
     let start = format!("`nuthatch setup --home {}` starts it again", word(&site.path("home").to_string_lossy()));
     site.run("snapshot create --retry-for 1s").fails(1, "retry", &[&start]);
+}
+
+#[test]
+fn a_server_on_loopback_is_opened_in_one_step_and_reports_its_disk_in_few_words() {
+    let site = Site::new();
+    let mut server = site.join(&run(site.setup("--dir disk").arg("--json")).well());
+    let text = |line: &str| run(&mut site.command(line));
+    assert!(text("token create").stderr.contains("nuthatch setup --address HOST"));
+    site.run("policy set a nice=3").well();
+    site.run("policy set b nice=3").fails(2, "usage", &["selector"]);
+    site.run("backup").well();
+    let healthy = text("status").stdout;
+    assert!(!healthy.contains("ledger") && !healthy.contains("three"), "{healthy}");
+
+    // Another loopback address stands in for that of a network. The running server is replaced.
+    let _restarted = Restarted(site.path("home/server.toml"));
+    let opened = site.run("setup --address 127.0.0.2").well();
+    server.kill();
+    let address = opened["address"].as_str().unwrap();
+    assert!(address.starts_with("127.0.0.2:"), "{opened}");
+    site.run("token create --output second").well();
+    site.run("enroll --token-file second --name b --data-dir b").well();
+    site.run("backup --data-dir b").well();
+    site.run(&format!("reconnect {address}")).well();
+    site.assert_restores("back", "");
+
+    fs::rename(site.path("disk/nuthatch"), site.path("unplugged")).unwrap();
+    let missing = format!("Backups wait until {} is back.", site.path("disk/nuthatch").display());
+    let short = eventually(|| text("status").stdout, |status| status.contains(&missing));
+    assert!(short.contains("Problem: The backup disk is not mounted.") && !short.contains("bucket"), "{short}");
+    assert!(text("status --verbose").stdout.contains("nuthatch storage undelete"));
+}
+
+/// The server that `setup` has left in the background, by its configuration.
+struct Restarted(PathBuf);
+
+impl Drop for Restarted {
+    fn drop(&mut self) {
+        let arguments = format!("\0node\0run\0--config\0{}\0", self.0.display());
+        for process in fs::read_dir("/proc").unwrap().flatten() {
+            if fs::read_to_string(process.path().join("cmdline")).is_ok_and(|line| line.ends_with(&arguments)) {
+                let id = process.file_name().to_string_lossy().parse().unwrap();
+                let _ = kill_process(Pid::from_raw(id).unwrap(), Signal::KILL);
+            }
+        }
+    }
 }
 
 #[test]
@@ -184,11 +237,11 @@ fn setup_continues_after_a_failure_and_refuses_what_it_did_not_begin() {
     site.use_storage("storage prune --now", "disk");
     drop(server);
 
-    std::fs::rename(site.path("disk"), site.path("unmounted")).unwrap();
+    fs::rename(site.path("disk"), site.path("unmounted")).unwrap();
     let unmounted = run(&mut site.command("node run --config home/server.toml"));
     assert!(unmounted.code == 1 && unmounted.stderr.contains("is its disk mounted?"), "{unmounted:?}");
     assert!(!site.path("disk").exists());
-    std::fs::remove_file(site.path("home/setup.json")).unwrap();
+    fs::remove_file(site.path("home/setup.json")).unwrap();
     setup("--dir third").fails(1, "invalid", &["did not begin"]);
 }
 
@@ -213,7 +266,7 @@ fn the_recovery_key_of_a_setup_replaces_a_machine_and_is_in_no_file_of_the_serve
     let listed = run(Command::new("find").args([site.path("home"), site.path("disk")]).args(["-type", "f"])).stdout;
     assert!(listed.contains("setup.json"), "{listed}");
     // The server may have replaced a temporary file in the meantime.
-    for (path, bytes) in listed.lines().filter_map(|path| Some((path, std::fs::read(path).ok()?))) {
+    for (path, bytes) in listed.lines().filter_map(|path| Some((path, fs::read(path).ok()?))) {
         let text = String::from_utf8_lossy(&bytes);
         let found: Vec<&str> = text.split(|c: char| !c.is_ascii_lowercase()).filter(|word| !word.is_empty()).collect();
         assert!(!found.windows(4).any(|run| run == first_words), "{path} has the words");
@@ -236,7 +289,7 @@ fn an_off_site_copy_by_rclone_restores_with_only_the_kit() {
         assert_eq!(run(&mut rclone).code, 0);
     }
     drop(server);
-    ["disk", "home", "client"].iter().for_each(|lost| std::fs::remove_dir_all(site.path(lost)).unwrap());
+    ["disk", "home", "client"].iter().for_each(|lost| fs::remove_dir_all(site.path(lost)).unwrap());
     site.assert_restores("back", "--kit-file kit --from-storage offsite");
 }
 
@@ -285,14 +338,17 @@ impl Site {
     /// Sets up a server with a fleet page, one backup and a copy on the disk `usb`. Saves the sheet, and leaves it running.
     fn before_the_loss(&self) -> Node {
         put(&self.path("password"), "a long password for the page\n");
-        let web = format!("--web operator --web-password-file password --web-port {}", reserve_port());
+        put(&self.path("unlock"), "a long passphrase that unlocks it\n");
+        let secrets = "--web-password-file password --web-unlock-passphrase-file unlock";
+        let web = format!("--web admin {secrets} --web-port {}", reserve_port());
         let made = run(self.setup(&format!("--dir disk {web}")).arg("--json")).well();
+        assert!(made["web"]["role"] == "admin" && made["web"]["admin"] == "web-admin", "{made}");
         assert!(made["missing"].to_string().contains("a printed recovery sheet"), "{made}");
         let server = self.join(&made);
         self.run("snapshot create").well();
-        std::fs::create_dir(self.path("usb")).unwrap();
+        fs::create_dir(self.path("usb")).unwrap();
         self.run(&format!("storage copy add usb --dir usb --any-dir --no-service --port {}", reserve_port())).well();
-        self.run("storage copy list --page sheet.html").well();
+        self.run("sheet --page sheet.html").well();
         server
     }
 
@@ -315,10 +371,10 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
         heads.map(|head| head.unwrap().file_name().to_str().unwrap()[..24].to_owned()).max()
     };
     assert!(polls().any(|()| newest("disk/nuthatch") >= newest("usb/nuthatch-copy")));
-    site.run("storage copy list --confirm aaaa-aaaa").fails(1, "invalid", &["confirmation code"]);
-    let sheet = site.run("storage copy list --sheet").well()["sheet"].as_str().unwrap().to_owned();
+    site.run("sheet --confirm aaaa-aaaa").fails(1, "invalid", &["confirmation code"]);
+    let sheet = site.run("sheet").well()["sheet"].as_str().unwrap().to_owned();
     let code = sheet.split_whitespace().last().unwrap();
-    assert_eq!(site.run(&format!("storage copy list --confirm {code}")).well()["sheet_missing"], false);
+    assert_eq!(site.run(&format!("sheet --confirm {code}")).well()["sheet_missing"], false);
 
     let rebuild = |options: &str| run(site.rebuild(options).arg("--json"));
     rebuild("--dir disk --root-key sheet.html --yes").fails(1, "invalid", &["still running"]);
@@ -342,7 +398,7 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
     let rebuilt = rebuild(&options).well();
     assert!(rebuilt["rebuilt"] == true && rebuilt["web"]["role"] == "operator", "{rebuilt}");
     assert!(!rebuilt["missing"].to_string().contains("sheet"), "{rebuilt}");
-    assert!(std::fs::read_to_string(site.path("new/server.toml")).unwrap().contains("tcp_listen"));
+    assert!(fs::read_to_string(site.path("new/server.toml")).unwrap().contains("tcp_listen"));
     let _server = site.start_rebuilt();
     site.assert_restores("back", "");
     rebuild("--dir disk --root-key foreign.json --yes").fails(1, "invalid", &["already holds the keys"]);
@@ -358,7 +414,7 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
 fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
     let site = Site::new();
     drop(site.before_the_loss());
-    ["disk", "home"].iter().for_each(|lost| std::fs::remove_dir_all(site.path(lost)).unwrap());
+    ["disk", "home"].iter().for_each(|lost| fs::remove_dir_all(site.path(lost)).unwrap());
 
     let port = reserve_port();
     let options =
@@ -394,7 +450,7 @@ fn a_bucket_fills_the_new_primary_and_stays_a_copy_and_its_damage_is_reported() 
     site.run(&format!("storage copy add far --endpoint {bucket}")).well();
     site.run("storage copy run far").well();
     drop(server);
-    std::fs::remove_dir_all(site.path("disk")).unwrap();
+    fs::remove_dir_all(site.path("disk")).unwrap();
 
     // No snapshot needs this object, whose content does not match its name.
     let (domain, hash) = ("1".repeat(32), "2".repeat(64));
@@ -403,7 +459,7 @@ fn a_bucket_fills_the_new_primary_and_stays_a_copy_and_its_damage_is_reported() 
     let rebuilt = run(&mut site.rebuild(&format!("--from {bucket} --dir fresh --root-key home/root.json --yes")));
     assert!(rebuilt.code == 3 && rebuilt.stderr.contains("does not match its hash"), "{rebuilt:?}");
     for location in ["far/objects/buckets/nuthatch/copy", "fresh/nuthatch/buckets/nuthatch/repository"] {
-        std::fs::remove_file(site.path(location).join(&rotten)).unwrap();
+        fs::remove_file(site.path(location).join(&rotten)).unwrap();
     }
 
     let _server = site.start_rebuilt();

@@ -1,6 +1,7 @@
 //! The `cluster set-public` command.
 
 use actors_operator::Roster;
+use control::network::addresses;
 use node_host::text;
 use node_s3::client::S3Storages;
 use node_session::{
@@ -85,7 +86,7 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     let roster = operator.roster().await?;
     let node = choose_orchestrator(&roster, args.orchestrator.as_deref())?;
     let all = storages(session).await?;
-    let storage = choose_storage(&all, node, args)?;
+    let storage = choose_storage(&all, node, roster.find(&node.name).unwrap_or(node), args)?;
     if node.public_address() != args.address {
         let root = args.root.unlock(session)?;
         operator.set_public_address(&roster, node.key, args.address.as_ref(), &root).await.map_err(again)?;
@@ -151,8 +152,14 @@ fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a
     chosen.map_err(|error| error.hint("Run `nuthatch orchestrator list` to see them all."))
 }
 
-/// The named storage, or else the one that has its own CA and is on the orchestrator's host.
-fn choose_storage(all: &[Storage], node: &Orchestrator, args: &Args) -> Result<Option<Storage>, CliError> {
+/// The named storage, or else the one that has its own CA and is on the orchestrator's host. `current` has the
+/// orchestrator's address after any move.
+fn choose_storage(
+    all: &[Storage],
+    node: &Orchestrator,
+    current: &Orchestrator,
+    args: &Args,
+) -> Result<Option<Storage>, CliError> {
     if let Some(name) = &args.storage {
         let storage = among(all, name)?;
         if !storage.endpoint.starts_with("https://") {
@@ -164,7 +171,8 @@ fn choose_storage(all: &[Storage], node: &Orchestrator, args: &Args) -> Result<O
         return Ok(Some(storage.clone()));
     }
     let host = |address: &str| TunnelUrl::parse(address).map(|url| url.host().to_owned());
-    let mut local = all.iter().filter(|it| !it.ca_certificates.is_empty() && host(&it.endpoint) == host(&node.address));
+    let hosts: Vec<_> = addresses::each(&current.address).chain([node.address.as_str()]).map(host).collect();
+    let mut local = all.iter().filter(|it| !it.ca_certificates.is_empty() && hosts.contains(&host(&it.endpoint)));
     match (local.next(), local.next()) {
         (Some(only), None) => Ok(Some(only.clone())),
         (None, _) if args.storage_address.is_none() => Ok(None),

@@ -7,7 +7,7 @@ use std::{
 
 use node_host::human;
 use node_session::{
-    create::tokens::NewToken,
+    create::tokens::{NewToken, loopback_warning},
     error::CliError,
     lookup::{choose, domain::domains},
     options::{args::HomeArgs, value_parsers},
@@ -107,17 +107,23 @@ pub struct Created {
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     // Create the file first, so that no token is issued that cannot be saved.
     let file = args.output.as_deref().map(new_file).transpose()?;
-    let created = OperatorSession::with(&args.home, async |session| match &args.recover {
-        Some(client) => {
-            let request = recovery::Request {
-                client,
-                is_read_only: args.read_only,
-                lasts: args.expires,
-                name: args.name.as_deref(),
-            };
-            recovery::create(session, request).await
+    let created = OperatorSession::with(&args.home, async |session| {
+        let mut created = match &args.recover {
+            Some(client) => {
+                let request = recovery::Request {
+                    client,
+                    is_read_only: args.read_only,
+                    lasts: args.expires,
+                    name: args.name.as_deref(),
+                };
+                recovery::create(session, request).await?
+            }
+            None => for_enrollment(session, &args, output).await?,
+        };
+        if !output.is_json() {
+            created.notes.extend(loopback_warning(session).await.map(|warning| format!("Warning: {warning}")));
         }
-        None => for_enrollment(session, &args, output).await,
+        Ok(created)
     });
     let created = match (Box::pin(created).await, &args.output) {
         (Err(error), Some(path)) => {

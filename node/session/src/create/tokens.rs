@@ -1,7 +1,8 @@
 //! Token creation and descriptions, shared by several commands.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
+use control::{advice::sentences::first_sentence, network::addresses};
 use node_host::{human, text};
 use protocol::{
     time::UnixMillis,
@@ -10,6 +11,20 @@ use protocol::{
 };
 
 use crate::{error::CliError, session::OperatorSession};
+
+/// The warning for whatever is made for another machine while no other machine can reach the server.
+pub const LOOPBACK_ONLY: &str = "Only this machine can reach the server, which listens on loopback. To open it to \
+    other machines, run `nuthatch setup --address HOST`.";
+
+/// That warning, if it applies. A cluster that `setup` has not made gets it without the command.
+pub async fn loopback_warning(session: &OperatorSession) -> Option<&'static str> {
+    let roster = session.operator.roster().await.ok()?;
+    let has_public = roster.keyset.orchestrators.iter().any(|node| node.public_address().is_some());
+    let is_local = roster.nodes.iter().all(|(node, _)| addresses::each(&node.address).all(addresses::is_loopback));
+    let is_from_setup = Path::new(&session.home.location()).join("setup.json").exists();
+    let warning = if is_from_setup { LOOPBACK_ONLY } else { first_sentence(LOOPBACK_ONLY).0 };
+    (is_local && !has_public).then_some(warning)
+}
 
 /// The settings of a new token.
 pub struct NewToken<'a> {

@@ -6,9 +6,10 @@ use actors_client::{
     Client, NewShare, OwnShare, Reader as _,
     snapshots::{Scope, select},
 };
-use control::snapshots::SnapshotAddress;
+use control::{network::addresses, snapshots::SnapshotAddress};
 use node_host::{human, text::safe_path};
 use node_session::{
+    create::tokens::LOOPBACK_ONLY,
     error::{CliError, Exit},
     keys::clones,
     lookup::choose,
@@ -183,6 +184,9 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
         snapshot.short(),
         human::time(expires)
     ));
+    if token.0.addresses.iter().flat_map(|list| addresses::each(list)).all(addresses::is_loopback) {
+        output.note(&format!("Warning: {LOOPBACK_ONLY}"));
+    }
     Ok(())
 }
 

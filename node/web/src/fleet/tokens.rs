@@ -11,7 +11,7 @@ use axum::{
 use node_admin::token;
 use node_host::human;
 use node_session::{
-    create::tokens::{NewToken, called},
+    create::tokens::{NewToken, called, loopback_warning},
     lookup::domain::domains,
     options::value_parsers,
     settings::units,
@@ -147,7 +147,8 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let command = command.option("--uses", uses.to_string()).option("--expires", form.expires.trim());
     let machines = human::counted(uses.into(), "machine");
     let until = human::time(UnixMillis(expires_ms));
-    let text = format!("The token can enroll {machines} until {until}. It is shown only once.");
+    let mut text = format!("The token can enroll {machines} until {until}. It is shown only once.");
+    text.extend(Box::pin(loopback_warning(&fleet.session)).await.map(|warning| format!(" {warning}")));
     let command = tags.iter().fold(command, |command, tag| command.option("--tag", tag));
     Ok(Notice { token: Some(page::NewToken::Enrollment(token.to_text())), ..Notice::new(text, command) })
 }

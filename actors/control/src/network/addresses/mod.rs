@@ -28,6 +28,11 @@ pub fn is_public(address: &str) -> bool {
     address.contains("://")
 }
 
+/// Whether only the machine itself can connect to this entry of a list.
+pub fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+}
+
 /// An orchestrator's address list for clients and operators, which begins with its public address if it has one.
 pub fn with_public(node: &Orchestrator) -> String {
     match node.public_address().map(|url| url.to_string()) {

@@ -190,7 +190,7 @@ pub fn not_ours(what: String) -> CliError {
 
 /// Refuses flags that contradict a cluster that exists.
 pub fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
-    let is_other = args.address.as_ref().is_some_and(|address| *address != state.address)
+    let is_other = args.address.as_ref().is_some_and(|address| address.trim_matches(['[', ']']) != state.address)
         || args.port.is_some_and(|port| port != 0 && port != state.port);
     if is_other {
         return Err(CliError::invalid(format!("this server was set up at {}", state.socket(state.port)))
@@ -253,7 +253,7 @@ pub async fn address(args: &Args, known: Option<String>, output: Output) -> Resu
 }
 
 /// Refuses an address to which no other machine could connect. It would be written into every token.
-fn check_address(address: &str) -> Result<String, CliError> {
+pub fn check_address(address: &str) -> Result<String, CliError> {
     let address = address.trim_matches(['[', ']']);
     let is_no_host = |ip: IpAddr| ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST;
     let hint = if ["y", "yes", "n", "no"].contains(&address.to_lowercase().as_str()) {

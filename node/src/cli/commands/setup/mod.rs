@@ -6,6 +6,7 @@
 mod answers;
 mod cluster;
 mod join;
+mod opening;
 mod prompt;
 mod rebuild;
 mod recovery_key;
@@ -62,6 +63,9 @@ use self::{
 ///
 /// If the storage holds a cluster, a terminal offers to rebuild its server, which needs the recovery sheet and its
 /// passphrase. Scripts give --root-key. The command shows a preview, and refuses while the old server answers.
+///
+/// A server that was set up for this machine alone listens only on 127.0.0.1. To open it to other machines, run the
+/// command again with --address. It restarts the server.
 ///
 /// To grow the cluster to three orchestrators, run it with --join on two more machines.
 #[derive(Debug, clap::Args)]
@@ -191,19 +195,26 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     if args.join {
         return Box::pin(join::run(&args, &home, output)).await;
     }
-    let earlier = State::load(&home)?;
+    let mut earlier = State::load(&home)?;
     if rebuild::is_wanted(&args, earlier.as_ref())? {
         return Box::pin(rebuild::run(&args, &home, None, output)).await;
+    }
+    if let Some(state) = &mut earlier {
+        opening::plan(&args, state)?;
     }
     let (mut state, mut answers) = match Box::pin(answers::gather(&args, &home, earlier, output)).await? {
         Gathered::New(gathered) => *gathered,
         Gathered::Lost(source) => return Box::pin(rebuild::run(&args, &home, Some(*source), output)).await,
     };
-    let page = web::ask(&args.web, &state, &home, output).await?;
+    let page = web::ask(&args, &state, &home, answers.passphrase.as_ref(), output).await?;
     let unshown = recovery_key::ask(&args, &mut state, &home, output)?;
     answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
 
-    let steps = async |state: &mut State| Box::pin(cluster::configure(&args, &home, state, answers, output)).await;
+    Box::pin(opening::begin(&mut state, &home, output)).await?;
+    let steps = async |state: &mut State| {
+        Box::pin(opening::finish(&args, state, &home, output)).await?;
+        Box::pin(cluster::configure(&args, &home, state, answers, output)).await
+    };
     let (running, outcome) = Box::pin(start_and(&args, &home, &mut state, steps, output)).await?;
     let ready = Ready { outcome, page, unshown, is_rebuilt: false };
     Box::pin(conclude(&args, &home, &mut state, running, ready, output)).await
@@ -224,13 +235,17 @@ async fn start_and<T>(
     let mut signals = listen_for_signals()?;
     state.save(home)?;
     output.status("Starting the server.");
-    let mut server = Server::start(state, home, Lifetime::of(args, output)).await?;
+    let lifetime = if state.was_running { Lifetime::Background } else { Lifetime::of(args, output) };
+    let mut server = Server::start(state, home, lifetime).await?;
     let done = signals.guard(Box::pin(steps(state))).await;
     let error = match done.unwrap_or_else(|| Err(CliError::cancelled("the setup was interrupted"))) {
         Ok(done) => return Ok((Running { server, signals }, done)),
         Err(error) => error,
     };
-    server.stop().await;
+    // A server that was running before goes on serving this machine.
+    if !state.was_running {
+        server.stop().await;
+    }
     if state.stage == Stage::Done {
         return Err(error);
     }

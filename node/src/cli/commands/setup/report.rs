@@ -4,7 +4,7 @@ use std::path::Path;
 
 use node_admin::missing::{Missing, Safeguard};
 use node_host::human;
-use node_session::{keys::kit::RecoveryKey, terminal::output::Output};
+use node_session::{create::tokens::LOOPBACK_ONLY, keys::kit::RecoveryKey, terminal::output::Output};
 use node_web::service::Prepared;
 use protocol::time::UnixMillis;
 use schemars::JsonSchema;
@@ -98,7 +98,11 @@ impl Summary<'_> {
             );
             return parts;
         }
-        parts.extend(away);
+        if state.is_on_loopback() {
+            parts.push(LOOPBACK_ONLY.into());
+        } else {
+            parts.extend(away);
+        }
         parts.push(format!(
             "Away from this machine, keep the recovery sheet, its passphrase, and {}",
             recovery_key::to_keep(state)
@@ -137,7 +141,8 @@ impl Summary<'_> {
         let kinds = if has_tcp { "UDP and TCP" } else { "UDP" };
         let storage = state.directory.as_ref().map(|_| format!(" and TCP port {}", state.storage_port));
         let ports = format!("{kinds} port {}{}", state.port, storage.unwrap_or_default());
-        lines.push(format!("Server     {}, {ports}; open them in the firewall", state.address));
+        let firewall = if state.is_on_loopback() { "" } else { "; open them in the firewall" };
+        lines.push(format!("Server     {}, {ports}{firewall}", state.address));
         lines.push(match (outcome.is_pruned, state.rebuild.is_some()) {
             (true, _) => "Pruning    weekly; `nuthatch policy get cluster` shows the retention".into(),
             (false, true) => {

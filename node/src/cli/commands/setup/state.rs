@@ -98,6 +98,12 @@ pub struct State {
     /// Whether no other machine uses this server.
     #[serde(default)]
     pub is_alone: bool,
+    /// Whether the server is being opened to other machines, and the cluster may not know its address yet.
+    #[serde(default)]
+    pub is_opening: bool,
+    /// Whether this command has stopped a server that ran without systemd.
+    #[serde(skip)]
+    pub was_running: bool,
     /// The rebuild, if this server replaces a lost one.
     #[serde(default)]
     pub rebuild: Option<Rebuild>,
@@ -135,6 +141,11 @@ impl State {
             Ok(address) if address.is_loopback() => self.socket(port),
             _ => format!("[::]:{port}"),
         }
+    }
+
+    /// Whether no other machine can reach the server.
+    pub fn is_on_loopback(&self) -> bool {
+        control::network::addresses::is_loopback(&self.socket(self.port))
     }
 
     fn is_ipv6(&self) -> bool {

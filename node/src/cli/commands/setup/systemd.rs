@@ -65,6 +65,13 @@ pub async fn start(state: &State) -> Result<(), CliError> {
     run("systemctl", &[&[verb], &units[..]].concat()).await
 }
 
+/// Stops the services, so that `start` gives them a changed configuration.
+pub async fn stop(state: &State) -> Result<(), CliError> {
+    let storage = state.directory.as_ref().map(|_| STORAGE_UNIT);
+    let args: Vec<&str> = ["stop", ORCHESTRATOR_UNIT].into_iter().chain(storage).collect();
+    run("systemctl", &args).await
+}
+
 /// The settings that let the sandboxed unit use a directory of its own choosing.
 fn drop_in(directory: &Path, (uid, gid): (u32, u32)) -> String {
     let path = directory.to_string_lossy().replace('%', "%%");

@@ -1,0 +1,201 @@
+//! `setup --address` for a server that listens only on loopback: opens it to other machines.
+//!
+//! Invariant: `setup.json` marks the server as opening until the cluster knows the new address, so the command can be
+//! repeated, also with a corrected address.
+
+use std::{
+    fs,
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use control::network::addresses::is_loopback;
+use env::Clock as _;
+use node_host::{SystemClock, text_file};
+use node_session::{
+    error::CliError,
+    session::OperatorSession,
+    storage::{NewStorage, storages},
+    systemd::{STORAGE_CONFIG, write_config},
+    terminal::{input::read_file, output::Output},
+};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{
+    Args,
+    answers::check_address,
+    cluster,
+    state::{Stage, State},
+    systemd,
+};
+
+/// The time that the running server may take to stop, and the pause between two checks.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_PAUSE: Duration = Duration::from_millis(100);
+/// The command line of a node has little more than two paths.
+const COMMAND_LINE_BYTES_MAX: u64 = 16 << 10;
+
+/// Gives the state the address of the arguments, if they open this server. It writes nothing.
+pub fn plan(args: &Args, state: &mut State) -> Result<(), CliError> {
+    let Some(address) = args.address.as_deref().map(check_address).transpose()? else { return Ok(()) };
+    // Machines elsewhere would lose a server that they already use.
+    let is_closed = state.is_on_loopback() || state.is_opening;
+    if state.stage == Stage::Done && is_closed && address != state.address {
+        state.address = address;
+        state.is_opening = true;
+        state.is_alone = false;
+    }
+    Ok(())
+}
+
+/// Changes the configuration, and stops the server so that it starts with that.
+pub async fn begin(state: &mut State, home: &Path, output: Output) -> Result<(), CliError> {
+    if !state.is_opening {
+        return Ok(());
+    }
+    output.status(&format!("Opening the server at {}.", state.address));
+    state.save(home)?;
+    let config = state.config(home);
+    write_config(&config, &announcing(&reconfigured(&read_file(&config)?, state), state))?;
+    if state.is_service && state.directory.is_some() {
+        let config = Path::new(STORAGE_CONFIG);
+        write_config(config, &reconfigured(&read_file(config)?, state))?;
+    }
+
+    if state.is_service {
+        systemd::stop(state).await?;
+    } else if let Some(server) = process_of(&config) {
+        stop(server).await?;
+        state.was_running = true;
+    }
+    Ok(())
+}
+
+/// Tells the operator's directory and the cluster the new address, once the server runs again.
+pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output) -> Result<(), CliError> {
+    if !state.is_opening {
+        return Ok(());
+    }
+    let address = state.socket(state.port);
+    let announce = async |session: &OperatorSession| {
+        session.operator.reconnect(std::slice::from_ref(&address)).await?;
+        let Some(directory) = &state.directory else { return Ok(()) };
+        let (mut storage, credential) = cluster::built_in(state, directory).await?;
+        let known = cluster::own_storage(state, storages(session).await?)?;
+        // After a promotion, the primary is no longer on this server's disk.
+        if known.ca_certificates == storage.ca_certificates {
+            storage.name = known.name;
+            NewStorage { adopt: true, ..NewStorage::new(storage, credential) }.add(session).await?;
+        }
+        Ok(())
+    };
+    Box::pin(OperatorSession::with(&args.home, announce)).await.map_err(|error| {
+        error.hint("Check that the address leads to this machine, and run `nuthatch setup --address HOST` again.")
+    })?;
+
+    state.is_opening = false;
+    state.save(home)?;
+    output.note("Note: Printed recovery sheets and kits have the former address. Their keys stay valid.");
+    if state.is_on_loopback() {
+        output.note(&format!("Note: Each client on this machine needs `nuthatch reconnect {address}`."));
+    }
+    Ok(())
+}
+
+/// A configuration that listens at the new address, and has a certificate for it. All other lines stay as they are.
+fn reconfigured(text: &str, state: &State) -> String {
+    let edit = |line: &str| -> Option<String> {
+        let table: toml::Table = line.parse().ok()?;
+        let (key, value) = table.iter().next()?;
+        match key.as_str() {
+            "listen" | "tcp_listen" | "tcp_storage" => {
+                let value = value.as_str()?;
+                let port = value.rsplit_once(':')?.1.parse().ok()?;
+                let is_from_setup = is_loopback(value) || value.starts_with("[::]:");
+                is_from_setup.then(|| format!("{key} = \"{}\"", state.listen(port)))
+            }
+            "names" => {
+                let name = toml::Value::from(state.address.as_str());
+                let others = value.as_array()?.iter().filter(|other| **other != name).cloned();
+                let names: Vec<toml::Value> = [name.clone()].into_iter().chain(others).collect();
+                Some(format!("names = {}", toml::Value::from(names)))
+            }
+            _ => None,
+        }
+    };
+    text.lines().map(|line| edit(line).unwrap_or_else(|| line.to_owned()) + "\n").collect()
+}
+
+/// An orchestrator's configuration with the address that it announces, which new tokens then carry.
+fn announcing(text: &str, state: &State) -> String {
+    let mut lines: Vec<&str> = text.lines().collect();
+    let setting = format!("address = {}", toml::Value::from(state.socket(state.port)));
+    let mut top_level = lines.iter().take_while(|line| !line.starts_with('['));
+    match top_level.position(|line| line.split('=').next().map(str::trim) == Some("address")) {
+        Some(index) => lines[index] = &setting,
+        None => lines.insert(lines.iter().take_while(|line| line.starts_with('#')).count(), &setting),
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The process that runs this configuration. Nothing records the id of a server in the background.
+fn process_of(config: &Path) -> Option<Pid> {
+    let config = config.canonicalize().ok()?;
+    fs::read_dir("/proc").ok()?.flatten().find_map(|entry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        (config_of(&entry.path())? == config).then_some(pid)
+    })
+}
+
+/// The configuration of a process that is a node. An ended process has no command line.
+fn config_of(process: &Path) -> Option<PathBuf> {
+    let line = text_file::read_bytes(&process.join("cmdline"), COMMAND_LINE_BYTES_MAX).ok()?;
+    let words: Vec<&std::ffi::OsStr> = line.split(|byte| *byte == 0).map(std::ffi::OsStr::from_bytes).collect();
+    match words[..] {
+        [_, node, run, option, config, ..] if node == "node" && run == "run" && option == "--config" => {
+            process.join("cwd").join(config).canonicalize().ok()
+        }
+        _ => None,
+    }
+}
+
+async fn stop(server: Pid) -> Result<(), CliError> {
+    let id = server.as_raw_nonzero();
+    let failed = |why: String| {
+        CliError::new("retry", format!("the server (process {id}) {why}")).hint("Stop it, and run this command again.")
+    };
+    kill_process(server, Signal::TERM).map_err(|error| failed(format!("cannot be stopped: {error}")))?;
+    let clock = SystemClock::new();
+    let give_up = clock.monotonic() + STOP_TIMEOUT;
+    // A process holds its locks and ports until its last thread has ended.
+    let threads = format!("/proc/{id}/task");
+    let is_alive = || {
+        let count = fs::read_dir(&threads).map_or(0, Iterator::count);
+        count > 1 || config_of(Path::new(&format!("/proc/{id}"))).is_some()
+    };
+    while is_alive() {
+        if clock.monotonic() >= give_up {
+            return Err(failed("has not stopped".into()));
+        }
+        clock.sleep(STOP_PAUSE).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_addresses_of_a_configuration_change_and_only_once() {
+        let state = State { address: "nas.lan".into(), port: 7300, ..State::default() };
+        let open = |text: &str| announcing(&reconfigured(text, &state), &state);
+        let before = "# Mine.\nlisten = \"127.0.0.1:7300\"\nmetrics_listen = \"127.0.0.1:9730\"\n\n\
+                      [storage]\nlisten = \"127.0.0.1:9300\"\nnames = [\"127.0.0.1\"]\n";
+        let after = "# Mine.\naddress = \"nas.lan:7300\"\nlisten = \"[::]:7300\"\nmetrics_listen = \"127.0.0.1:9730\"\n\n\
+                     [storage]\nlisten = \"[::]:9300\"\nnames = [\"nas.lan\", \"127.0.0.1\"]\n";
+        assert_eq!(open(before), after);
+        assert_eq!(open(after), after);
+    }
+}
