@@ -15,5 +15,6 @@ pub mod person;
 pub mod policy;
 pub mod release;
 pub mod report;
+pub mod sheet;
 pub mod storage;
 pub mod token;

@@ -4,7 +4,7 @@
 
 use control::health::verdict::{Grade, MachineVerdict};
 use node_host::{human, text};
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{error::CliError, home::sheet::Sheet, session::OperatorSession};
 use protocol::{
     replicated::IssueKind,
     wire::{ClientStatus, NodeStatus, StorageHealth},
@@ -44,7 +44,7 @@ impl Safeguard {
     pub fn command(self) -> Option<&'static str> {
         match self {
             Self::Kit => Some("key export"),
-            Self::Sheet => Some("storage copy list --page sheet.html"),
+            Self::Sheet => Some("sheet --page sheet.html"),
             Self::Copy => Some("storage copy add usb --dir MOUNT_POINT"),
             Self::AlertTarget => Some("alert add --help"),
             Self::Check => None,
@@ -68,7 +68,7 @@ pub struct Facts<'a> {
     pub storages: &'a [StorageHealth],
     /// `None` if no orchestrator has said.
     pub has_alert_target: Option<bool>,
-    /// Whether the operator's directory has a root key without a confirmed copy.
+    /// Whether the operator's directory has a root key, and no confirmed sheet has it with all locations.
     pub lacks_sheet: bool,
 }
 
@@ -80,11 +80,11 @@ pub async fn gather(session: &OperatorSession) -> Result<Vec<Missing>, CliError>
         has_alert_target: statuses.filter_map(NodeStatus::has_alert_target).max(),
         clients: &session.operator.clients().await?,
         storages: &crate::cluster::status::storages(&roster),
-        lacks_sheet: session.home.lacks_sheet(),
+        lacks_sheet: Sheet::is_missing(session).await?,
     }))
 }
 
-/// Lists what is missing.
+/// Lists what is missing. The copy comes first, because the kits and the sheet name its location.
 pub fn find(facts: &Facts<'_>) -> Vec<Missing> {
     let is_judged =
         |client: &&ClientStatus| !matches!(MachineVerdict::of_client(client).grade, Grade::Revoked | Grade::Unknown);
@@ -95,19 +95,19 @@ pub fn find(facts: &Facts<'_>) -> Vec<Missing> {
     let mut missing = Vec::new();
     let mut add = |safeguard, step: String| missing.push(Missing { safeguard, step });
 
-    if let Some(names) = machines(lacks_kit) {
-        add(Safeguard::Kit, format!("On {names}, run `nuthatch key export`, then `nuthatch key check`."));
-    }
-    if facts.lacks_sheet {
-        let step = "Without the root key, a lost server cannot be rebuilt. Run `nuthatch storage copy list --page \
-            sheet.html`, print that page, and confirm it as it says.";
-        add(Safeguard::Sheet, step.into());
-    }
     let uncopied = facts.storages.iter().filter(|storage| storage.copies.is_empty());
     if let Some(names) = names(uncopied.map(|storage| storage.name.as_str()).collect()) {
         let step =
             format!("To copy the storage {names} to a disk or a bucket, see `nuthatch storage copy add --help`.");
         add(Safeguard::Copy, step);
+    }
+    if let Some(names) = machines(lacks_kit) {
+        add(Safeguard::Kit, format!("On {names}, run `nuthatch key export`, then `nuthatch key check`."));
+    }
+    if facts.lacks_sheet {
+        let step = "Without the root key, a lost server cannot be rebuilt. Run `nuthatch sheet --page \
+            sheet.html`, print that page, and confirm it as it says.";
+        add(Safeguard::Sheet, step.into());
     }
     if facts.has_alert_target == Some(false) {
         let step = "To hear of failed backups by email or chat, see `nuthatch alert add --help`.";

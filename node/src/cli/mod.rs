@@ -1,12 +1,14 @@
 //! The command line. `commands` has one module for each command, except those in `node_admin` and `node_web`.
 
 pub mod commands;
+mod counterparts;
 mod linux_only;
 mod program;
+mod short_help;
 
 use std::{ffi::OsString, process::ExitCode};
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use node_session::{
     advice,
     error::{CliError, Exit},
@@ -93,22 +95,29 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
     matches.and_then(|matches| Cli::from_arg_matches(&matches)).map_err(|error| {
         let wrong = error.use_stderr();
         let output = Output::new(args.iter().any(|arg| arg == "--json"));
-        if let Some(refusal) = linux_only::refusal(System::CURRENT, args.get(1..).unwrap_or_default()) {
+        let words = args.get(1..).unwrap_or_default();
+        if let Some(refusal) = linux_only::refusal(System::CURRENT, words) {
             output.error(&refusal);
+        } else if let Some(hint) = counterparts::hint(error.kind(), words) {
+            output.error(&usage_error(&error).hint(hint));
         } else if wrong && output.is_json() {
-            let text = error.to_string();
-            // Only the first paragraph is about this error. The rest is the general usage.
-            let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
-            let message = lines.join(" ");
-            let message = message.trim_start_matches("error: ");
-            output.error(&CliError::usage(message));
+            output.error(&usage_error(&error));
         } else if wrong {
             say(&error.to_string());
+        } else if error.kind() == ErrorKind::DisplayHelp && words.iter().any(|word| word == "-h") {
+            output::record_write(short_help::of(words).print_help());
         } else {
             output::record_write(error.print());
         }
         output.finish(if wrong { Exit::Usage } else { Exit::Success }).into()
     })
+}
+
+/// Only the first paragraph of clap's text is about the error. The rest is the general usage.
+fn usage_error(error: &clap::Error) -> CliError {
+    let text = error.to_string();
+    let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
+    CliError::usage(lines.join(" ").trim_start_matches("error: "))
 }
 
 /// Deals with the quoting and the variables of the Windows shells, before clap can misread them.

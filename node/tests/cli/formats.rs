@@ -282,7 +282,7 @@ fn assert_recovered_and_pruned(release: &str, host: &str) {
 
 /// Fails unless a release's running cluster has its hold, recovers its client into `new`, and copies a new backup.
 fn assert_hold_copy_and_recovery(sample: &Sample, host: &str) {
-    assert!(sample.run("client show sample --home home").well().to_string().contains("--release-holds"));
+    assert!(sample.run("client show sample --home home").well().to_string().contains("release-holds"));
 
     sample.run(&format!("recover --orchestrator {host}:17300 --kit-file kit --data-dir new --to back --yes")).well();
     sample.assert_restored(1, &sample.dir.path().join("back"));

@@ -26,7 +26,7 @@ fn kept(fleet: &Fleet, options: &str) -> Vec<bool> {
 }
 
 fn is_reported(fleet: &Fleet) -> bool {
-    admin(fleet, "client show a").well().to_string().contains("--release-holds")
+    admin(fleet, "client show a").well().to_string().contains("release-holds")
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, true, false, true], true));
     // The count includes the third snapshot until the leader's next round has expired it.
     eventually(|| admin(&fleet, "policy set cluster retention_holds=off --dry-run").well(), |it| it["expiring"] == 1);
-    admin(&fleet, "snapshot retention a --release-holds --yes").well();
+    admin(&fleet, "snapshot release-holds a --yes").well();
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, false, true], false));
 }
 
@@ -270,7 +270,7 @@ fn replaced_files_raise_an_issue_whose_command_restores_them() {
     fleet.client("a", &["restore", &clean[..8], &fleet.file("restored")]).well();
     assert!(fs::read(fleet.file("restored") + &fleet.file("source/7")).unwrap() == original);
 
-    admin(&fleet, "snapshot retention a --release-holds --yes").well();
+    admin(&fleet, "snapshot release-holds a --yes").well();
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, true], false));
 }
 
@@ -286,6 +286,6 @@ fn a_snapshot_that_is_kept_for_a_loss_of_a_third_can_be_released() {
     let reason = || admin(&fleet, "snapshot retention a").well()["snapshots"][1]["reasons"][0].clone();
     eventually(reason, |reason| reason == "later backups lack much of its data");
     assert!(!is_reported(&fleet));
-    admin(&fleet, "snapshot retention a --release-holds --yes").well();
+    admin(&fleet, "snapshot release-holds a --yes").well();
     eventually(|| kept(&fleet, ""), |kept| *kept == [false, false, true]);
 }

@@ -141,7 +141,7 @@ fn machine_sees_its_holds_until_an_admin_releases_them() {
     let shown = fleet.client("a", &["snapshot", "show", "latest"]).well();
     assert!(shown["notes"].to_string().contains("is held"), "{shown}");
 
-    admin(&fleet, "snapshot retention a --release-holds --yes").well();
+    admin(&fleet, "snapshot release-holds a --yes").well();
     assert_eq!(list()["snapshots"][0]["held"], false);
     assert_eq!(larger(), json!([]));
 }

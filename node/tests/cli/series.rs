@@ -64,7 +64,7 @@ fn added_folder_continues_the_series_and_removed_one_keeps_its_snapshots() {
     assert_eq!(with_sources(&["home/ada", "srv"], &[]), "AA");
     fs::remove_file(fleet.path("a/series")).unwrap();
     assert_eq!(with_sources(&["home", "srv"], &[]), "AAA");
-    assert!(!admin(&fleet, "client show a").well().to_string().contains("--release-holds"));
+    assert!(!admin(&fleet, "client show a").well().to_string().contains("release-holds"));
 
     // These are the sources that the series began with.
     assert_eq!(with_sources(&["home/ada"], &[]), "AAAB");

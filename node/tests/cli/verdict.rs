@@ -104,7 +104,7 @@ fn encrypt_the_files(fleet: &Fleet) {
 }
 
 fn lose_the_repository(fleet: &Fleet) {
-    fleet.operator(&["snapshot", "retention", "c", "--release-holds", "--yes"]).well();
+    fleet.operator(&["snapshot", "release-holds", "c", "--yes"]).well();
     fs::rename(fleet.path("storage/objects/buckets"), fleet.path("lost")).unwrap();
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead as _, BufReader},
-    process::Stdio,
+    process::{Command, Stdio},
 };
 
 use serde_json::Value;
@@ -13,12 +13,15 @@ use super::{
     web::{Reply, send},
 };
 
-const URL: &str = "https://fleet.test";
-const PASSWORD: &str = "correct-horse";
+pub const URL: &str = "https://fleet.test";
+pub const PASSWORD: &str = "correct-horse";
 
 /// Starts `web serve`, and returns it with the socket on which it listens.
 pub fn serve(directory: &str) -> (Process, String) {
-    let mut command = nuthatch();
+    serve_as(nuthatch(), directory)
+}
+
+pub fn serve_as(mut command: Command, directory: &str) -> (Process, String) {
     command.args(["web", "serve", "--json", "--dir", directory]).stdout(Stdio::piped());
     let mut child = Process(command.spawn().unwrap());
     let line = BufReader::new(child.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
@@ -27,18 +30,22 @@ pub fn serve(directory: &str) -> (Process, String) {
 }
 
 /// A running service, to which the test talks as its reverse proxy.
-struct Service {
+pub struct Service {
     _child: Process,
-    socket: String,
+    pub socket: String,
 }
 
 impl Service {
-    fn start(fleet: &Fleet) -> Self {
-        let (_child, socket) = serve(&fleet.file("web"));
+    pub fn start(fleet: &Fleet) -> Self {
+        Self::start_as(nuthatch(), fleet)
+    }
+
+    pub fn start_as(command: Command, fleet: &Fleet) -> Self {
+        let (_child, socket) = serve_as(command, &fleet.file("web"));
         Self { _child, socket }
     }
 
-    fn send(&self, request: &str, cookie: &str, body: &str) -> Reply {
+    pub fn send(&self, request: &str, cookie: &str, body: &str) -> Reply {
         send(&self.socket, request, &[("host", "fleet.test"), ("origin", URL), ("cookie", cookie)], body)
     }
 
@@ -48,7 +55,7 @@ impl Service {
     }
 
     /// Returns the cookie of a new session.
-    fn log_in(&self, password: &str) -> String {
+    pub fn log_in(&self, password: &str) -> String {
         let reply = self.try_password(password, "192.0.2.1").is(303, &[]);
         assert_eq!(reply.header("location"), format!("{URL}/alerts"));
         assert!(reply.header("set-cookie").ends_with("; HttpOnly; SameSite=Lax; Secure"), "{reply:?}");
@@ -60,18 +67,18 @@ impl Service {
     }
 }
 
-fn init(fleet: &Fleet, more: &[&str]) -> Done {
+pub fn init(fleet: &Fleet, more: &[&str]) -> Done {
     let directory = fleet.file("web");
     let start = ["web", "init", URL, "--behind-proxy", "--listen", "127.0.0.1:0", "--dir", &directory];
     fleet.operator(&[&start[..], more].concat())
 }
 
-fn password_file(fleet: &Fleet, password: &str) -> String {
+pub fn password_file(fleet: &Fleet, password: &str) -> String {
     put(&fleet.path("password"), password);
     fleet.file("password")
 }
 
-fn manage(fleet: &Fleet, args: &[&str]) -> Done {
+pub fn manage(fleet: &Fleet, args: &[&str]) -> Done {
     run(nuthatch().arg("web").args(args).args(["--json", "--dir", &fleet.file("web")]))
 }
 
@@ -83,7 +90,9 @@ fn every_route_needs_a_session_that_survives_restarts_until_it_is_revoked() {
     let routes = include_str!("../../web/src/fleet/mod.rs").split(".route(\"").skip(1);
     let routes: Vec<String> = routes.map(|rest| rest.split('"').next().unwrap().replace("{client}", "a")).collect();
     assert!(routes.len() >= 16, "{routes:?}");
-    for path in routes.iter().map(String::as_str).chain(["/", "/sessions", "/restore", "/open/link"]) {
+    for path in
+        routes.iter().map(String::as_str).chain(["/", "/sessions", "/unlock", "/lock", "/restore", "/open/link"])
+    {
         for method in ["GET", "POST"] {
             service.send(&format!("{method} {path}"), "__Host-nuthatch-443=wrong", "").is(401, &["Sign in"]);
         }
@@ -205,7 +214,7 @@ fn the_service_never_has_the_rights_of_an_admin() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     fleet.enroll("a", &fleet.token(&[])).well();
     init(&fleet, &["--password-file", &password_file(&fleet, "short")]).fails(2, "usage", &["characters"]);
-    init(&fleet, &["--role", "admin"]).fails(2, "usage", &[]);
+    init(&fleet, &["--role", "admin"]).fails(2, "usage", &["root key"]);
     let init_at = |url: &str, directory: &str| fleet.operator(&["web", "init", url, "--dir", &fleet.file(directory)]);
     init_at("http://fleet.test", "web").fails(2, "usage", &["plain HTTP"]);
     init_at(URL, "home").fails(2, "usage", &["other files"]);
@@ -227,7 +236,7 @@ fn the_service_never_has_the_rights_of_an_admin() {
     for path in ["/fleet/a/restore", "/fleet/a/holds", "/fleet/a/recovery", "/fleet/a/kit", "/storage/sheet"] {
         service.send(&format!("POST {path}"), &cookie, "path=/a").is(403, &[]);
     }
-    service.send("GET /storage/sheet", &cookie, "").is(403, &["nuthatch storage copy list --page sheet.html<"]);
+    service.send("GET /storage/sheet", &cookie, "").is(403, &["nuthatch sheet --page sheet.html<"]);
     // The orchestrators refuse the key itself, whatever the page does.
     fleet.admin("web", &["policy", "set", "cluster", "nice=1"]).fails(1, "denied", &[]);
 

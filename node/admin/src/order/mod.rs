@@ -1,8 +1,10 @@
 //! `nuthatch order`: one-time instructions to clients, and their results.
 
+mod diagnose;
 mod job;
 mod progress;
 mod restore;
+mod surroundings;
 
 use std::time::Duration;
 
@@ -27,7 +29,12 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-pub use self::restore::{describe as describe_restore, parse as parse_restore_source};
+use self::surroundings::Machines;
+pub use self::{
+    diagnose::find_run,
+    restore::{describe as describe_restore, parse as parse_restore_source},
+    surroundings::Authors,
+};
 
 /// The first and the longest interval between two polls for the clients' results.
 const POLL_FIRST: Duration = Duration::from_millis(250);
@@ -93,9 +100,10 @@ Examples:
     ///
     /// The details include file names, so the client encrypts them to your key.
     #[command(after_long_help = json_help::with_keys::<ResultReport>("\
-Example:
-  nuthatch order diagnose client:ada"))]
-    Diagnose(OrderArgs),
+Examples:
+  nuthatch order diagnose client:ada
+  nuthatch order diagnose client:ada --run 17"))]
+    Diagnose(DiagnoseArgs),
     /// List recent orders.
     ///
     /// An order is listed until one week after it expires.
@@ -115,7 +123,7 @@ Example:
 /// The arguments that all orders share.
 #[derive(Debug, clap::Args)]
 pub struct OrderArgs {
-    /// The clients that receive the order: cluster, domain:NAME, tag:NAME or client:NAME.
+    /// The clients that receive the order: a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.
     #[arg(value_name = "WHO")]
     who: String,
     #[command(flatten)]
@@ -144,6 +152,16 @@ pub struct BackUpArgs {
     /// Run only this job.
     #[arg(long, value_name = "NAME")]
     job: Option<JobName>,
+}
+
+/// The arguments of `order diagnose`.
+#[derive(Debug, clap::Args)]
+pub struct DiagnoseArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+    /// Fetch the errors of this backup, as `client runs` numbers it.
+    #[arg(long, value_name = "NUMBER")]
+    run: Option<u64>,
 }
 
 /// The arguments of `order pause`.
@@ -192,11 +210,15 @@ struct ResultReport {
 struct OrderReport {
     order: String,
     task: &'static str,
+    /// The admin or person who gave it.
+    by: String,
     given_ms: u64,
     expires_ms: u64,
     done: u64,
     failed: u64,
     waiting: u64,
+    /// Those of the waiting clients that have started.
+    running: u64,
     clients: Vec<ClientReport>,
     /// The source and destination, for an order to restore.
     restore: Option<restore::Report>,
@@ -207,6 +229,8 @@ struct ClientReport {
     name: String,
     client: String,
     state: &'static str,
+    /// Whether a waiting client has started.
+    running: bool,
     /// The outcome of an order to back up.
     outcome: Option<&'static str>,
     why: Option<CauseText>,
@@ -218,13 +242,21 @@ struct ClientReport {
 }
 
 impl OrderReport {
-    fn new(session: &OperatorSession, order: &Order, status: &OrderStatus) -> Self {
+    fn new(
+        session: &OperatorSession,
+        order: &Order,
+        status: &OrderStatus,
+        authors: &Authors,
+        machines: &Machines,
+    ) -> Self {
+        let running = machines.running(order, status);
         let clients = status.clients.iter().map(|(client, name, answer)| {
             let (answer, run) = (answer.as_ref(), answer.as_ref().map(|answer| answer.run));
             ClientReport {
                 name: name.clone(),
                 client: client.to_string(),
                 state: state(answer),
+                running: running.contains(client),
                 outcome: backup_outcome(order.task, answer).map(RunOutcome::name),
                 why: run.and_then(|run| run.failed).map(CauseText),
                 files: run.map(|run| run.files),
@@ -236,11 +268,13 @@ impl OrderReport {
         Self {
             order: order.id.to_string(),
             task: task_name(order.task),
+            by: authors.name(status),
             given_ms: order.given.0,
             expires_ms: order.expires.0,
             done: status.done,
             failed: status.failed,
             waiting: status.waiting,
+            running: status.waiting.min(running.len() as u64),
             clients: clients.collect(),
             restore: restore::Report::of(order),
         }
@@ -258,10 +292,13 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::BackUp(BackUpArgs { order, job: Some(job) }) => {
             return OperatorSession::with(&order.home, async |it| job::give(it, order, job, output).await).await;
         }
+        Command::Diagnose(DiagnoseArgs { order, run: Some(run) }) => {
+            return OperatorSession::with(&order.home, async |it| diagnose::give(it, order, *run, output).await).await;
+        }
         Command::BackUp(args) => (&args.order, Task::BackUp, None),
         Command::Resume(args) => (args, Task::Resume, None),
         Command::TestRestore(args) => (args, Task::TestRestore, None),
-        Command::Diagnose(args) => (args, Task::Diagnose, None),
+        Command::Diagnose(args) => (&args.order, Task::Diagnose, None),
         Command::Verify(args) => (&args.order, Task::Verify(args.read), None),
         Command::Pause(args) => (&args.order, Task::Resume, Some(args.lasts)),
     };
@@ -311,7 +348,7 @@ async fn await_results(
         if status.waiting == 0 || clock.monotonic() >= give_up {
             return Ok(print_results(session, order, &status, output).await);
         }
-        if order.task == Task::BackUp && !output.is_json() {
+        if matches!(order.task, Task::BackUp | Task::Restore) && !output.is_json() {
             display.update(session, &status, output).await;
         }
         clock.sleep(pause).await;
@@ -329,20 +366,27 @@ async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Res
 async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
     let all = session.operator.orders(None).await?;
     let names = Names::new(session);
-    let mut rows = vec![["ORDER", "ISSUED", "TASK", "CLIENTS", "DONE", "FAILED", "WAITING"].map(String::from).to_vec()];
-    for (order, status) in &all {
+    let statuses: Vec<&OrderStatus> = all.iter().map(|(_, status)| status).collect();
+    let authors = Authors::of(session, &statuses).await;
+    let machines = Machines::fetch(session, all.iter().any(|(_, status)| status.waiting > 0)).await;
+    let report = |(order, status): &(Order, OrderStatus)| OrderReport::new(session, order, status, &authors, &machines);
+    let orders: Vec<OrderReport> = all.iter().map(report).collect();
+
+    let header = ["ORDER", "ISSUED", "BY", "TASK", "CLIENTS", "DONE", "FAILED", "RUNNING", "WAITING"];
+    let mut rows = vec![header.map(String::from).to_vec()];
+    for ((order, _), report) in all.iter().zip(&orders) {
         let mut row = vec![
             order.id.short(),
             human::time(order.given),
-            task_name(order.task).into(),
+            text::safe(&report.by).into(),
+            report.task.into(),
             text::safe(&names.show(&order.to).await).into(),
         ];
-        row.extend([status.done, status.failed, status.waiting].map(human::count));
+        row.extend([report.done, report.failed, report.running, report.waiting - report.running].map(human::count));
         rows.push(row);
     }
-    let orders = all.iter().map(|(order, status)| OrderReport::new(session, order, status)).collect();
     output.result(ListReport { orders }, || {
-        if all.is_empty() { "There are no recent orders.".into() } else { human::columns(&rows, &[4, 5, 6]) }
+        if all.is_empty() { "There are no recent orders.".into() } else { human::columns(&rows, &[5, 6, 7, 8]) }
     });
     Ok(Exit::Success)
 }
@@ -367,30 +411,38 @@ fn state(answer: Option<&OrderAnswer>) -> &'static str {
 /// Prints the results of one order, and returns the exit code.
 async fn print_results(session: &OperatorSession, order: &Order, status: &OrderStatus, output: Output) -> Exit {
     let id = order.id.short();
-    let report = ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status) };
-    let activities = if output.is_json() { Default::default() } else { progress::activities(session, status).await };
+    let authors = Authors::of(session, &[status]).await;
+    let machines = Machines::fetch(session, status.waiting > 0).await;
+    let report =
+        ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status, &authors, &machines) };
+    let unstarted = status.waiting - report.order.running;
     output.result_with_advice(&report, || {
-        let OrderReport { task, done, failed, waiting, clients, restore, .. } = &report.order;
-        let rows = status.clients.iter().map(|(client, name, answer)| {
+        let OrderReport { task, by, done, failed, running, clients, restore, .. } = &report.order;
+        let activities = machines.activities();
+        let rows = status.clients.iter().zip(clients).map(|((id, name, answer), client)| {
             let outcome = answer.as_ref().map(|answer| answer_text(order.task, answer));
-            let outcome = outcome.or_else(|| activities.get(client).cloned()).unwrap_or_default();
-            vec![text::safe(name).into(), state(answer.as_ref()).into(), outcome]
+            let outcome = outcome.or_else(|| activities.get(id).cloned()).unwrap_or_default();
+            vec![text::safe(name).into(), if client.running { "running" } else { client.state }.into(), outcome]
         });
         let table = human::columns(&rows.collect::<Vec<_>>(), &[]);
         let details = clients.iter().filter_map(|client| client.details.as_deref()).flat_map(str::lines);
         let details: String = details.map(|line| format!("\n{}", text::safe(line))).collect();
         let restore = restore.as_ref().map(|restore| restore.text(status)).unwrap_or_default();
-        format!("Order {id} ({task}): {done} done, {failed} failed, {waiting} waiting.\n{table}{details}{restore}")
+        let running = if *running > 0 { format!(" {running} running,") } else { String::new() };
+        let counts = format!("{done} done, {failed} failed,{running} {unstarted} waiting");
+        format!("Order {id} ({task}) by {}: {counts}.\n{table}{details}{restore}", text::safe(by))
     });
     if order.task == Task::Restore {
         restore::advice(status).iter().for_each(|advice| output.note(advice));
     }
-    if status.waiting > 0 && session.env().clock.now() < order.expires {
+    if unstarted > 0 && session.env().clock.now() < order.expires {
         let expires = if output.is_json() { order.expires.to_string() } else { human::time(order.expires) };
         output.note(&format!(
             "Clients that are busy or offline can start this order until {expires}. To see their results, run: \
              nuthatch order show {id}"
         ));
+    } else if report.order.running > 0 {
+        output.note(&format!("The order is still running. To see its result, run: nuthatch order show {id}"));
     }
     if !report.ok {
         return Exit::Failed;

@@ -25,7 +25,7 @@ const HEADER: &str = "# `nuthatch policy fields` lists the fields. For a list, w
 Example:
   nuthatch policy edit tag:laptop"))]
 pub struct Args {
-    /// The policy to edit: cluster, domain:NAME, tag:NAME or client:NAME.
+    /// The policy to edit: a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.
     #[arg(value_name = "WHO")]
     who: String,
     #[command(flatten)]

@@ -67,7 +67,7 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
 Example:
   nuthatch policy get tag:laptop"))]
 pub struct GetArgs {
-    /// The policy to print: cluster, domain:NAME, tag:NAME or client:NAME.
+    /// The policy to print: a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.
     #[arg(value_name = "WHO")]
     who: String,
     #[command(flatten)]

@@ -40,7 +40,7 @@ For a list, FIELD+=ITEM adds an item, FIELD-=ITEM removes one, and FIELD=ITEM
 replaces the items inherited from less specific policies.
 `nuthatch policy fields` lists all fields."))]
 pub struct Args {
-    /// The policy to change: cluster, domain:NAME, tag:NAME or client:NAME.
+    /// The policy to change: a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.
     #[arg(value_name = "WHO")]
     who: String,
     /// The settings to change.
@@ -60,7 +60,7 @@ pub struct Args {
     #[arg(long)]
     clear: bool,
     /// Apply the settings of a built-in preset first. It adds to the lists of this policy or job.
-    #[arg(long, value_parser = keyword(["laptop", "server", "database", "containers", "retention", "system"]), ignore_case = true)]
+    #[arg(long, value_parser = keyword(policy_text::PRESETS.map(|(name, _)| name)), ignore_case = true)]
     preset: Option<String>,
     /// Prevent more specific policies from overriding these settings. --fixed=false allows it again.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]

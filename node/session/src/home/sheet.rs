@@ -21,8 +21,10 @@ use crate::{
     storage::{recovery, storages},
 };
 
-/// The file in the operator's directory that holds the code of the last confirmed sheet.
+/// The file in the operator's directory that holds the code of the root key on the last confirmed sheet.
 const CONFIRMED: &str = "sheet-confirmed";
+/// The file beside it that lists the locations on that sheet, one on each line. It is empty or absent if they are unknown.
+const LOCATIONS: &str = "sheet-locations";
 const REBUILD: &str = "nuthatch setup --root-key -";
 
 const KEEP: &str = "Keep this sheet away from the server. With its passphrase and one of the\n\
@@ -72,6 +74,19 @@ impl Sheet {
         Self::new(title, &session.home, &session.operator.trust().addresses, &storages(session).await?)
     }
 
+    /// Whether the operator's directory has a root key, and no confirmed sheet has both that key and all locations.
+    pub async fn is_missing(session: &OperatorSession) -> Result<bool, CliError> {
+        if !session.home.has_root_key() {
+            return Ok(false);
+        }
+        Ok(session.home.lacks_sheet(&storages(session).await?))
+    }
+
+    /// Records that somebody has read this code from a printed sheet.
+    pub async fn confirm(session: &OperatorSession, code: &str) -> Result<(), CliError> {
+        Ok(session.home.confirm_sheet(code, &storages(session).await?)?)
+    }
+
     fn new(title: String, home: &Home, addresses: &[String], storages: &[Storage]) -> Result<Self, CliError> {
         let key = home.encrypted_root_key()?;
         let mut parts = vec![Part::Paragraph(KEEP.into()), Part::Heading("The root key".into())];
@@ -89,11 +104,11 @@ impl Sheet {
             parts.extend(storage.locations().iter().flat_map(|location| describe(storage, location)));
         }
         if let Some(key) = &key {
-            let code = key_text::confirmation_code(key)?;
+            let code = key_text::confirmation_code(key, &location_lines(storages))?;
             parts.extend([
                 Part::Heading("After printing".into()),
                 Part::Paragraph(ABOUT_CONFIRM.into()),
-                Part::Verbatim("  nuthatch storage copy list --confirm CODE".into()),
+                Part::Verbatim("  nuthatch sheet --confirm CODE".into()),
                 Part::Paragraph(format!("Confirmation code: {code}")),
             ]);
         }
@@ -172,34 +187,65 @@ fn qr_code(text: &str) -> Result<String, CliError> {
     Ok(drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image).to_owned())
 }
 
+/// One line for each location, in sorted order. A sheet is current while it has all of them.
+fn location_lines(storages: &[Storage]) -> String {
+    let mut lines = Vec::new();
+    for storage in storages {
+        for location in storage.locations() {
+            let Storage { endpoint, bucket, prefix, .. } = &location.storage;
+            let address = location.settings.remote().unwrap_or_else(|| format!("{endpoint}/{bucket}/{prefix}"));
+            lines.push(format!("{} {}\n", storage.repository, safe(&address)));
+        }
+    }
+    lines.sort();
+    lines.concat()
+}
+
 impl Home {
-    /// Whether this directory has a root key of which nobody has confirmed a copy.
-    pub fn lacks_sheet(&self) -> bool {
-        let Ok(Some(code)) = self.confirmation_code() else { return false };
-        !self.disk.read(CONFIRMED).is_ok_and(|confirmed| confirmed == code.as_bytes())
+    /// Whether the sheet is missing. One whose locations are unknown is recorded with those of today.
+    fn lacks_sheet(&self, storages: &[Storage]) -> bool {
+        let Ok(Some(code)) = self.confirmation_code("") else { return false };
+        if !self.disk.read(CONFIRMED).is_ok_and(|confirmed| confirmed == code.as_bytes()) {
+            return true;
+        }
+
+        let current = location_lines(storages);
+        let printed = String::from_utf8_lossy(&self.disk.read(LOCATIONS).unwrap_or_default()).into_owned();
+        if printed.is_empty() {
+            // If this fails, the next call tries again.
+            let _ = self.disk.replace(LOCATIONS, current.as_bytes());
+            return false;
+        }
+        current.lines().any(|location| printed.lines().all(|line| line != location))
     }
 
-    /// Records that somebody has read this code from a printed sheet.
-    pub fn confirm_sheet(&self, code: &str) -> Result<(), Failure> {
-        let expected = self.confirmation_code()?.ok_or_else(|| {
+    fn confirm_sheet(&self, code: &str, storages: &[Storage]) -> Result<(), Failure> {
+        let locations = location_lines(storages);
+        let expected = self.confirmation_code(&locations)?.ok_or_else(|| {
             Failure::not_found(format!("the root key is not in {}, so there is no sheet to confirm", self.location()))
         })?;
         if key_text::normalize(code) != key_text::normalize(&expected) {
             return Err(Failure::invalid(
-                "that is not the confirmation code of the current root key: check it, or print the sheet again",
+                "that is not the confirmation code of a sheet with the current root key and locations: check it, or \
+                 print the sheet again",
             ));
         }
-        self.record_copy_of_root_key()
+        self.record_sheet(&locations)
     }
 
     /// Records that a copy of the current root key exists elsewhere.
     pub fn record_copy_of_root_key(&self) -> Result<(), Failure> {
-        let Some(code) = self.confirmation_code()? else { return Ok(()) };
+        self.record_sheet("")
+    }
+
+    fn record_sheet(&self, locations: &str) -> Result<(), Failure> {
+        let Some(code) = self.confirmation_code("")? else { return Ok(()) };
+        self.disk.replace(LOCATIONS, locations.as_bytes()).map_err(|error| self.failure("write", &error))?;
         self.disk.replace(CONFIRMED, code.as_bytes()).map_err(|error| self.failure("write", &error))
     }
 
-    fn confirmation_code(&self) -> Result<Option<String>, Failure> {
-        self.encrypted_root_key()?.as_ref().map(key_text::confirmation_code).transpose()
+    fn confirmation_code(&self, locations: &str) -> Result<Option<String>, Failure> {
+        self.encrypted_root_key()?.as_ref().map(|key| key_text::confirmation_code(key, locations)).transpose()
     }
 }
 
@@ -221,8 +267,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let home = Home::on(Arc::new(DataDir::open(directory.path()).unwrap()));
         let bucket = Bucket { endpoint: "https://s3.example.org".into(), name: "b".into(), ..Bucket::default() };
-        let sheet = || Sheet::new("<b>".into(), &home, &[], &[bucket.clone().storage("<i>")]).unwrap();
-        assert!(!home.lacks_sheet() && sheet().text().contains("does not have the root key"));
+        let storages = [bucket.clone().storage("<i>")];
+        let sheet = || Sheet::new("<b>".into(), &home, &[], &storages).unwrap();
+        assert!(!home.lacks_sheet(&storages) && sheet().text().contains("does not have the root key"));
 
         let passphrase = Passphrase::new("horse");
         let root = home.root_key(&passphrase, &OsRandom).unwrap();
@@ -237,14 +284,24 @@ mod tests {
 
         let text = sheet().text();
         let code = text.split_whitespace().last().unwrap();
-        home.confirm_sheet("aaaa-aaaa").unwrap_err();
-        assert!(home.lacks_sheet());
-        home.confirm_sheet(&code.to_uppercase()).unwrap();
-        assert!(!home.lacks_sheet());
+        home.confirm_sheet("aaaa-aaaa", &storages).unwrap_err();
+        assert!(home.lacks_sheet(&storages));
+        home.confirm_sheet(&code.to_uppercase(), &storages).unwrap();
+        assert!(!home.lacks_sheet(&storages));
+
+        // The old paper cannot vouch for a new location, and is still good once a location is gone.
+        let more = [storages[0].clone(), Bucket { name: "c".into(), ..bucket }.storage("far")];
+        assert!(home.lacks_sheet(&more));
+        home.confirm_sheet(code, &more).unwrap_err();
+        assert!(!home.lacks_sheet(&[]));
+
+        // After a rebuild or an upgrade, the sheet counts for the locations that exist at first.
+        home.record_copy_of_root_key().unwrap();
+        assert!(!home.lacks_sheet(&storages) && home.lacks_sheet(&more));
 
         let rotated = EncryptedKeyFile::seal(KeyKind::Root, &[8; 32], Some(root.public()), &passphrase, &OsRandom);
         home.put_root_key(&rotated.unwrap()).unwrap();
-        assert!(home.lacks_sheet());
-        home.confirm_sheet(code).unwrap_err();
+        assert!(home.lacks_sheet(&storages));
+        home.confirm_sheet(code, &storages).unwrap_err();
     }
 }

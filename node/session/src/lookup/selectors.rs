@@ -33,7 +33,7 @@ impl<'a> Names<'a> {
         Ok(self.domains.get_or_try_init(|| domains(self.session)).await?)
     }
 
-    /// Parses `cluster`, `domain:NAME`, `tag:NAME` or `client:NAME`.
+    /// Parses `cluster`, `domain:NAME`, `tag:NAME`, `client:NAME`, or the bare name of a machine.
     pub async fn parse(&self, text: &str) -> Result<Selector, CliError> {
         match text.split_once(':') {
             None if text == "cluster" => Ok(Selector::Cluster),
@@ -42,9 +42,27 @@ impl<'a> Names<'a> {
                 Ok(Selector::Client(clients::among(self.clients().await?, name)?.enrollment.client))
             }
             Some(("domain", name)) => Ok(Selector::Domain(domain::among(self.domains().await?, name)?.id)),
-            _ => Err(CliError::usage(format!("{text:?} is not a valid selector"))
-                .hint("Write cluster, domain:NAME, tag:NAME or client:NAME.")),
+            None => self.machine(text).await,
+            Some(_) => Err(invalid(text)),
         }
+    }
+
+    /// The machine with exactly this name, unless a tag or a domain has it too.
+    async fn machine(&self, name: &str) -> Result<Selector, CliError> {
+        let all = self.clients().await?;
+        if !all.iter().any(|client| client.enrollment.name == name) {
+            return Err(invalid(name));
+        }
+        let tags = |client: &ClientStatus| client.health().map(|health| health.tags).unwrap_or_default();
+        let other = if all.iter().flat_map(tags).any(|tag| tag == name) {
+            "tag"
+        } else if self.domains().await?.iter().any(|domain| domain.name == name) {
+            "domain"
+        } else {
+            return Ok(Selector::Client(clients::among(all, name)?.enrollment.client));
+        };
+        Err(CliError::usage(format!("{name:?} is the name of a machine and of a {other}"))
+            .hint(format!("Write client:NAME or {other}:NAME.")))
     }
 
     /// Formats a selector as `parse` reads it, with an id if the name is ambiguous or unknown.
@@ -67,4 +85,9 @@ impl<'a> Names<'a> {
             }
         }
     }
+}
+
+fn invalid(text: &str) -> CliError {
+    CliError::usage(format!("{text:?} is not a valid selector"))
+        .hint("Write a machine's name, or cluster, domain:NAME, tag:NAME or client:NAME.")
 }

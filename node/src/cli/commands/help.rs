@@ -18,7 +18,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Manage the fleet, as an administrator",
-        &["status", "report", "client", "token", "policy", "order", "alert", "storage", "cluster"],
+        &["status", "report", "client", "token", "policy", "order", "alert", "storage", "sheet", "cluster"],
     ),
 ];
 
@@ -71,6 +71,19 @@ pub fn grouped() -> clap::Command {
     template += &format!("\n{header}Less common commands, each with its own --help:{header:#}\n");
     template += &paragraph(&less_common(&root));
     root.help_template(format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}"))
+}
+
+/// Returns the top-level command with a help of one screen, which only names the commands.
+pub fn overview() -> clap::Command {
+    let root = Cli::command();
+    let header = *root.get_styles().get_header();
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (heading, names) in GROUPS {
+        let present: Vec<&str> = names.iter().copied().filter(|name| root.find_subcommand(name).is_some()).collect();
+        template += &format!("\n{header}{heading}:{header:#}\n{}", paragraph(&present));
+    }
+    template += &format!("\n{header}Less common commands:{header:#}\n{}", paragraph(&less_common(&root)));
+    root.help_template(template + "\n`nuthatch --help` describes them, and each has its own -h and --help.\n")
 }
 
 /// Returns the names of the commands that are in no group, in alphabetical order.

@@ -38,7 +38,7 @@ pub mod versions;
 
 use clap::Subcommand;
 use node_admin::{
-    admin, alert, audit, client, cluster, domain, escrow, orchestrator, order, person, policy, release, report,
+    admin, alert, audit, client, cluster, domain, escrow, orchestrator, order, person, policy, release, report, sheet,
     storage, token,
 };
 use node_session::{
@@ -62,12 +62,15 @@ pub enum Command {
     Snapshots(snapshot::list::Args),
     #[command(about = "List the files in a snapshot. Short for `snapshot ls`")]
     Ls(snapshot::ls::Args),
+    #[command(about = "Show what changed between two snapshots. Short for `snapshot diff`")]
+    Diff(snapshot::diff::Args),
     Find(find::Args),
     Versions(versions::Args),
     Restore(restore::Args),
     Dump(dump::Args),
     #[cfg(target_os = "linux")]
     Mount(mount::Args),
+    #[command(alias = "check")]
     Verify(verify::Args),
     #[command(about = "Forget snapshots. Short for `snapshot forget`")]
     Forget(snapshot::forget::Args),
@@ -111,6 +114,7 @@ pub enum Command {
     Storage(storage::Command),
     #[command(about = "Free unneeded space. Short for `storage prune`")]
     Prune(storage::prune::Args),
+    Sheet(sheet::Args),
     #[command(subcommand)]
     Domain(domain::Command),
     #[command(subcommand)]
@@ -149,6 +153,7 @@ impl Command {
             Self::Backup(args) => Box::pin(snapshot::create::run(args, output)).await,
             Self::Snapshots(args) => Box::pin(snapshot::list::run(args, output)).await,
             Self::Ls(args) => Box::pin(snapshot::ls::run(args, output)).await,
+            Self::Diff(args) => Box::pin(snapshot::diff::run(args, output)).await,
             Self::Find(args) => Box::pin(find::run(args, output)).await,
             Self::Versions(args) => Box::pin(versions::run(args, output)).await,
             Self::Restore(args) => Box::pin(restore::run(args, output)).await,
@@ -177,6 +182,7 @@ impl Command {
             Self::Alert(command) => Box::pin(alert::run(command, output)).await,
             Self::Storage(command) => Box::pin(storage::run(command, output)).await,
             Self::Prune(args) => Box::pin(storage::prune::run(args, output)).await,
+            Self::Sheet(args) => Box::pin(sheet::run(args, output)).await,
             Self::Domain(command) => Box::pin(domain::run(command, output)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, output)).await,
             Self::Orchestrator(command) => Box::pin(orchestrator::run(command, output)).await,

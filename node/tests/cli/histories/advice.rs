@@ -111,9 +111,7 @@ impl Household {
             // The advice gives these steps only for buckets, and for machines that are gone.
             ["storage", "undelete", ..] | ["client", "revoke", ..] => Ok(()),
             ["snapshot", "forget", .., "ID"] => machines.try_for_each(|index| self.give_up_damaged(index, &line)),
-            ["snapshot", "retention", _, "--release-holds", ..] => {
-                machines.try_for_each(|index| self.release_holds(index))
-            }
+            ["snapshot", "release-holds", ..] => machines.try_for_each(|index| self.release_holds(index)),
             ["storage", "copy", "run", "NAME", ..] => {
                 let lines: Vec<String> = self.disks.values().map(|disk| line.replace("NAME", &disk.name)).collect();
                 lines.iter().try_for_each(|line| self.run_advised(ADMIN, line).map(drop))

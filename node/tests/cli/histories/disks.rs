@@ -60,7 +60,7 @@ impl Household {
             self.newest_disk = *location;
             disk.last_round_ms = self.shell.now_ms();
             disk.root_key = fs::read_to_string(self.shell.path("home/root.json")).unwrap();
-            disk.sheet = self.shell.run(ADMIN, "storage copy list --sheet").stdout;
+            disk.sheet = self.shell.run(ADMIN, "sheet").stdout;
         }
         done
     }

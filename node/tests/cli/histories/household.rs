@@ -155,7 +155,7 @@ impl Household {
         let machine = &mut self.machines[index];
         machine.promises.before_attack = None;
         machine.promises.before_exclusion = None;
-        let line = format!("snapshot retention {} --release-holds", machine.name);
+        let line = format!("snapshot release-holds {}", machine.name);
         self.confirm(ADMIN, &line)
     }
 

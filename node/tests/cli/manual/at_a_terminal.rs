@@ -77,7 +77,7 @@ fn before_the_fire(terminals: &mut Terminals, add_copy: impl FnOnce(&Terminals))
     add_copy(terminals);
     terminals.prepare("laptop", "nuthatch backup --description 'not on the disk'");
 
-    let sheet = terminals.prepare("server", "nuthatch storage copy list --sheet");
+    let sheet = terminals.prepare("server", "nuthatch sheet");
     let lines = sheet.lines().skip_while(|line| !line.starts_with("1: ")).take_while(|line| !line.is_empty());
     terminals.answers.insert("(the numbered lines of the sheet)", lines.collect::<Vec<_>>().join("\n"));
     sheet

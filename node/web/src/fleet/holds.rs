@@ -54,7 +54,7 @@ pub(super) struct ReleaseForm {
 /// The command that previews a release.
 pub(super) fn release_command(page: &Page, machine: &Chosen) -> CommandLine {
     // As a positional argument, a name with `=` would be read as a policy field.
-    page.operator_command("snapshot retention").option("--client", &machine.word).flag("--release-holds")
+    page.operator_command("snapshot release-holds").option("--client", &machine.word)
 }
 
 impl ReleasePage {

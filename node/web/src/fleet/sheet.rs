@@ -47,7 +47,8 @@ impl SheetPage {
         let command = print_command(&page);
         fleet.require_admin_for("print the recovery sheet", &command).await?;
         let paper = read(Sheet::of(&fleet.session)).await?.page_body()?;
-        let question = fleet.session.home.lacks_sheet().then_some("Type the confirmation code from the paper");
+        let is_missing = read(Sheet::is_missing(&fleet.session)).await?;
+        let question = is_missing.then_some("Type the confirmation code from the paper");
         let lacks_key =
             "This computer does not have the root key, so the sheet lacks it. Print the sheet where the key is.";
         let warning = (!fleet.session.home.has_root_key()).then_some(lacks_key);
@@ -72,7 +73,7 @@ impl SheetPage {
 
 /// The command that writes the sheet as a page to print.
 pub(super) fn print_command(page: &Page) -> CommandLine {
-    page.operator_command("storage copy list").option("--page", "sheet.html")
+    page.operator_command("sheet").option("--page", "sheet.html")
 }
 
 pub(super) async fn show(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
@@ -84,9 +85,9 @@ pub(super) async fn confirm(
     page: Page,
     Form(form): Form<Confirmation>,
 ) -> Result<Response, PageError> {
-    let command = page.operator_command("storage copy list").option("--confirm", "CODE");
+    let command = page.operator_command("sheet").option("--confirm", "CODE");
     fleet.require_admin_for("confirm the recovery sheet", &command).await?;
-    if let Err(failure) = fleet.session.home.confirm_sheet(&form.answer) {
+    if let Err(failure) = read(Sheet::confirm(&fleet.session, &form.answer)).await {
         return SheetPage::of_cluster(&fleet, page).await?.refusing(failure);
     }
     fleet.forget_health();

@@ -3,19 +3,13 @@
 use std::path::PathBuf;
 
 use control::copies::{age_secs, is_incomplete, is_late};
-use node_host::{
-    human,
-    text::{safe, safe_path},
-};
+use node_host::{human, text::safe};
 use node_session::{
     error::CliError,
     home::sheet::Sheet,
     options::args::HomeArgs,
     session::OperatorSession,
-    terminal::{
-        json_help,
-        output::{Output, write_new},
-    },
+    terminal::{json_help, output::Output},
 };
 use protocol::{
     record::LocationSettings,
@@ -27,6 +21,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::set::{self, SettingsJson};
+use crate::sheet::save_or_confirm;
 
 /// The limit of a remote's trash, and the remedy.
 pub(super) const REMOTE_DELETION: &str = "The trash stops only the cluster: root on the server has the remote's login. \
@@ -35,21 +30,17 @@ pub(super) const REMOTE_DELETION: &str = "The trash stops only the cluster: root
 /// Show the copies with their age, progress, last check and protection against deletion.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
-Examples:
-  nuthatch storage copy list
-  nuthatch storage copy list --sheet | lpr
-  nuthatch storage copy list --page sheet.html
-  nuthatch storage copy list --confirm k7qm-2xpa"))]
+Example:
+  nuthatch storage copy list"))]
 pub struct Args {
-    /// Print the recovery sheet instead: the root key, encrypted with its passphrase, and the command that rebuilds the
-    /// server from each location.
-    #[arg(long)]
+    /// The earlier spelling of `nuthatch sheet`.
+    #[arg(long, hide = true)]
     sheet: bool,
-    /// Write the recovery sheet to this new file, as a web page with a QR code.
-    #[arg(long, value_name = "FILE", conflicts_with = "sheet")]
+    /// The same for its option of this name.
+    #[arg(long, hide = true, value_name = "FILE", conflicts_with = "sheet")]
     page: Option<PathBuf>,
-    /// Record that the recovery sheet is printed. CODE is on its last line.
-    #[arg(long, value_name = "CODE", conflicts_with_all = ["sheet", "page"])]
+    /// The same for its option of this name.
+    #[arg(long, hide = true, value_name = "CODE", conflicts_with_all = ["sheet", "page"])]
     confirm: Option<String>,
     #[command(flatten)]
     home: HomeArgs,
@@ -89,6 +80,8 @@ pub struct StateJson {
     deletion: Option<&'static str>,
     /// The number of snapshots from before a copy's last round that it cannot restore.
     incomplete_snapshots: Option<u64>,
+    /// The end of the earliest lock that was last read, if locks are renewed.
+    locked_until_ms: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -146,6 +139,7 @@ impl StateJson {
                 problem: sweep.problem.clone(),
             }),
             incomplete_snapshots: state.shortfall().map(|shortfall| shortfall.snapshots),
+            locked_until_ms: state.locks().and_then(|locks| locks.until).map(|until| until.0),
             read_ms: state.scrub.completed.map(|at| at.0),
             repaired: state.repairs.map_or(0, |repairs| repairs.total),
             deletion: protection(state, settings).map(|protection| match protection {
@@ -162,8 +156,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let storages = session.operator.copies().await?;
         let now = session.env().clock.now();
         let sheet = if args.sheet { Some(Sheet::of(session).await?.text()) } else { None };
-        let instead = sheet.clone().or(save_or_confirm_sheet(session, &args).await?);
-        let sheet_missing = session.home.lacks_sheet();
+        let done = save_or_confirm(session, args.page.as_deref(), args.confirm.as_deref()).await?;
+        let instead = sheet.clone().or(done);
+        let sheet_missing = Sheet::is_missing(session).await?;
         let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet, sheet_missing };
         let mut sections = Vec::new();
         for storage in &storages {
@@ -178,17 +173,6 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         Ok(())
     })
     .await
-}
-
-/// Carries out --page or --confirm, and returns the text of its result.
-async fn save_or_confirm_sheet(session: &OperatorSession, args: &Args) -> Result<Option<String>, CliError> {
-    if let Some(code) = &args.confirm {
-        session.home.confirm_sheet(code)?;
-        return Ok(Some("The recovery sheet is confirmed. Keep it away from this machine.".into()));
-    }
-    let Some(file) = &args.page else { return Ok(None) };
-    write_new(file, &Sheet::of(session).await?.page()?)?;
-    Ok(Some(format!("Wrote the recovery sheet to {}. Print it, and follow its last paragraph.", safe_path(file))))
 }
 
 fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> LocationJson {
@@ -237,6 +221,7 @@ fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) 
         rows.push(("Repaired", format!("{}, the last {}", human::counted(repairs.total, "object"), ago(repairs.at))));
     }
     rows.extend(protection(state, &location.settings).map(|protection| ("Deletion", protection_text(&protection))));
+    rows.extend(crate::storage::locks::row(location, now).map(|text| ("Locked", text)));
     rows.push(("Settings", set::text(&location.settings, is_primary)));
     let role = if is_primary { "the primary" } else { "a copy" };
     let heading = format!("{}: {role} of the storage {:?}", safe(&location.name), storage.name);

@@ -39,7 +39,7 @@ pub use self::{
 
 /// The note that follows each change of a storage's locations.
 const SHEETS_OUTDATED: &str = "Note: Printed recovery kits and sheets do not show this change; the kits' words stay \
-    valid. Print them again with `nuthatch storage copy list --sheet` here, and `nuthatch key export` on each machine.";
+    valid. Print them again with `nuthatch sheet` here, and `nuthatch key export` on each machine.";
 
 /// Keep copies of a storage in other buckets, on disks or on SFTP servers.
 #[derive(Debug, Subcommand)]

@@ -12,7 +12,7 @@ pub struct AcceptArgs {
     /// confirmed with --yes, and later imports have to be accepted again.
     #[arg(long, group = "decision")]
     pub accept_imports: bool,
-    /// Apply --accept-imports or --release-holds. Only an admin may. Expired snapshots can be undeleted for seven days.
+    /// Apply --accept-imports. Only an admin may. Expired snapshots can be undeleted for seven days.
     #[arg(short, long, requires = "decision")]
     pub yes: bool,
 }

@@ -4,7 +4,7 @@ mod accept_imports;
 mod additions;
 pub mod create;
 pub(crate) mod describe;
-mod diff;
+pub mod diff;
 mod dispositions;
 pub mod forget;
 pub mod list;
@@ -13,6 +13,7 @@ mod readings;
 mod release_holds;
 mod retention;
 mod review;
+mod rewrite;
 mod show;
 
 use node_session::{
@@ -31,6 +32,7 @@ pub enum Command {
     Show(show::Args),
     Ls(ls::Args),
     Diff(diff::Args),
+    #[command(alias = "delete")]
     Forget(forget::Args),
     /// Bring forgotten snapshots back, and pin them.
     #[command(after_long_help = dispositions::help("undelete"))]
@@ -42,6 +44,8 @@ pub enum Command {
     #[command(after_long_help = dispositions::help("unpin"))]
     Unpin(dispositions::Args),
     Retention(retention::Args),
+    Rewrite(rewrite::Args),
+    ReleaseHolds(release_holds::Args),
 }
 
 /// Runs a `snapshot` command.
@@ -56,6 +60,8 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Undelete(args) => Box::pin(dispositions::run(args, DispositionAction::Undelete, output)).await,
         Command::Pin(args) => Box::pin(dispositions::run(args, DispositionAction::Pin, output)).await,
         Command::Unpin(args) => Box::pin(dispositions::run(args, DispositionAction::Unpin, output)).await,
+        Command::ReleaseHolds(args) => Box::pin(retention::run(args.into(), output)).await,
         Command::Retention(args) => Box::pin(retention::run(args, output)).await,
+        Command::Rewrite(args) => Box::pin(rewrite::run(args, output)).await,
     }
 }

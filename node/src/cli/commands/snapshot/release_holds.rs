@@ -1,11 +1,33 @@
-//! The part of `snapshot retention` that releases holds.
+//! `snapshot release-holds`, which is `snapshot retention` without the holds.
 
 use node_admin::client::holds::{self, CONSEQUENCE, Preview};
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{error::CliError, session::OperatorSession, terminal::json_help};
 use protocol::{ids::ClientId, wire::SnapshotReview};
 
+use super::{retention::Report, review::ClientArgs};
+
+/// Let retention expire the snapshots that are held.
+///
+/// A hold keeps a snapshot after the backups have lost data or a disk, which can mean ransomware. Release it if the change
+/// was intended. Without --yes, this only shows what would expire.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch snapshot release-holds laptop
+  nuthatch snapshot release-holds laptop --yes"))]
+pub struct Args {
+    /// The client, by name or id. Default: the client on this machine.
+    #[arg(value_name = "CLIENT")]
+    pub(super) name: Option<String>,
+    /// Release the holds. Only an admin may. Expired snapshots can be undeleted for seven days.
+    #[arg(short, long)]
+    pub(super) yes: bool,
+    #[command(flatten)]
+    pub(super) whose: ClientArgs,
+}
+
 fn command(client: ClientId) -> String {
-    format!("nuthatch snapshot retention {} --release-holds", client.short())
+    format!("nuthatch snapshot release-holds {}", client.short())
 }
 
 /// A line that says how to release the holds in a review, if there are any.

@@ -33,7 +33,6 @@ Examples:
   nuthatch snapshot retention laptop
   nuthatch snapshot retention laptop keep_daily=7 keep_monthly=12
   nuthatch snapshot retention laptop --accept-imports
-  nuthatch snapshot retention laptop --release-holds
 
 A snapshot's state is keep, expire, expired or forgotten. Its `job` is null if
 the policy no longer has that job."))]
@@ -41,9 +40,8 @@ pub struct Args {
     /// The client, and then any keep_* fields or time_zone. Default: the client on this machine.
     #[arg(value_name = "CLIENT|FIELD=VALUE")]
     words: Vec<String>,
-    /// Preview retention without the holds, which keep snapshots after the backups lost data or a disk. With --yes,
-    /// release them.
-    #[arg(long, group = "decision")]
+    /// The earlier spelling of `nuthatch snapshot release-holds`.
+    #[arg(long, hide = true, group = "decision")]
     release_holds: bool,
     #[command(flatten)]
     accept: AcceptArgs,
@@ -51,8 +49,19 @@ pub struct Args {
     whose: ClientArgs,
 }
 
+impl From<release_holds::Args> for Args {
+    fn from(release_holds::Args { name, yes, whose }: release_holds::Args) -> Self {
+        Self {
+            words: Vec::from_iter(name),
+            release_holds: true,
+            accept: AcceptArgs { accept_imports: false, yes },
+            whose,
+        }
+    }
+}
+
 #[derive(Serialize, JsonSchema)]
-struct Report {
+pub(super) struct Report {
     client: String,
     name: String,
     rules: Vec<String>,
@@ -85,7 +94,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         .collect();
     let is_trial = !overrides.is_empty();
     if is_trial && args.release_holds {
-        return Err(CliError::usage("--release-holds applies the current policy, so it takes no FIELD=VALUE"));
+        return Err(CliError::usage("holds are released under the current policy, so give no FIELD=VALUE"));
     }
     let (client, names, (mut review, closing)) = OperatorSession::with(&args.whose.home, async |session| {
         let status = client_status(session, name.map(String::as_str), &args.whose.data).await?;
