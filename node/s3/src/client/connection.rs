@@ -1,7 +1,7 @@
 //! The HTTP client that this process uses for all requests to one storage.
 //!
 //! Invariant: each attempt is answered or given up within a time that follows from its length, and only a read or a request
-//! without a connection is ever repeated here.
+//! that had no effect is ever repeated here.
 
 use std::{
     sync::{
@@ -15,12 +15,13 @@ use ::env::{Clock, Net as _, store::StoreError};
 use bytes::Bytes;
 use hyper::{HeaderMap, Method, StatusCode};
 use node_host::{UdpNet, proxy::Proxy, tunnel::PORTAL_ADVICE};
-use protocol::limits::{STORE_BYTES_PER_SEC_MIN, STORE_STALL_SECS_MAX};
+use protocol::limits::{STORE_BYTES_PER_SEC_MIN, STORE_ERROR_BYTES_MAX, STORE_STALL_SECS_MAX};
 use reqx::{ResponseStream, TransportErrorKind};
+use tokio::io::AsyncReadExt as _;
 
 use super::{
     certificate_errors,
-    failover::{Failover, Unanswered},
+    failover::{AddressState, Failover, Unanswered},
     lifecycle::EXPIRATION_HEADER,
     location::{BucketLocation, invalid},
     proxy_fallback::ProxyFallback,
@@ -34,7 +35,7 @@ pub const CLIENT_POOL_MAX: usize = protocol::limits::TRANSFERS_MAX;
 /// once. The pools of nine orchestrators still fit into the built-in storage's `STORAGE_CONNECTIONS_MAX`.
 pub const ORCHESTRATOR_POOL_MAX: usize = 24;
 /// The other routes on which one request is repeated. That reaches every node of a storage on three machines.
-const REROUTES_MAX: u32 = 2;
+pub const REROUTES_MAX: u32 = 2;
 /// Longest wait for a byte.
 const STALL: Duration = Duration::from_secs(STORE_STALL_SECS_MAX);
 /// The bytes of a body that HTTP, TLS and the kernel may buffer before any reach the server.
@@ -51,6 +52,8 @@ pub struct Response {
     pub stream: ResponseStream,
     /// The route on which the body arrives.
     pub route: Arc<Route>,
+    /// The body of an error, which has been taken from the stream already.
+    pub error_document: Option<Bytes>,
 }
 
 impl Response {
@@ -168,9 +171,20 @@ impl StorageConnection {
         }
     }
 
-    /// Changes the route if a status may be that of one node which is cut off from the others, and returns whether it did.
-    pub async fn leave_after_server_error(&self, route: &Arc<Route>, status: StatusCode) -> bool {
-        matches!(status.as_u16(), 500 | 502..=504) && self.leave(route).await
+    /// Changes the route if an answer may be that of one node alone. Returns whether to repeat the request there.
+    pub async fn should_repeat(&self, route: &Arc<Route>, method: &Method, state: AddressState) -> bool {
+        state != AddressState::Sound && self.leave(route).await && state.allows_repeat(is_read(method))
+    }
+
+    /// Reads the document of an error, as far as it arrives. A successful answer keeps its body in the stream.
+    async fn receive(&self, what: &str, mut stream: ResponseStream, route: Arc<Route>) -> Response {
+        if stream.status().is_success() {
+            return Response { stream, route, error_document: None };
+        }
+        let mut document = Vec::new();
+        let mut limited = (&mut stream).take(STORE_ERROR_BYTES_MAX as u64);
+        let _ = self.soon(what, &route, limited.read_to_end(&mut document)).await;
+        Response { stream, route, error_document: Some(document.into()) }
     }
 
     async fn leave(&self, route: &Arc<Route>) -> bool {
@@ -214,8 +228,11 @@ impl StorageConnection {
                 Ok(Ok(stream)) => {
                     self.note_retry_after(stream.status(), stream.headers());
                     self.check_proxy_status(what, stream.status())?;
-                    let has_moved = self.leave_after_server_error(&route, stream.status()).await;
-                    (Ok(Response { stream, route }), has_moved && is_read(&method))
+                    let response = Box::pin(self.receive(what, stream, route.clone())).await;
+                    let document = response.error_document.as_deref().unwrap_or_default();
+                    let state = AddressState::of(response.status(), response.headers(), document);
+                    let should_repeat = self.should_repeat(&route, &method, state).await;
+                    (Ok(response), should_repeat)
                 }
                 Ok(Err(error)) if may_repeat && is_unanswered_read(&error) => {
                     may_repeat = false;

@@ -18,8 +18,9 @@ use super::{
     relay::Relay,
 };
 
-/// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection.
-const IDLE: Duration = Duration::from_secs(20);
+/// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection. Backblaze
+/// B2 waits five seconds.
+const IDLE: Duration = Duration::from_secs(4);
 const CONNECT: Duration = Duration::from_secs(10);
 
 /// An HTTP client, and where its connections lead.

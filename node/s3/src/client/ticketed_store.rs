@@ -23,13 +23,15 @@ use protocol::{
 
 use super::{
     body::{body_of, cut, error_of, part_of, slices},
-    connection::{StorageConnection, time_for},
+    connection::{REROUTES_MAX, StorageConnection, time_for},
+    failover::AddressState,
     location::invalid,
     response::{failure_in, upload_failure},
     route::Route,
 };
 
 /// A client's access to one storage, by tickets.
+#[derive(Clone)]
 pub struct S3TicketedStore(pub Arc<StorageConnection>);
 
 impl S3TicketedStore {
@@ -86,17 +88,24 @@ impl S3TicketedStore {
         throttle: Option<Arc<dyn Throttle>>,
     ) -> Result<(), StoreError> {
         self.0.wait_for_turn().await;
-        let bypassed_proxy = self.0.bypasses_proxy();
-        let mut route = self.0.route();
-        let mut answer = self.attempt(what, &route, ticket, body.clone(), throttle.clone()).await?;
-        if let Err(error) = &answer
-            && self.0.should_reroute(&route, bypassed_proxy, &Method::PUT, error).await
-        {
-            route = self.0.route();
-            answer = self.attempt(what, &route, ticket, body, throttle).await?;
-        }
+        let mut reroutes = 0;
+        let answer = loop {
+            let bypassed_proxy = self.0.bypasses_proxy();
+            let route = self.0.route();
+            let answer = self.attempt(what, &route, ticket, body.clone(), throttle.clone()).await?;
+            let should_repeat = match &answer {
+                Ok(response) => {
+                    let state = AddressState::of(response.status(), response.headers(), response.body());
+                    self.0.should_repeat(&route, &Method::PUT, state).await
+                }
+                Err(error) => self.0.should_reroute(&route, bypassed_proxy, &Method::PUT, error).await,
+            };
+            if !should_repeat || reroutes == REROUTES_MAX {
+                break answer;
+            }
+            reroutes += 1;
+        };
         let response = answer.map_err(|error| self.0.broken(what, &error))?;
-        self.0.leave_after_server_error(&route, response.status()).await;
         self.0.note_retry_after(response.status(), response.headers());
         self.0.check_proxy_status(what, response.status())?;
         match response.status() {
@@ -121,7 +130,7 @@ impl S3TicketedStore {
             .timeout(time)
             .total_timeout(time)
             .max_response_body_bytes(STORE_ERROR_BYTES_MAX);
-        // The HTTP library names the host. Over HTTP/2, nginx refuses a `host` header beside `:authority`.
+        // The HTTP library names the host.
         for (name, value) in ticket.headers.iter().filter(|(name, _)| name != "host") {
             request = request.try_header(name, value).map_err(|error| StoreError::Invalid {
                 reason: format!("the ticket for {what} is damaged: {error}"),

@@ -6,6 +6,7 @@
 //! Invariant: slowness alone ends no request. An address counts as silent only if another one answers over the same
 //! link, and the time that it gets for its own answer grows with that one's latency.
 
+mod answer;
 mod ping;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use node_host::{UdpNet, proxy::Proxy};
 use rustls::pki_types::ServerName;
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
+pub use self::answer::AddressState;
 use self::ping::{Pinger, Pong, Reaction};
 use super::{location::BucketLocation, route::Route};
 

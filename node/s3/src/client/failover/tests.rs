@@ -38,6 +38,10 @@ enum State {
     Busy,
     /// It answers with 503, as a node does that is cut off from its peers.
     CutOff,
+    /// It answers with `SlowDown`, as every address of a provider does that limits its requests.
+    Throttling,
+    /// It does not know the key, as a node does that has not joined the others yet.
+    Blank,
     /// It answers pings and requests only after a check would have given up on a fast link.
     Slow,
 }
@@ -66,6 +70,8 @@ impl Node {
                 node.hang_if_silent().await;
                 let Some(tls) = tls else { return node.serve(stream).await };
                 if let Ok(stream) = tls.accept(stream).await {
+                    // The server prefers HTTP/2, over which all transfers would share one connection.
+                    assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
                     node.serve(stream).await;
                 }
             });
@@ -101,8 +107,13 @@ impl Node {
         if self.state() == State::Busy && !is_ping {
             SystemClock::new().sleep(2 * SUSPICION + GRACE).await;
         }
-        let status = if self.state() == State::CutOff { 503 } else { 200 };
-        Ok(Response::builder().status(status).body(Full::from("data")).unwrap())
+        let (status, body) = match self.state() {
+            State::CutOff => (503, ""),
+            State::Throttling => (503, "<Error><Code>SlowDown</Code></Error>"),
+            State::Blank => (403, "<Error><Code>AccessDenied</Code><Message>No such key: GK1</Message></Error>"),
+            _ => (200, "data"),
+        };
+        Ok(Response::builder().status(status).body(Full::from(body)).unwrap())
     }
 
     async fn hang_if_silent(&self) {
@@ -203,12 +214,13 @@ impl Site {
 fn tls_identity() -> (Vec<u8>, TlsAcceptor) {
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
-    let config = ServerConfig::builder_with_provider(node_host::tls::provider())
+    let mut config = ServerConfig::builder_with_provider(node_host::tls::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![identity.cert.der().clone()], key)
         .unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     (identity.cert.der().to_vec(), TlsAcceptor::from(Arc::new(config)))
 }
 
@@ -276,6 +288,32 @@ async fn server_errors_move_requests_to_the_next_address() {
         assert_ne!(site.server_in_use().await, 2);
     })
     .await;
+}
+
+#[tokio::test]
+async fn slow_down_is_left_to_the_callers_pause_and_changes_no_address() {
+    let site = Site::new(false, [State::Throttling; 3]).await;
+    for error in [site.get().await.unwrap_err(), site.put().await.unwrap_err()] {
+        assert!(matches!(&error, StoreError::Unclear { reason, .. } if reason.contains("SlowDown")), "{error}");
+    }
+    assert_eq!(site.requests(), [2, 0, 0]);
+    assert_eq!(site.store.0.route().address, None);
+}
+
+#[tokio::test]
+async fn an_unknown_key_is_believed_only_if_every_address_says_so() {
+    let site = Site::new(false, [State::Blank, State::Blank, State::Healthy]).await;
+    site.put().await.unwrap();
+    assert_eq!(site.server_in_use().await, 2);
+
+    site.set(0, State::Healthy);
+    site.set(2, State::Blank);
+    assert_eq!(site.get().await.unwrap(), "data");
+    assert_eq!(site.server_in_use().await, 0);
+
+    site.set(0, State::Blank);
+    assert!(matches!(site.get().await, Err(StoreError::Refused { .. })));
+    assert_eq!(site.requests().iter().sum::<usize>(), 3);
 }
 
 #[tokio::test]
