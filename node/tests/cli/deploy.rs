@@ -128,7 +128,9 @@ fn the_package_has_the_program_and_the_configuration_that_its_units_name() {
 fn units_that_back_up_hide_no_files_or_attributes() {
     for name in ["nuthatch-backup@.service", "nuthatch-client.service"] {
         let unit = std::fs::read_to_string(deploy().join("systemd").join(name)).unwrap();
-        for key in ["ProtectKernelModules", "ProtectHome", "PrivateTmp", "PrivateUsers", "InaccessiblePaths"] {
+        for key in
+            ["ProtectKernelModules", "ProtectClock", "ProtectHome", "PrivateTmp", "PrivateUsers", "InaccessiblePaths"]
+        {
             assert!(matches!(value(&unit, key), None | Some("no" | "read-only")), "{name}: {key}");
         }
         for needed in ["CAP_DAC_READ_SEARCH", "CAP_SYS_ADMIN", "CAP_SYS_PTRACE"] {
