@@ -352,6 +352,10 @@ pub const REPORT_BYTES_MAX: usize = 8 << 10;
 pub const RELEASE_BYTES_MAX: usize = 64 << 10;
 /// Order results in one report, and pending orders for one client.
 pub const ANSWERS_MAX: usize = 32;
+/// Failed runs in the history of a client, on its machine and in the ledger. Good runs never displace them.
+pub const FAILED_RUNS_MAX: usize = 32;
+/// The other runs of a client that the ledger keeps: a week of hourly backups, in about 8 kB.
+pub const GOOD_RUNS_MAX: usize = 168;
 /// Bytes of a location's name in the result of a check: a report has one for each location.
 pub const CHECK_LOCATION_BYTES_MAX: usize = 64;
 /// Files that a check restores. Each is a restore of its own.
@@ -441,6 +445,8 @@ pub const COPY_SWEEP_INTERVAL_SECS: u64 = PRUNE_INTERVAL_SECS;
 pub const COPY_DELAY_SECS: u64 = 14 * 86_400;
 /// Default time in which a scrub reads a whole disk, in seconds.
 pub const COPY_READ_EVERY_SECS: u64 = 30 * 86_400;
+/// The shortest Object Lock that is renewed. Two thirds of it always remain, which covers the 14 days of delayed deletion.
+pub const LOCK_DAYS_MIN: u32 = 21;
 /// Objects that one location's task works on at once: enough to hide latency, and fewer than a connection pool keeps.
 pub const COPY_OBJECTS_IN_FLIGHT: usize = 16;
 /// Bytes of those objects, which are held in memory to be verified: six packs.

@@ -15,6 +15,7 @@ pub mod fs_snapshot;
 pub mod host;
 pub mod installer;
 pub mod local;
+pub mod locks;
 pub mod net;
 pub mod notifier;
 pub mod store;

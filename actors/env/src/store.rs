@@ -15,6 +15,8 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
+use crate::locks::{LockError, LockReport, LockTask};
+
 /// Why a request to storage failed, by what the caller should do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
@@ -201,6 +203,10 @@ pub trait ObjectStore: Send + Sync {
     /// Describes, in one sentence, a lifecycle rule that deletes live objects of the repository, if there is one.
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
+    }
+    /// Reads or extends the Object Lock of the repository's objects. It repeats requests that get no clear answer.
+    async fn locks(&self, _task: LockTask) -> Result<LockReport, LockError> {
+        Err(LockError::NoObjectLock)
     }
     /// The period in which the server's TLS certificate is valid. None if the storage is reached without TLS.
     async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {

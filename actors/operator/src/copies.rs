@@ -124,6 +124,12 @@ impl Operator {
         self.submit(vec![Payload::Storage(storage)]).await
     }
 
+    /// Has an orchestrator test whether it can renew the locks of a copy or of the primary.
+    pub async fn test_locks(&self, repository: RepositoryId, slot: Slot) -> Result<wire::LockTrial, Failure> {
+        self.require_cluster_version(cluster_version::LOCK_RENEWAL, "renewing locks needs nuthatch 0.6.0").await?;
+        self.link.call_to_scrub(wire::TestLocks { repository, slot }).await
+    }
+
     /// Removes a copy from the storage's record. No object is deleted.
     pub async fn remove_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
         let mut storage = self.storage(repository).await?;

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use env::{
     ObjectStore,
+    locks::{LockError, LockReport, LockTask},
     store::{Deletion, ListVisitor, StoreError, StoreSpace},
 };
 use protocol::{
@@ -112,6 +113,11 @@ impl ObjectStore for MeasuredStore {
 
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         self.measure("check", self.store.expiry()).await
+    }
+
+    async fn locks(&self, task: LockTask) -> Result<LockReport, LockError> {
+        // A pass takes minutes, which would distort the durations of single calls.
+        self.store.locks(task).await
     }
 
     async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {

@@ -163,6 +163,7 @@ impl State {
         start("the audit of pruning", Box::pin(jobs::integrity_check::run(context.clone()))).await?;
         start("the event log", Box::pin(jobs::events::run(context.clone()))).await?;
         start("the lifecycle check", Box::pin(jobs::lifecycle::run(context.clone()))).await?;
+        start("the renewal of locks", Box::pin(jobs::locks::run(context.clone()))).await?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =
                 keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect();

@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use control::orders;
+use node_host::human;
 use protocol::{
     ids::{ClientId, ClusterId, PublicKey, TokenId},
-    record::{Domain, Location, Payload, Record, Selector, Storage, StorageFlag, Subject, TokenTerms},
+    record::{Domain, Location, Order, Payload, Record, Selector, Storage, StorageFlag, Subject, Task, TokenTerms},
     replicated::audit::{Act, AuditEntry},
 };
 
@@ -79,6 +81,9 @@ impl History<'_> {
                     format!("retention may now delete the held snapshots of {}", self.client(&released.client));
                 Some(Wording::new("holds released", details))
             }
+            (Payload::Order(order), _) if order.task != Task::Restore => {
+                Some(Wording::new(orders::action(order.task), order_details(order, self.labels)))
+            }
             (Payload::Order(order), _) => {
                 let Selector::Client(client) = &order.to else { return None };
                 let source = order.restore_source()?;
@@ -145,6 +150,21 @@ impl History<'_> {
     }
 }
 
+/// The machines that an order selects, and the end of a pause. `labels` has names by short id.
+pub fn order_details(order: &Order, labels: &BTreeMap<String, String>) -> String {
+    let named = |id: String| labels.get(&id).map_or_else(|| id.clone(), |name| format!("{name} ({id})"));
+    let machines = match &order.to {
+        Selector::Cluster => "all machines".into(),
+        Selector::Tag(tag) => format!("tag:{tag}"),
+        Selector::Domain(domain) => format!("the domain {}", named(domain.short())),
+        Selector::Client(client) => named(client.short()),
+    };
+    match order.task {
+        Task::Pause(until) => format!("{machines} until {}", human::time(until)),
+        _ => machines,
+    }
+}
+
 fn escrow_change(before: &Domain, domain: &Domain) -> Option<Wording> {
     if before.signed_escrow() == domain.signed_escrow() {
         return None;
@@ -193,6 +213,11 @@ fn storage_change(before: &Storage, storage: &Storage) -> Option<Wording> {
             Some(old) if !old.storage.is_at(&location.storage) => {
                 let details = format!("{} was at {}", named(&location), old.storage.url());
                 changes.push(Wording::new(if is_primary { "storage moved" } else { "copy moved" }, details));
+            }
+            Some(old) if old.settings.renews_locks_since() != location.settings.renews_locks_since() => {
+                let is_on = location.settings.renews_locks_since().is_some();
+                let action = if is_on { "lock renewal started" } else { "lock renewal stopped" };
+                changes.push(Wording::new(action, named(&location)));
             }
             Some(old) if !is_primary && (old.settings != location.settings || old.storage != location.storage) => {
                 changes.push(Wording::new("copy changed", format!("{} has new settings", named(&location))));

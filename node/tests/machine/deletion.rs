@@ -246,7 +246,7 @@ async fn undelete_restores_recent_deletes_across_pages() {
     let delete = async |path: &String| store.delete(path).await.unwrap();
     stream::iter(many.iter().chain(&more)).for_each_concurrent(8, delete).await;
 
-    let expected = UndeleteStats { markers: 521, objects: 521, bytes: 521, expired: 0 };
+    let expected = UndeleteStats { markers: 521, objects: 521, bytes: 521, overwritten: 0, expired: 0 };
     assert_eq!(undelete(since, true).await.unwrap(), expected);
     assert_eq!(store.list("").await.unwrap().len(), 1, "a dry run changes nothing");
     assert_eq!(undelete(since, false).await.unwrap(), expected);

@@ -83,6 +83,8 @@ impl LocationSettings {
     const REMOTE: u32 = 10;
     /// The extension that marks a directory on a mount with a write cache.
     const WRITE_CACHE: u32 = 12;
+    /// The extension with the time from which the leader renews the locks of the location's objects.
+    const LOCK_RENEWAL: u32 = 40;
 
     /// The defaults for a removable disk.
     pub fn removable() -> Self {
@@ -120,6 +122,20 @@ impl LocationSettings {
             self.more.set(Self::WRITE_CACHE, &true);
         } else {
             self.more.remove(Self::WRITE_CACHE);
+        }
+        self
+    }
+
+    /// The time at which an admin turned on the renewal of Object Lock, if it is on.
+    pub fn renews_locks_since(&self) -> Option<UnixMillis> {
+        self.more.read("location", Self::LOCK_RENEWAL).ok().flatten()
+    }
+
+    /// The same settings with renewal from this time on, or without it.
+    pub fn with_lock_renewal(mut self, since: Option<UnixMillis>) -> Self {
+        match since {
+            Some(since) => self.more.set(Self::LOCK_RENEWAL, &since),
+            None => self.more.remove(Self::LOCK_RENEWAL),
         }
         self
     }

@@ -18,6 +18,7 @@
 //!   floors in `ImportItems`, larger prune batches, and the terms of recovery tokens.
 //! - Level 10: policies with jobs. Retention follows the job of each series, and a job's failure marks its day.
 //!   `RecordFindings`. `CopyStep::Corrupt`, `Checked` and `Returned` record what a copy lacks.
+//!   The ledger keeps the history of each client's runs, and the audit trail has the orders to pause and resume.
 
 use std::fmt;
 
@@ -57,6 +58,12 @@ pub const FLOORS: u8 = 9;
 pub const JOBS: u8 = 10;
 /// The level from which the record of a snapshot has the findings of its measurement.
 pub const FINDINGS: u8 = 10;
+/// The level from which backups displace the accepted imports of their series, which rewritten snapshots are.
+pub const REWRITES: u8 = 10;
+/// The level from which every orchestrator can renew the locks of objects.
+pub const LOCK_RENEWAL: u8 = 10;
+/// The level from which the ledger keeps the history of runs, and pauses are audited.
+pub const RUNS: u8 = 10;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -116,6 +116,8 @@ kinds! {
     Archived = "archived",
     /// A bucket is set to delete live objects.
     Lifecycle = "lifecycle",
+    /// The locks of a bucket's objects are not being renewed.
+    Lock = "lock",
     /// A scheduled prune run has stopped early.
     Prune = "prune",
     /// Data expired or was deleted that should have stayed.

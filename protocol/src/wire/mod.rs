@@ -16,14 +16,17 @@ mod health;
 mod jobs;
 mod joining;
 mod keys;
+mod locks;
 mod peer;
 mod report;
 mod retention;
+mod runs;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    admin::*, client::*, copies::*, fleet::*, health::*, jobs::*, joining::*, keys::*, peer::*, report::*, retention::*,
+    admin::*, client::*, copies::*, fleet::*, health::*, jobs::*, joining::*, keys::*, locks::*, peer::*, report::*,
+    retention::*, runs::*,
 };
 use crate::{
     codec,
@@ -278,6 +281,12 @@ calls! {
     TakeOver => TookOver(()),
     /// A read for a restore, which is answered also without a quorum. From a client.
     ReadReplica => ReplicaRead(ReplicaAnswer),
+    /// A client's recent backups. From its owner, an admin, an operator or a viewer.
+    ListRuns => Runs(RunHistory),
+    /// The progress of running restores. From a client, or between orchestrators.
+    ReportRestores => RestoresReported(()),
+    /// Tests whether the locks of a location can be renewed. From an admin.
+    TestLocks => LocksTested(LockTrial),
 }
 
 /// One page of a list. Its last item is the cursor for the next page.

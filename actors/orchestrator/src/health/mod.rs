@@ -1,5 +1,6 @@
 //! An orchestrator's observations for the health checks, which requests, metrics and jobs share. They live in memory.
 
+pub mod locks;
 pub mod progress;
 pub mod status;
 pub mod storages;
@@ -36,6 +37,7 @@ pub struct Observations {
     has_status_missed_storage: Shared<bool>,
     probes: Shared<BTreeMap<(RepositoryId, Slot), storages::Probe>>,
     backups: Shared<progress::Backups>,
+    restores: Shared<progress::Restores>,
 }
 
 impl Default for Observations {
@@ -49,6 +51,7 @@ impl Default for Observations {
             has_status_missed_storage: Shared::new(false),
             probes: Shared::new(BTreeMap::new()),
             backups: Shared::new(BTreeMap::new()),
+            restores: Shared::new(BTreeMap::new()),
         }
     }
 }

@@ -5,7 +5,12 @@ use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 use control::{Ledger, Standing, advice, health::issues};
 use env::{run_blocking, store::StoreError};
 use futures_util::{StreamExt as _, stream};
-use protocol::{ids::ClientId, record::Storage, replicated::HealthIssue, wire};
+use protocol::{
+    ids::ClientId,
+    record::Storage,
+    replicated::{HealthIssue, IssueKind},
+    wire,
+};
 
 use super::storages::{self, Scope};
 use crate::{context::Context, marker_check::Marker};
@@ -183,6 +188,9 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     own.extend(unconfirmed_disk(context));
     own.extend(super::limit_issues(context));
     own.extend(context.integrity_issue.read().clone());
+    // The issues of storages count only from the leader, which may be the one that fails to renew the locks.
+    let of_storages = storages.iter().flat_map(|storage| &storage.issues).map(|(_, issue)| issue);
+    own.extend(of_storages.filter(|issue| issue.kind == IssueKind::Lock).cloned());
     own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
     own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));
     let unreached = context.unreached.read().clone();

@@ -248,6 +248,7 @@ pub fn describe(context: &Context) -> Vec<StorageHealth> {
     for storage in &mut storages {
         storage.issues.extend(access.remove(&storage.repository).unwrap_or_default());
     }
+    super::locks::add_health(context, &mut storages, now);
     storages
 }
 

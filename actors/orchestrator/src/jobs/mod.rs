@@ -12,6 +12,7 @@ pub mod integrity_check;
 pub mod leadership;
 pub mod ledger_backup;
 pub mod lifecycle;
+pub mod locks;
 pub mod prune;
 pub mod rescue;
 pub mod retention;

@@ -18,9 +18,15 @@ use std::{
     time::Duration,
 };
 
+use actors_net::shared::Shared;
 use async_trait::async_trait;
 use bytes::Bytes;
-use env::{Clock, ObjectStore, store::StoreError};
+use control::locks::LockFindings;
+use env::{
+    Clock, ObjectStore,
+    locks::{LockError, LockReport, LockTask},
+    store::StoreError,
+};
 use protocol::{
     failure::{Code, Failure},
     format::marker,
@@ -83,6 +89,8 @@ pub struct VerifiedStore {
     /// The time of the last check for upload tickets. It is locked during the check, so callers share it.
     ticket_check: tokio::sync::Mutex<Option<Duration>>,
     expiry: Mutex<expiry::Expiry>,
+    /// The state of its Object Lock, if that is renewed.
+    pub lock_findings: Shared<LockFindings>,
     /// Held while a damaged object is replaced, so that one repair does not delete the result of another.
     pub replacing: tokio::sync::Mutex<()>,
     /// Whether its credential has a session token, and so will expire.
@@ -105,9 +113,15 @@ impl VerifiedStore {
             read_at,
             ticket_check: Default::default(),
             expiry: Mutex::default(),
+            lock_findings: Shared::new(LockFindings::default()),
             replacing: Default::default(),
             is_credential_temporary: false,
         }
+    }
+
+    /// The name of the storage or the copy.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Reads the marker.
@@ -309,6 +323,14 @@ impl ObjectStore for VerifiedStore {
 
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         self.store.expiry().await
+    }
+
+    async fn locks(&self, task: LockTask) -> Result<LockReport, LockError> {
+        // A lock on the objects of another repository could not be undone.
+        if matches!(task, LockTask::Test | LockTask::Renew) {
+            self.marked().await?;
+        }
+        self.store.locks(task).await
     }
 
     async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {

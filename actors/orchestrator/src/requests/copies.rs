@@ -15,7 +15,9 @@ use crate::{consensus::unexpected, context::Context, index::store::unanswered};
 
 pub async fn status(context: &Context) -> Result<Vec<wire::StorageCopies>, Failure> {
     context.log.sync().await?;
-    Ok(copies::status(&context.records.set().read(), &context.log.ledger().read()))
+    let mut storages = copies::status(&context.records.set().read(), &context.log.ledger().read());
+    crate::health::locks::add_status(context, &mut storages);
+    Ok(storages)
 }
 
 pub async fn run(context: &Context, call: wire::RunCopy) -> Result<u64, Failure> {

@@ -13,6 +13,7 @@ mod fleet;
 mod joining;
 mod keys;
 mod leases;
+mod locks;
 mod peers;
 mod readers;
 mod recovery_tokens;
@@ -102,6 +103,7 @@ impl Requests {
                 copies::list_segments(context, &self.listing, &caller, &call).await.map(Reply::CopySegments)
             }
             Request::GetCopies(_) => copies::status(context).await.map(Reply::Copies),
+            Request::TestLocks(call) => locks::test(context, call).await.map(Reply::LocksTested),
             Request::RunCopy(call) => copies::run(context, call).await.map(Reply::CopyRequested),
             Request::Commit(call) => {
                 let repository = call.repository;
@@ -151,6 +153,10 @@ impl Requests {
             Request::Inspect(_) => Ok(Reply::Inspected(status::inspect_for(context, &standing).await)),
             Request::GetDiagnostics(_) => Ok(Reply::Diagnostics(status::diagnostics_for(context, &standing).await)),
             Request::ReportProgress(call) => progress::record(context, &standing, call).map(Reply::ProgressReported),
+            Request::ReportRestores(call) => {
+                progress::record_restores(context, &standing, call).map(Reply::RestoresReported)
+            }
+            Request::ListRuns(call) => fleet::list_runs(context, &call).await.map(Reply::Runs),
             Request::ListAudit(call) => admin::list_audit(context, &call).await.map(Reply::Audit),
             Request::BeginRebuild(call) => {
                 admin::commit_rebuild_step(context, Command::BeginRebuild { charter: call.charter })

@@ -4,7 +4,10 @@ use control::{
     health::verdict::MachineVerdict,
     report::{Change, JobFigures, Totals},
 };
-use node_session::render::{check::CheckJson, space::SpaceJson};
+use node_session::render::{
+    check::CheckJson,
+    space::{LockJson, SpaceJson},
+};
 use protocol::{
     replicated::HealthIssue,
     wire::{Health, MachineReport, StorageReport},
@@ -81,6 +84,7 @@ struct StorageJson<'a> {
     #[serde(flatten)]
     space: SpaceJson,
     copies: Vec<CopyJson<'a>>,
+    locks: Vec<LockJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -164,6 +168,7 @@ impl<'a> StorageJson<'a> {
             bytes_growth: *growth,
             space: SpaceJson::of(health),
             copies: copies.collect(),
+            locks: LockJson::all(health),
         }
     }
 }

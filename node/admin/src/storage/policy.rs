@@ -8,14 +8,14 @@ use node_session::{
     storage::{chosen, storages},
     terminal::{json_help, output::Output},
 };
-use protocol::names::is_path;
+use protocol::{limits::LOCK_DAYS_MIN, names::is_path, record::Storage};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Print the least-privilege access policy for a storage, for AWS or MinIO.
 ///
 /// The policy allows backups, restores and pruning in one repository. It denies deleting old versions,
-/// and uploads that copy another object. Attach it to the cluster's user or access key.
+/// changing the bucket's settings, and uploads that copy another object. Attach it to the cluster's user or access key.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
@@ -23,7 +23,7 @@ Examples:
   nuthatch storage policy main
   nuthatch storage policy main --principal arn:aws:iam::123456789012:user/nh"))]
 pub struct Args {
-    /// A storage of the cluster. Default: the only one.
+    /// A storage or a copy of the cluster. Default: the only storage.
     #[arg(conflicts_with = "bucket")]
     name: Option<String>,
     /// The bucket of a storage that has not been added yet. No cluster is needed then.
@@ -38,6 +38,10 @@ pub struct Args {
     /// Print a bucket policy for the user with this ARN, instead of a policy to attach to the user.
     #[arg(long, value_name = "ARN")]
     principal: Option<String>,
+    /// Also allow renewing Object Lock for this many days, which should be the bucket's default retention. Default: that
+    /// retention, if the cluster renews these locks.
+    #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(i64::from(LOCK_DAYS_MIN)..=36_500))]
+    lock_days: Option<u32>,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -48,11 +52,13 @@ struct Report {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let mut lock_days = args.lock_days;
     let (region, bucket, prefix) = match args.bucket {
         Some(bucket) => (args.region.or_else(region::of_environment), bucket, args.prefix.trim_matches('/').to_owned()),
         None => {
-            let known = OperatorSession::with(&args.home, async |session| storages(session).await).await;
-            let storage = chosen(&known?, args.name.as_deref())?;
+            let found = OperatorSession::with(&args.home, async |session| find(session, args.name.as_deref()).await);
+            let (storage, renewed_days) = Box::pin(found).await?;
+            lock_days = lock_days.or(renewed_days);
             (region::is_aws(&storage).then_some(storage.region), storage.bucket, storage.prefix)
         }
     };
@@ -64,11 +70,25 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     // A user and a bucket are always in the same partition.
     let of_principal = args.principal.as_deref().and_then(|arn| arn.strip_prefix("arn:")?.split(':').next());
     let partition = of_principal.unwrap_or(region::Partition::of(&region.unwrap_or_default()).name);
-    let policy = match &args.principal {
-        Some(principal) => s3::bucket_policy(partition, &bucket, &prefix, principal),
-        None => s3::user_policy(partition, &bucket, &prefix),
-    };
+    let mut policy = s3::user_policy(partition, &bucket, &prefix, lock_days);
+    if let Some(principal) = &args.principal {
+        policy = s3::bucket_policy(policy, principal);
+    }
     let report = Report { policy };
     output.result(&report, || format!("{:#}", report.policy));
     Ok(())
+}
+
+/// The named storage or copy, and the period of its locks if they are renewed.
+async fn find(session: &OperatorSession, name: Option<&str>) -> Result<(Storage, Option<u32>), CliError> {
+    let known = storages(session).await?;
+    let location = match chosen(&known, name) {
+        Ok(storage) => storage.primary(),
+        Err(error) => name.and_then(|name| super::copy::among(&known, name)).ok_or(error)?.1,
+    };
+    if location.settings.renews_locks_since().is_none() {
+        return Ok((location.storage, None));
+    }
+    let locks = super::locks::status(session, location.storage.repository, Some(location.slot)).await?;
+    Ok((location.storage, locks.map(|locks| locks.period_days)))
 }

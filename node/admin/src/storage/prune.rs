@@ -21,12 +21,13 @@ use node_session::{
 use protocol::{
     ids::{DomainId, RepositoryId},
     replicated::{PruneAction, PruneOptions, PruneTotals},
+    time::UnixMillis,
     wire::{DomainPruning, RecordCounts, StoragePruning},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::usage;
+use super::{locks, usage};
 
 /// The first and the longest interval between two requests for the progress.
 const POLL_FIRST: Duration = Duration::from_millis(50);
@@ -104,6 +105,8 @@ struct Report {
     waiting_until_ms: Option<u64>,
     records_dropped: Option<u64>,
     records: Option<u64>,
+    /// The time by which the locks of the deleted objects end, if the storage renews its locks.
+    locked_until_ms: Option<u64>,
 }
 
 /// The result of `--enable` and `--disable`.
@@ -182,7 +185,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let records = records_before
             .zip(records_after)
             .map(|(before, after)| RecordCounts { dropped: after.dropped.saturating_sub(before.dropped), ..after });
-        report(&before, &after, records, options, output)?;
+        let waiting = after.domains.iter().filter_map(|domain| domain.wait?.until).max();
+        let deleted_at = waiting.unwrap_or(session.env().clock.now());
+        let has_deletes = waiting.is_some() || work_between(&before, &after).objects > 0;
+        let status = if has_deletes { locks::status(session, before.repository, None).await? } else { None };
+        let locked_until = status.map(|status| locks::free_by(&status, deleted_at));
+        report(&before, &after, records, locked_until, options, output)?;
         let Some(found) = damage.found(session).await? else { return Ok(Exit::Success) };
         output.note(&format!("Warning: The prune has finished, but {found}"));
         Ok(Exit::FileErrors)
@@ -280,6 +288,7 @@ fn report(
     before: &StoragePruning,
     after: &StoragePruning,
     records: Option<RecordCounts>,
+    locked_until: Option<UnixMillis>,
     options: PruneOptions,
     output: Output,
 ) -> Result<(), CliError> {
@@ -298,6 +307,7 @@ fn report(
         waiting_until_ms: waiting.map(|until| until.0),
         records_dropped: records.map(|records| records.dropped),
         records: records.map(|records| records.records),
+        locked_until_ms: locked_until.map(|until| until.0),
     };
     output.result_with_advice(report, || {
         lines.extend(after.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", after.name)));
@@ -308,7 +318,12 @@ fn report(
             let dropped = human::counted(dropped, "record");
             lines.push(format!("The cluster dropped {dropped} of snapshots that were purged over 15 days ago."));
         }
-        if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
+        if let Some(until) = locked_until.map(human::time) {
+            lines.push(format!(
+                "The deleted objects stay locked until {until} at the latest. The bucket's lifecycle rule then frees \
+                 their space."
+            ));
+        } else if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
             lines.push(
                 "The storage keeps deleted objects for a while, so that a prune can be undone, and frees their space \
                  afterwards. If you cannot wait for the space, `nuthatch storage free` on the built-in \

@@ -1,4 +1,4 @@
-//! `storage undelete`, which removes recent delete markers from a versioned bucket.
+//! `storage undelete`, which brings back the deleted and overwritten objects of a versioned bucket.
 
 use env::{Clock as _, store::StoreError};
 use node_host::{SystemClock, human, text::word};
@@ -16,10 +16,10 @@ use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Restore objects that were deleted from a versioned bucket.
+/// Restore objects that were deleted or overwritten in a versioned bucket.
 ///
 /// Removes the delete markers of the repository's data, ledger backups and marker that were made
-/// since TIME. This needs the credential of the bucket's owner, which may list and delete
+/// since TIME, and stores the originals of overwritten objects again. This needs the credential of the bucket's owner, which may list and delete
 /// versions. For the built-in storage, use `nuthatch node restore-trash`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Preview<Report>>("\
@@ -31,7 +31,7 @@ Without a cluster:
   nuthatch storage undelete --endpoint https://s3.example.org/offsite \\
     --since 3d --credentials-file owner --yes
 
-Exit code 3 if the bucket no longer keeps a version of some deleted objects."))]
+Exit code 3 if the bucket no longer keeps the originals of some objects."))]
 pub struct Args {
     /// The storage or the copy. Default: the only storage.
     #[arg(value_parser = label)]
@@ -58,6 +58,7 @@ struct Report {
     markers: u64,
     objects: u64,
     bytes: u64,
+    overwritten: u64,
     expired: u64,
 }
 
@@ -96,21 +97,28 @@ async fn undelete_in(
     let since = args.since.time.resolve(SystemClock::new().now())?;
     let s3 = S3Storages::standalone()?;
     let failed = |error| explain(error, &storage.name);
-    let report = |UndeleteStats { markers, objects, bytes, expired }| Report {
+    let report = |UndeleteStats { markers, objects, bytes, overwritten, expired }| Report {
         name: storage.name.clone(),
         acted: args.yes,
         since_ms: since.0,
         markers,
         objects,
         bytes,
+        overwritten,
         expired,
     };
     let since_text = if output.is_json() { since.to_string() } else { human::time(since) };
-    let restored = |stats: UndeleteStats| format!("{} deleted since {since_text}", amount(stats.objects, stats.bytes));
+    let restored = |stats: UndeleteStats| {
+        let deleted = format!("{} deleted since {since_text}", amount(stats.objects, stats.bytes));
+        match stats.overwritten {
+            0 => deleted,
+            count => format!("{deleted}, and {}", human::counted(count, "overwritten object")),
+        }
+    };
 
     // The dry run also rejects an unsuitable storage or credential before anything is changed.
     let preview = s3.undelete(storage, credential, since, true).await.map_err(failed)?;
-    if preview.markers == 0 {
+    if preview.markers == 0 && preview.overwritten == 0 {
         output
             .note(&format!("Note: Nothing was deleted at {} since then. Check the prefix and --since.", storage.url()));
     }
@@ -127,6 +135,11 @@ async fn undelete_in(
     }
 
     let stats = s3.undelete(storage, credential, since, false).await.map_err(failed)?;
+    // Only the real run looks for the originals of overwritten objects.
+    if stats.expired > preview.expired {
+        let lost = human::counted(stats.expired - preview.expired, "overwritten object");
+        output.note(&format!("Warning: {lost} cannot be restored, because the bucket keeps no intact version."));
+    }
     output.result_with_advice(report(stats), || format!("Restored {}.\n{next}", restored(stats)));
     Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
 }

@@ -5,6 +5,7 @@
 
 mod address;
 mod body;
+mod body_buffers;
 pub(crate) mod built_in;
 mod ca;
 mod certificate_errors;
@@ -13,10 +14,13 @@ mod connection;
 mod deletion;
 mod directory_store;
 mod failover;
+mod histories;
 mod lifecycle;
 mod listing;
 mod location;
+mod locks;
 mod object_store;
+mod overwritten;
 mod policy;
 mod probe;
 mod provision;
@@ -26,6 +30,7 @@ mod relay;
 mod response;
 mod roaming;
 mod route;
+mod signed;
 mod ticket_signer;
 mod ticketed_store;
 mod undelete;
@@ -139,7 +144,8 @@ impl S3Storages {
         Box::pin(probe::Probe::new(&store, &*self.clock, random).run()).await
     }
 
-    /// Removes the delete markers of the repository's objects that were made at or after `since`.
+    /// Removes the delete markers of the repository's objects that were made at or after `since`, and brings back the
+    /// objects that were overwritten since then.
     /// With `dry_run` it only counts them. An interrupted call can be repeated.
     pub async fn undelete(
         &self,

@@ -17,6 +17,7 @@ use std::{
 use ::env::{
     Blocking, Clock, ObjectStore, TicketedStore as _,
     disk::DiskSpace,
+    locks::{LockError, LockReport, LockTask},
     run_blocking,
     store::{Deletion, ListVisitor, StoreError, StoreSpace},
 };
@@ -40,6 +41,7 @@ use super::{
     deletion, lifecycle,
     listing::{Page, is_archive_class, page},
     location::{BucketLocation, invalid},
+    locks,
     response::{failure_in, failure_of, is_transient},
     ticket_signer::TicketSigner,
     ticketed_store::S3TicketedStore,
@@ -58,13 +60,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u32 = 6;
 
 /// Access to one storage with its credential.
+#[derive(Clone)]
 pub struct S3ObjectStore {
     pub(super) line: Arc<StorageConnection>,
     pub(super) signer: TicketSigner,
     pub(super) ticketed: S3TicketedStore,
     s3: s3::Client,
-    clock: Arc<dyn Clock>,
-    blocking: Arc<dyn Blocking>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) blocking: Arc<dyn Blocking>,
     /// The number of times that a request without a clear answer is repeated.
     retries: u32,
 }
@@ -102,7 +105,11 @@ impl S3ObjectStore {
         self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
     }
 
-    async fn retry_while<T, A>(&self, request: impl Fn() -> A, is_unclear: fn(&T) -> bool) -> Result<T, StoreError>
+    pub(super) async fn retry_while<T, A>(
+        &self,
+        request: impl Fn() -> A,
+        is_unclear: fn(&T) -> bool,
+    ) -> Result<T, StoreError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
@@ -352,6 +359,10 @@ impl ObjectStore for S3ObjectStore {
 
     async fn expiry(&self) -> Result<Option<String>, StoreError> {
         lifecycle::expiry(self).await
+    }
+
+    async fn locks(&self, task: LockTask) -> Result<LockReport, LockError> {
+        Box::pin(locks::run(&self.clone().retrying(), task)).await
     }
 
     async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {

@@ -2,28 +2,36 @@
 
 use serde_json::{Value, json};
 
-/// The policy to attach to a user or an access key.
-pub fn user_policy(partition: &str, bucket: &str, prefix: &str) -> Value {
+/// The policy to attach to a user or an access key. With `lock_days`, it may renew locks of that length.
+pub fn user_policy(partition: &str, bucket: &str, prefix: &str, lock_days: Option<u32>) -> Value {
     let objects = objects(partition, bucket, prefix);
-    json!({
+    let bucket = format!("arn:{partition}:s3:::{bucket}");
+    let mut on_bucket = vec![
+        "s3:ListBucket",
+        "s3:GetBucketVersioning",
+        "s3:GetBucketObjectLockConfiguration",
+        "s3:GetLifecycleConfiguration",
+    ];
+    let mut on_objects = vec!["s3:PutObject", "s3:GetObject", "s3:DeleteObject"];
+    if lock_days.is_some() {
+        on_bucket.push("s3:ListBucketVersions");
+        on_objects.extend(["s3:GetObjectRetention", "s3:PutObjectRetention"]);
+    }
+
+    let mut policy = json!({
         "Version": "2012-10-17",
         "Statement": [
             {
                 // With a condition on the prefix, AWS would answer 403 instead of 404 for a missing object.
                 "Sid": "ListAndReadSettings",
                 "Effect": "Allow",
-                "Action": [
-                    "s3:ListBucket",
-                    "s3:GetBucketVersioning",
-                    "s3:GetBucketObjectLockConfiguration",
-                    "s3:GetLifecycleConfiguration",
-                ],
-                "Resource": [format!("arn:{partition}:s3:::{bucket}")],
+                "Action": on_bucket,
+                "Resource": [bucket],
             },
             {
                 "Sid": "BackUpRestoreAndPrune",
                 "Effect": "Allow",
-                "Action": ["s3:PutObject", "s3:GetObject", "s3:DeleteObject"],
+                "Action": on_objects,
                 "Resource": [objects],
             },
             {
@@ -40,13 +48,37 @@ pub fn user_policy(partition: &str, bucket: &str, prefix: &str) -> Value {
                 "Resource": [objects],
                 "Condition": { "Null": { "s3:x-amz-copy-source": "false" } },
             },
+            {
+                // A user with wider rights from elsewhere could otherwise have the old versions expire, or lift this policy.
+                "Sid": "KeepSettings",
+                "Effect": "Deny",
+                "Action": [
+                    "s3:PutLifecycleConfiguration",
+                    "s3:PutBucketVersioning",
+                    "s3:PutBucketObjectLockConfiguration",
+                    "s3:PutBucketPolicy",
+                    "s3:DeleteBucketPolicy",
+                ],
+                "Resource": [bucket],
+            },
         ],
-    })
+    });
+    if let (Some(days), Some(statements)) = (lock_days, policy["Statement"].as_array_mut()) {
+        // Nobody can shorten a compliance lock. The extra day allows for servers that round up.
+        let days_max = days.saturating_add(1).to_string();
+        statements.push(json!({
+            "Sid": "NoLongerLocks",
+            "Effect": "Deny",
+            "Action": ["s3:PutObjectRetention"],
+            "Resource": [objects],
+            "Condition": { "NumericGreaterThan": { "s3:object-lock-remaining-retention-days": days_max } },
+        }));
+    }
+    policy
 }
 
-/// The same as a policy of the bucket, for the user with this ARN.
-pub fn bucket_policy(partition: &str, bucket: &str, prefix: &str, principal: &str) -> Value {
-    let mut policy = user_policy(partition, bucket, prefix);
+/// Turns that into a policy of the bucket, for the user with this ARN.
+pub fn bucket_policy(mut policy: Value, principal: &str) -> Value {
     for statement in policy["Statement"].as_array_mut().into_iter().flatten() {
         statement["Principal"] = json!({ "AWS": [principal] });
     }

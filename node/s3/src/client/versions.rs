@@ -15,7 +15,7 @@ pub struct VersionPage {
 }
 
 /// A version of an object, or a delete marker.
-#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Version {
     /// The object's key in the bucket.
@@ -30,6 +30,9 @@ pub struct Version {
     /// Its length in bytes; 0 for a marker.
     #[serde(default)]
     pub size: u64,
+    /// The server's digest of its bytes; empty for a marker.
+    #[serde(default, rename = "ETag")]
+    pub etag: String,
 }
 
 /// Versions and markers are interleaved, so the document is read as a sequence of elements.
@@ -106,6 +109,7 @@ mod tests {
             is_latest: false,
             last_modified: UnixMillis(1500),
             size,
+            etag: String::new(),
         };
         let expected = VersionPage {
             versions: vec![version("2", 7)],

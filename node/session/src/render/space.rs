@@ -1,6 +1,6 @@
 //! The space of a storage and the age of its copies, in text and in JSON.
 
-use control::cluster_health::space::forecast;
+use control::{cluster_health::space::forecast, locks};
 use node_host::{human, text::safe};
 use protocol::{time::UnixMillis, wire::StorageHealth};
 use schemars::JsonSchema;
@@ -30,6 +30,26 @@ impl SpaceJson {
     }
 }
 
+/// The renewed locks of a primary or a copy.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct LockJson {
+    name: String,
+    period_days: u32,
+    /// The end of the earliest lock that was last read. It is null if an object has no lock.
+    locked_until_ms: Option<u64>,
+}
+
+impl LockJson {
+    /// One for each location of the storage that renews its locks.
+    pub fn all(storage: &StorageHealth) -> Vec<Self> {
+        let mut all = Vec::new();
+        for (name, status) in storage.locks() {
+            all.push(Self { name, period_days: status.period_days, locked_until_ms: status.until.map(|at| at.0) });
+        }
+        all
+    }
+}
+
 /// The space as a phrase, such as `62% of 2.00 TB used, 760 GB free; full in about 41 days`.
 pub fn summary(storage: &StorageHealth) -> String {
     let Some(space) = storage.space else {
@@ -53,7 +73,7 @@ pub fn line(storage: &StorageHealth) -> String {
     format!("Storage {}: {}{}.", safe(&storage.name), gauge.unwrap_or_default(), summary(storage))
 }
 
-/// One line for each copy of the storage, with its age.
+/// One line for each copy of the storage, with its age, and one for each location that renews its locks.
 pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
     let age = |at: &UnixMillis| human::roughly(now.since(*at));
     let line = |(name, complete): &(String, Option<UnixMillis>)| match (complete, storage.incomplete_copy(name)) {
@@ -66,5 +86,9 @@ pub fn copy_lines(storage: &StorageHealth, now: UnixMillis) -> Vec<String> {
         ),
         (None, None) => format!("  The copy {} is not complete.", safe(name)),
     };
-    storage.copies.iter().map(line).collect()
+    let mut lines: Vec<String> = storage.copies.iter().map(line).collect();
+    for (name, status) in storage.locks() {
+        lines.push(format!("  {}", locks::sentence(&safe(&name), &status, now, human::time)));
+    }
+    lines
 }

@@ -3,7 +3,7 @@
 //! The cases of one test share a cluster, and each has a machine of its own.
 
 mod access;
-mod advice;
+pub mod advice;
 mod checks;
 mod coverage;
 mod damage;

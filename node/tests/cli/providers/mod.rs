@@ -110,6 +110,11 @@ fn a_busy_storage_can_be_added_and_its_copy_weakness_stays_in_the_status() {
     let policy = fleet.operator(&["storage", "policy"]).well()["policy"].clone();
     let deny = policy["Statement"].as_array().unwrap().iter().find(|it| it["Condition"].is_object()).unwrap();
     assert_eq!((&deny["Effect"], &deny["Resource"]), (&json!("Deny"), &json!(["arn:aws:s3:::bucket/fleet/*"])));
+    let mut denials = policy["Statement"].as_array().unwrap().iter().filter(|it| it["Effect"] == "Deny");
+    let on_bucket = denials.find(|it| it["Resource"] == json!(["arn:aws:s3:::bucket"])).unwrap()["Action"].to_string();
+    for action in ["PutLifecycleConfiguration", "PutBucketVersioning", "PutBucketPolicy", "DeleteBucketPolicy"] {
+        assert!(on_bucket.contains(action), "{policy}");
+    }
     add(&fleet, &proxy, &["--adopt"]).well();
     assert!(!is_warned());
 }

@@ -214,7 +214,7 @@ pub(super) async fn show(
         others: others.map(|other| (other.repository.to_string(), shown(&other.name))).collect(),
         refresh_secs: if is_busy { 2 } else { 15 },
         issues: issues.map(Issue::of).chain(fleet.copy_jobs.late_outcome(fleet.now())).collect(),
-        gauge: health.map(Gauge::new),
+        gauge: health.map(|health| Gauge::new(health, fleet.now())),
         commands: vec![
             ("Measure", measure_command(&page, storage)),
             ("Preview how to free space", page.operator_command("storage free").arg(&storage.name)),

@@ -8,10 +8,12 @@ mod history;
 mod holds;
 mod keys;
 mod leadership;
+mod locks;
 mod recovery;
 mod replica;
 mod report;
 mod retention;
+mod runs;
 
 use protocol::{
     codec,
@@ -726,6 +728,8 @@ pub fn calls() -> Vec<(Request, Reply)> {
         floors::calls(),
         leadership::calls(),
         replica::calls(),
+        runs::calls(),
+        locks::calls(),
     ]
     .concat()
 }
@@ -772,6 +776,8 @@ pub fn all() -> Vec<(String, Vec<u8>)> {
         recovery::others(),
         floors::others(),
         replica::others(),
+        runs::others(),
+        locks::others(),
     ]
     .concat()
     {

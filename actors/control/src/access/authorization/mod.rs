@@ -211,7 +211,12 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         {
             (true, "orchestrators")
         }
-        Request::ReportProgress(_) => (matches!(standing, Client(_) | Orchestrator(_)), "enrolled clients"),
+        Request::ReportProgress(_) | Request::ReportRestores(_) => {
+            (matches!(standing, Client(_) | Orchestrator(_)), "enrolled clients")
+        }
+        Request::ListRuns(list) => {
+            (may_view || *standing == Person(Role::Owner(list.client)), "its owner, admins, operators and viewers")
+        }
         Request::Status(_)
         | Request::ListTokens(_)
         | Request::Inspect(_)
@@ -233,6 +238,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::SetTime(_)
         | Request::ListTenures(_)
         | Request::OrderPrune(_)
+        | Request::TestLocks(_)
         | Request::Rotate(_) => (matches!(standing, Admin(_)), "admins"),
         Request::PutEnrollmentSecret(_) | Request::Moved(_) => {
             (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators")
@@ -261,6 +267,7 @@ fn purpose(request: &Request) -> &'static str {
         Request::ListSnapshots(_) | Request::ReviewSnapshots(_) | Request::ListAttests(_) => "see these snapshots",
         Request::MarkSnapshots(_) => "forget, undelete or pin snapshots",
         Request::ListOrders(_) => "list orders",
+        Request::ListRuns(_) => "see a machine's runs",
         Request::PutOrder(_) => "give orders to machines",
         Request::ListAlerts(_) => "list alerts",
         Request::GetReport(_) => "see the report",
@@ -276,7 +283,7 @@ fn purpose(request: &Request) -> &'static str {
         Request::GetPolicies(_) | Request::AmendPolicies(_) => "manage policies",
         Request::ListAudit(_) => "read the audit log",
         Request::GetRecords(_) => "see the cluster's configuration",
-        Request::Submit(_) => "change the cluster's configuration",
+        Request::Submit(_) | Request::TestLocks(_) => "change the cluster's configuration",
         _ => "do this",
     }
 }

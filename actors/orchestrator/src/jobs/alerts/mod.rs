@@ -209,6 +209,9 @@ impl Watch {
         if storages::stores(context).iter().any(|store| !store.was_certificate_checked()) {
             unknown.push(IssueKind::Certificate);
         }
+        if crate::health::locks::are_some_unread(context) {
+            unknown.push(IssueKind::Lock);
+        }
         (holding, unknown)
     }
 

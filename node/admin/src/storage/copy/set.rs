@@ -6,6 +6,7 @@ use control::units;
 use node_host::human;
 use node_session::{
     error::CliError,
+    lookup::choose,
     options::args::HomeArgs,
     session::OperatorSession,
     settings::units::lifetime,
@@ -15,22 +16,35 @@ use protocol::{limits, record::LocationSettings};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::storage::locks::{self, TrialJson};
+
 /// The lowest bandwidth, in bytes per second. At this rate a pack takes a quarter of an hour.
 const BANDWIDTH_MIN: u64 = 20_000;
 
 /// Change the settings of a copy.
 ///
-/// Options that you leave out keep their values. For the primary, only --read-every applies.
+/// Options that you leave out keep their values. For the primary, only --read-every and --renew-locks apply.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch storage copy set b2 --bandwidth 2MB --delay 30d --max-age 3d
-  nuthatch storage copy set main --read-every 30d"))]
+  nuthatch storage copy set main --read-every 30d
+  nuthatch storage copy set b2 --renew-locks --yes"))]
 pub struct Args {
     /// The name of a copy, or of the primary.
     name: String,
     #[command(flatten)]
     settings: SettingsArgs,
+    /// Keep everything that is still needed under the bucket's Object Lock, by renewing its default retention. This
+    /// tests the bucket, and previews the cost.
+    #[arg(long)]
+    renew_locks: bool,
+    /// Stop renewing locks. Those that exist run out.
+    #[arg(long, conflicts_with = "renew_locks")]
+    no_renew_locks: bool,
+    /// Turn on --renew-locks instead of showing a preview.
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     home: HomeArgs,
 }
@@ -112,6 +126,8 @@ pub struct SettingsJson {
     remote: Option<String>,
     /// Whether it is on a mount that may confirm objects before the remote has them.
     write_cache: bool,
+    /// Whether the leader renews the Object Lock of its objects.
+    renew_locks: bool,
 }
 
 impl SettingsJson {
@@ -124,6 +140,7 @@ impl SettingsJson {
             removable: settings.is_removable,
             remote: settings.remote(),
             write_cache: settings.has_write_cache(),
+            renew_locks: settings.renews_locks_since().is_some(),
         }
     }
 }
@@ -131,7 +148,8 @@ impl SettingsJson {
 /// A location's settings in one line, named as their options are.
 pub fn text(settings: &LocationSettings, is_primary: bool) -> String {
     let duration = |secs: u64| units::duration_text(Duration::from_secs(secs));
-    let read = format!("read-every {}", settings.read_every_secs.map_or("off".into(), duration));
+    let locks = if settings.renews_locks_since().is_some() { ", renew-locks" } else { "" };
+    let read = format!("read-every {}{locks}", settings.read_every_secs.map_or("off".into(), duration));
     if is_primary {
         return read;
     }
@@ -146,13 +164,14 @@ struct Report {
     name: String,
     #[serde(flatten)]
     settings: SettingsJson,
+    /// The terms on which locks are renewed, with --renew-locks.
+    locks: Option<TrialJson>,
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    if args.settings == SettingsArgs::default() {
-        return Err(
-            CliError::usage("there is nothing to change").hint("Give --bandwidth, --delay, --max-age or --read-every.")
-        );
+    if args.settings == SettingsArgs::default() && !args.renew_locks && !args.no_renew_locks {
+        return Err(CliError::usage("there is nothing to change")
+            .hint("Give --bandwidth, --delay, --max-age, --read-every or --renew-locks."));
     }
     OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
@@ -162,11 +181,32 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         if is_primary && for_copies != SettingsArgs::default() {
             return Err(CliError::invalid(format!("{:?} is the primary, so only --read-every applies", args.name)));
         }
-        let settings = args.settings.apply(location.settings);
+        let renewed_since = location.settings.renews_locks_since();
+        let mut settings = args.settings.apply(location.settings);
+        let mut trial = None;
+        if args.renew_locks {
+            trial = Some(session.operator.test_locks(storage.repository, location.slot).await?);
+            settings = settings.with_lock_renewal(renewed_since.or(Some(session.env().clock.now())));
+        } else if args.no_renew_locks {
+            settings = settings.with_lock_renewal(None);
+        }
+        let report = Report {
+            name: args.name.clone(),
+            settings: SettingsJson::new(&settings),
+            locks: trial.as_ref().map(TrialJson::new),
+        };
+        if let Some(trial) = trial.filter(|_| renewed_since.is_none())
+            && !choose::decided(output, args.yes, &locks::preview(&args.name, &trial), &report)
+        {
+            return Ok(());
+        }
+
+        // A new record also makes the leader try at once if its last pass has failed.
         session.operator.set_copy(storage.repository, location.slot, settings.clone()).await?;
-        output.result(Report { name: args.name.clone(), settings: SettingsJson::new(&settings) }, || {
-            format!("The settings of {:?} are now: {}.", args.name, text(&settings, is_primary))
-        });
+        output.result(report, || format!("The settings of {:?} are now: {}.", args.name, text(&settings, is_primary)));
+        if args.renew_locks {
+            output.note("The leader renews the locks in the background. `nuthatch storage copy list` shows their end.");
+        }
         args.settings.warn(output);
         Ok(())
     })

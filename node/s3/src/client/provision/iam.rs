@@ -35,7 +35,7 @@ pub async fn create_key(
     service.virtual_host = false;
     service.ca_certificates = Vec::new();
     // These calls are not idempotent, so they are not repeated.
-    let admin = Admin { store: storages.s3_store(&service, credential)?, storages };
+    let admin = Admin { store: storages.s3_store(&service, credential)? };
     let bucket: String = storage.bucket.chars().take(BUCKET_CHARS_MAX).collect();
     let user = format!("nuthatch-{bucket}-{}", data_encoding::HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<4>()));
     let call = async |action: &str, more: &[(&str, &str)]| {

@@ -26,7 +26,7 @@ const LAST_FRAGMENT: u8 = 0x80;
 
 /// Creates a key that belongs to the administrator, and may do only what the policy allows.
 pub async fn create_key(
-    admin: &Admin<'_>,
+    admin: &Admin,
     credential: &StorageCredential,
     policy: &Value,
 ) -> Result<StorageCredential, StoreError> {

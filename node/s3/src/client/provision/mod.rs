@@ -10,7 +10,6 @@ use std::time::Duration;
 use ::env::{ObjectStore as _, store::StoreError};
 use bytes::Bytes;
 use hyper::Method;
-use md5::{Digest as _, Md5};
 use protocol::{
     limits::STORE_ERROR_BYTES_MAX,
     record::{Storage, StorageCredential},
@@ -21,6 +20,7 @@ use super::{
     body::error_of,
     lifecycle::Rules,
     location::invalid,
+    locks::retention::Rule,
     object_store::S3ObjectStore,
     policy::user_policy,
     region,
@@ -55,7 +55,7 @@ pub async fn run(
     credential: &StorageCredential,
     with_key: bool,
 ) -> Result<Provisioned, StoreError> {
-    let admin = Admin { store: storages.s3_store(storage, credential)?.retrying(), storages };
+    let admin = Admin { store: storages.s3_store(storage, credential)?.retrying() };
     let (exists, is_minio) = admin.find_bucket().await?;
     let api = if is_minio { Some(KeyApi::Minio) } else { iam::endpoint_for(storage).map(KeyApi::Iam) };
     if with_key && api.is_none() {
@@ -79,7 +79,9 @@ pub async fn run(
     }
     // MinIO knows only the standard partition, whatever its region is called.
     let partition = region::Partition::of(if is_minio { region::DEFAULT } else { &storage.region });
-    let policy = user_policy(partition.name, &storage.bucket, &storage.prefix);
+    // The key of a locked bucket is ready for the renewal of its locks.
+    let lock_days = if exists && with_key { Rule::read(&admin.store).await.ok().map(|rule| rule.days) } else { None };
+    let policy = user_policy(partition.name, &storage.bucket, &storage.prefix, lock_days);
     let (key, owner) = match api.filter(|_| with_key) {
         None => return Ok(Provisioned { credential: None, notes }),
         Some(KeyApi::Minio) => (minio::create_key(&admin, credential, &policy).await?, "the administrator".into()),
@@ -97,12 +99,11 @@ pub async fn run(
 }
 
 /// A server, with the administrator's credential.
-struct Admin<'a> {
+struct Admin {
     store: S3ObjectStore,
-    storages: &'a S3Storages,
 }
 
-impl Admin<'_> {
+impl Admin {
     /// Whether the bucket exists, and whether the server is MinIO.
     async fn find_bucket(&self) -> Result<(bool, bool), StoreError> {
         const WHAT: &str = "the bucket";
@@ -156,9 +157,8 @@ impl Admin<'_> {
     async fn put_setting(&self, what: &str, query: &str, document: String) -> Result<(), StoreError> {
         let bucket = self.store.line.location.request_path("");
         let bucket = bucket.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or("/");
-        let md5 = data_encoding::BASE64.encode(&Md5::digest(&document));
-        let request = (Method::PUT, &*format!("{bucket}{query}"));
-        self.send(what, "s3", request, &[("content-md5", &md5)], document.into()).await.map(drop)
+        let answer = self.store.put_document(what, &format!("{bucket}{query}"), document).await?;
+        accepted(what, answer).map(drop)
     }
 
     /// Signs and sends a request with a body. Returns the body of a successful answer.
@@ -166,25 +166,19 @@ impl Admin<'_> {
         &self,
         what: &str,
         service: &str,
-        (method, path): (Method, &str),
+        request: (Method, &str),
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<String, StoreError> {
-        let store = &self.store;
-        let url = format!("{}{path}", self.store.line.location.origin);
-        let headers =
-            store.signer.authorize(service, (method.as_str(), &url), headers, &body, self.storages.clock.now())?;
-        let attempt = || async {
-            let len = STORE_ERROR_BYTES_MAX as u64;
-            let response = store.line.send(what, method.clone(), &url, &headers, Some(&body), len).await?;
-            let status = response.status();
-            let answer = error_of(&store.line, what, response).await;
-            if status.is_success() {
-                Ok(String::from_utf8_lossy(&answer).into_owned())
-            } else {
-                Err(failure_in(what, status.as_u16(), &minio::as_xml(&answer)))
-            }
-        };
-        store.retry(|| Box::pin(attempt())).await
+        accepted(what, self.store.send_signed(what, service, request, headers, body).await?)
+    }
+}
+
+/// The body of an answer, if it is a success.
+fn accepted(what: &str, (status, body): (u16, Bytes)) -> Result<String, StoreError> {
+    if (200..300).contains(&status) {
+        Ok(String::from_utf8_lossy(&body).into_owned())
+    } else {
+        Err(failure_in(what, status, &minio::as_xml(&body)))
     }
 }

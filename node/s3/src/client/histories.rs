@@ -1,0 +1,169 @@
+//! Lists the versions of a repository's objects, and groups them by object.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ::env::store::StoreError;
+use hyper::Method;
+use protocol::limits::STORE_LIST_BYTES_MAX;
+
+use super::{
+    body::body_of,
+    location::invalid,
+    object_store::{EMPTY_PAGES_MAX, PAGE_KEYS, S3ObjectStore, endless},
+    versions::{self, Version, VersionPage},
+};
+
+/// All versions of one object. Servers differ in the order in which they list them.
+#[derive(Debug, Default)]
+pub struct History {
+    /// The object's key in the bucket.
+    pub key: String,
+    /// The versions that hold data.
+    pub versions: Vec<Version>,
+    /// The delete markers.
+    pub markers: Vec<Version>,
+}
+
+impl History {
+    /// Whether the current version holds data.
+    pub fn is_live(&self) -> bool {
+        self.versions.iter().any(|version| version.is_latest)
+    }
+}
+
+/// The objects whose versions may continue on the next page.
+#[derive(Default)]
+struct Grouping(BTreeMap<String, History>);
+
+impl Grouping {
+    /// Adds a page, and returns the objects that are complete.
+    fn add(&mut self, page: VersionPage, is_last: bool) -> Vec<History> {
+        for version in page.versions {
+            self.history(&version.key).versions.push(version);
+        }
+        for marker in page.markers {
+            self.history(&marker.key).markers.push(marker);
+        }
+        let mut complete = Vec::new();
+        while self.0.len() > usize::from(!is_last)
+            && let Some((_, history)) = self.0.pop_first()
+        {
+            complete.push(history);
+        }
+        complete
+    }
+
+    fn history(&mut self, key: &str) -> &mut History {
+        self.0.entry(key.to_owned()).or_insert_with(|| History { key: key.to_owned(), ..History::default() })
+    }
+}
+
+/// A listing in progress.
+pub struct Histories<'a> {
+    store: &'a S3ObjectStore,
+    /// The prefixes that are not finished. One without a final slash names a single object.
+    prefixes: VecDeque<String>,
+    /// The key and the version id after which the next page starts.
+    after: Option<(String, String)>,
+    pages_without_progress: u32,
+    open: Grouping,
+}
+
+impl<'a> Histories<'a> {
+    /// The objects below these directories of the repository.
+    pub fn below(store: &'a S3ObjectStore, directories: &[&str]) -> Result<Self, StoreError> {
+        let mut prefixes = VecDeque::new();
+        for directory in directories {
+            prefixes.push_back(format!("{}/", store.line.location.key(directory)?));
+        }
+        Ok(Self::new(store, prefixes))
+    }
+
+    /// The history of one object. It is empty if the bucket has no trace of it.
+    pub async fn of_object(store: &'a S3ObjectStore, path: &str) -> Result<History, StoreError> {
+        let key = store.line.location.key(path)?;
+        let mut listing = Self::new(store, VecDeque::from([key.clone()]));
+        while let Some(mut page) = listing.next_page().await? {
+            if let Some(history) = page.pop() {
+                return Ok(history);
+            }
+        }
+        Ok(History { key, ..History::default() })
+    }
+
+    fn new(store: &'a S3ObjectStore, prefixes: VecDeque<String>) -> Self {
+        Self { store, prefixes, after: None, pages_without_progress: 0, open: Grouping::default() }
+    }
+
+    /// Requests one page, and returns the objects that it completes. None after the last page.
+    pub async fn next_page(&mut self) -> Result<Option<Vec<History>>, StoreError> {
+        let Some(prefix) = self.prefixes.front() else { return Ok(None) };
+        let what = format!("the listing of the versions below {prefix:?}");
+        let mut page = self.request(&what, prefix).await?;
+        let mut next = page.next.take();
+        if !prefix.ends_with('/') {
+            // Longer keys belong to somebody else, and are listed last.
+            page.versions.retain(|version| version.key == *prefix);
+            page.markers.retain(|marker| marker.key == *prefix);
+            next = next.filter(|_| !page.versions.is_empty() || !page.markers.is_empty());
+        }
+
+        if let Some(next) = &next {
+            let advances = self.after.as_ref().is_none_or(|(key, _)| *key < next.0);
+            self.pages_without_progress = if advances { 0 } else { self.pages_without_progress + 1 };
+            if self.after.as_ref() == Some(next) || self.pages_without_progress > EMPTY_PAGES_MAX {
+                return endless(what);
+            }
+        } else {
+            self.prefixes.pop_front();
+        }
+        self.after = next;
+        Ok(Some(self.open.add(page, self.after.is_none())))
+    }
+
+    async fn request(&self, what: &str, prefix: &str) -> Result<VersionPage, StoreError> {
+        let store = self.store;
+        let max_keys = PAGE_KEYS.to_string();
+        let mut query = vec![("versions", ""), ("max-keys", &max_keys), ("prefix", prefix)];
+        if let Some((key, version)) = &self.after {
+            query.push(("key-marker", key));
+            query.extend((!version.is_empty()).then_some(("version-id-marker", version.as_str())));
+        }
+        let response = store.ask(what, Method::GET, "", &query, STORE_LIST_BYTES_MAX as u64).await?;
+        let body = body_of(&store.line, what, store.well(what, response).await?, STORE_LIST_BYTES_MAX).await?;
+        let page = versions::parse(&body).map_err(|reason| StoreError::Unclear {
+            what: what.to_owned(),
+            reason: format!("its page cannot be read: {reason}"),
+        })?;
+        if let Some(other) = page.versions.iter().chain(&page.markers).find(|entry| !entry.key.starts_with(prefix)) {
+            return invalid(format!("asked for versions below {prefix:?}, the storage lists {:?}", other.key));
+        }
+        Ok(page)
+    }
+}
+
+/// Groups a listing that has pages of this size. Each entry is a key, a time, and a size that is 0 for a marker. A key's
+/// newest entry comes first.
+#[cfg(test)]
+pub fn grouped(entries: &[(&str, u64, u64)], page_size: usize) -> Vec<History> {
+    let mut grouping = Grouping::default();
+    let mut histories = Vec::new();
+    let mut previous = "";
+    for chunk in entries.chunks(page_size) {
+        let mut page = VersionPage::default();
+        for &(key, time, size) in chunk {
+            let entry = Version {
+                key: key.to_owned(),
+                version_id: time.to_string(),
+                is_latest: std::mem::replace(&mut previous, key) != key,
+                last_modified: protocol::time::UnixMillis(time),
+                size,
+                etag: String::new(),
+            };
+            if size == 0 { &mut page.markers } else { &mut page.versions }.push(entry);
+        }
+        histories.extend(grouping.add(page, false));
+    }
+    histories.extend(grouping.add(VersionPage::default(), true));
+    histories
+}

@@ -1,0 +1,235 @@
+//! Reads and renews the Object Lock of a repository's objects.
+//!
+//! Locks are set by version, because a request by name misses an original that was overwritten. Invariants: no lock is
+//! longer than the bucket's default retention, only objects with our names get one, and the marker is renewed only after
+//! all others were.
+
+pub mod retention;
+
+use std::time::Duration;
+
+use ::env::{
+    ObjectStore as _, Rng,
+    locks::{LockError, LockReport, LockTask},
+    store::StoreError,
+};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use node_host::OsRandom;
+use protocol::{
+    limits::LOCK_DAYS_MIN,
+    names::{MARKER, is_path},
+    time::UnixMillis,
+};
+
+use self::retention::{Retention, Rule, denial};
+use super::{
+    deletion,
+    histories::{Histories, History},
+    location::invalid,
+    object_store::S3ObjectStore,
+    overwritten::object_name,
+    versions::Version,
+};
+
+/// The directories of a repository.
+const DIRECTORIES: [&str; 3] = ["domain", "client", "cluster"];
+/// The number of concurrent requests, which stays far below the providers' rate limits.
+const REQUESTS_MAX: usize = 16;
+/// The size of a sample. It finds a pass that has left out one object in twenty with a chance of over 99%.
+const SAMPLE_OBJECTS: usize = 100;
+/// The failures after which a pass gives up. One bad object must not keep the later ones from being renewed.
+const FAILURES_MAX: usize = 100;
+/// The pages after which a test stops counting, because a person waits for it.
+const COUNTED_PAGES_MAX: usize = 20;
+/// The time after which a lock from now on is longer than that of the test object. `Date` has whole seconds.
+const TEST_PAUSE: Duration = Duration::from_millis(1500);
+const TEST_BODY: &[u8] = b"Nuthatch tests whether it can renew a lock.\n";
+
+/// See `ObjectStore::locks`.
+pub async fn run(store: &S3ObjectStore, task: LockTask) -> Result<LockReport, LockError> {
+    let rule = Rule::read(store).await?;
+    if rule.days < LOCK_DAYS_MIN {
+        return Err(LockError::ShortPeriod(rule.days));
+    }
+    let bucket = LockedBucket { store, rule };
+    let report = LockReport { is_compliance: rule.is_compliance, period_days: rule.days, ..LockReport::default() };
+    match task {
+        LockTask::Test => {
+            Box::pin(bucket.test()).await?;
+            Box::pin(bucket.count(report)).await
+        }
+        LockTask::ReadMarker => Box::pin(bucket.read_marker(report)).await,
+        LockTask::ReadSample => Box::pin(bucket.read_sample(report)).await,
+        LockTask::Renew => Box::pin(bucket.renew(report)).await,
+    }
+}
+
+/// A store whose bucket has a suitable default retention.
+struct LockedBucket<'a> {
+    store: &'a S3ObjectStore,
+    rule: Rule,
+}
+
+impl LockedBucket<'_> {
+    /// Extends the lock of a new object. The marker is not used, because its date would claim a complete pass.
+    async fn test(&self) -> Result<(), LockError> {
+        // A credential that may not list versions is refused before anything is written.
+        self.versions_of(MARKER).await?;
+        let path = deletion::fresh_path();
+        self.store.put_new(&path, Bytes::from_static(TEST_BODY)).await?;
+        let result = self.test_object(&path).await;
+        // A credential that may not delete can still renew locks.
+        let _ = self.store.delete(&path).await;
+        result
+    }
+
+    async fn test_object(&self, path: &str) -> Result<(), LockError> {
+        self.store.clock.sleep(TEST_PAUSE).await;
+        let wanted = Rule::read(self.store).await?.retention();
+        let versions = self.versions_of(path).await?;
+        for version in &versions {
+            let written = retention::write(self.store, version, wanted).await;
+            written.map_err(|error| self.denial(error, "s3:PutObjectRetention"))?;
+        }
+        if self.earliest_end(versions).await? < Some(wanted.until) {
+            return Ok(invalid("the storage accepts a longer lock, but does not keep it".into())?);
+        }
+        Ok(())
+    }
+
+    async fn count(&self, mut report: LockReport) -> Result<LockReport, LockError> {
+        let mut listing = Histories::below(self.store, &DIRECTORIES)?;
+        for _ in 0..COUNTED_PAGES_MAX {
+            let Some(page) = self.next_objects(&mut listing).await? else { return Ok(report) };
+            for version in page.iter().flat_map(|history| &history.versions) {
+                report.objects += 1;
+                report.bytes = report.bytes.saturating_add(version.size);
+            }
+        }
+        Ok(LockReport { is_partial: true, ..report })
+    }
+
+    /// Reads every version, so that overwriting the marker does not pass for a renewal.
+    async fn read_marker(&self, report: LockReport) -> Result<LockReport, LockError> {
+        let until = self.earliest_end(self.versions_of(MARKER).await?).await?;
+        Ok(LockReport { marker_until: until, until, objects: 1, ..report })
+    }
+
+    async fn read_sample(&self, report: LockReport) -> Result<LockReport, LockError> {
+        let marker = self.read_marker(report).await?;
+        let mut sample = Vec::new();
+        let mut seen: u64 = 0;
+        let mut listing = Histories::below(self.store, &DIRECTORIES)?;
+        while let Some(page) = self.next_objects(&mut listing).await? {
+            for history in page {
+                // The oldest version is the original, and has the oldest default lock.
+                let Some(oldest) = history.versions.into_iter().min_by_key(|it| it.last_modified) else { continue };
+                seen += 1;
+                if sample.len() < SAMPLE_OBJECTS {
+                    sample.push(oldest);
+                } else if let Some(replaced) = random_index(seen).and_then(|index| sample.get_mut(index)) {
+                    *replaced = oldest;
+                }
+            }
+        }
+        let objects = marker.objects + sample.len() as u64;
+        let until = self.earliest_end(sample).await?.min(marker.until);
+        Ok(LockReport { until, objects, ..marker })
+    }
+
+    async fn renew(&self, mut report: LockReport) -> Result<LockReport, LockError> {
+        let mut failures = Vec::new();
+        let mut listing = Histories::below(self.store, &DIRECTORIES)?;
+        while failures.len() < FAILURES_MAX
+            && let Some(page) = self.next_objects(&mut listing).await?
+        {
+            let mut versions = Vec::new();
+            for history in page {
+                versions.extend(history.versions);
+            }
+            let mut results =
+                stream::iter(versions).map(|version| Box::pin(self.extend(version))).buffer_unordered(REQUESTS_MAX);
+            while failures.len() < FAILURES_MAX
+                && let Some(result) = results.next().await
+            {
+                report.objects += 1;
+                failures.extend(result.err());
+            }
+        }
+        if let Some(error) = failures.into_iter().next() {
+            return Err(error);
+        }
+
+        for version in self.versions_of(MARKER).await? {
+            self.extend(version).await?;
+            report.objects += 1;
+        }
+        let until = Some(self.rule.retention().until);
+        Ok(LockReport { marker_until: until, until, ..report })
+    }
+
+    /// Makes the lock of a version last for a full period from the start of the pass.
+    async fn extend(&self, version: Version) -> Result<(), LockError> {
+        // An earlier upload may be from before the rule was set, so its age says nothing about its lock.
+        if version.last_modified > self.rule.now.plus_secs(1) {
+            return Ok(());
+        }
+        let wanted = self.rule.retention();
+        let mut result = retention::write(self.store, &version, wanted).await;
+        if matches!(result, Err(StoreError::Refused { .. })) {
+            // The storage refuses to shorten a lock, and to change its mode.
+            match retention::read(self.store, &version).await {
+                Ok(Some(found)) if found.until >= wanted.until => return Ok(()),
+                Ok(Some(found)) if found.is_compliance != wanted.is_compliance => {
+                    result = retention::write(self.store, &version, Retention { until: wanted.until, ..found }).await;
+                }
+                _ => {}
+            }
+        }
+        match result {
+            Ok(()) | Err(StoreError::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.denial(error, "s3:PutObjectRetention")),
+        }
+    }
+
+    /// The end of the earliest lock. None if a version has no lock, and the end of time if there is no version.
+    async fn earliest_end(&self, versions: Vec<Version>) -> Result<Option<UnixMillis>, LockError> {
+        let mut ends = stream::iter(versions).map(|version| Box::pin(self.end(version))).buffer_unordered(REQUESTS_MAX);
+        let mut earliest = Some(UnixMillis(u64::MAX));
+        while let Some(end) = ends.try_next().await? {
+            earliest = earliest.min(end);
+        }
+        Ok(earliest)
+    }
+
+    async fn end(&self, version: Version) -> Result<Option<UnixMillis>, LockError> {
+        let found = retention::read(self.store, &version).await;
+        Ok(found.map_err(|error| self.denial(error, "s3:GetObjectRetention"))?.map(|retention| retention.until))
+    }
+
+    /// The versions of an object that must exist.
+    async fn versions_of(&self, path: &str) -> Result<Vec<Version>, LockError> {
+        let history = Histories::of_object(self.store, path).await;
+        let history = history.map_err(|error| self.denial(error, "s3:ListBucketVersions"))?;
+        if history.is_live() { Ok(history.versions) } else { Err(StoreError::NotFound { what: path.into() }.into()) }
+    }
+
+    /// The objects on the next page that are ours and not deleted. A bucket may hold the files of others too.
+    async fn next_objects(&self, listing: &mut Histories<'_>) -> Result<Option<Vec<History>>, LockError> {
+        let mut page = listing.next_page().await.map_err(|error| self.denial(error, "s3:ListBucketVersions"))?;
+        if let Some(page) = &mut page {
+            page.retain(|history| history.is_live() && is_path(&history.key) && object_name(&history.key).is_some());
+        }
+        Ok(page)
+    }
+
+    fn denial(&self, error: StoreError, permission: &'static str) -> LockError {
+        denial(error, permission, Some(self.rule.days))
+    }
+}
+
+/// A random number below `count`.
+fn random_index(count: u64) -> Option<usize> {
+    usize::try_from(u64::from_le_bytes((&OsRandom as &dyn Rng).array()) % count).ok()
+}

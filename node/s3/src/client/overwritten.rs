@@ -1,0 +1,125 @@
+//! Brings back an overwritten object, by storing its original again as the newest version.
+//!
+//! The version that hides the original may be locked, so it stays. Invariant: only bytes that match the hash in their
+//! name are stored. The marker has no such hash, and gets its newest valid version from before the given time.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use ::env::{ObjectStore as _, run_blocking, store::StoreError};
+use bytes::Bytes;
+use hyper::Method;
+use protocol::{
+    format::marker,
+    ids::Sha256,
+    limits::OBJECT_BYTES_MAX,
+    names::{MARKER, ObjectName},
+    time::UnixMillis,
+};
+
+use super::{
+    body::body_of, histories::History, location::BucketLocation, object_store::S3ObjectStore, upload_form::UploadForm,
+    versions::Version,
+};
+
+/// The result for one object.
+pub enum Outcome {
+    /// Its current version is right, or it is not ours.
+    Intact,
+    /// Its original was stored again, or would be.
+    Restored,
+    /// No version has the original's bytes.
+    Lost,
+}
+
+/// The name in a key, if it is that of one of our objects.
+pub fn object_name(key: &str) -> Option<ObjectName> {
+    key.rsplit_once('/')?.1.parse().ok()
+}
+
+/// Examines an object whose versions differ. A dry run downloads no original but the marker's.
+pub async fn repair(
+    store: &S3ObjectStore,
+    mut history: History,
+    since: UnixMillis,
+    dry_run: bool,
+) -> Result<Outcome, StoreError> {
+    let path = history.key.strip_prefix(&store.line.location.key_prefix).unwrap_or_default();
+    let hash = object_name(path).map(|name| name.hash);
+    if hash.is_none() && path != MARKER {
+        return Ok(Outcome::Intact);
+    }
+    let current = match store.get(path, OBJECT_BYTES_MAX).await {
+        Ok(bytes) => Some(bytes),
+        // In a dry run, a delete marker may still hide it.
+        Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    if let Some(hash) = hash {
+        if let Some(current) = &current
+            && sha256(store, current).await == hash
+        {
+            return Ok(Outcome::Intact);
+        }
+        if dry_run {
+            return Ok(Outcome::Restored);
+        }
+    }
+
+    history.versions.sort_by_key(|version| likelihood(version, since));
+    for version in &history.versions {
+        let Some(bytes) = read(store, path, version).await? else { continue };
+        let found = sha256(store, &bytes).await;
+        let is_original = hash.map_or_else(|| marker::decode(&bytes).is_ok(), |hash| hash == found);
+        if !is_original {
+            continue;
+        }
+        if current.as_ref() == Some(&bytes) {
+            return Ok(Outcome::Intact);
+        }
+        if !dry_run {
+            store_again(store, path, bytes, &found).await?;
+        }
+        return Ok(Outcome::Restored);
+    }
+    Ok(Outcome::Lost)
+}
+
+/// Sorts the versions from before `since` first, from the newest, and then the others, from the oldest.
+fn likelihood(version: &Version, since: UnixMillis) -> (Reverse<Option<UnixMillis>>, UnixMillis) {
+    let written = version.last_modified;
+    (Reverse((written < since).then_some(written)), written)
+}
+
+async fn sha256(store: &S3ObjectStore, bytes: &Bytes) -> Sha256 {
+    let bytes = bytes.clone();
+    run_blocking(&*store.blocking, move || Sha256::of(&bytes)).await
+}
+
+/// Downloads a version. None if it is gone, or longer than any object.
+async fn read(store: &S3ObjectStore, path: &str, version: &Version) -> Result<Option<Bytes>, StoreError> {
+    let query = [("versionId", version.version_id.as_str())];
+    let download = || async {
+        let response = store.ask(path, Method::GET, &version.key, &query, version.size).await?;
+        body_of(&store.line, path, store.well(path, response).await?, OBJECT_BYTES_MAX).await
+    };
+    match store.retry(|| Box::pin(download())).await {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Uploads over the current version. Without a cluster, nothing says whether the bucket demands or rejects a checksum.
+async fn store_again(store: &S3ObjectStore, path: &str, bytes: Bytes, hash: &Sha256) -> Result<(), StoreError> {
+    let mut result = Ok(());
+    for checksum in [true, false] {
+        let form = UploadForm { conditional: false, acl: false, checksum };
+        let location = Arc::new(BucketLocation { form, ..BucketLocation::clone(&store.line.location) });
+        let ticket = store.signer.at(location).put(path, bytes.len() as u64, hash, store.clock.now())?;
+        result = store.retry(|| Box::pin(store.ticketed.send(path, &ticket, bytes.clone(), None))).await;
+        if !matches!(result, Err(StoreError::Refused { .. })) {
+            break;
+        }
+    }
+    result
+}

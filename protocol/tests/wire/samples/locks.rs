@@ -1,0 +1,23 @@
+//! Samples of renewed Object Lock.
+
+use protocol::{
+    codec,
+    ids::RepositoryId,
+    record::LocationSettings,
+    replicated::LocationState,
+    time::UnixMillis,
+    wire::{LockStatus, LockTrial, Reply, Request, TestLocks},
+};
+
+pub fn calls() -> Vec<(Request, Reply)> {
+    let trial = LockTrial { is_compliance: true, period_days: 30, objects: 2, bytes: 3 };
+    vec![(TestLocks { repository: RepositoryId([0x32; 16]), slot: 1 }.into(), Reply::LocksTested(trial))]
+}
+
+/// Extensions of other types.
+pub fn others() -> Vec<(&'static str, Vec<u8>)> {
+    let settings = LocationSettings::default().with_lock_renewal(Some(UnixMillis(5)));
+    let mut state = LocationState::default();
+    state.set_locks(&LockStatus { period_days: 30, until: Some(UnixMillis(7)) });
+    vec![("renewal of locks", codec::encode(&settings.more)), ("locks of a location", codec::encode(&state.more))]
+}
