@@ -75,7 +75,7 @@ pub const ROLES: &[Role] = &[
         anchor: "web.toml",
         companions: &["admin.json", "cluster.json", "login.json"],
         locks: &[],
-        keys: &["admin.json", "login.json", "tls.pem"],
+        keys: &["admin.json", "login.json", "tls.pem", "unlock.json"],
         irreplaceable: &[],
         is_whole: false,
     },

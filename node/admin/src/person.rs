@@ -138,6 +138,12 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
         let list = "nuthatch person list";
         let person = choose::choose(&all, &args.person, "person", list, |it| &it.name, |it| it.key.to_string())?;
         session.operator.submit(vec![Payload::Person(Person { role: None, ..person.clone() })]).await?;
+        let (_, keyset) = session.operator.keyset().await?;
+        let admin = format!("{}-admin", person.name);
+        if keyset.admins.iter().any(|known| known.name == admin) {
+            let admin = text::word(&admin);
+            output.note(&format!("Note: The admin key {admin} stays valid until `nuthatch admin remove {admin}`."));
+        }
         Ok(person.clone())
     })
     .await?;

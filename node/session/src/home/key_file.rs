@@ -30,6 +30,8 @@ pub enum KeyKind {
     Root,
     /// It signs programs.
     Release,
+    /// It is the admin key of a web service.
+    Service,
 }
 
 impl KeyKind {
@@ -37,6 +39,7 @@ impl KeyKind {
         match self {
             Self::Root => "root key",
             Self::Release => "release key",
+            Self::Service => "web service key",
         }
     }
 }
@@ -128,6 +131,11 @@ impl EncryptedKeyFile {
 
     /// Decrypts the key.
     pub fn open(&self, kind: KeyKind, passphrase: &Passphrase) -> Result<Signer, Failure> {
+        self.open_seed(kind, passphrase).map(|seed| Signer::from_seed(&seed))
+    }
+
+    /// Decrypts the key's secret bytes.
+    pub fn open_seed(&self, kind: KeyKind, passphrase: &Passphrase) -> Result<Zeroizing<[u8; 32]>, Failure> {
         let name = kind.name();
         if self.kind.strip_prefix("nuthatch ") != Some(name) {
             return Err(Failure::invalid(format!("this file holds a {:?}, not a {name}", self.kind)));
@@ -144,7 +152,7 @@ impl EncryptedKeyFile {
             let key = self.kdf.derive(spelling)?;
             let mut buffer = Zeroizing::new(encrypted.clone());
             if encryption::open_in_place(name, &key, &encryption::nonce(0), &public.0, &mut buffer).is_ok() {
-                return Ok(Signer::from_seed(buffer.as_slice().try_into().map_err(|_| damaged())?));
+                return Ok(Zeroizing::new(buffer.as_slice().try_into().map_err(|_| damaged())?));
             }
         }
         let advice = if matches!(kind, KeyKind::Root) { LOST_ROOT_PASSPHRASE } else { "" };

@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `root.json` | the root key, encrypted with a passphrase |
 //! | `root-next.json`, `root-<key>.json` | the next root key during a rotation, and the previous ones |
-//! | `sheet-confirmed` | the code of the recovery sheet that somebody has confirmed |
+//! | `sheet-confirmed` | the code of the root key on the recovery sheet that somebody has confirmed |
+//! | `sheet-locations` | the locations on that sheet |
 //! | `admin.json` | the admin key |
+//! | `unlock.json` | in a web service's directory: its admin key, encrypted with a passphrase |
 //! | `cluster.json` | the cluster's name, its root's public key, its orchestrators' addresses |
 //! | `domain-<hash of the name>.json` | a domain's secrets, from earlier versions; now encrypted in the cluster |
 //!
@@ -14,6 +16,7 @@
 mod key_file;
 pub mod key_text;
 mod root;
+mod service_key;
 pub mod sheet;
 
 use std::{

@@ -11,6 +11,7 @@ use axum::{
 use node_session::error::CliError;
 use protocol::{
     failure::Code,
+    ids::PublicKey,
     record::{Payload, Role, Subject},
 };
 
@@ -25,17 +26,25 @@ use crate::{
 pub(super) const ROLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Fleet {
-    /// Fails for a service whose key is an admin's, so that it can never act as one.
+    /// Fails for a service whose plaintext key is an admin's, so that it can act as one only while it is unlocked.
     pub(super) async fn access(&self) -> Result<Access, CliError> {
         let operator = &self.session.operator;
-        let (_, keyset) = operator.keyset().await.map_err(|failure| match failure.code {
-            Code::Denied if self.is_service => CliError::new("denied", "the web service has no role in the cluster")
-                .hint("An admin can give it one again with `nuthatch web init`."),
-            _ => failure.into(),
-        })?;
+        let keyset = match operator.keyset().await {
+            Ok((_, keyset)) => keyset,
+            Err(failure) if failure.code == Code::Denied && self.is_service => {
+                self.has_admin_key.store(false, Relaxed);
+                return Err(CliError::new("denied", "the web service has no role in the cluster")
+                    .hint("An admin can give it one again with `nuthatch web init`."));
+            }
+            Err(failure) => return Err(failure.into()),
+        };
+        let is_admin = |key: PublicKey| keyset.admins.iter().any(|admin| admin.key == key);
         self.has_one_orchestrator.store(keyset.orchestrators.len() == 1, Relaxed);
-        if keyset.admins.iter().any(|admin| admin.key == operator.key()) {
-            if self.is_service {
+        if self.is_service {
+            self.has_admin_key.store(self.stored_admin_key().is_some_and(is_admin), Relaxed);
+        }
+        if is_admin(operator.key()) {
+            if self.is_service && !self.is_unlocked {
                 return Err(CliError::new("denied", "the web service refuses to work with an admin's key")
                     .hint("Give it a key of its own: run `nuthatch web init` with an empty directory."));
             }
@@ -48,6 +57,17 @@ impl Fleet {
             // Owners may not read any person's record, not even their own.
             _ => Access::Owner,
         })
+    }
+
+    /// A damaged file only keeps the service locked. The unlock page reports the damage.
+    fn stored_admin_key(&self) -> Option<PublicKey> {
+        self.session.home.service_key().ok()??.public().ok()
+    }
+
+    /// Asks the cluster whether the service still has its role, and its admin key.
+    pub(crate) async fn check_admin_key(&self) -> Result<bool, PageError> {
+        read(self.access()).await?;
+        Ok(self.has_admin_key.load(Relaxed))
     }
 
     pub(super) async fn is_admin(&self) -> Result<bool, PageError> {
@@ -63,6 +83,11 @@ impl Fleet {
     pub(super) async fn require_admin_for(&self, action: &str, command: &CommandLine) -> Result<(), PageError> {
         if self.is_admin().await? {
             return Ok(());
+        }
+        // The service replaces this refusal by the unlock form wherever unlocking helps.
+        if self.has_admin_key.load(Relaxed) {
+            let refusal = CliError::new("denied", format!("the web service cannot {action}, even when it is unlocked"));
+            return Err(refusal.hint(format!("Do it in a terminal, with `{}`.", command.text())).into());
         }
         let hint = format!("An admin can do it with `{}`.", command.text());
         Err(CliError::new("denied", format!("only admins can {action}")).hint(hint).into())

@@ -208,12 +208,26 @@ impl CopyPage {
     }
 }
 
+/// Leaves an outcome for the storage page if the task is dropped, as it is when a service locks.
+struct Interruption(Option<Arc<Fleet>>);
+
+impl Drop for Interruption {
+    fn drop(&mut self) {
+        let Some(fleet) = &self.0 else { return };
+        let error = CliError::cancelled("the page was locked before the bucket had passed its test")
+            .hint("If the copy is not listed below, unlock the page and add it again.");
+        *fleet.copy_jobs.late.lock().unwrap_or_else(PoisonError::into_inner) = Some((fleet.now(), Err(error.into())));
+    }
+}
+
 /// Adds the copy in the background. If the receiver is gone by the end, the storage page gets the outcome.
 fn start(fleet: Arc<Fleet>, copy: NewCopy, target: Target) -> oneshot::Receiver<Outcome> {
     let (sender, receiver) = oneshot::channel();
     *fleet.copy_jobs.late.lock().unwrap_or_else(PoisonError::into_inner) = None;
     fleet.tasks.clone().spawn(async move {
+        let mut interruption = Interruption(Some(fleet.clone()));
         let added = Box::pin(copy.add(&fleet.session, &fleet.home, target, Output::new(false))).await;
+        interruption.0 = None;
         fleet.forget_health();
         let outcome = added.map_err(PageError::from).map(|added| {
             let risks = added.risks.iter().map(|risk| format!("Note: {risk}"));
@@ -245,7 +259,8 @@ pub(super) async fn submit(
     page: Page,
     Form(form): Form<CopyForm>,
 ) -> Result<Response, PageError> {
-    let only_shows = form.action == "command" || form.is_remote();
+    // The service has no access to the server's disks.
+    let only_shows = form.action == "command" || form.is_remote() || (page.is_service() && !form.is_bucket());
     if !only_shows {
         fleet.require_admin("add copies", "storage copy add").await?;
     }

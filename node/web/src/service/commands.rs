@@ -1,14 +1,15 @@
 //! The subcommands of `web` that set up, run and manage the service.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use env::Clock as _;
 use node_host::{SystemClock, human};
 use node_session::{
     error::CliError,
+    home::Home,
     lookup::choose,
     options::{
-        args::{DataArgs, HomeArgs},
+        args::{DataArgs, HomeArgs, RootKeyArgs},
         value_parsers,
     },
     session::{OperatorSession, absolute},
@@ -18,23 +19,27 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    NewService, Prepared, Settings,
+    AdminGrant, NewService, Prepared, Settings, admin_key,
     login_file::{self, LoginFile, Logins},
-    new_password, open_directory,
+    new_password, new_unlock_passphrase, open_directory,
 };
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Set up the fleet page as a service with a password.
     ///
-    /// The service gets a key of its own, with the role of a viewer or an operator. It cannot change settings or read
-    /// backups. For root, the command also starts the systemd unit nuthatch-web, if that is installed.
+    /// The service gets a key of its own, and cannot read backups. For root, the command also starts the systemd unit
+    /// nuthatch-web, if that is installed.
+    ///
+    /// With the role admin, which needs the root key, the service also gets an admin key that is stored only under an
+    /// unlock passphrase. A signed-in browser is an operator, and that passphrase makes it an admin for five minutes.
+    /// `nuthatch admin remove web-admin` withdraws the key.
     ///
     /// Run it again to change the address, the role or the certificate. The password and the sessions are kept, unless
     /// you give --password-file.
     #[command(after_long_help = json_help::with_keys::<Prepared>("\
 Examples:
-  nuthatch web init https://nas.lan:8600 --role operator
+  nuthatch web init https://nas.lan:8600 --role admin
   nuthatch web init https://backup.example.org --behind-proxy"))]
     Init(Box<InitArgs>),
     /// Run the service that `web init` has set up.
@@ -77,9 +82,15 @@ pub(crate) struct PasswordArgs {
 pub(crate) struct InitArgs {
     #[command(flatten)]
     settings: Settings,
-    /// A viewer only watches; an operator can also order and pause backups. Default: the present role, or viewer.
-    #[arg(long, value_parser = value_parsers::keyword(["viewer", "operator"]), ignore_case = true)]
+    /// A viewer only watches, an operator can also order and pause backups, and an admin can be unlocked to change
+    /// settings. Default: the present role, or viewer.
+    #[arg(long, value_parser = value_parsers::keyword(["viewer", "operator", "admin"]), ignore_case = true)]
     role: Option<String>,
+    /// Read the new unlock passphrase from the first line of this file, instead of asking for it.
+    #[arg(long, value_name = "FILE")]
+    unlock_passphrase_file: Option<PathBuf>,
+    #[command(flatten)]
+    root: RootKeyArgs,
     /// A certificate with its chain, in PEM. Default: the present certificate, or a self-signed one.
     #[arg(long, value_name = "FILE", requires = "key")]
     certificate: Option<PathBuf>,
@@ -152,20 +163,41 @@ pub(crate) async fn run(command: Command, output: Output) -> Result<(), CliError
 
 async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
     let directory = args.login.dir.path()?;
+    let is_admin = args.role.as_deref() == Some("admin");
+    let unlock_file = args.unlock_passphrase_file.as_deref();
+    if unlock_file.is_some() && !is_admin {
+        return Err(CliError::usage("--unlock-passphrase-file needs --role admin"));
+    }
     let mut new = NewService {
         settings: args.settings.or_saved(&directory),
         directory,
-        may_order: args.role.map(|role| role == "operator"),
+        may_order: args.role.map(|role| role != "viewer"),
+        admin: None,
         password: None,
         certificate: args.certificate.zip(args.key),
     };
+    if is_admin {
+        new.check_for_admin()?;
+    }
     new.check()?;
     let file = args.login.password_file.as_deref();
     let prepared = OperatorSession::with(&args.home, async |session| {
+        let mut root = None;
+        if is_admin {
+            // A wrong passphrase should show before two new secrets have been typed twice.
+            let passphrase = args.root.passphrase()?;
+            session.home.open_root_key(&passphrase)?;
+            root = Some(passphrase);
+        }
         if file.is_some() || !new.directory.join(login_file::FILE).exists() {
             new.password = Some(new_password(file)?);
         }
-        new.prepare(session).await
+        if let Some(root) = root {
+            let needs_passphrase = unlock_file.is_some() || new.listed_admin_key(session).await?.is_none();
+            let unlock = needs_passphrase.then(|| new_unlock_passphrase(unlock_file, "--unlock-passphrase-file"));
+            new.admin = Some(AdminGrant { root, unlock: unlock.transpose()? });
+        }
+        Box::pin(new.prepare(session)).await
     })
     .await?;
     output.result(&prepared, || prepared.text());
@@ -174,7 +206,9 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
 
 async fn password(args: PasswordArgs, output: Output) -> Result<(), CliError> {
     let file = args.dir.logins()?;
-    file.set_password(&SystemClock::new(), &new_password(args.password_file.as_deref())?).await?;
+    let password = new_password(args.password_file.as_deref())?;
+    admin_key::check_password(&Home::on(Arc::new(open_directory(&args.dir.path()?)?)), &password)?;
+    file.set_password(&SystemClock::new(), &password).await?;
     output.result(Changed { acted: true }, || "Changed the password, and signed out all browsers.".into());
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use askama::Template;
@@ -21,9 +22,11 @@ use super::{
     sessions::browser_name,
     settings::Settings,
     throttle::Throttle,
+    unlocked::UnlockedKeys,
 };
 use crate::{
     error::PageError,
+    fleet::Fleet,
     page::{Session, Site, render},
     security,
 };
@@ -40,13 +43,18 @@ const COOKIE_SECS: u64 = 365 * 86_400;
 pub(super) struct SessionId(pub(super) String);
 
 pub(super) struct Gate {
-    site: Arc<Site>,
-    settings: Settings,
+    /// The pages with the key that needs no passphrase.
+    pub(super) fleet: Arc<Fleet>,
+    pub(super) site: Arc<Site>,
+    pub(super) settings: Settings,
     pub(super) logins: LoginFile,
     pub(super) env: Env,
+    pub(super) keys: UnlockedKeys,
     throttle: Mutex<Throttle>,
+    /// The passphrase has a count of its own, or a login would reset it.
+    pub(super) unlock_throttle: Mutex<Throttle>,
     /// Each hash takes 64 MiB, so only one is computed at a time.
-    hashing: Arc<tokio::sync::Mutex<()>>,
+    pub(super) hashing: Arc<tokio::sync::Mutex<()>>,
     /// The pending notices, by session id.
     notices: Mutex<BTreeMap<String, Arc<Session>>>,
 }
@@ -63,25 +71,59 @@ fn login_form(status: StatusCode, next: &str, error: &str) -> Result<Response, P
     Ok((status, render(&LoginPage { next, error })?).into_response())
 }
 
+/// Each key has a site of its own, because the site remembers the key's role.
+pub(super) fn site_of(fleet: &Fleet) -> Site {
+    let cluster = Some(fleet.cluster_name.clone());
+    Site { cluster, is_service: true, has_admin_key: fleet.has_admin_key.clone(), ..Site::default() }
+}
+
+/// Reads a form with a password or a passphrase.
+pub(super) async fn read_form(request: Request) -> Result<BTreeMap<String, String>, PageError> {
+    let body = axum::body::to_bytes(request.into_body(), LOGIN_BYTES_MAX).await;
+    let body = body.map_err(|_| PageError::invalid("the form is too long or incomplete"))?;
+    Ok(form_urlencoded::parse(&body).into_owned().collect())
+}
+
+/// The path to open after such a form. It is safe only behind the origin.
+pub(super) fn return_path(wanted: Option<&str>) -> &str {
+    wanted.filter(|path| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic())).unwrap_or("/")
+}
+
+/// The answer to a guess that came too early.
+pub(super) fn wait_message(secrets: &str, wait: Duration) -> String {
+    let wait = human::roughly((wait.as_secs() + 1) * 1000);
+    format!("There were too many wrong {secrets}. Try again in {wait}.")
+}
+
 /// The middleware around every route.
 pub(super) async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     security::finish(gate.admit(request, next).await)
 }
 
 impl Gate {
-    pub(super) fn new(site: Site, settings: Settings, logins: LoginFile, env: Env) -> Self {
-        let (throttle, hashing, notices) = Default::default();
-        Self { site: Arc::new(site), settings, logins, env, throttle, hashing, notices }
+    pub(super) fn new(fleet: Arc<Fleet>, settings: Settings, logins: LoginFile) -> Self {
+        Self {
+            site: Arc::new(site_of(&fleet)),
+            env: fleet.session.env().clone(),
+            fleet,
+            settings,
+            logins,
+            keys: UnlockedKeys::default(),
+            throttle: Mutex::default(),
+            unlock_throttle: Mutex::default(),
+            hashing: Arc::default(),
+            notices: Mutex::default(),
+        }
     }
 
     /// The prefix keeps other hosts from setting the cookie, and the port keeps two services of one host apart.
-    fn cookie_name(&self) -> String {
+    pub(super) fn cookie_name(&self) -> String {
         let url = &self.settings.url;
         format!("{}nuthatch-{}", if url.is_https { "__Host-" } else { "" }, url.port)
     }
 
     /// The browser's address. Only the last entry of `X-Forwarded-For` is the proxy's own.
-    fn address(&self, request: &Request) -> IpAddr {
+    pub(super) fn address(&self, request: &Request) -> IpAddr {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
         let header = request.headers().get_all("x-forwarded-for").iter().next_back();
         let forwarded = header.and_then(|it| it.to_str().ok()?.rsplit(',').next()?.trim().parse::<IpAddr>().ok());
@@ -110,6 +152,7 @@ impl Gate {
         }
         let now = self.env.clock.now();
         let sessions = self.logins.read()?.current(now);
+        self.keys.retain(|id| sessions.iter().any(|session| session.id() == id));
         let cookies = security::cookies(request.headers(), &self.cookie_name());
         let Some(session) = sessions.iter().find(|session| cookies.iter().any(|it| session.has_cookie(it))) else {
             let wanted = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
@@ -125,7 +168,7 @@ impl Gate {
             all.entry(session.id().to_owned()).or_default().clone()
         };
         request.extensions_mut().insert(SessionId(session.id().to_owned()));
-        Ok(security::run_page(self.site.clone(), notices, request, next).await)
+        self.dispatch(session.id(), notices, request, next).await
     }
 
     async fn record_use(&self, id: &str, address: IpAddr) {
@@ -144,17 +187,12 @@ impl Gate {
         let address = self.address(&request);
         let clock = &*self.env.clock;
         let browser = browser_name(security::header_text(request.headers(), "user-agent").unwrap_or_default());
-        let body = axum::body::to_bytes(request.into_body(), LOGIN_BYTES_MAX).await;
-        let body = body.map_err(|_| PageError::invalid("the login form is too long or incomplete"))?;
-        let form: BTreeMap<String, String> = form_urlencoded::parse(&body).into_owned().collect();
-        let next = form.get("next").filter(|it| it.starts_with('/') && it.bytes().all(|byte| byte.is_ascii_graphic()));
-        let next = next.map_or("/", String::as_str);
+        let form = read_form(request).await?;
+        let next = return_path(form.get("next").map(String::as_str));
 
         let admitted = self.throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, clock.monotonic());
         if let Err(wait) = admitted {
-            let wait = human::roughly((wait.as_secs() + 1) * 1000);
-            let error = format!("There were too many wrong passwords. Try again in {wait}.");
-            return login_form(StatusCode::TOO_MANY_REQUESTS, next, &error);
+            return login_form(StatusCode::TOO_MANY_REQUESTS, next, &wait_message("passwords", wait));
         }
         let password = Passphrase::new(form.get("password").map_or("", String::as_str));
         let Some(cookie) = self.new_session(password, address, browser).await? else {

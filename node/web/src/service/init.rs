@@ -12,12 +12,13 @@ use node_session::{error::CliError, home::Home, session::OperatorSession};
 use protocol::{
     crypto::sign::Signer,
     ids::PublicKey,
-    record::{Payload, Person, Role, Subject},
+    record::{Admin, Payload, Person, Role, Subject},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    admin_key::{self, AdminGrant, Plan},
     certificate,
     login_file::LoginFile,
     settings::{self, Settings},
@@ -26,6 +27,8 @@ use super::{
 /// The directory that the systemd unit serves.
 pub const SYSTEM_DIRECTORY: &str = "/var/lib/nuthatch-web";
 const UNIT: &str = "nuthatch-web";
+/// The name of the first service in `person list`.
+const NAME: &str = "web";
 /// Nobody would remember to renew the role of a service. `person remove` ends it sooner.
 const ROLE_SECS: u64 = 3650 * 86_400;
 
@@ -37,6 +40,8 @@ pub struct NewService {
     pub settings: Settings,
     /// Whether it has the operator's role instead of the viewer's. `None` keeps the role that it has.
     pub may_order: Option<bool>,
+    /// The secrets for the role admin, which is the operator's role with an admin key under a passphrase.
+    pub admin: Option<AdminGrant>,
     /// `None` keeps the password and the sessions.
     pub password: Option<Passphrase>,
     /// The files of a certificate and of its key.
@@ -52,10 +57,15 @@ pub struct Prepared {
     /// Its name in `person list`.
     name: String,
     role: String,
+    /// The name of its admin key in `admin list` and in the audit log.
+    admin: Option<String>,
     /// The SHA-256 fingerprint of a self-signed certificate.
     fingerprint: Option<String>,
     /// Whether systemd has started it.
     service: bool,
+    /// The admin keys of other services.
+    #[serde(skip)]
+    other_admins: Vec<String>,
 }
 
 impl NewService {
@@ -70,6 +80,54 @@ impl NewService {
             return Err(CliError::usage("--certificate needs an https address, and cannot be used behind a proxy"));
         }
         self.settings.check()
+    }
+
+    /// Refuses settings that cannot have the role admin. Call it before asking for that role's secrets.
+    pub fn check_for_admin(&self) -> Result<(), CliError> {
+        self.settings.check_for_unlocking()
+    }
+
+    /// The service's directory, if it exists already.
+    fn existing(&self) -> Result<Option<Home>, CliError> {
+        if !self.directory.join(settings::FILE).exists() {
+            return Ok(None);
+        }
+        Ok(Some(Home::on(Arc::new(super::open_directory(&self.directory)?))))
+    }
+
+    /// The admin key that the cluster lists under the name which the service has, or will get.
+    pub(super) async fn listed_admin_key(&self, admin: &OperatorSession) -> Result<Option<Admin>, CliError> {
+        let stored = self.existing()?.and_then(|service| service.admin().ok());
+        let key = stored.map(|(seed, _)| Signer::from_seed(&seed).public());
+        let people = admin.operator.people().await?;
+        let (_, keyset) = admin.operator.keyset().await?;
+        Ok(name_among(&people, key).and_then(|name| admin_key::listed(&keyset, &name).cloned()))
+    }
+
+    /// Decides what becomes of the admin key, and checks its secrets.
+    async fn plan_admin_key(&self, admin: &OperatorSession) -> Result<Plan, CliError> {
+        let grant = self.admin.as_ref();
+        let service = self.existing()?;
+        if let Some(grant) = grant {
+            grant.check(self.password.as_ref())?;
+        }
+        if let Some(unlock) = grant.and_then(|grant| grant.unlock.as_ref()).filter(|_| self.password.is_none()) {
+            let logins = LoginFile::new(super::open_directory(&self.directory)?, &self.directory);
+            if logins.read()?.password.matches(unlock)? {
+                return Err(admin_key::same_as_password());
+            }
+        }
+        let Some(key) = self.listed_admin_key(admin).await? else { return Plan::first(&admin.home, grant) };
+
+        if grant.is_none() && self.may_order.is_some() {
+            return Err(CliError::invalid("the service has an admin key, so it cannot get a lesser role")
+                .hint(format!("First withdraw that key with {}.", admin_key::removal(&key.name))));
+        }
+        self.check_for_admin()?;
+        if let Some((service, password)) = service.as_ref().zip(self.password.as_ref()) {
+            admin_key::check_password(service, password)?;
+        }
+        Plan::keep(&key, &admin.home, service.as_ref(), grant)
     }
 
     /// Writes the directory, grants the role, and starts the systemd unit if that serves this directory.
@@ -87,6 +145,7 @@ impl NewService {
         if !is_admin(admin.operator.key()) {
             return Err(CliError::new("denied", "only an administrator can set up the web service"));
         }
+        let plan = Box::pin(self.plan_admin_key(admin)).await?;
 
         let unwritable = |error: std::io::Error| CliError::file("write to", directory, &error);
         let disk = DataDir::open(directory).map_err(unwritable)?;
@@ -97,7 +156,7 @@ impl NewService {
         }
         let home = Home::on(Arc::new(disk));
         home.protect(directory)?;
-        let key = Signer::from_seed(&*home.create_admin_key("web", &*env.rng)?).public();
+        let key = Signer::from_seed(&*home.create_admin_key(NAME, &*env.rng)?).public();
         if is_admin(key) {
             return Err(CliError::invalid(format!("the key in {} is an admin's", directory.display()))
                 .hint("The service needs a key of its own. Give it an empty directory with --dir."));
@@ -108,11 +167,14 @@ impl NewService {
             let logins = LoginFile::new(DataDir::open(directory).map_err(unwritable)?, directory);
             logins.set_password(&*env.clock, password).await?;
         }
+        let admin_name = Box::pin(plan.apply(admin, &home, &person.name)).await?;
         Ok(Prepared {
             url: settings.url.to_string(),
             listen: settings.socket().to_string(),
             dir: directory.clone(),
-            role: node_admin::person::role(&person),
+            role: if admin_name.is_some() { "admin".into() } else { node_admin::person::role(&person) },
+            admin: admin_name,
+            other_admins: admin_key::of_other_services(&keyset, &person.name),
             name: person.name,
             fingerprint: certificate::fingerprint(directory).filter(|_| settings.uses_tls()),
             service: directory == Path::new(SYSTEM_DIRECTORY) && start_unit().await?,
@@ -128,17 +190,21 @@ impl NewService {
             return Err(CliError::invalid("the role of this service was removed")
                 .hint("To give it back, add --role. If its key may have been stolen, delete its directory first."));
         }
-        let name = match present {
-            Some(person) => person.name.clone(),
-            None if people.iter().any(|person| person.name == "web") => format!("web-{}", key.short()),
-            None => "web".into(),
-        };
+        let name = name_among(&people, Some(key)).unwrap_or_else(|| format!("{NAME}-{}", key.short()));
         let may_order = self.may_order.unwrap_or(present.is_some_and(|person| person.role == Some(Role::Operator)));
         let role = Some(if may_order { Role::Operator } else { Role::Viewer });
         let expires = admin.env().clock.now().plus_secs(ROLE_SECS);
         let person = Person { key, name, role, expires, more: Default::default() };
         admin.operator.submit(vec![Payload::Person(person.clone())]).await?;
         Ok(person)
+    }
+}
+
+/// The name that a service with this key has, or else the usual name if that is free.
+fn name_among(people: &[Person], key: Option<PublicKey>) -> Option<String> {
+    match people.iter().find(|person| Some(person.key) == key) {
+        Some(person) => Some(person.name.clone()),
+        None => people.iter().all(|person| person.name != NAME).then(|| NAME.to_owned()),
     }
 }
 
@@ -162,10 +228,19 @@ impl Prepared {
     /// Explains how to reach the service.
     pub fn text(&self) -> String {
         let Self { url, listen, name, role, .. } = self;
-        let mut text = format!(
-            "The fleet page is set up at {url}, and listens on TCP {listen}.\n\
-             It has the role {role}, under the name {name:?} in `nuthatch person list`.\n"
-        );
+        let mut text = format!("The fleet page is set up at {url}, and listens on TCP {listen}.\n");
+        text += &match &self.admin {
+            Some(admin) => format!(
+                "The unlock passphrase makes a browser an admin for five minutes. The audit log names it {admin:?}.\n\
+                 To withdraw that key, run {}.\n",
+                admin_key::removal(admin)
+            ),
+            None => format!("It has the role {role}, under the name {name:?} in `nuthatch person list`.\n"),
+        };
+        for other in &self.other_admins {
+            let removal = admin_key::removal(other);
+            text += &format!("Another service has the admin key {other:?}. If that service is gone, run {removal}.\n");
+        }
         if let Some(fingerprint) = &self.fingerprint {
             text += &format!(
                 "Browsers warn about its self-signed certificate. Compare the SHA-256 fingerprint:\n  {fingerprint}\n"

@@ -34,25 +34,31 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Reads a new password from a file, or asks for it twice.
 pub fn new_password(file: Option<&Path>) -> Result<Passphrase, CliError> {
-    let password = match file {
+    new_secret(file, "password", "--password-file")
+}
+
+/// Reads a secret that people will type into the page. `flag` is the option that names its file.
+pub(super) fn new_secret(file: Option<&Path>, noun: &str, flag: &str) -> Result<Passphrase, CliError> {
+    let secret = match file {
         Some(path) => Passphrase::new(&input::read_secret(path)?),
         None if io::stdin().is_terminal() => {
-            let typed = input::read_stdin("New password for the fleet page: ")?;
-            if typed != input::read_stdin("Repeat the password: ")? {
-                return Err(CliError::usage("the two passwords differ, so nothing was changed"));
+            let typed = input::read_stdin(&format!("New {noun} for the fleet page: "))?;
+            if typed != input::read_stdin(&format!("Repeat the {noun}: "))? {
+                return Err(CliError::usage(format!("the two {noun}s differ, so nothing was changed")));
             }
             Passphrase::new(&typed)
         }
         None => {
-            return Err(CliError::usage("the fleet page needs a password, but there is no terminal to ask for it")
-                .hint("Put it in a file that only you can read, and add --password-file FILE."));
+            let message = format!("the fleet page needs a new {noun}, but there is no terminal to ask for it");
+            let hint = format!("Put it in a file that only you can read, and add {flag} FILE.");
+            return Err(CliError::usage(message).hint(hint));
         }
     };
-    if !(PASSWORD_CHARS_MIN..=PASSWORD_CHARS_MAX).contains(&password.as_str().chars().count()) {
+    if !(PASSWORD_CHARS_MIN..=PASSWORD_CHARS_MAX).contains(&secret.as_str().chars().count()) {
         let range = format!("{PASSWORD_CHARS_MIN} to {PASSWORD_CHARS_MAX}");
-        return Err(CliError::usage(format!("the password of the fleet page must have {range} characters")));
+        return Err(CliError::usage(format!("the {noun} of the fleet page must have {range} characters")));
     }
-    Ok(password)
+    Ok(secret)
 }
 
 /// Compares in constant time.

@@ -1,8 +1,11 @@
 //! The fleet pages as a service, behind a password.
 //!
-//! Invariant: the service's key has the viewer's or the operator's role, and is never an admin's. Its directory holds
-//! no key that decrypts a backup, and it has no restore routes.
+//! Invariant: the key that the service stores in plaintext has the viewer's or the operator's role. An admin key is
+//! stored only under a passphrase, and serves only the requests in `allowed`. The directory holds no key that decrypts
+//! a backup, and the service has no restore routes.
 
+mod admin_key;
+mod allowed;
 mod certificate;
 pub(super) mod commands;
 mod gate;
@@ -12,6 +15,8 @@ mod login_file;
 mod sessions;
 mod settings;
 mod throttle;
+mod unlock;
+mod unlocked;
 
 use std::{path::Path, sync::Arc};
 
@@ -25,15 +30,15 @@ use node_session::{
     },
 };
 
-use self::{gate::Gate, listener::Listener, login_file::LoginFile};
 pub use self::{
+    admin_key::{AdminGrant, new_unlock_passphrase},
     init::{NewService, Prepared, SYSTEM_DIRECTORY},
     login_file::new_password,
     settings::{DEFAULT_PORT, PublicUrl, Settings},
 };
+use self::{gate::Gate, listener::Listener, login_file::LoginFile};
 use crate::{
     fleet::{self, Fleet},
-    page::Site,
     server,
 };
 
@@ -68,10 +73,10 @@ async fn serve(path: &Path, output: Output) -> Result<(), CliError> {
     } else {
         output::line(&format!("Serving {} on {}", settings.url, listener.address));
     }
-    let site = Site { cluster: Some(fleet.cluster_name.clone()), is_service: true, ..Site::default() };
     let env = fleet.session.env().clone();
-    let gate = Arc::new(Gate::new(site, settings, logins, env.clone()));
-    let pages = server::common_routes("").merge(fleet::router(fleet.clone())).merge(sessions::router(gate.clone()));
+    let gate = Arc::new(Gate::new(fleet.clone(), settings, logins));
+    let own_pages = sessions::router(gate.clone()).merge(unlock::router(gate.clone()));
+    let pages = server::common_routes("").merge(fleet::router(fleet.clone())).merge(own_pages);
     let application = pages.layer(middleware::from_fn_with_state(gate, gate::guard));
     signals.guard(Box::pin(listener.serve(application, &*env.clock))).await;
     fleet.session.disconnect().await

@@ -154,17 +154,27 @@ impl Settings {
 
     /// Refuses plain HTTP on a network, whether before the proxy or behind it.
     pub(super) fn check(&self) -> Result<(), CliError> {
-        let (exposed, cure) = if self.allow_http {
-            return Ok(());
-        } else if !self.url.is_https && !self.url.ip().is_some_and(|ip| ip.is_loopback()) {
-            (self.url.to_string(), "Use an https address")
-        } else if !self.uses_tls() && !self.socket().ip().is_loopback() {
-            (self.socket().to_string(), "Listen on 127.0.0.1")
-        } else {
-            return Ok(());
-        };
+        let Some((exposed, cure)) = self.plain_http().filter(|_| !self.allow_http) else { return Ok(()) };
         Err(CliError::usage(format!("the password would cross the network to {exposed} in plain HTTP"))
             .hint(format!("{cure}. If that network is private, as in a VPN, give `nuthatch web init` --allow-http.")))
+    }
+
+    /// The same for a service with an admin key, where `allow_http` makes no exception.
+    pub(super) fn check_for_unlocking(&self) -> Result<(), CliError> {
+        let Some((exposed, cure)) = self.plain_http() else { return Ok(()) };
+        Err(CliError::usage(format!("the unlock passphrase would cross the network to {exposed} in plain HTTP"))
+            .hint(format!("{cure}, because the role admin needs HTTPS or loopback.")))
+    }
+
+    /// The address that is reached over a network in plain HTTP, if there is one, and the cure.
+    fn plain_http(&self) -> Option<(String, &'static str)> {
+        if !self.url.is_https && !self.url.ip().is_some_and(|ip| ip.is_loopback()) {
+            Some((self.url.to_string(), "Use an https address"))
+        } else if !self.uses_tls() && !self.socket().ip().is_loopback() {
+            Some((self.socket().to_string(), "Listen on 127.0.0.1"))
+        } else {
+            None
+        }
     }
 }
 
@@ -195,7 +205,9 @@ mod tests {
         ] {
             let settings: Settings = text_file::parse_toml(text).unwrap();
             assert_eq!(settings.check().is_ok(), is_accepted, "{text}");
-            Settings { allow_http: true, ..settings }.check().unwrap();
+            let consented = Settings { allow_http: true, ..settings };
+            consented.check().unwrap();
+            assert_eq!(consented.check_for_unlocking().is_ok(), is_accepted, "{text}");
         }
     }
 }

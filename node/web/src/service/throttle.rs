@@ -1,4 +1,4 @@
-//! Throttles password guesses for each source address.
+//! Throttles the guesses of a password or a passphrase for each source address.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 

@@ -1,17 +1,25 @@
 //! The optional step that sets up the fleet page as a service.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use node_host::{DataDir, passphrase::Passphrase};
 use node_session::{
     error::CliError,
+    home::Home,
     options::value_parsers::keyword,
     session::OperatorSession,
     terminal::{input, output::Output},
 };
-use node_web::service::{DEFAULT_PORT, NewService, Prepared, SYSTEM_DIRECTORY, Settings, new_password};
+use node_web::service::{
+    AdminGrant, DEFAULT_PORT, NewService, Prepared, SYSTEM_DIRECTORY, Settings, new_password, new_unlock_passphrase,
+};
 use protocol::record::{Person, Role};
 
 use super::{
+    Args,
     prompt::{Rejected, until_valid},
     state::{Stage, State},
 };
@@ -19,14 +27,17 @@ use super::{
 /// The options of `setup` for the fleet page.
 #[derive(Debug, clap::Args)]
 pub struct WebArgs {
-    /// Serve the fleet page over HTTPS, behind a password. A viewer only watches; an operator can also order and pause
-    /// backups.
+    /// Serve the fleet page over HTTPS, behind a password. A viewer only watches, an operator can also order and pause
+    /// backups, and an admin can be unlocked with a passphrase to change settings.
     #[arg(long, value_name = "ROLE", help_heading = "Fleet page")]
-    #[arg(value_parser = keyword(["viewer", "operator", "none"]), ignore_case = true)]
+    #[arg(value_parser = keyword(["viewer", "operator", "admin", "none"]), ignore_case = true)]
     web: Option<String>,
     /// Read the page's password from the first line of this file, instead of asking for it.
     #[arg(long, value_name = "FILE", help_heading = "Fleet page")]
     web_password_file: Option<PathBuf>,
+    /// Read the page's unlock passphrase from the first line of this file, instead of asking for it.
+    #[arg(long, value_name = "FILE", help_heading = "Fleet page")]
+    web_unlock_passphrase_file: Option<PathBuf>,
     /// The TCP port of the page; 0 picks a free one. Default: 8600.
     #[arg(long, value_name = "PORT", help_heading = "Fleet page")]
     web_port: Option<u16>,
@@ -39,7 +50,20 @@ pub fn former_role<'a>(people: impl Iterator<Item = &'a Person>) -> Option<bool>
 }
 
 /// Returns the service to set up: that of the flags, or that which a lost server had. It changes nothing.
-pub async fn ask(args: &WebArgs, state: &State, home: &Path, output: Output) -> Result<Option<NewService>, CliError> {
+///
+/// `root` is the passphrase of the root key, if the setup has asked for it already.
+pub async fn ask(
+    setup: &Args,
+    state: &State,
+    home: &Path,
+    root: Option<&Passphrase>,
+    output: Output,
+) -> Result<Option<NewService>, CliError> {
+    let args = &setup.web;
+    let is_admin = args.web.as_deref() == Some("admin");
+    if args.web_unlock_passphrase_file.is_some() && !is_admin {
+        return Err(CliError::usage("--web-unlock-passphrase-file needs --web admin"));
+    }
     let directory = if state.is_service { SYSTEM_DIRECTORY.into() } else { home.join("web") };
     let present = Settings::load(&directory).ok();
     let can_ask = input::can_ask(output);
@@ -47,17 +71,20 @@ pub async fn ask(args: &WebArgs, state: &State, home: &Path, output: Output) -> 
     let former = state.rebuild.as_ref().and_then(|rebuild| rebuild.page_may_order);
     let may_order = match (args.web.as_deref(), former) {
         (Some("none"), _) => return Ok(None),
-        (Some(role), _) => role == "operator",
+        (Some(role), _) => role != "viewer",
         (None, Some(may_order)) if file.is_some() => may_order,
         (None, Some(may_order)) if present.is_none() && can_ask && state.stage < Stage::Done => {
             output.status("The lost server had a fleet page. Its password was lost with it.");
+            if may_order {
+                output.status("If it could be unlocked, run `nuthatch setup --web admin` afterwards.");
+            }
             may_order
         }
         (None, Some(may_order)) if present.is_none() => {
             let role = if may_order { "operator" } else { "viewer" };
             output.note(&format!(
                 "Note: The lost server had a fleet page. To bring it back with a new password, run `nuthatch setup \
-                 --web {role}`."
+                 --web {role}`. For one that can be unlocked, give `--web admin`."
             ));
             return Ok(None);
         }
@@ -71,14 +98,58 @@ pub async fn ask(args: &WebArgs, state: &State, home: &Path, output: Output) -> 
     if file.is_none() && !can_ask {
         return Err(CliError::usage("the fleet page needs a password").hint("Give it with --web-password-file FILE."));
     }
-    let password = until_valid(file.is_none(), async || {
-        new_password(file)
-            .map_err(|error| if error.code == "usage" { Rejected::Answer(error) } else { Rejected::Fatal(error) })
-    });
-    let password = Some(password.await?);
-    let new = NewService { directory, settings, may_order: Some(may_order), password, certificate: None };
+    let password = Some(until_valid(file.is_none(), async || new_password(file).map_err(rejected)).await?);
+    let mut new =
+        NewService { directory, settings, may_order: Some(may_order), admin: None, password, certificate: None };
     new.check()?;
+    if is_admin {
+        new.check_for_admin()?;
+        let root = match root {
+            Some(root) => root.clone(),
+            None => root_passphrase(setup, home)?,
+        };
+        new.admin = Some(ask_unlock_passphrase(args, root, new.password.as_ref(), output).await?);
+    }
     Ok(Some(new))
+}
+
+fn rejected(error: CliError) -> Rejected {
+    if error.code == "usage" { Rejected::Answer(error) } else { Rejected::Fatal(error) }
+}
+
+/// Asks for the passphrase of an existing root key. A rebuild has not stored that key yet, so it is checked later.
+fn root_passphrase(setup: &Args, home: &Path) -> Result<Passphrase, CliError> {
+    let passphrase = setup.root.passphrase()?;
+    if home.is_dir() {
+        let home = Home::on(Arc::new(DataDir::open(home).map_err(|error| CliError::file("use", home, &error))?));
+        if home.has_root_key() {
+            home.open_root_key(&passphrase)?;
+        }
+    }
+    Ok(passphrase)
+}
+
+async fn ask_unlock_passphrase(
+    args: &WebArgs,
+    root: Passphrase,
+    password: Option<&Passphrase>,
+    output: Output,
+) -> Result<AdminGrant, CliError> {
+    let file = args.web_unlock_passphrase_file.as_deref();
+    let is_typed = file.is_none() && input::can_ask(output);
+    if is_typed {
+        output.status("The password signs a browser in. A second secret unlocks the page for changes.");
+    } else if file.is_none() {
+        return Err(CliError::usage("the fleet page needs an unlock passphrase")
+            .hint("Give it with --web-unlock-passphrase-file FILE."));
+    }
+    until_valid(is_typed, async || {
+        let unlock = new_unlock_passphrase(file, "--web-unlock-passphrase-file").map_err(rejected)?;
+        let grant = AdminGrant { root: root.clone(), unlock: Some(unlock) };
+        grant.check(password).map_err(rejected)?;
+        Ok(grant)
+    })
+    .await
 }
 
 fn new_settings(state: &State, port: u16) -> Result<Settings, CliError> {
@@ -104,7 +175,7 @@ pub fn text(prepared: Option<&Prepared>, state: &State) -> String {
     match prepared {
         Some(prepared) => prepared.text(),
         None => format!(
-            "To watch the backups in a browser, run `nuthatch web init https://{}`.",
+            "To manage the backups in a browser, run `nuthatch web init https://{} --role admin`.",
             state.socket(DEFAULT_PORT)
         ),
     }

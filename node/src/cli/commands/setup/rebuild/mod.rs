@@ -96,7 +96,7 @@ pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output
             (state, Some(plan))
         }
     };
-    let page = web::ask(&args.web, &state, home, output).await?;
+    let page = web::ask(args, &state, home, None, output).await?;
     if let Some(plan) = &plan {
         begin(home, &mut state, plan)?;
     }

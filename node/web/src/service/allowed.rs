@@ -1,0 +1,141 @@
+//! The allow-list of the requests that an unlocked service answers with its admin key.
+//!
+//! Invariant: any other request never meets that key. It is answered as if the service were locked, so a new route or
+//! action has an operator's rights until it is listed here. Nothing may be listed that shows files, kits, the root key
+//! or a recovery token, that writes on a machine's or the server's disks, or that deletes a backup without the delay.
+
+use axum::http::Method;
+
+/// The pages that may be read.
+const PAGES: &[&str] = &[
+    "/fleet",
+    "/fleet/health",
+    "/fleet/{client}",
+    "/fleet/{client}/settings",
+    "/fleet/{client}/holds",
+    "/fleet/{client}/snapshots",
+    "/storage",
+    "/storage/copy",
+    "/orchestrators",
+    "/alerts",
+    "/alerts/targets",
+    "/report",
+    "/report.html",
+    "/report.csv",
+    "/audit",
+    "/storage/orchestrators",
+    "/storage/alerts",
+    "/storage/audit",
+    "/policies",
+    "/policies/history",
+    "/policies/edit",
+    "/tokens",
+];
+
+/// The forms that may be sent.
+const FORMS: &[(&str, Uses)] = &[
+    ("/fleet/{client}", Uses::Only("action", MACHINE_ACTIONS)),
+    ("/fleet/{client}/settings", Uses::All),
+    ("/fleet/{client}/holds", Uses::All),
+    ("/fleet/{client}/snapshots", Uses::Only("action", &["pin", "unpin", "forget", "undelete"])),
+    // A copy on a disk would write wherever the service can, and start a process.
+    ("/storage/copy", Uses::Only("kind", &["bucket"])),
+    ("/storage/copy", Uses::Only("action", &["command"])),
+    ("/storage/measure", Uses::All),
+    ("/alerts/targets", Uses::All),
+    ("/alerts/test", Uses::All),
+    ("/alerts/remove", Uses::All),
+    ("/policies/edit", Uses::All),
+    ("/tokens", Uses::All),
+    ("/tokens/revoke", Uses::All),
+];
+
+/// A machine encrypts its errors to the key that asks for them. The locked key asks, so that the answer outlasts the lock.
+const MACHINE_ACTIONS: &[&str] = &[
+    "backup",
+    "pause",
+    "pause_until",
+    "resume",
+    "verify",
+    "silence",
+    "unsilence",
+    "tag",
+    "untag",
+    "rename",
+    "revoke",
+    "revoke_keys",
+];
+
+/// The permitted uses of a form.
+enum Uses {
+    All,
+    /// Those in which this field has one of these values.
+    Only(&'static str, &'static [&'static str]),
+}
+
+impl Uses {
+    fn include(&self, body: &[u8]) -> bool {
+        let Self::Only(field, permitted) = self else { return true };
+        let mut values = form_urlencoded::parse(body).filter(|(name, _)| name == field).peekable();
+        // Handlers differ in which value of a repeated field they take.
+        values.peek().is_some() && values.all(|(_, value)| permitted.contains(&value.as_ref()))
+    }
+}
+
+/// Whether a path has the form of a route. Like the router, this does not decode the path.
+fn is_path_of(route: &str, path: &str) -> bool {
+    let segments: Vec<&str> = path.split('/').collect();
+    let expected: Vec<&str> = route.split('/').collect();
+    let fits = |(segment, expected): (&&str, &&str)| segment == expected || *expected == "{client}";
+    segments.len() == expected.len() && segments.iter().zip(&expected).all(fits)
+}
+
+/// Decides for a request.
+pub(super) fn may_use_admin_key(method: &Method, path: &str, body: &[u8]) -> bool {
+    match *method {
+        Method::GET | Method::HEAD => PAGES.iter().any(|route| is_path_of(route, path)),
+        Method::POST => FORMS.iter().any(|(route, uses)| is_path_of(route, path) && uses.include(body)),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_fleet_route_is_listed_or_withheld_on_purpose() {
+        let withheld = [
+            "/fleet/{client}/errors",
+            "/fleet/{client}/kit",
+            "/fleet/{client}/recovery",
+            "/fleet/{client}/restore",
+            "/storage/sheet",
+        ];
+        let source = include_str!("../fleet/mod.rs");
+        let routes: BTreeSet<&str> = source.split(".route(").skip(1).filter_map(|it| it.split('"').nth(1)).collect();
+        let listed: BTreeSet<&str> = PAGES.iter().copied().chain(FORMS.iter().map(|(route, _)| *route)).collect();
+        assert!(listed.is_subset(&routes));
+        assert_eq!(routes.difference(&listed).copied().collect::<Vec<_>>(), withheld);
+        for path in withheld.map(|route| route.replace("{client}", "a")) {
+            for method in [Method::GET, Method::POST] {
+                assert!(!may_use_admin_key(&method, &path, b"action=backup"), "{method} {path}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_form_needs_a_listed_value_in_each_copy_of_its_field() {
+        let allows = |path: &str, body: &str| may_use_admin_key(&Method::POST, path, body.as_bytes());
+        assert!(allows("/fleet/a", "tag=a&action=tag"));
+        assert!(allows("/storage/copy", "kind=bucket"));
+        for body in ["", "action=other", "action=tag&action=other", "action=tag&%61ction=other"] {
+            assert!(!allows("/fleet/a", body), "{body}");
+        }
+        assert!(!allows("/storage/copy", "kind=disk"));
+        assert!(!allows("/audit", ""));
+        assert!(!may_use_admin_key(&Method::PUT, "/tokens", b""));
+    }
+}

@@ -1,0 +1,226 @@
+//! Unlocking: the form for the passphrase, and the choice of the key that answers a request.
+
+use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
+
+use askama::Template;
+use axum::{
+    Extension, Router,
+    body::Body,
+    extract::{Request, State},
+    http::{HeaderMap, Method, StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse as _, Redirect, Response},
+    routing::{get, post},
+};
+use env::run_blocking;
+use node_host::passphrase::Passphrase;
+use node_session::{
+    error::CliError,
+    home::{EncryptedKeyFile, KeyKind},
+};
+use protocol::failure::Code;
+
+use super::{
+    allowed,
+    gate::{Gate, SessionId, read_form, return_path, wait_message},
+    unlocked::{Buffered, unlocked_for},
+};
+use crate::{
+    error::PageError,
+    fleet::Fleet,
+    page::{Page, Session, render},
+    security,
+    server::asset,
+};
+
+/// The limit that axum applies to a form.
+const FORM_BYTES_MAX: usize = 2 << 20;
+
+#[derive(Template)]
+#[template(path = "service/unlock.html")]
+struct UnlockPage<'a> {
+    page: Page,
+    /// The path to open afterwards.
+    next: &'a str,
+    /// The ticket of a form that waits for the passphrase, or nothing.
+    ticket: &'a str,
+    error: &'a str,
+}
+
+impl UnlockPage<'_> {
+    fn respond(&self, status: StatusCode) -> Result<Response, PageError> {
+        Ok((status, render(self)?).into_response())
+    }
+}
+
+pub(super) fn router(gate: Arc<Gate>) -> Router {
+    Router::new()
+        .route("/unlock", get(show).post(unlock))
+        .route("/lock", post(lock))
+        .route("/assets/unlock.js", asset("text/javascript; charset=utf-8", include_str!("../../assets/unlock.js")))
+        .with_state(gate)
+}
+
+impl Gate {
+    fn unlock_cookie_name(&self) -> String {
+        format!("{}-unlocked", self.cookie_name())
+    }
+
+    /// The path of the service's own page from which a request came.
+    fn referring_path<'a>(&self, headers: &'a HeaderMap) -> &'a str {
+        let origin = self.settings.url.to_string();
+        let path = security::header_text(headers, "referer").and_then(|url| url.strip_prefix(origin.as_str()));
+        return_path(path.filter(|path| !path.starts_with("/unlock")))
+    }
+
+    /// Redirects behind the origin, so that a path such as `//example.org` cannot lead to another site.
+    fn redirect(&self, path: &str) -> Response {
+        Redirect::to(&format!("{}{path}", self.settings.url)).into_response()
+    }
+
+    /// Answers a signed-in browser. This is the only place, besides a waiting form, where the admin key is chosen.
+    pub(super) async fn dispatch(
+        &self,
+        session_id: &str,
+        notices: Arc<Session>,
+        request: Request,
+        next: Next,
+    ) -> Result<Response, PageError> {
+        let (parts, body) = request.into_parts();
+        let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
+        let body = body.map_err(|_| PageError::invalid("the form is too long or incomplete"))?;
+        let is_allowed = allowed::may_use_admin_key(&parts.method, parts.uri.path(), &body);
+
+        let cookies = security::cookies(&parts.headers, &self.unlock_cookie_name());
+        let unlocked = self.keys.find(session_id, &cookies);
+        if let Some(unlocked) = unlocked.as_ref().filter(|_| is_allowed) {
+            let response = unlocked.answer(Buffered { parts: parts.clone(), body: body.clone() }).await;
+            let is_withdrawn = response.status() == StatusCode::FORBIDDEN && !self.has_admin_key();
+            if !is_withdrawn {
+                return Ok(response);
+            }
+            self.keys.retain(|_| false);
+            let request = Request::from_parts(parts, Body::from(body));
+            return Ok(security::run_page(self.site.clone(), notices, request, next).await);
+        }
+
+        let session = unlocked.map_or(notices, |unlocked| unlocked.session);
+        let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
+        let response = security::run_page(self.site.clone(), session.clone(), request, next).await;
+        if response.status() == StatusCode::FORBIDDEN && is_allowed && self.has_admin_key() {
+            let page = Page::new(self.site.clone(), session, "/unlock");
+            return self.ask_for_passphrase(page, session_id, Buffered { parts, body });
+        }
+        Ok(response)
+    }
+
+    fn has_admin_key(&self) -> bool {
+        self.fleet.has_admin_key.load(Relaxed)
+    }
+
+    /// Answers a request that needs the admin key. A form is kept, so that the lock costs nobody their edits.
+    fn ask_for_passphrase(&self, page: Page, session_id: &str, request: Buffered) -> Result<Response, PageError> {
+        self.settings.check_for_unlocking()?;
+        if request.parts.method != Method::POST {
+            let next = return_path(request.parts.uri.path_and_query().map(|path| path.as_str()));
+            return UnlockPage { page, next, ticket: "", error: "" }.respond(StatusCode::FORBIDDEN);
+        }
+        let next = self.referring_path(&request.parts.headers).to_owned();
+        let ticket = self.keys.hold(session_id, request);
+        UnlockPage { page, next: &next, ticket: &ticket, error: "" }.respond(StatusCode::FORBIDDEN)
+    }
+
+    /// Returns the encrypted key, or the reason why nobody should type its passphrase.
+    async fn encrypted_key(&self) -> Result<EncryptedKeyFile, PageError> {
+        let file = self.fleet.session.home.service_key()?;
+        let is_admin = self.fleet.check_admin_key().await?;
+        let Some(file) = file.filter(|_| is_admin) else {
+            let hint = format!("To give it one, run `nuthatch web init {} --role admin`.", self.settings.url);
+            return Err(CliError::new("denied", "this service has no admin key").hint(hint).into());
+        };
+        self.settings.check_for_unlocking()?;
+        Ok(file)
+    }
+
+    /// Returns the pages with the admin key, or `None` if the passphrase is wrong.
+    async fn decrypt(&self, file: EncryptedKeyFile, passphrase: Passphrase) -> Result<Option<Fleet>, PageError> {
+        let turn = self.hashing.clone().lock_owned().await;
+        let opened = run_blocking(&*self.env.blocking, move || {
+            // The turn ends with the computation, even if the browser has left.
+            let _turn = turn;
+            file.open_seed(KeyKind::Service, &passphrase)
+        });
+        match opened.await {
+            Ok(seed) => Ok(Some(self.fleet.unlocked(&seed)?)),
+            Err(failure) if failure.code == Code::Denied => Ok(None),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+}
+
+/// Keeps the key out of core dumps, and away from the debuggers of the same user.
+fn protect_memory() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable) {
+        tracing::warn!("cannot turn off core dumps: {error}");
+    }
+}
+
+async fn show(State(gate): State<Arc<Gate>>, page: Page, headers: HeaderMap) -> Result<Response, PageError> {
+    gate.encrypted_key().await?;
+    let next = gate.referring_path(&headers);
+    if page.unlocked_secs().is_some() {
+        return Ok(gate.redirect(next));
+    }
+    UnlockPage { page, next, ticket: "", error: "" }.respond(StatusCode::OK)
+}
+
+async fn unlock(
+    State(gate): State<Arc<Gate>>,
+    Extension(SessionId(session_id)): Extension<SessionId>,
+    page: Page,
+    request: Request,
+) -> Result<Response, PageError> {
+    let address = gate.address(&request);
+    let file = gate.encrypted_key().await?;
+    protect_memory();
+    let form = read_form(request).await?;
+    let field = |name: &str| form.get(name).map(String::as_str);
+    let next = return_path(field("next"));
+    let ticket = field("ticket").unwrap_or_default();
+
+    let now = gate.env.clock.monotonic();
+    let admitted = gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, now);
+    if let Err(wait) = admitted {
+        let error = wait_message("passphrases", wait);
+        return UnlockPage { page, next, ticket, error: &error }.respond(StatusCode::TOO_MANY_REQUESTS);
+    }
+    let passphrase = Passphrase::new(field("passphrase").unwrap_or_default());
+    let Some(fleet) = gate.decrypt(file, passphrase).await? else {
+        tracing::warn!("wrong unlock passphrase from {address}");
+        return UnlockPage { page, next, ticket, error: "The passphrase is wrong." }.respond(StatusCode::FORBIDDEN);
+    };
+    gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
+    tracing::info!("unlocked by the session {session_id} from {address}");
+
+    let (unlocked, cookie) = gate.keys.insert(&session_id, fleet);
+    let response = match gate.keys.take(&session_id, ticket) {
+        Some(waiting) => unlocked.answer(waiting).await,
+        None if ticket.is_empty() => gate.redirect(next),
+        None => {
+            let error = PageError::invalid("nothing was changed, because the form was sent already or is too old");
+            let page = Page::new(gate.site.clone(), unlocked.session.clone(), "/unlock");
+            error.hint("The page is unlocked now. Go back, and send the form again.").render(page)
+        }
+    };
+    let secure = if gate.settings.url.is_https { "; Secure" } else { "" };
+    let name = gate.unlock_cookie_name();
+    let secs = unlocked_for().as_secs();
+    let cookie = format!("{name}={cookie}; Path=/; Max-Age={secs}; HttpOnly; SameSite=Strict{secure}");
+    Ok(([(header::SET_COOKIE, cookie)], response).into_response())
+}
+
+async fn lock(State(gate): State<Arc<Gate>>, Extension(SessionId(own)): Extension<SessionId>) -> Response {
+    gate.keys.retain(|session_id| session_id != own);
+    gate.redirect("/")
+}

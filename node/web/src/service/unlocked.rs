@@ -1,0 +1,184 @@
+//! The admin keys that are in memory, one for each browser that has typed the passphrase.
+//!
+//! Invariant: a key serves only requests that have both the session's cookie and the cookie of the unlocking, and none
+//! after its time. A timer drops it even if no request follows.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+
+use actors_net::tasks::Tasks;
+use axum::{
+    Router,
+    body::{Body, Bytes},
+    extract::Request,
+    http::request::Parts,
+    middleware::{self, Next},
+    response::Response,
+};
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use repo::CancellationToken;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::gate::site_of;
+use crate::{
+    fleet::{self, Fleet},
+    page::Session,
+    security,
+};
+
+/// The time from the passphrase to the lock. Use does not extend it.
+const UNLOCKED_FOR: Duration = Duration::from_secs(5 * 60);
+/// The time that a change which has begun gets to finish after the lock.
+const FINISH_WITHIN: Duration = Duration::from_secs(60);
+const FINISH_POLL: Duration = Duration::from_millis(100);
+/// The most forms that wait for a passphrase. Each may be large, so the oldest makes room for a new one.
+const WAITING_MAX: usize = 16;
+/// A waiting form may hold a secret, and must not be sent long after it was filled in.
+const WAITING_FOR: Duration = Duration::from_secs(15 * 60);
+
+/// Tests cannot wait for five minutes, so a debug build can lock sooner.
+pub(super) fn unlocked_for() -> Duration {
+    let for_tests = std::env::var("NUTHATCH_TEST_UNLOCK_SECS").ok().filter(|_| cfg!(debug_assertions));
+    for_tests.and_then(|secs| secs.parse().ok()).map_or(UNLOCKED_FOR, Duration::from_secs)
+}
+
+/// A request with its complete body, which can be answered later or by other pages.
+pub(super) struct Buffered {
+    pub(super) parts: Parts,
+    pub(super) body: Bytes,
+}
+
+/// The fleet pages with the admin key, for one browser.
+#[derive(Clone)]
+pub(super) struct Unlocked {
+    pages: Router,
+    /// Its notices may hold a new token, so a copy of the session's cookie alone must not get them.
+    pub(super) session: Arc<Session>,
+}
+
+impl Unlocked {
+    /// Answers a request that the allow-list has passed.
+    pub(super) async fn answer(&self, Buffered { mut parts, body }: Buffered) -> Response {
+        // A second router would add its path parameters to those of the first.
+        parts.extensions.clear();
+        let request = Request::from_parts(parts, Body::from(body));
+        let Ok(response) = TowerToHyperService::new(self.pages.clone()).call(request).await;
+        response
+    }
+}
+
+struct Entry {
+    cookie: blake3::Hash,
+    locks_at: Instant,
+    unlocked: Unlocked,
+    /// Wakes the timer for an early lock.
+    locked: CancellationToken,
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.locked.cancel();
+    }
+}
+
+/// A form that was sent while the service was locked.
+struct Waiting {
+    session: String,
+    /// Only the unlock form that answered the request has this, so nobody can slip in a request of their own.
+    ticket: blake3::Hash,
+    expires: Instant,
+    request: Buffered,
+}
+
+type Entries = Mutex<BTreeMap<String, Entry>>;
+
+/// The unlocked keys by session id, so the bound on sessions also bounds them.
+#[derive(Default)]
+pub(super) struct UnlockedKeys {
+    entries: Arc<Entries>,
+    waiting: Mutex<Vec<Waiting>>,
+    timers: Tasks,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn digest(secret: &str) -> blake3::Hash {
+    blake3::hash(secret.as_bytes())
+}
+
+impl UnlockedKeys {
+    /// Keeps the pages of an admin key for a session. Returns them with the cookie that they need.
+    pub(super) fn insert(&self, session_id: &str, fleet: Fleet) -> (Unlocked, String) {
+        let fleet = Arc::new(fleet);
+        let locks_at = Instant::now() + unlocked_for();
+        let site = Arc::new(site_of(&fleet));
+        let session = Arc::new(Session::unlocked_until(locks_at));
+        let shared = session.clone();
+        let run = move |request: Request, next: Next| security::run_page(site.clone(), shared.clone(), request, next);
+        let unlocked = Unlocked { pages: fleet::router(fleet.clone()).layer(middleware::from_fn(run)), session };
+
+        let cookie = security::secret();
+        let locked = CancellationToken::new();
+        let entry = Entry { cookie: digest(&cookie), locks_at, unlocked: unlocked.clone(), locked: locked.clone() };
+        lock(&self.entries).insert(session_id.to_owned(), entry);
+        self.timers.spawn(drop_key(Arc::downgrade(&self.entries), fleet, locks_at, locked));
+        (unlocked, cookie)
+    }
+
+    /// Returns the pages if this browser has unlocked them, and its time has not passed.
+    pub(super) fn find(&self, session_id: &str, cookies: &[String]) -> Option<Unlocked> {
+        let entries = lock(&self.entries);
+        let entry = entries.get(session_id).filter(|entry| Instant::now() < entry.locks_at)?;
+        cookies.iter().any(|cookie| digest(cookie) == entry.cookie).then(|| entry.unlocked.clone())
+    }
+
+    /// Locks all sessions but these, and forgets their waiting forms.
+    pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
+        lock(&self.entries).retain(|session_id, _| is_kept(session_id));
+        lock(&self.waiting).retain(|waiting| is_kept(&waiting.session) && Instant::now() < waiting.expires);
+    }
+
+    /// Keeps a form until the passphrase is typed, and returns the ticket for it.
+    pub(super) fn hold(&self, session_id: &str, request: Buffered) -> String {
+        let ticket = security::secret();
+        let expires = Instant::now() + WAITING_FOR;
+        let mut waiting = lock(&self.waiting);
+        if waiting.len() == WAITING_MAX {
+            waiting.remove(0);
+        }
+        waiting.push(Waiting { session: session_id.to_owned(), ticket: digest(&ticket), expires, request });
+        ticket
+    }
+
+    /// Returns a waiting form, once.
+    pub(super) fn take(&self, session_id: &str, ticket: &str) -> Option<Buffered> {
+        let mut waiting = lock(&self.waiting);
+        let index = waiting.iter().position(|form| form.session == session_id && form.ticket == digest(ticket))?;
+        Some(waiting.remove(index).request)
+    }
+}
+
+/// Waits for the lock, and then for the requests that are under way, and closes the key's connection.
+async fn drop_key(entries: Weak<Entries>, fleet: Arc<Fleet>, locks_at: Instant, locked: CancellationToken) {
+    let _ = timeout_at(locks_at, locked.cancelled()).await;
+    if let Some(entries) = entries.upgrade() {
+        lock(&entries).retain(|_, entry| Instant::now() < entry.locks_at);
+    }
+    let unused = async {
+        while Arc::strong_count(&fleet) > 1 {
+            fleet.session.env().clock.sleep(FINISH_POLL).await;
+        }
+    };
+    let is_finished = timeout(FINISH_WITHIN, unused).await.is_ok();
+    if !is_finished {
+        tracing::warn!("a change was still running a minute after the lock, and was stopped");
+    }
+    fleet.close().await;
+    tracing::info!("locked again, and dropped the admin key");
+}
