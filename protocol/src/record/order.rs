@@ -7,6 +7,7 @@ use crate::{
     codec::{blob::Blob, extensions::Extensions},
     ids::OrderId,
     job::JobName,
+    replicated::RunKey,
     time::UnixMillis,
 };
 
@@ -33,6 +34,20 @@ impl Order {
 
     /// The extension that has the `JobName` of a `Task::BackUp`.
     const JOB: u32 = 4;
+
+    /// The extension that has the `RunKey` of a `Task::Diagnose`.
+    const RUN: u32 = 6;
+
+    /// The one run that an order to diagnose asks about. Without one, it asks about the latest runs.
+    pub fn run(&self) -> Option<RunKey> {
+        self.more.read("order", Self::RUN).ok().flatten()
+    }
+
+    /// The same order, about one run.
+    pub fn with_run(mut self, run: &RunKey) -> Self {
+        self.more.set(Self::RUN, run);
+        self
+    }
 
     /// The one job that an order to back up names. Without one, it runs all jobs that are ready.
     pub fn job(&self) -> Option<JobName> {

@@ -26,6 +26,7 @@ mod prune;
 mod recovery;
 mod report;
 mod retention;
+mod runs;
 mod share;
 mod snapshot;
 mod torn;
@@ -57,6 +58,7 @@ pub use self::{
         Amount, Comparison, Coverage, Disposition, DispositionAction, DispositionStatement, Excluded, Expiry, Extent,
         FileCounts, Findings, Forgotten, ForgottenBy, Loss, Measure, TreeSize,
     },
+    runs::{RunKey, RunRecord},
     share::{Offer, Share},
     snapshot::SnapshotRecord,
     torn::TornFiles,
