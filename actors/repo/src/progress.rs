@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -12,6 +12,8 @@ use protocol::{
     path::{Path, PathBuf},
     replicated::Cause,
 };
+
+use crate::window::Credit;
 
 /// The number of different warnings that one job keeps. More would bury the result.
 const WARNINGS_MAX: usize = 50;
@@ -56,10 +58,16 @@ pub struct Progress {
     pub bytes_moved: Tally,
     /// Files that failed.
     pub problems: Tally,
-    /// Whether progress is displayed, which makes a size estimate worthwhile.
+    /// Whether a person sees the progress, so that waits need no warnings.
     pub is_watched: bool,
-    /// Zero if nothing is known.
-    bytes_expected: AtomicU64,
+    /// The size of the previous snapshot of the same files, or zero.
+    bytes_before: AtomicU64,
+    /// The size that an estimate has found, or zero.
+    bytes_counted: AtomicU64,
+    /// The highest result of `bytes_done`.
+    bytes_done: AtomicU64,
+    /// The memory of a backup, which holds what was read and is not stored yet.
+    backlog: Mutex<Weak<Credit>>,
     /// The bytes that running uploads have sent.
     bytes_in_flight: AtomicU64,
     waiting: Mutex<Option<String>>,
@@ -83,13 +91,35 @@ impl Progress {
         Self { is_watched, ..Self::default() }
     }
 
-    /// The expected total, from the previous snapshot or a size estimate.
+    /// The expected total, from a size estimate or else from the previous snapshot.
     pub fn bytes_expected(&self) -> Option<u64> {
-        Some(self.bytes_expected.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+        let totals = [&self.bytes_counted, &self.bytes_before].map(|total| total.load(Ordering::Relaxed));
+        totals.into_iter().find(|bytes| *bytes > 0)
     }
 
-    pub(crate) fn expect(&self, bytes: u64) {
-        self.bytes_expected.fetch_max(bytes, Ordering::Relaxed);
+    /// Sets the result of a size estimate. Zero withdraws it.
+    pub fn expect(&self, bytes: u64) {
+        self.bytes_counted.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn expect_as_before(&self, bytes: u64) {
+        self.bytes_before.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The file bytes that are done. A backup reads ahead of its uploads, by minutes on a slow link, so this leaves out
+    /// the data that it still holds. It never falls.
+    pub fn bytes_done(&self) -> u64 {
+        // This comes first, because a backup takes the memory before it reads.
+        let read = self.bytes.get();
+        let credit = self.backlog.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let held = credit.map_or(0, |credit| credit.bytes_in_use() as u64);
+        let unsent = held.saturating_sub(self.bytes_in_flight.load(Ordering::Relaxed));
+        let done = read.saturating_sub(unsent);
+        self.bytes_done.fetch_max(done, Ordering::Relaxed).max(done)
+    }
+
+    pub(crate) fn watch_backlog(&self, credit: &Arc<Credit>) {
+        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(credit);
     }
 
     /// The bytes stored or fetched, and those of running uploads. It falls when an upload has to be repeated.
@@ -189,6 +219,33 @@ mod tests {
             progress.resume();
             assert_eq!(progress.waiting().is_some(), is_waiting);
         }
+    }
+
+    #[test]
+    fn bytes_are_done_only_once_they_are_sent() {
+        let progress = Progress::default();
+        let credit = Credit::new(1000, 1000);
+        progress.watch_backlog(&credit);
+        let pack = credit.permits.try_acquire_many(800).unwrap();
+        progress.bytes.add(900);
+        assert_eq!(progress.bytes_done(), 100);
+
+        progress.add_in_flight(300);
+        assert_eq!(progress.bytes_done(), 400);
+        progress.remove_in_flight(300);
+        assert_eq!(progress.bytes_done(), 400, "a repeated upload does not move the display back");
+        drop(pack);
+        assert_eq!(progress.bytes_done(), 900);
+    }
+
+    #[test]
+    fn estimate_replaces_the_previous_total() {
+        let progress = Progress::default();
+        progress.expect(40);
+        progress.expect_as_before(100);
+        assert_eq!(progress.bytes_expected(), Some(40));
+        progress.expect(0);
+        assert_eq!(progress.bytes_expected(), Some(100));
     }
 
     #[test]

@@ -273,7 +273,7 @@ async fn file_that_changes_while_a_worker_reads_it_is_read_again() {
 }
 
 #[tokio::test]
-async fn size_estimate_stops_when_the_backup_outruns_it() {
+async fn size_estimate_pauses_when_the_backup_outruns_it() {
     let estimated = world(Pool::Inline);
     write_files(&estimated, "/src/a", 10_000);
     let faster = world(Pool::Inline);
@@ -296,6 +296,13 @@ async fn size_estimate_stops_when_the_backup_outruns_it() {
             thread::scope(|scope| scope.spawn(back_up).join().unwrap());
         }
     });
-    repo::count(estimated.files.clone(), &Pool::Inline, &["/src".into()], &Rules::default(), &progress).await;
+    let sources = ["/src".into()];
+    let paused = repo::count(estimated.files.clone(), &Pool::Inline, &sources, &Rules::default(), &progress).await;
     assert!(stats.load(SeqCst) < 4000);
+
+    // Once the backup is slower, the count goes on to its end.
+    let slower = Progress::default();
+    estimated.files.on_call(|_, _: &Path| {});
+    assert!(paused.unwrap().resume(&Pool::Inline, &slower).await.is_none());
+    assert!(slower.bytes_expected().is_some());
 }

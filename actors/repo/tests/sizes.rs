@@ -99,3 +99,29 @@ async fn source_is_never_offered_for_exclusion() {
     let named: Vec<_> = added.largest.iter().filter_map(|addition| addition.exclusion()).collect();
     assert_eq!((added.bytes, named), (100_000, vec!["/new/source/film".to_owned()]));
 }
+
+#[tokio::test]
+async fn size_of_a_restore_counts_only_what_it_selects() {
+    let mut world = World::new();
+    for (path, len) in [("/src/a/1.jpg", 1), ("/src/a/2.txt", 20), ("/src/b/3.jpg", 300), ("/src/4.txt", 4000)] {
+        world.files.write(path, "x".repeat(len));
+    }
+    let outcome = world.try_backup(world.job(&["/src"])).await.unwrap();
+    world.history.push(outcome);
+
+    let cases = [
+        (None, &[][..], &[][..], 4321),
+        (Some("/src/a"), &[], &[], 21),
+        (Some("/src/4.txt"), &[], &[], 4000),
+        (None, &["*.jpg"], &[], 301),
+        (Some("/src"), &["a/"], &[], 21),
+        (Some("/src"), &[], &["a/"], 4300),
+    ];
+    for (path, include, exclude, bytes) in cases {
+        let mut job = world.restore_job(path, "/out");
+        job.options.selection.include = include.iter().map(|pattern: &&str| pattern.to_string()).collect();
+        job.options.selection.exclude = exclude.iter().map(|pattern: &&str| pattern.to_string()).collect();
+        let size = repo::restore_size(world.context.clone(), job).await.unwrap();
+        assert_eq!(size, bytes, "{path:?} {include:?} {exclude:?}");
+    }
+}

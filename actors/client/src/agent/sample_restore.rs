@@ -4,7 +4,7 @@
 //! fault is on the machine, and the storage is not blamed. Such a file is part of every later sample, so that no check
 //! passes by missing it.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io};
 
 use env::{
     Files,
@@ -138,7 +138,7 @@ impl Client {
             options: Default::default(),
             limits: JobLimits::default(),
         };
-        let outcome = self.restore(request, Arc::default(), cancel.clone()).await?;
+        let outcome = self.restore_for_check(request, cancel.clone()).await?;
         let problem = outcome.problems.named.first().map(|problem| problem.reason.clone());
 
         let files = self.env.files.clone();

@@ -24,6 +24,7 @@ mod policy_change;
 mod readiness;
 mod reconfiguration;
 pub(super) mod request;
+pub(super) mod rewrite;
 mod running;
 mod series;
 pub(super) mod sources;
@@ -67,7 +68,7 @@ const PRUNE_RESTARTS_MAX: u32 = 8;
 /// The delay before a failed call is retried.
 pub const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The delay before the total size is estimated. Shorter backups need no estimate.
+/// The delay before the total size is estimated, and before a paused estimate continues. Shorter backups need none.
 const ESTIMATE_AFTER: Duration = Duration::from_secs(5);
 
 /// One backup under way.
@@ -243,15 +244,24 @@ impl Backup<'_> {
         self.client.report_damage(self.configuration.storage.repository, &self.damaged.found(), timeout).await;
     }
 
-    /// Estimates the total size of a long backup whose progress is displayed, unless an earlier snapshot gives it.
+    /// Estimates the total size of a long backup, once no earlier snapshot gives it or the backup has outgrown that.
     pub async fn estimate_size(&self) -> Infallible {
         let Self { client: Client { env, .. }, request, progress, .. } = self;
-        if progress.is_watched && request.stream.is_none() {
+        if request.stream.is_none() {
+            // An earlier attempt may have counted other sources.
+            progress.expect(0);
             env.clock.sleep(ESTIMATE_AFTER).await;
-            if progress.bytes_expected().is_none() {
-                // An estimate must not keep file system snapshots from being removed.
-                let files = if self.files.snapshot_time().is_some() { &env.files } else { &self.files };
-                repo::count(files.clone(), &*env.blocking, &request.sources, &request.rules, progress).await;
+            while progress.bytes_expected().is_some_and(|expected| progress.bytes.get() <= expected) {
+                env.clock.sleep(ESTIMATE_AFTER).await;
+            }
+
+            // An estimate must not keep file system snapshots from being removed.
+            let files = if self.files.snapshot_time().is_some() { &env.files } else { &self.files };
+            let blocking = &*env.blocking;
+            let mut paused = repo::count(files.clone(), blocking, &request.sources, &request.rules, progress).await;
+            while let Some(count) = paused {
+                env.clock.sleep(ESTIMATE_AFTER).await;
+                paused = count.resume(blocking, progress).await;
             }
         }
         std::future::pending().await

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use actors_net::{Link, tasks::Tasks};
+use control::pace::RateWindow;
 use env::{Env, disk::Guard};
 use protocol::{
     failure::Code,
@@ -28,6 +29,12 @@ impl LocalBackup {
     /// Reads the last sample, if a backup is running.
     pub fn load(env: &Env) -> Option<Self> {
         if state::PROGRESS_LOCK.is_held(&*env.disk) { state::PROGRESS.load(&*env.disk) } else { None }
+    }
+
+    /// The bytes per second by which it has recently advanced.
+    pub fn rate(&self, env: &Env) -> Option<u64> {
+        let (started, rate) = state::PROGRESS_RATE.load(&*env.disk)?;
+        rate.filter(|_| started == self.progress.started)
     }
 }
 
@@ -61,6 +68,8 @@ async fn keep_awake(env: Env, progress: Arc<Progress>) {
 async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<RunningBackup>) {
     let mut last = RunningBackup { started: env.clock.now(), ..RunningBackup::default() };
     let mut guard = None;
+    let mut window = RateWindow::default();
+    let mut saved_rate = None;
     env.clock.sleep(FIRST_AFTER).await;
     loop {
         let error = progress.waiting();
@@ -68,12 +77,16 @@ async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<Runnin
         last = RunningBackup {
             started: last.started,
             files: progress.files.get(),
-            bytes: progress.bytes.get(),
+            bytes: progress.bytes_done(),
             bytes_expected: progress.bytes_expected(),
             uploaded: progress.bytes_transferred(),
             waits: error.is_some().then(|| (progress.wait_cause(), since)),
         };
         samples.send_replace(last);
+        let rate = window.measure(env.clock.monotonic(), last.bytes, last.waits.is_some());
+        if rate != saved_rate && state::PROGRESS_RATE.save(&env, (last.started, rate)).await.is_ok() {
+            saved_rate = rate;
+        }
         let written = state::PROGRESS.save(&env, LocalBackup { progress: last, error }).await;
         // A reader holds the lock briefly to test it, so this may take another round.
         if written.is_ok() && guard.is_none() {

@@ -10,6 +10,7 @@ mod isolation;
 pub(super) mod kit_reader;
 pub(super) mod local;
 mod restore;
+pub(super) mod running;
 pub(super) mod shares;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ use repo::{
 };
 
 pub(crate) use self::restore::PreparedRestore;
+use self::running::RestorePublisher;
 use super::{Client, JobLimits, damage, identity::clone_detection::Memory};
 
 /// The number of times that a verification starts again because a prune has overtaken it.
@@ -104,6 +106,10 @@ pub trait Reader: Send + Sync {
     }
     /// Reports objects that seem lost or damaged, if this reader uses orchestrators.
     async fn report(&self, _: RepositoryId, _: &[ObjectKey], _: &CancellationToken) {}
+    /// Shows a restore to the machine's users and to the orchestrators, if this reader is the machine's own client.
+    fn restore_publisher(&self) -> Option<RestorePublisher> {
+        None
+    }
     /// The places that may still have the data that the last job could not read.
     fn rescue(&self) -> Rescue {
         Rescue::AnyCopy
@@ -324,6 +330,10 @@ impl Reader for Client {
         }
         self.locations.keep_copied(&mut snapshots).await?;
         Ok(snapshots)
+    }
+
+    fn restore_publisher(&self) -> Option<RestorePublisher> {
+        Some(RestorePublisher::new(self.env.clone(), self.link.clone(), self.enrollment.client))
     }
 
     fn unlisted(&self) -> Vec<Unlisted> {

@@ -1,6 +1,6 @@
 //! A restore that no longer needs its reader, and that waits for a storage that does not answer.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{convert::Infallible, ops::Range, pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -9,13 +9,18 @@ use env::Clock;
 use protocol::names::ObjectKey;
 use repo::{CancellationToken, Context, Kind, Objects, Progress, RepoError, RestoreJob, RestoreOutcome};
 
-use super::{Reader, RestoreRequest};
+use super::{Reader, RestoreRequest, running::RestorePublisher};
+use crate::Client;
+
+/// The delay before the total size is measured. Shorter restores need no total.
+const MEASURE_AFTER: Duration = Duration::from_secs(2);
 
 /// A restore job with its keys and index segments.
 pub(crate) struct PreparedRestore {
     context: Context,
     job: RestoreJob,
     rescue: Rescue,
+    publisher: Option<RestorePublisher>,
 }
 
 impl PreparedRestore {
@@ -36,12 +41,14 @@ impl PreparedRestore {
             downloads: request.limits.transfers,
             cancel,
         };
-        Ok(Self { context, job, rescue: reader.rescue() })
+        let publisher = reader.restore_publisher().filter(|_| job.options.dry_run.is_none());
+        Ok(Self { context, job, rescue: reader.rescue(), publisher })
     }
 
     /// Returns the outcome, and the objects that were found missing or damaged.
     pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
-        let Self { mut context, job, rescue } = self;
+        let Self { mut context, job, rescue, mut publisher } = self;
+        let measured = Box::pin(measure(context.clone(), job.clone(), &progress));
         let objects = context.objects.clone();
         let clock = context.clock.clone();
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
@@ -51,9 +58,14 @@ impl PreparedRestore {
         let is_waiting = || progress.waiting().is_some();
         let done = tokio::select! {
             never = host.keep_awake("A restore is running", &is_waiting) => match never {},
+            never = measured => match never {},
+            never = Box::pin(publish(publisher.as_mut(), &progress)) => match never {},
             done = repo::restore(context, job, progress.clone()) => done,
             () = cancel.cancelled() => Err(RepoError::cancelled()),
         };
+        if let Some(publisher) = publisher {
+            Box::pin(publisher.end()).await;
+        }
         if done.as_ref().is_ok_and(|outcome| outcome.has_damage) {
             progress.warn(format!(
                 "Some stored data is missing or damaged. {rescue} Then restore again. Otherwise another snapshot may \
@@ -61,6 +73,47 @@ impl PreparedRestore {
             ));
         }
         (done, distrust.found())
+    }
+}
+
+impl Client {
+    /// Restores without publishing the progress, which people would take for a restore of the machine's files.
+    pub(crate) fn restore_for_check(
+        &mut self,
+        request: RestoreRequest,
+        cancel: CancellationToken,
+    ) -> Pin<Box<dyn Future<Output = Result<RestoreOutcome, RepoError>> + Send + '_>> {
+        // The type is erased, because the agent's future would be nested too deeply for the compiler.
+        Box::pin(async move {
+            let repository = request.snapshot.repository;
+            let job = PreparedRestore { publisher: None, ..PreparedRestore::new(self, request, cancel.clone()).await? };
+            let (done, found) = job.run(Arc::default()).await;
+            Reader::report(self, repository, &found, &cancel).await;
+            done
+        })
+    }
+}
+
+/// Finds the total size of a long restore. The restore itself reports any error.
+async fn measure(context: Context, job: RestoreJob, progress: &Progress) -> Infallible {
+    let clock = context.clock.clone();
+    loop {
+        clock.sleep(MEASURE_AFTER).await;
+        match repo::restore_size(context.clone(), job.clone()).await {
+            Err(error) if error.kind == Kind::Retry => clock.sleep(PAUSE).await,
+            size => {
+                progress.expect(size.unwrap_or(0));
+                break;
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+async fn publish(publisher: Option<&mut RestorePublisher>, progress: &Progress) -> Infallible {
+    match publisher {
+        Some(publisher) => publisher.follow(progress).await,
+        None => std::future::pending().await,
     }
 }
 

@@ -1,74 +1,129 @@
-//! The progress of running backups. A client reports to one orchestrator, which passes that on to the others.
+//! The progress of running backups and restores. A client reports to one orchestrator, which passes that on.
 //!
-//! Invariant: progress never enters the log, and there is at most one entry for each enrolled client.
+//! Invariant: progress never enters the log, and there is at most one entry of each kind for each enrolled client.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::Standing;
+use control::{Standing, pace::RateWindow};
 use protocol::{
     failure::Failure,
     ids::ClientId,
     replicated::Cause,
-    wire::{ReportProgress, RunningBackup},
+    wire::{Health, ReportProgress, ReportRestores, RunningBackup, RunningRestore},
 };
 
 use crate::context::Context;
 
 /// A report counts for this long, which allows for a few lost ones and a failover.
 const LIFETIME: Duration = Duration::from_secs(30);
-/// The number of backups in one call to a peer, which keeps it below 100 kB.
+/// The number of reports in one call to a peer, which keeps it below 100 kB.
 const AT_ONCE: usize = 1000;
 
-pub(super) type Backups = BTreeMap<ClientId, Entry>;
+pub(super) type Backups = BTreeMap<ClientId, Entry<Backup>>;
+/// A restore that has ended stays as `None`, so that the other orchestrators learn of its end.
+pub(super) type Restores = BTreeMap<ClientId, Entry<Option<RunningRestore>>>;
 
-pub(super) struct Entry {
-    backup: RunningBackup,
+pub(super) struct Entry<T> {
+    value: T,
     /// By the monotonic clock.
     expires: Duration,
     /// Whether the other orchestrators still have to get it.
     is_unsent: bool,
 }
 
-/// Records the report of a client or of another orchestrator.
-pub fn record(context: &Context, caller: &Standing, mut call: ReportProgress) -> Result<(), Failure> {
-    let own = caller.client();
-    if own.is_some_and(|own| call.backups.iter().any(|(client, _)| *client != own)) {
-        return Err(Failure::denied("a machine can report only the progress of its own backup"));
-    }
-    {
-        let ledger = context.log.ledger().read();
-        call.backups.retain(|(client, _)| ledger.enrollment(client).is_some());
-    }
-    let expires = context.env.clock.monotonic() + LIFETIME;
-    let is_unsent = own.is_some();
-    let entries = call.backups.into_iter().map(|(client, backup)| (client, Entry { backup, expires, is_unsent }));
-    context.health.backups.write(|backups| backups.extend(entries));
+/// A backup and its speed. That is measured here, because the report of a released client has no field for it.
+pub(super) struct Backup {
+    progress: RunningBackup,
+    window: RateWindow,
+    bytes_per_sec: Option<u64>,
+}
+
+/// Records the backups that a client or another orchestrator reports.
+pub fn record(context: &Context, caller: &Standing, call: ReportProgress) -> Result<(), Failure> {
+    let reports = accepted(context, caller, call.backups)?;
+    let now = context.env.clock.monotonic();
+    context.health.backups.write(|backups| {
+        for (client, progress) in reports {
+            let earlier = backups.remove(&client).filter(|entry| entry.value.progress.started == progress.started);
+            let mut window = earlier.map(|entry| entry.value.window).unwrap_or_default();
+            let bytes_per_sec = window.measure(now, progress.bytes, progress.waits.is_some());
+            backups.insert(client, Entry::new(Backup { progress, window, bytes_per_sec }, caller, now));
+        }
+    });
     Ok(())
+}
+
+/// Records the restores that a client or another orchestrator reports.
+pub fn record_restores(context: &Context, caller: &Standing, call: ReportRestores) -> Result<(), Failure> {
+    let reports = accepted(context, caller, call.restores)?;
+    let now = context.env.clock.monotonic();
+    let entries = reports.into_iter().map(|(client, restore)| (client, Entry::new(restore, caller, now)));
+    context.health.restores.write(|restores| restores.extend(entries));
+    Ok(())
+}
+
+/// The reports about enrolled clients. Fails if a client reports about another.
+fn accepted<T>(
+    context: &Context,
+    caller: &Standing,
+    mut reports: Vec<(ClientId, T)>,
+) -> Result<Vec<(ClientId, T)>, Failure> {
+    if caller.client().is_some_and(|own| reports.iter().any(|(client, _)| *client != own)) {
+        return Err(Failure::denied("a machine can report only its own progress"));
+    }
+    let ledger = context.log.ledger().read();
+    reports.retain(|(client, _)| ledger.enrollment(client).is_some());
+    Ok(reports)
+}
+
+impl<T> Entry<T> {
+    fn new(value: T, caller: &Standing, now: Duration) -> Self {
+        Self { value, expires: now + LIFETIME, is_unsent: caller.client().is_some() }
+    }
 }
 
 /// The latest report of each client.
 pub(super) fn running(context: &Context) -> BTreeMap<ClientId, RunningBackup> {
-    context.health.backups.read().iter().map(|(client, entry)| (*client, entry.backup)).collect()
+    context.health.backups.read().iter().map(|(client, entry)| (*client, entry.value.progress)).collect()
+}
+
+/// Adds the speed of a client's backup and the progress of its restore to its health.
+pub fn add_to(health: Health, context: &Context, client: &ClientId) -> Health {
+    let rate = context.health.backups.read().get(client).and_then(|entry| entry.value.bytes_per_sec);
+    let rate = rate.filter(|_| health.running().is_some());
+    let restoring = context.health.restores.read().get(client).and_then(|entry| entry.value);
+    health.with_progress(rate, restoring)
 }
 
 /// Whether a client says that its backup waits for space.
 pub fn waits_for_space(context: &Context, client: &ClientId) -> bool {
-    let waits = context.health.backups.read().get(client).and_then(|entry| entry.backup.waits);
+    let waits = context.health.backups.read().get(client).and_then(|entry| entry.value.progress.waits);
     waits.is_some_and(|(cause, _)| cause == Cause::STORAGE_FULL)
 }
 
 /// Drops old reports, and sends new ones to the other orchestrators.
 pub async fn pass_on(context: &Context) {
     let now = context.env.clock.monotonic();
-    let mut unsent = Vec::new();
-    context.health.backups.write(|backups| {
-        backups.retain(|_, entry| now < entry.expires);
-        for (client, entry) in backups.iter_mut().filter(|(_, entry)| entry.is_unsent) {
-            entry.is_unsent = false;
-            unsent.push((*client, entry.backup));
-        }
-    });
-    for some in unsent.chunks(AT_ONCE) {
+    let backups = context.health.backups.write(|backups| take_unsent(backups, now, |backup| backup.progress));
+    let restores = context.health.restores.write(|restores| take_unsent(restores, now, |restore| *restore));
+    for some in backups.chunks(AT_ONCE) {
         context.peers.broadcast(ReportProgress { backups: some.to_vec() }).await;
     }
+    for some in restores.chunks(AT_ONCE) {
+        context.peers.broadcast(ReportRestores { restores: some.to_vec() }).await;
+    }
+}
+
+fn take_unsent<T, R>(
+    entries: &mut BTreeMap<ClientId, Entry<T>>,
+    now: Duration,
+    report: impl Fn(&T) -> R,
+) -> Vec<(ClientId, R)> {
+    entries.retain(|_, entry| now < entry.expires);
+    let mut unsent = Vec::new();
+    for (client, entry) in entries.iter_mut().filter(|(_, entry)| entry.is_unsent) {
+        entry.is_unsent = false;
+        unsent.push((*client, report(&entry.value)));
+    }
+    unsent
 }

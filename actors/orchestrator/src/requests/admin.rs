@@ -99,6 +99,7 @@ pub async fn list_clients(
         let is_connected = connected.contains(&enrollment.keys.tls);
         let mut status = client_status(summaries, &records, &ledger, enrollment, is_connected);
         if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
+            let health = health::progress::add_to(health, context, &enrollment.client);
             let health = if machine.is_some() { without_texts(health) } else { health };
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }

@@ -17,6 +17,7 @@ use crate::{
     damage::DamagedObjects,
     error::{Kind, RepoError},
     index::{Index, Suspects},
+    paths,
     progress::Progress,
     view::snapshot::{self, Snapshot},
 };
@@ -32,7 +33,7 @@ pub struct Baseline {
     pub volumes: Vec<Blob>,
     /// The mount points of the complete parent, if it has the same sources and exclusions.
     pub disks: Disks,
-    /// The total size of the complete parent's files.
+    /// The total size of the complete parent's files, if it has the same sources and exclusions.
     pub bytes: u64,
     /// The cloud-only counts of the complete parent, if it has the same sources.
     pub cloud_counts: Option<CloudCounts>,
@@ -79,7 +80,7 @@ impl Baseline {
                     if baseline.roots.is_empty() {
                         baseline.volumes.clone_from(&snapshot.manifest.volumes);
                     }
-                    if snapshot.commit.complete {
+                    if snapshot.commit.complete && selects_alike(job, &snapshot) {
                         baseline.bytes = snapshot.manifest.stats.bytes_source;
                     }
                     if snapshot.commit.series == job.lease.series {
@@ -110,7 +111,7 @@ impl Baseline {
 
 /// The time at which a snapshot's files were current.
 pub fn files_at(snapshot: &Snapshot) -> UnixMillis {
-    snapshot.commit.imported().unwrap_or(snapshot.manifest.started)
+    snapshot.commit.imported().filter(|_| snapshot.is_foreign()).unwrap_or(snapshot.manifest.started)
 }
 
 /// The objects that became suspect after the parents were made, and that the parents may therefore reference.
@@ -150,4 +151,11 @@ impl CloudCounts {
             ));
         }
     }
+}
+
+/// Whether a snapshot was made of a job's sources with the job's exclusions, so that the job will be about as large.
+fn selects_alike(job: &BackupJob, snapshot: &Snapshot) -> bool {
+    let sources: BTreeSet<_> = job.sources.iter().map(|source| source.as_os_str().to_owned()).collect();
+    let earlier: BTreeSet<_> = snapshot.manifest.paths.iter().map(paths::os).collect();
+    sources == earlier && job.rules.are_those_of(&snapshot.manifest)
 }

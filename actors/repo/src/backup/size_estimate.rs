@@ -24,45 +24,56 @@ use crate::{data_dirs::DataDir, progress::Progress};
 
 /// The number of entries examined in one step.
 const STEP_NAMES: usize = 1000;
-/// The estimate is abandoned once the backup has extended its lead in so many steps in a row. It would repeat the
-/// backup's `stat` of every name, and finish too late to be shown.
+/// The estimate pauses once the backup has extended its lead in so many steps in a row. It would repeat the backup's
+/// `stat` of every name, and finish too late to be shown.
 const LOST_STEPS_MAX: u32 = 3;
 /// Deeper directories are not counted, because each level holds a file descriptor.
 const DEPTH_MAX: usize = 64;
 
-/// Sums the file sizes in the sources and reports the total to `progress`.
+/// Sums the file sizes in the sources and reports the total to `progress`. Returns the unfinished count if the backup
+/// outruns it.
 pub async fn count(
     files: Arc<dyn Files>,
     blocking: &dyn Blocking,
     sources: &[PathBuf],
     rules: &Rules,
     progress: &Progress,
-) {
+) -> Option<PausedCount> {
     let seen = files.clone();
     let paths = sources.to_vec();
     let rules = rules.clone();
     let prepared = run_blocking(blocking, move || prepare(&*seen, &paths, &rules, &Progress::default())).await;
-    let Ok((matcher, protected)) = prepared else { return };
+    let (matcher, protected) = prepared.ok()?;
     let all: BTreeSet<&Path> = sources.iter().map(PathBuf::as_path).collect();
     let is_outer = |source: &&PathBuf| !source.ancestors().skip(1).any(|above| all.contains(above));
     let sources = sources.iter().filter(is_outer).cloned().collect();
-    let mut count =
-        Count { files, matcher, protected, sources, source: None, open: Vec::new(), file_count: 0, bytes: 0 };
-    let mut lost_steps = 0;
-    while !(count.sources.is_empty() && count.open.is_empty()) {
-        let lag_before = count.lag(progress);
-        count = run_blocking(blocking, move || {
-            (0..STEP_NAMES).for_each(|_| _ = count.next());
-            count
-        })
-        .await;
+    let count = Count { files, matcher, protected, sources, source: None, open: Vec::new(), file_count: 0, bytes: 0 };
+    PausedCount(Box::new(count)).resume(blocking, progress).await
+}
 
-        lost_steps = if count.lag(progress) > lag_before { lost_steps + 1 } else { 0 };
-        if lost_steps == LOST_STEPS_MAX {
-            return;
+/// An unfinished count. A backup that has passed its small files may take days for the large ones.
+pub struct PausedCount(Box<Count>);
+
+impl PausedCount {
+    /// Continues as [`count`] does.
+    pub async fn resume(self, blocking: &dyn Blocking, progress: &Progress) -> Option<Self> {
+        let Self(mut count) = self;
+        let mut lost_steps = 0;
+        while !(count.sources.is_empty() && count.open.is_empty()) {
+            if lost_steps == LOST_STEPS_MAX {
+                return Some(Self(count));
+            }
+            let lag_before = count.lag(progress);
+            count = run_blocking(blocking, move || {
+                (0..STEP_NAMES).for_each(|_| _ = count.next());
+                count
+            })
+            .await;
+            lost_steps = if count.lag(progress) > lag_before { lost_steps + 1 } else { 0 };
         }
+        progress.expect(count.bytes);
+        None
     }
-    progress.expect(count.bytes);
 }
 
 struct Count {

@@ -144,7 +144,8 @@ impl Actor for Writer {
         } = arguments;
 
         let mut uploads = WorkerPool::new();
-        let window = Window::new(job.uploads, context.objects.retries());
+        let window = Window::new(job.uploads, context.cores(), context.objects.retries());
+        progress.watch_backlog(&credit);
         let uplink = Uplink::new(&context, progress.clone(), window, credit);
         for _ in 0..window.max() {
             let load = Load::default();

@@ -32,6 +32,7 @@ mod prepare;
 mod privileges;
 mod read_only;
 mod select;
+mod size_estimate;
 mod steps;
 mod superseded;
 mod survey;
@@ -62,6 +63,7 @@ pub use self::{
     older::OlderEntries,
     privileges::Left,
     select::Selection,
+    size_estimate::restore_size,
     superseded::{Superseded, Withdrawal, withdraw},
     survey::Continuation,
 };

@@ -3,7 +3,7 @@
 use control::{health::verdict::MachineVerdict, next_run::NextRun, policy::reported_system};
 use node_host::human;
 use node_session::render::{
-    activity::{self, RunningJson},
+    activity::{self, RestoringJson, RunningJson},
     check::CheckJson,
     jobs::{self, JobJson},
 };
@@ -51,6 +51,7 @@ pub(super) struct Summary {
     /// The last passed check of each location, newest first.
     passed_checks: Vec<CheckJson>,
     running: Option<RunningJson>,
+    restoring: Option<RestoringJson>,
     /// Empty for a machine without named jobs.
     jobs: Vec<JobJson>,
 }
@@ -118,7 +119,8 @@ impl Summary {
             silenced_until_ms: health.and_then(Health::silence).map(|silence| silence.until.0),
             newest_copied_ms: health.and_then(Health::newest_copied).flatten().map(|at| at.0),
             passed_checks: client.passed_checks().iter().map(CheckJson::from).collect(),
-            running: health.and_then(Health::running).map(RunningJson::from),
+            running: health.and_then(|health| Some(RunningJson::new(health.running()?, health.backup_rate()))),
+            restoring: health.and_then(Health::restoring).map(RestoringJson::from),
             jobs: health.map(Health::jobs).unwrap_or_default().iter().map(JobJson::from).collect(),
         }
     }

@@ -1,11 +1,11 @@
 //! A machine's current activity and its next backup, in text and in JSON.
 
-use control::next_run::NextRun;
+use control::{next_run::NextRun, pace::Completion};
 use node_host::human;
 use protocol::{
     replicated::Cause,
     time::UnixMillis,
-    wire::{ClientStatus, Health, RunningBackup},
+    wire::{ClientStatus, Health, RunningBackup, RunningRestore},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,18 +19,21 @@ pub struct RunningJson {
     files: u64,
     bytes: u64,
     bytes_expected: Option<u64>,
+    seconds_left: Option<u64>,
     bytes_uploaded: u64,
     waits: Option<CauseText>,
     waiting_since_ms: Option<u64>,
 }
 
-impl From<RunningBackup> for RunningJson {
-    fn from(backup: RunningBackup) -> Self {
+impl RunningJson {
+    /// Describes a backup that advances by so many bytes per second.
+    pub fn new(backup: RunningBackup, rate: Option<u64>) -> Self {
         Self {
             started_ms: backup.started.0,
             files: backup.files,
             bytes: backup.bytes,
             bytes_expected: backup.bytes_expected,
+            seconds_left: seconds_left(Completion::of_backup(&backup, rate)),
             bytes_uploaded: backup.uploaded,
             waits: backup.waits.map(|(cause, _)| CauseText(cause)),
             waiting_since_ms: backup.waits.map(|(_, since)| since.0),
@@ -38,15 +41,65 @@ impl From<RunningBackup> for RunningJson {
     }
 }
 
-/// The progress of a running backup, or the reason why it waits.
-pub fn of_backup(backup: &RunningBackup, now: UnixMillis) -> String {
-    let files = human::counted(backup.files, "file");
-    let bytes = human::bytes(backup.bytes);
-    let percent = backup.percent().map(|percent| format!("{percent}%, ")).unwrap_or_default();
-    let done = format!("{percent}{files}, {bytes}, {} uploaded", human::bytes(backup.uploaded));
+/// A restore that is running.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct RestoringJson {
+    started_ms: u64,
+    files: u64,
+    bytes: u64,
+    bytes_expected: Option<u64>,
+    seconds_left: Option<u64>,
+}
+
+impl From<RunningRestore> for RestoringJson {
+    fn from(restore: RunningRestore) -> Self {
+        Self {
+            started_ms: restore.started.0,
+            files: restore.files,
+            bytes: restore.bytes,
+            bytes_expected: restore.bytes_expected,
+            seconds_left: seconds_left(Completion::of_restore(&restore)),
+        }
+    }
+}
+
+fn seconds_left(completion: Option<Completion>) -> Option<u64> {
+    Some(completion?.ms_left? / 1000)
+}
+
+/// `42% of about 310 GB, about 5 hours left`.
+pub fn share(completion: Completion) -> String {
+    let Completion { percent, bytes_expected, ms_left } = completion;
+    let left = ms_left.map(|ms| format!(", about {} left", human::roughly(ms))).unwrap_or_default();
+    format!("{percent}% of about {}{left}", human::bytes(bytes_expected))
+}
+
+/// That share, or the amount so far while there is no total.
+pub fn amount(completion: Option<Completion>, files: u64, bytes: u64) -> String {
+    completion.map_or_else(|| format!("{}, {} so far", human::counted(files, "file"), human::bytes(bytes)), share)
+}
+
+/// The progress of a backup that advances by so many bytes per second, or the reason why it waits.
+pub fn of_backup(backup: &RunningBackup, rate: Option<u64>, now: UnixMillis) -> String {
+    let amount = amount(Completion::of_backup(backup, rate), backup.files, backup.bytes);
+    let done = format!("{amount}; {} uploaded", human::bytes(backup.uploaded));
     match backup.waits {
         Some((cause, since)) => format!("{} ({done})", waiting(cause, Some(since), now)),
         None => format!("backing up for {}: {done}", human::roughly(now.since(backup.started))),
+    }
+}
+
+/// The progress of a running restore.
+pub fn of_restore(restore: &RunningRestore, now: UnixMillis) -> String {
+    let amount = amount(Completion::of_restore(restore), restore.files, restore.bytes);
+    format!("restoring for {}: {amount}", human::roughly(now.since(restore.started)))
+}
+
+/// The share of the running backup, or else of the running restore, for a progress bar.
+pub fn percent(backup: Option<RunningBackup>, restore: Option<RunningRestore>) -> Option<u64> {
+    match backup {
+        Some(backup) => backup.percent(),
+        None => Some(Completion::of_restore(&restore?)?.percent),
     }
 }
 
@@ -58,13 +111,14 @@ pub fn waiting(cause: Cause, at: Option<UnixMillis>, now: UnixMillis) -> String 
     format!("waiting{time}, because {}", CauseText(cause))
 }
 
-/// The running or waiting backup of a client. None if the client is idle.
+/// The running or waiting backup of a client, or its restore. None if the client is idle.
 pub fn of_client(client: &ClientStatus, now: UnixMillis) -> Option<String> {
     let health = client.health().unwrap_or_default();
-    match health.running() {
-        Some(backup) => Some(of_backup(&backup, now)),
-        None if client.lease.is_some() => Some("backing up; no progress was reported".into()),
-        None => {
+    match (health.running(), health.restoring()) {
+        (Some(backup), _) => Some(of_backup(&backup, health.backup_rate(), now)),
+        (None, Some(restore)) => Some(of_restore(&restore, now)),
+        (None, None) if client.lease.is_some() => Some("backing up; no progress was reported".into()),
+        (None, None) => {
             let next = NextRun::of_health(&health);
             Some(waiting(next.waits?, next.at, now))
         }
@@ -97,5 +151,27 @@ pub(super) fn next_run(run: NextRun, paused: Option<UnixMillis>, now: UnixMillis
         Some(at) if at > now => format!("in {}", human::roughly(at.since(now))),
         Some(_) if run.waits.is_some() => "waiting".into(),
         Some(_) => "due".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_shows_its_share_and_no_time_while_it_waits() {
+        let now = UnixMillis(7_200_000);
+        let backup = RunningBackup {
+            files: 12,
+            bytes: 130_200_000_000,
+            bytes_expected: Some(310_000_000_000),
+            uploaded: 120_000_000_000,
+            ..RunningBackup::default()
+        };
+        let text = |backup: RunningBackup| of_backup(&backup, Some(10_000_000), now);
+        assert_eq!(text(backup), "backing up for 2 hours: 42% of about 310 GB, about 5 hours left; 120 GB uploaded");
+        let waiting = text(RunningBackup { waits: Some((Cause::UNREACHABLE, now)), ..backup });
+        assert!(waiting.ends_with("(42% of about 310 GB; 120 GB uploaded)"), "{waiting}");
+        assert!(text(RunningBackup { bytes_expected: None, ..backup }).contains(": 12 files, 130 GB so far;"));
     }
 }

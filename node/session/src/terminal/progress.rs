@@ -1,7 +1,14 @@
 //! Progress reports and cancellation of a job. A terminal gets a bar, a pipe an occasional line, and `--json` nothing.
 
-use std::{cell::Cell, io::IsTerminal as _, pin::pin, sync::Arc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    io::IsTerminal as _,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
+use control::pace::{Completion, RateWindow};
 use env::Clock;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use node_host::{human, text};
@@ -11,7 +18,7 @@ use super::{
     output::{Output, say},
     signals::StopSignals,
 };
-use crate::error::CliError;
+use crate::{error::CliError, render::activity};
 
 /// Between two looks at a terminal.
 const GLANCE: Duration = Duration::from_millis(120);
@@ -27,7 +34,7 @@ pub struct Shown {
     pub verb: &'static str,
     /// The verb for transferred bytes: `stored` or `fetched`.
     pub moved: &'static str,
-    /// Bytes in all, if that is known.
+    /// Bytes in all, if that is known from the start. A long backup or restore finds it by itself.
     pub bytes_total: Option<u64>,
 }
 
@@ -83,21 +90,18 @@ struct View {
     bar: Option<ProgressBar>,
     /// The time of the last message about waiting.
     waiting_shown: Cell<Option<Duration>>,
+    window: RefCell<RateWindow>,
 }
 
 impl View {
     fn new(output: Output, shown: Shown, started: Duration) -> Self {
         let watched = output.is_watched() && std::io::stderr().is_terminal();
-        let bar = watched.then(|| {
-            let bar = ProgressBar::with_draw_target(shown.bytes_total, ProgressDrawTarget::stderr());
-            let template =
-                if shown.bytes_total.is_some() { "{bar:14} {percent:>3}%  {wide_msg}" } else { "{spinner} {wide_msg}" };
-            bar.with_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()))
-        });
+        let bar = watched
+            .then(|| ProgressBar::with_draw_target(Some(100), ProgressDrawTarget::stderr()).with_style(style(false)));
         if bar.is_none() {
             output.status(shown.verb);
         }
-        Self { output, shown, started, bar, waiting_shown: Cell::new(None) }
+        Self { output, shown, started, bar, waiting_shown: Cell::new(None), window: RefCell::default() }
     }
 
     fn pause(&self) -> Duration {
@@ -108,14 +112,20 @@ impl View {
         if self.output.is_json() {
             return;
         }
-        if let Some(waiting) = progress.waiting() {
+        let done = progress.bytes_done();
+        let waiting = progress.waiting();
+        let rate = self.window.borrow_mut().measure(now, done, waiting.is_some());
+        if let Some(waiting) = waiting {
             return self.show_waiting(&waiting, now);
         }
         self.waiting_shown.set(None);
+
         let Shown { verb, moved, bytes_total } = self.shown;
-        let done = progress.bytes.get();
+        let completion = Completion::new(done, bytes_total.or(progress.bytes_expected()), rate);
+        // The share comes first, because a narrow terminal cuts the line.
+        let share = completion.map(|completion| format!("{}; ", activity::share(completion))).unwrap_or_default();
         let mut text = format!(
-            "{}, {}, {}, {moved} {}",
+            "{verb}: {share}{}, {}, {}, {moved} {}",
             human::counted(progress.files.get(), "file"),
             human::bytes(done),
             human::speed(done, (now - self.started).as_secs_f64()),
@@ -125,16 +135,14 @@ impl View {
         if problems > 0 {
             text.push_str(&format!(", {}", human::counted(problems, "problem")));
         }
-        text.extend(left(done, bytes_total.or(progress.bytes_expected()), now - self.started));
         match &self.bar {
             Some(bar) => {
-                bar.set_message(if bytes_total.is_some() { text } else { format!("{verb}: {text}") });
-                if let Some(total) = bytes_total {
-                    bar.set_position(done.min(total));
-                }
+                bar.set_style(style(completion.is_some()));
+                bar.set_message(text);
+                bar.set_position(completion.map_or(0, |completion| completion.percent));
                 bar.tick();
             }
-            None => say(&format!("{verb}: {text}")),
+            None => say(&text),
         }
     }
 }
@@ -153,11 +161,9 @@ impl View {
     }
 }
 
-/// The remaining bytes and time at the average speed so far. `None` if the expected total is exceeded.
-fn left(done: u64, total: Option<u64>, took: Duration) -> Option<String> {
-    let bytes = total?.checked_sub(done).filter(|bytes| *bytes > 0 && done > 0 && took >= LINE)?;
-    let ms = took.as_millis() as f64 * bytes as f64 / done as f64;
-    Some(format!("; {} left, about {}", human::bytes(bytes), human::roughly(ms as u64)))
+fn style(has_total: bool) -> ProgressStyle {
+    let template = if has_total { "{bar:10} {wide_msg}" } else { "{spinner} {wide_msg}" };
+    ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 
 impl Drop for View {
@@ -165,23 +171,5 @@ impl Drop for View {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn remaining_time_is_shown_once_the_estimate_is_reliable() {
-        let last_shown = |done, total, secs| left(done, total, Duration::from_secs(secs));
-        assert!(last_shown(100, Some(400), 600).unwrap().ends_with("300 B left, about 30 minutes"));
-        let not_shown = [
-            last_shown(100, Some(400), 1),
-            last_shown(0, Some(400), 600),
-            last_shown(500, Some(400), 600),
-            last_shown(100, None, 600),
-        ];
-        assert_eq!(not_shown, [None, None, None, None]);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use actors_client::{
-    LocalBackup, is_scheduled,
+    LocalBackup, is_scheduled, running_restore,
     runs::{self, Finished, JobRuns, Outlook, RunLog, check_log},
 };
 use clap::Subcommand;
@@ -15,7 +15,7 @@ use node_session::{
     error::{CliError, Exit},
     options::args::DataArgs,
     render::{
-        activity::{self, RunningJson},
+        activity::{self, RestoringJson, RunningJson},
         cause::CauseText,
         check::{self, CheckJson},
         route::RouteJson,
@@ -83,6 +83,7 @@ pub(super) struct StatusReport {
     /// Whether the agent is running.
     resident: bool,
     running: Option<RunningJson>,
+    restoring: Option<RestoringJson>,
     next_run_ms: Option<u64>,
     waits: Option<CauseText>,
     paused_ms: Option<u64>,
@@ -225,6 +226,8 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path, job_rows: JobRows) -
     let has_agent = is_scheduled(env);
     let paused = runs::paused_until(env, &log);
     let running = LocalBackup::load(env);
+    let rate = running.as_ref().and_then(|backup| backup.rate(env));
+    let restoring = running_restore(env);
     let last = actors_net::link::LastRoute::load(env);
     let upgrades = runs::upgrades(&*env.disk);
     let failure = upgrades.failure().map(|(failed, details)| (CauseText(failed.cause), details));
@@ -254,7 +257,8 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path, job_rows: JobRows) -
         resident: has_agent,
         route: last.route().into(),
         unreachable: last.problem.clone().filter(|_| has_agent),
-        running: running.as_ref().map(|backup| backup.progress.into()),
+        running: running.as_ref().map(|backup| RunningJson::new(backup.progress, rate)),
+        restoring: restoring.map(RestoringJson::from),
         next_run_ms: outlook.next_run.map(|at| at.0),
         waits: outlook.waits.map(CauseText),
         paused_ms: paused.map(|until| until.0),
@@ -281,9 +285,10 @@ pub(super) fn status(env: &Env, data_dir: &std::path::Path, job_rows: JobRows) -
     };
     let mut rows: Vec<Vec<String>> = Vec::new();
     if let Some(LocalBackup { progress, error }) = &running {
-        rows.push(vec!["Current backup".into(), activity::of_backup(progress, now)]);
+        rows.push(vec!["Current backup".into(), activity::of_backup(progress, rate, now)]);
         rows.extend(error.iter().map(|error| vec![String::new(), error.clone()]));
     }
+    rows.extend(restoring.map(|restore| vec!["Current restore".into(), activity::of_restore(&restore, now)]));
     let has_jobs = !report.jobs.is_empty();
     if !has_jobs || !has_agent {
         rows.push(vec!["Next backup".into(), next(outlook)]);

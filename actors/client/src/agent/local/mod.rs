@@ -256,6 +256,7 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
     let backup = leading.and_then(|runs| runs.backup.as_ref()).map(|last| last.run);
     let last_complete = leading.and_then(|runs| runs.last_complete);
     let outlook = if is_scheduled { Outlook::of_machine(&all_runs) } else { Default::default() };
+    let running = LocalBackup::load(env);
     let mut status = Status {
         rights: terms.rights,
         is_scheduled,
@@ -263,7 +264,7 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
         late_from: terms.late_from(last_complete),
         folders: terms.folders,
         backup,
-        running: LocalBackup::load(env).map(|running| running.progress),
+        running: running.as_ref().map(|running| running.progress),
         next_run: outlook.next_run,
         waits: outlook.waits,
         paused_by_admin: admins_pause(env, &log),
@@ -271,6 +272,7 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
         ..Status::default()
     };
 
+    status = status.with_progress(running.and_then(|running| running.rate(env)), crate::running_restore(env));
     status = status.with_jobs(&jobs::health(&all_runs, answer.assessment.as_ref(), is_scheduled, env.clock.now()));
     if let Some(assessment) = &answer.assessment {
         status.more.set(Assessment::EXTENSION, assessment);

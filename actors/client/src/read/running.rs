@@ -1,0 +1,87 @@
+//! Publishes the progress of a running restore: in a file for commands on this machine, and to the orchestrators.
+//!
+//! Invariant: the file counts only while its lock is held, and only the restore that holds it publishes. A failure to
+//! publish never fails the restore.
+
+use std::{convert::Infallible, time::Duration};
+
+use actors_net::Link;
+use control::pace::RateWindow;
+use env::{Env, disk::Guard};
+use protocol::{
+    ids::ClientId,
+    wire::{ReportRestores, RunningRestore},
+};
+use repo::Progress;
+
+use crate::state;
+
+/// The delay before the first sample, so that short restores publish nothing, and the interval between later ones.
+const FIRST_AFTER: Duration = Duration::from_secs(3);
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The longest time that a report may take. One that is lost costs nothing, and the orchestrators forget the last one.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The last sample of the restore that is running on this machine.
+pub fn running_restore(env: &Env) -> Option<RunningRestore> {
+    // Testing the lock would create its file, so that comes second.
+    state::RESTORE_PROGRESS.load(&*env.disk).filter(|_| state::RESTORE_LOCK.is_held(&*env.disk))
+}
+
+/// Publishes the progress of one restore of a client.
+pub struct RestorePublisher {
+    env: Env,
+    link: Link,
+    client: ClientId,
+    lock: Option<Box<dyn Guard>>,
+}
+
+impl RestorePublisher {
+    pub(super) fn new(env: Env, link: Link, client: ClientId) -> Self {
+        Self { env, link, client, lock: None }
+    }
+
+    /// Publishes until it is dropped.
+    pub(super) async fn follow(&mut self, progress: &Progress) -> Infallible {
+        let clock = self.env.clock.clone();
+        let started = clock.now();
+        let mut window = RateWindow::default();
+        clock.sleep(FIRST_AFTER).await;
+        loop {
+            let bytes = progress.bytes_done();
+            let restore = RunningRestore {
+                started,
+                files: progress.files.get(),
+                bytes,
+                bytes_expected: progress.bytes_expected(),
+                bytes_per_sec: window.measure(clock.monotonic(), bytes, progress.waiting().is_some()),
+            };
+            if self.lock.is_none() {
+                self.lock = state::RESTORE_LOCK.take(&*self.env.disk).ok();
+            }
+            if self.lock.is_some() {
+                if let Err(failure) = state::RESTORE_PROGRESS.save(&self.env, restore).await {
+                    tracing::debug!(%failure, "cannot save the progress of the restore");
+                }
+                self.report(Some(restore)).await;
+            }
+            clock.sleep(INTERVAL).await;
+        }
+    }
+
+    /// Reports the end of the restore, if its progress was published.
+    pub(super) async fn end(self) {
+        if self.lock.is_some() {
+            self.report(None).await;
+        }
+    }
+
+    async fn report(&self, restore: Option<RunningRestore>) {
+        tokio::select! {
+            biased;
+            // An older orchestrator does not know the call.
+            _ = self.link.call(ReportRestores { restores: vec![(self.client, restore)] }) => {}
+            () = self.env.clock.sleep(REPORT_TIMEOUT) => {}
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Adds up the size of the files that a restore selects, for the progress display.
+//!
+//! Invariant: nothing depends on the result. It reads only tree nodes that the restore reads too.
+
+use protocol::{
+    format::tree::What,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    RestoreJob, plan,
+    select::{Chooser, Selection, Verdict},
+};
+use crate::{
+    context::Context,
+    error::RepoError,
+    view::{
+        View,
+        walk::{Event, Walk},
+    },
+};
+
+/// The total length of the files that the job restores. Hard links may count once for each name.
+pub async fn restore_size(context: Context, mut job: RestoreJob) -> Result<u64, RepoError> {
+    let ignores_case = context.files.system().ignores_case();
+    let view = View::new(context, job.segments.clone());
+    let snapshot = view.snapshot(job.snapshot).await?;
+    if job.path.is_none() && job.options.selection == Selection::default() {
+        return Ok(snapshot.manifest.stats.bytes_source);
+    }
+
+    Box::pin(plan::respell(&view, &snapshot, &mut job)).await?;
+    let chooser = Chooser::new(&job.options.selection, job.path.as_deref(), &job.target, ignores_case)?;
+    let content = match view.lookup(&snapshot, job.path.as_deref().unwrap_or(Path::new("/"))).await?.what {
+        What::Directory { content } => content,
+        What::File { len, .. } => return Ok(len),
+        _ => return Ok(0),
+    };
+
+    let root = PathBuf::from("/");
+    let mut walk = Walk::new(root.clone(), content);
+    // For each open directory, whether the patterns include it.
+    let mut included = Vec::new();
+    let mut total = 0_u64;
+    while let Some(event) = walk.next(&view.trees).await? {
+        let is_parent_included = included.last() == Some(&true);
+        let evaluate = |path: &Path, is_dir: bool| {
+            chooser.evaluate(path.strip_prefix(&root).unwrap_or(path), is_dir, is_parent_included)
+        };
+        match event {
+            Event::Enter(path, _) => {
+                let (verdict, is_included) = evaluate(&path, true);
+                included.push(is_included);
+                if verdict == Verdict::Out {
+                    walk.skip();
+                }
+                // Cached nodes are read without waiting, and the restore shares this task.
+                tokio::task::yield_now().await;
+            }
+            Event::Leave(_) => _ = included.pop(),
+            Event::Other(path, entry) => {
+                if let What::File { len, .. } = entry.what
+                    && evaluate(&path, false).0 == Verdict::In
+                {
+                    total = total.saturating_add(len);
+                }
+            }
+            Event::Damaged(..) | Event::Withheld(_) => {}
+        }
+    }
+    Ok(total)
+}
