@@ -41,6 +41,7 @@ pub use self::{
         by_policy::PolicyRun,
         lock::Contention,
         request::{BackupRequest, RetryPolicy},
+        rewrite::{Affected, Refusal, RewritePlan, RewriteState, Rewritten},
     },
     identity::{
         enroll::enroll,
@@ -56,6 +57,7 @@ pub use self::{
         guest::Guest,
         kit_reader::KitReader,
         local::LocalReader,
+        running::{RestorePublisher, running_restore},
         shares::{NewShare, OwnShare},
     },
     state::formats::{LocalBackup, RecoveryJob},

@@ -1,15 +1,20 @@
 //! An operator's calls about orders, alerts, alert targets, and roles for people who are not admins.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use protocol::{
     crypto::encryption::EncryptedBox,
-    failure::Failure,
-    ids::{ClientId, OrderId},
+    failure::{Code, Failure},
+    ids::{ClientId, OrderId, PublicKey},
     job::JobName,
-    record::{Orchestrator, Order, Payload, Person, Record, RestoreSource, Selector, Silence, Target, Task, Version},
-    replicated::{Alert, DETAILS, cluster_version},
+    record::{
+        Orchestrator, Order, Payload, Person, Record, RestoreSource, Selector, Silence, Subject, Target, Task, Version,
+    },
+    replicated::{Alert, DETAILS, RunKey, cluster_version},
     time::UnixMillis,
     wire,
 };
@@ -25,6 +30,35 @@ impl Operator {
     /// Orders clients to run one of their jobs.
     pub async fn order_job(&self, to: Selector, job: &JobName, waits: Duration) -> Result<Order, Failure> {
         self.give(self.new_order(to, Task::BackUp, waits).with_job(job)).await
+    }
+
+    /// Orders a client to send the error messages of one run.
+    pub async fn order_diagnosis(&self, client: ClientId, run: &RunKey, waits: Duration) -> Result<Order, Failure> {
+        self.give(self.new_order(Selector::Client(client), Task::Diagnose, waits).with_run(run)).await
+    }
+
+    /// A client's recent backups, newest first, and whether the cluster keeps failures. One that has an older
+    /// orchestrator knows only the snapshots.
+    pub async fn runs(&self, client: ClientId) -> Result<(Vec<wire::ListedRun>, bool), Failure> {
+        match self.link.call(wire::ListRuns { client }).await {
+            Ok(history) => Ok((history.runs, true)),
+            Err(failure) if failure.code == Code::Invalid => {
+                Ok((control::run_history::list([], &self.snapshots(client).await?), false))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// The names of the admins, and of those people with these keys whose records the caller may see.
+    pub async fn names_of(&self, keys: &BTreeSet<PublicKey>) -> Result<BTreeMap<PublicKey, String>, Failure> {
+        let subjects = keys.iter().map(|key| Subject::Person(*key)).chain([Subject::Keyset]);
+        let records = self.verified(self.records(subjects.collect()).await?).await?;
+        let people = records.winners().filter_map(|record| match record.payload() {
+            Payload::Person(person) => Some((person.key, person.name.clone())),
+            _ => None,
+        });
+        let admins = records.keyset().into_iter().flat_map(|(_, keyset)| &keyset.admins);
+        Ok(people.chain(admins.map(|admin| (admin.key, admin.name.clone()))).collect())
     }
 
     /// Orders a client to restore files into the directory that its configuration names.

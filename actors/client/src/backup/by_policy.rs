@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     BackupRequest, Client, Configuration, Contention,
-    runs::{Finished, RunLog, keep_policy_of_backup, torn_files},
+    runs::{Finished, RunLog, history, keep_policy_of_backup, torn_files},
 };
 
 const FILE_ERRORS: &str =
@@ -82,12 +82,15 @@ impl Client {
             }
             lock => lock?,
         };
+        let mut unstarted = Finished::at(self.env.clock.now());
         let timeout = request.retry_policy.contact_timeout();
         let mut configuration = match self.configure_with_retries(timeout, &progress, &cancel).await {
             Ok(configuration) => configuration,
             Err(error) => {
                 let policy = self.followed().map(|followed| followed.of_run(&request.job, &request.overrides));
                 Box::pin(hooks::report_failed_start(&self.env, &request.job, policy, cause(&error))).await;
+                unstarted.fail(cause(&error), &error.full_message());
+                Box::pin(history::add(&self.env, &request.job, &unstarted, None)).await;
                 return Err(error);
             }
         };
@@ -180,6 +183,9 @@ impl Client {
         }
         let is_saved =
             counts_as_due_run && Box::pin(self.save_run(followed, &job, &mut finished, made.as_ref().ok())).await;
+        if !has_yielded {
+            Box::pin(history::add(&env, &job.name, &finished, made.as_ref().ok())).await;
+        }
         Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_saved, has_yielded })
     }
 

@@ -1,15 +1,25 @@
 //! Finds the job of a run in the policy, and records how the run ended.
 
-use control::policy::Job;
-use protocol::{job::JobName, record::Layer, replicated::Cause};
+use std::time::Duration;
+
+use control::{policy::Job, run_history::is_failure};
+use protocol::{
+    job::JobName,
+    record::Layer,
+    replicated::{Cause, Run},
+    time::UnixMillis,
+};
 use repo::{Outcome, RepoError};
 
-use super::wait_for::PathTests;
+use super::{by_policy::cause, wait_for::PathTests};
 use crate::{
     BackupRequest, Client,
     policy::Followed,
-    runs::{self, Finished},
+    runs::{self, Finished, history},
 };
+
+/// The longest time for which the report of a failure delays the end of a command.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Followed {
     /// The job of a run, with the run's overrides. The job need not exist.
@@ -50,10 +60,42 @@ impl Client {
             let mut finished = Finished::at(self.env.clock.now());
             finished.fail(cause, why);
             self.save_run(&followed, &job, &mut finished, None).await;
+            history::add(&self.env, name, &finished, None).await;
             self.record_runs().await
         };
         if let Err(failure) = reported.await {
             tracing::warn!(%failure, "the failure of the job could not be reported to the orchestrators");
+        }
+    }
+
+    /// Adds a backup of named paths or of a stream to the history. A good one needs no report, because the orchestrators
+    /// know its snapshot. A problem is reported at once or with the next backup, because the machine may have no agent.
+    pub(super) async fn record_named_backup(
+        &self,
+        job: &JobName,
+        started: UnixMillis,
+        result: &Result<Outcome, RepoError>,
+    ) {
+        let mut finished = Finished::at(started);
+        match result {
+            Ok(stored) => {
+                finished.add_problems(&stored.problems);
+                finished.run = Run { at: started, ..stored.run() };
+            }
+            Err(error) => finished.fail(cause(error), &error.full_message()),
+        }
+        history::add(&self.env, job, &finished, result.as_ref().ok()).await;
+
+        let has_recent_failure = history::records(&self.env).iter().rev().take(2).any(is_failure);
+        let has_problems = result.as_ref().is_ok_and(|stored| stored.problems.count > 0);
+        if (has_recent_failure || has_problems)
+            && !matches!(finished.run.failed, Some(Cause::UNREACHABLE | Cause::INTERRUPTED))
+        {
+            tokio::select! {
+                biased;
+                _ = self.record_runs() => {}
+                () = self.env.clock.sleep(REPORT_TIMEOUT) => {}
+            }
         }
     }
 

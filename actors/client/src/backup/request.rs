@@ -129,6 +129,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, RepoError> {
         let _lock = self.take_backup_lock(&request, &progress, &cancel).await?;
+        let started = self.env.clock.now();
         let series = request.stream.is_none().then(|| torn_files::series(&request.sources));
         // The removal at the end repeats any warning of this one.
         fs_snapshot::remove(&self.env, &Progress::default()).await;
@@ -145,6 +146,9 @@ impl Client {
         if let (Ok(outcome), Some(_)) = (&result, series) {
             Box::pin(self.record_torn_files(series, outcome)).await;
             Box::pin(self.record_unread(series, outcome)).await;
+        }
+        if request.import_origin().is_none() {
+            Box::pin(self.record_named_backup(&request.job, started, &result)).await;
         }
         result
     }

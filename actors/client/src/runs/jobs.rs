@@ -184,5 +184,6 @@ async fn save_main_series(env: &Env, series: Option<SeriesId>) {
 /// Forgets all backups and checks, so that they are due as after an enrollment. Pauses, orders and hooks stay.
 pub(crate) async fn forget_runs(env: &Env) -> Result<(), Failure> {
     state::JOBS.change(env, |log| *log = JobLog { of_hooks: log.of_hooks.clone(), ..JobLog::default() }).await?;
+    state::RUN_HISTORY.change(env, Vec::clear).await?;
     RunLog::change(env, RunLog::forget_runs).await
 }

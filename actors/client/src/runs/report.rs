@@ -1,10 +1,11 @@
 //! The status report, which tells the orchestrators about this machine's runs in codes and counts.
 
 use actors_net::AGENT;
+use control::run_history;
 use env::Env;
 use protocol::{failure::Failure, replicated::ClientReport, wire};
 
-use super::{JobLog, RunLog, check_log, cloud_only, torn_files, upgrades, user_pause};
+use super::{JobLog, RunLog, check_log, cloud_only, history, torn_files, upgrades, user_pause};
 use crate::{Client, policy::Followed, state};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
@@ -24,7 +25,8 @@ pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
         more: Default::default(),
     };
     let checks = check_log::load(env);
-    report
+    let report = report
+        .with_running_orders(&log.unanswered)
         .with_jobs(&JobLog::load(env).reports())
         .with_restore_orders()
         .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|job| job.used))
@@ -35,7 +37,8 @@ pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
         .with_torn_files(torn_files::totals(env))
         .with_cloud_only(cloud_only::count(env))
         .with_lapsed(cloud_only::lapsed(env))
-        .with_failed_upgrade(upgrades(&*env.disk).failure().map(|(failed, _)| failed))
+        .with_failed_upgrade(upgrades(&*env.disk).failure().map(|(failed, _)| failed));
+    run_history::add_to_report(report, history::records(env))
 }
 
 impl Client {

@@ -14,7 +14,7 @@ use protocol::{
     job::JobName,
     names::ObjectKey,
     record::{Layer, Selector},
-    replicated::{Cause, OrderAnswer, Run},
+    replicated::{Cause, OrderAnswer, Run, RunRecord},
     time::UnixMillis,
     wire::RunningBackup,
 };
@@ -112,6 +112,14 @@ pub(crate) struct JobLog {
     pub(crate) main_series: Option<SeriesId>,
     /// The job to which the pending hooks belong.
     pub(crate) of_hooks: JobName,
+}
+
+/// An entry of the `run-history` file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PastRun {
+    pub(crate) record: RunRecord,
+    /// The error messages of the last run that the record counts. Orchestrators must not see them.
+    pub(crate) details: String,
 }
 
 /// The policy that the last complete backup has followed.

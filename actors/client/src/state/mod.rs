@@ -21,13 +21,14 @@ use control::{
     upgrade::Upgrades,
 };
 use env::{Disk, Env, client_files, disk::Guard};
-use protocol::{failure::Failure, replicated::SnapshotRecord, time::UnixMillis};
+use protocol::{failure::Failure, replicated::SnapshotRecord, time::UnixMillis, wire::RunningRestore};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
     Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
     formats::{
-        BackupPolicy, Counts, Following, JobLog, LocalBackup, Memory, RecoveryJob, RunLog, SeriesChoices, Unconfirmed,
+        BackupPolicy, Counts, Following, JobLog, LocalBackup, Memory, PastRun, RecoveryJob, RunLog, SeriesChoices,
+        Unconfirmed,
     },
 };
 
@@ -54,6 +55,14 @@ declare! {
         PerChange(RUNS_LOCK),
         Discard,
         "the last results of the jobs are lost, and each scheduled job runs at once",
+    );
+
+    /// The recent backups with their error messages, in the order of their ends.
+    pub(crate) static RUN_HISTORY: StateFile<Vec<PastRun>> = StateFile::new(
+        "run-history",
+        PerChange(RUNS_LOCK),
+        Discard,
+        "the error messages of earlier backups are lost",
     );
 
     /// Passed checks, and the positions at which the next ones continue.
@@ -142,6 +151,22 @@ declare! {
         HeldByWriter(BACKUP_LOCK),
         Discard,
         "the progress of a running backup is unknown for a few seconds",
+    );
+
+    /// The start of the running backup, and its bytes per second.
+    pub(crate) static PROGRESS_RATE: StateFile<(UnixMillis, Option<u64>)> = StateFile::new(
+        "progress-rate",
+        HeldByWriter(BACKUP_LOCK),
+        Discard,
+        "the time that a running backup still needs is unknown for a few seconds",
+    );
+
+    /// The progress of the running restore.
+    pub(crate) static RESTORE_PROGRESS: StateFile<RunningRestore> = StateFile::new(
+        "restore-progress",
+        HeldByWriter(RESTORE_LOCK),
+        Discard,
+        "the progress of a running restore is unknown for a few seconds",
     );
 
     /// The start of the last complete backup before a failed one.
@@ -268,6 +293,8 @@ declare! {
     pub static IMPORT_LOCK: Lock = Lock { name: "import" };
     /// The file `progress` counts only while this lock is held.
     pub static PROGRESS_LOCK: Lock = Lock { name: "progress-lock" };
+    /// The restore that shows its progress holds this lock, without which the file `restore-progress` does not count.
+    pub static RESTORE_LOCK: Lock = Lock { name: "restore-lock" };
     /// The lock of the keys and the shares.
     pub static PROFILE_LOCK: Lock = Lock { name: client_files::PROFILE_LOCK };
     /// The lock of the run log and of the jobs.

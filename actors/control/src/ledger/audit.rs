@@ -1,7 +1,8 @@
 //! The audit trail of administrative acts.
 //!
 //! Invariant: entries never change, and the oldest are dropped at the limit. A record is entered once, and only if the
-//! root or a current admin signed it. Restore orders are entered for every author who may give them.
+//! root or a current admin signed it. Orders to restore, pause and resume are entered for every author who may give
+//! them.
 
 use std::collections::VecDeque;
 

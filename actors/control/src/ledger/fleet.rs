@@ -106,6 +106,7 @@ impl Ledger {
     pub(super) fn record_runs(&mut self, client: &ClientId, report: &ClientReport) -> Result<(), Failure> {
         check_report(report)?;
         self.keep_results(client, report);
+        self.keep_runs(client, report);
         let at = self.cluster_time();
         let newest = self.newest_of_main(client).map(|newest| newest.id);
         let today = (self.cluster_version() >= cluster_version::HISTORY).then(|| self.time.clock().day());
@@ -184,6 +185,11 @@ impl Ledger {
             ));
         }
 
+        // Such an order would never count towards its author's limit, and many could push everything out of the audit trail.
+        if order.expires < order.given && self.cluster_version() >= cluster_version::RUNS {
+            return Err(Failure::invalid("this order has expired before it was given"));
+        }
+
         let is_admin = self.is_admin(record.author());
         let orders = &mut self.fleet.orders;
         let shown = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
@@ -200,7 +206,7 @@ impl Ledger {
 
         let at = self.time.cluster_time();
         orders.insert(order.id, Arc::new(KeptOrder { at, order: order.clone(), record: signed.clone() }));
-        if order.task == Task::Restore {
+        if self.is_audited(order.task) {
             let name = self.admin_name(record.author()).or_else(|| match person.as_ref()?.payload() {
                 Payload::Person(person) => Some(person.name.clone()),
                 _ => None,
@@ -208,6 +214,15 @@ impl Ledger {
             self.record_signed_act(&record, name.unwrap_or_default());
         }
         Ok(())
+    }
+
+    /// Whether an order enters the audit trail. Programs below cluster version 10 enter no pause, and replicas must agree.
+    fn is_audited(&self, task: Task) -> bool {
+        match task {
+            Task::Restore => true,
+            Task::Pause(_) | Task::Resume => self.cluster_version() >= cluster_version::RUNS,
+            Task::BackUp | Task::Verify(_) | Task::TestRestore | Task::Diagnose => false,
+        }
     }
 
     /// Whether an order of `len` bytes is well-formed. Programs below cluster version 6 cannot read a restore order, so

@@ -47,6 +47,7 @@ mod reports;
 mod results;
 mod roots;
 mod rotation;
+mod runs;
 mod separate;
 mod shares;
 mod stamp;
@@ -94,6 +95,8 @@ use redeem::TokenUse;
 pub use redeem::{Refusals, check_name, read_redemption};
 use results::Results;
 pub use roots::{MarkInput, MemberRoots, Root, StrayCommits};
+pub use runs::KeptRun;
+use runs::Runs;
 use rotation::Rotation;
 use shares::Shares;
 pub use stamp::ClientStamp;
@@ -170,6 +173,8 @@ struct Client {
     holds: Holds,
     /// The recent days on which its backups failed.
     failed_days: FailedDays,
+    /// The history of its backups.
+    runs: Runs,
 }
 
 impl Client {
@@ -190,6 +195,7 @@ impl Client {
             statements: BTreeMap::new(),
             holds: Holds::default(),
             failed_days: FailedDays::default(),
+            runs: Runs::default(),
         }
     }
 }

@@ -31,8 +31,13 @@ impl JobNames {
 
     /// That name, or else `#` and the hash, which no name resembles.
     pub fn label(&self, snapshot: &SnapshotRecord) -> String {
-        let hash = snapshot.commit.series.job().map_or(0, |id| u32::from_be_bytes(id.0));
-        self.name(snapshot).map_or_else(|| format!("#{hash:08x}"), |name| name.to_string())
+        self.label_of(snapshot.commit.series.job())
+    }
+
+    /// The same for a job's id. None means `main`.
+    pub fn label_of(&self, job: Option<JobId>) -> String {
+        let Some(id) = job else { return JobName::main().to_string() };
+        self.0.get(&id).map_or_else(|| format!("#{:08x}", u32::from_be_bytes(id.0)), JobName::to_string)
     }
 
     /// The labels of the jobs that these snapshots belong to.

@@ -1,14 +1,14 @@
-//! Logs enrollments, finished backups and admin actions, one line each, as they appear in this node's ledger.
+//! Logs enrollments, finished and failed backups, pauses and admin actions, one line each, as they appear in this node's ledger.
 //!
 //! Invariant: what happened before the job started is not logged, so neither the replay of the Raft log nor a rebuild
 //! repeats old events. Names are written as quoted fields, and never as a part of the message.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::{Ledger, RecordSet, report::weekly::author_and_action};
+use control::{Ledger, RecordSet, health, orders, report::weekly::author_and_action, run_history::is_failure};
 use protocol::{
     ids::{ClientId, LeaseId},
-    record::{Payload, Subject},
+    record::{Payload, Selector, Subject},
     replicated::{Enrollment, SnapshotRecord, audit::Act},
     time::UnixMillis,
 };
@@ -37,7 +37,10 @@ pub async fn run(context: Context) {
             let records = context.records.set().read();
             let ledger = log.ledger().read();
             logged.log_acts(&records, &ledger, context.cluster_versions.last);
-            ledger.enrollments().for_each(|enrollment| logged.log_client(&records, &ledger, enrollment));
+            for enrollment in ledger.enrollments() {
+                logged.log_client(&records, &ledger, enrollment);
+                logged.log_reports(&records, &ledger, enrollment);
+            }
             ledger.applied()
         };
         clock.sleep(PAUSE + PAUSE_PER_CLIENT * logged.clients.len() as u32).await;
@@ -51,6 +54,16 @@ struct Logged {
     audit: u64,
     /// The enrolled clients, each with the lease of its last backup.
     clients: BTreeMap<ClientId, Option<LeaseId>>,
+    /// The state of each client's reports.
+    reports: BTreeMap<ClientId, Reports>,
+}
+
+#[derive(Default)]
+struct Reports {
+    /// The last change of the client's history of runs.
+    change: u64,
+    /// The end of its pause.
+    paused: Option<UnixMillis>,
 }
 
 impl Logged {
@@ -63,10 +76,15 @@ impl Logged {
             }
             newest => newest.map(|newest| newest.commit.lease),
         };
+        let reports = |client: ClientId| {
+            let change = ledger.kept_runs(&client).iter().rfind(|kept| is_old(kept.at)).map_or(0, |kept| kept.change);
+            (client, Reports { change, paused: paused_until(ledger, &client) })
+        };
         let old_clients = ledger.enrollments().filter(|enrollment| is_old(enrollment.at));
         Self {
             audit: ledger.audit(0).filter(|entry| is_old(entry.at)).last().map_or(0, |entry| entry.number),
             clients: old_clients.map(|enrollment| (enrollment.client, last_backup(&enrollment.client))).collect(),
+            reports: ledger.enrollments().map(|enrollment| reports(enrollment.client)).collect(),
         }
     }
 
@@ -81,7 +99,7 @@ impl Logged {
             if matches!(entry.act, Act::ClusterVersion(version) if version < highest_version) {
                 continue;
             }
-            let (by, action) = author_and_action(&entry.act);
+            let (by, action) = author_and_action(ledger.cluster(), &entry.act);
             let about = about(records, ledger, &entry.act);
             tracing::info!(target: "events", by, action, about, audit_entry = entry.number, "admin action");
         }
@@ -112,6 +130,39 @@ impl Logged {
             );
         }
     }
+
+    /// Logs new failures, and a new pause. That includes a pause by the machine's own user, which is no admin action.
+    fn log_reports(&mut self, records: &RecordSet, ledger: &Ledger, enrollment: &Enrollment) {
+        let client = &enrollment.client;
+        let logged = self.reports.entry(*client).or_default();
+        let runs = ledger.kept_runs(client);
+        for kept in &runs[runs.partition_point(|kept| kept.change <= logged.change)..] {
+            logged.change = kept.change;
+            if let Some(cause) = kept.record.run.failed.filter(|_| is_failure(&kept.record)) {
+                tracing::info!(
+                    target: "events",
+                    name = records.client_name(enrollment),
+                    client = client.short(),
+                    run = kept.number,
+                    cause = health::words(cause).0,
+                    "backup failed"
+                );
+            }
+        }
+
+        let paused = paused_until(ledger, client);
+        if let Some(until) = paused.filter(|_| paused > logged.paused) {
+            let name = records.client_name(enrollment);
+            tracing::info!(target: "events", name, client = client.short(), %until, "client paused");
+        }
+        logged.paused = paused;
+    }
+}
+
+/// The end of the pause that was in force at a client's last report.
+fn paused_until(ledger: &Ledger, client: &ClientId) -> Option<UnixMillis> {
+    let reported = ledger.reported(client)?;
+    reported.report.paused.filter(|until| *until > ledger.corrected(reported.at))
 }
 
 /// A client's snapshots without checkpoints and imports, oldest first.
@@ -122,8 +173,14 @@ fn backups<'a>(ledger: &'a Ledger, client: &ClientId) -> impl Iterator<Item = &'
 /// The name of the thing that an act concerns, if it has one.
 fn about<'a>(records: &'a RecordSet, ledger: &'a Ledger, act: &'a Act) -> Option<&'a str> {
     match act {
+        Act::Signed { subject: Subject::Order(_), .. } => match orders::of_act(ledger.cluster(), act)?.to {
+            Selector::Client(client) => Some(records.client_name(ledger.enrollment(&client)?)),
+            _ => None,
+        },
         Act::Signed { subject, .. } => subject_name(records, ledger, subject),
-        Act::Separated { name, .. } | Act::Succeeded { name, .. } | Act::DispositionChanged { name, .. } => Some(name),
+        Act::Separated { client, .. } | Act::Succeeded { client, .. } | Act::DispositionChanged { client, .. } => {
+            Some(records.client_name(ledger.enrollment(client)?))
+        }
         Act::Pruning { repository, .. } => Some(&records.storage(repository)?.name),
         Act::Voters(_) | Act::Rebuilt(_) | Act::ClusterVersion(_) | Act::TimeSet { .. } => None,
     }

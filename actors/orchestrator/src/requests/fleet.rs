@@ -73,6 +73,17 @@ pub async fn record_runs(context: &Context, caller: &Caller<'_>, call: wire::Rec
     caller.propose(context, Command::RecordRuns { client, report: call.report }).await.map(drop)
 }
 
+/// A client's recent backups. Below cluster version 10 it fails as an older orchestrator does, so that the caller does
+/// not take a list without failures for the whole history.
+pub async fn list_runs(context: &Context, call: &wire::ListRuns) -> Result<wire::RunHistory, Failure> {
+    context.log.sync().await?;
+    let ledger = context.log.ledger().read();
+    if ledger.cluster_version() < cluster_version::RUNS {
+        return Err(Failure::invalid("the cluster keeps no history of runs until all orchestrators are upgraded"));
+    }
+    Ok(wire::RunHistory { runs: ledger.list_runs(&call.client), more: Default::default() })
+}
+
 /// Commits the caller's order.
 pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOrder) -> Result<(), Failure> {
     if call.order.head.author != caller.incoming.caller {
@@ -131,7 +142,8 @@ pub async fn list_orders(
         }
         let [failed, waiting, done] = groups.each_ref().map(|group| group.len() as u64);
         let named = groups.iter().flatten().take(NAMED_MAX);
-        let clients: Vec<_> = named.map(|(who, answer)| (who.client, who.name.clone(), answer.clone())).collect();
+        let clients: Vec<_> =
+            named.map(|(who, answer)| (who.client, records.client_name(who).to_owned(), answer.clone())).collect();
         let is_shown = caller.owns().is_none() || !clients.is_empty();
         is_shown.then(|| wire::OrderStatus {
             id: kept.order.id,

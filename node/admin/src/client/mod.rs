@@ -1,10 +1,13 @@
 //! The `client` command: listing, renaming and revoking enrolled machines.
 
 pub mod comparisons;
+pub mod dispositions;
+pub mod forget;
 pub mod holds;
 mod list;
-mod rename;
+pub mod rename;
 mod revoke;
+pub mod runs;
 mod show;
 pub mod summary;
 
@@ -22,6 +25,7 @@ use crate::policy::tag;
 pub enum Command {
     List(list::Args),
     Show(show::Args),
+    Runs(runs::Args),
     Tag(tag::Args),
     Rename(rename::Args),
     Revoke(revoke::Args),
@@ -32,6 +36,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
         Command::List(args) => list::run(args, output).await?,
         Command::Show(args) => show::run(args, output).await?,
+        Command::Runs(args) => runs::run(args, output).await?,
         Command::Tag(args) => return tag::run(args, output).await,
         Command::Rename(args) => rename::run(args, output).await?,
         Command::Revoke(args) => revoke::run(args, output).await?,

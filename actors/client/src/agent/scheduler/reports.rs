@@ -10,7 +10,7 @@ use protocol::{
     job::JobName,
     limits,
     record::Task,
-    replicated::{Cause, ClientReport, DETAILS, JobReport, OrderAnswer, Run},
+    replicated::{Cause, ClientReport, DETAILS, JobReport, OrderAnswer, Run, RunKey},
     wire,
 };
 
@@ -20,7 +20,8 @@ use super::{
 };
 use crate::{
     policy::Followed,
-    runs::{self, Finished, JobRuns, RunLog},
+    runs::{self, Finished, JobRuns, RunLog, history},
+    state::formats::PastRun,
 };
 
 /// The longest answer to an order to diagnose. It must fit into a report beside the runs of all jobs.
@@ -104,7 +105,11 @@ impl Scheduler {
             {
                 tracing::warn!(%failure, "cannot end a user's pause");
             }
-            let details = (order.task == Task::Diagnose).then(|| self.diagnose(&log, author)).flatten();
+            let details = (order.task == Task::Diagnose).then(|| match order.run() {
+                Some(run) => self.describe_run(&run),
+                None => self.diagnose(&log),
+            });
+            let details = details.and_then(|text| self.encrypt_to(author, text));
             self.update_run_log(|log| {
                 let pause = match order.task {
                     Task::Pause(until) => Some(Some(until.min(now.plus_secs(limits::ORDER_SECS_MAX)))),
@@ -125,8 +130,22 @@ impl Scheduler {
         }
     }
 
-    /// Describes the latest runs and errors, encrypted to the author of the order.
-    fn diagnose(&self, log: &RunLog, author: &PublicKey) -> Option<encryption::EncryptedBox> {
+    /// Describes one backup of the history, with its errors.
+    fn describe_run(&self, key: &RunKey) -> String {
+        let Some(PastRun { record, details }) = history::find(&self.env, key) else {
+            return format!("This machine no longer has the messages of the backup at {}.\n", key.started);
+        };
+        let run = &record.run;
+        let repeats = if record.count > 1 {
+            format!(", the last of {} since {}", record.count, key.started)
+        } else {
+            String::new()
+        };
+        format!("Backup at {}{repeats}: {}.\n{details}", run.at, summary(run, true))
+    }
+
+    /// Describes the latest runs and errors.
+    fn diagnose(&self, log: &RunLog) -> String {
         let host = &self.env.host;
         let now = self.env.clock.now();
         let zone = host.time_zone().iana_name().unwrap_or("unnamed").to_owned();
@@ -157,25 +176,32 @@ impl Scheduler {
                 details.truncate(details.floor_char_boundary(bytes_each));
                 details.push('\n');
             }
-            let how = match RunOutcome::of(run) {
-                RunOutcome::Empty if is_backup => "it was empty",
-                RunOutcome::Incomplete if is_backup => "it was incomplete",
-                _ => run.failed.map_or("it succeeded", |cause| health::words(cause).0),
-            };
-            text += &format!(
-                "Last {what} at {}: {how}; files: {}, errors: {}.\n{details}",
-                run.at, run.files, run.problems
-            );
+            text += &format!("Last {what} at {}: {}.\n{details}", run.at, summary(run, is_backup));
         }
         if let Some((failed, details)) = runs::upgrades(&*self.env.disk).failure() {
             text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
         }
+        text
+    }
+
+    /// Encrypts an answer to the author of its order, because it may name files.
+    fn encrypt_to(&self, author: &PublicKey, mut text: String) -> Option<encryption::EncryptedBox> {
         text.truncate(text.floor_char_boundary(ANSWER_BYTES_MAX));
         encryption::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| {
             self.env.rng.fill(bytes)
         })
         .ok()
     }
+}
+
+/// The result of a backup or a check, with its counts.
+fn summary(run: &Run, is_backup: bool) -> String {
+    let how = match RunOutcome::of(run) {
+        RunOutcome::Empty if is_backup => "it was empty",
+        RunOutcome::Incomplete if is_backup => "it was incomplete",
+        _ => run.failed.map_or("it succeeded", |cause| health::words(cause).0),
+    };
+    format!("{how}; files: {}, errors: {}", run.files, run.problems)
 }
 
 /// Whether two reports of a machine with named jobs differ, but only in when and why the jobs run next.

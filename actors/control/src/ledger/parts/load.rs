@@ -102,6 +102,7 @@ impl Ledger {
             OfClient::Holds => self.client_mut(&id)?.holds = decode(bytes)?,
             OfClient::Usage(repository) => self.chain_mut(&id, &repository)?.usage = Some(decode(bytes)?),
             OfClient::FailedDays => self.client_mut(&id)?.failed_days = decode(bytes)?,
+            OfClient::Runs => self.client_mut(&id)?.runs = decode(bytes)?,
             OfClient::Extents(repository, _) => {
                 self.chain_mut(&id, &repository)?.extents.extend(decode::<Vec<(u64, Extent)>>(bytes)?);
             }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Client, Ledger, dispositions::Holds, history::FailedDays, lease::Chain, pruning::Pruning, publish::Reuse,
-    results::Results, shares::Shares,
+    results::Results, runs::Runs, shares::Shares,
 };
 
 /// Snapshots in one part. Each commit rewrites the newest part, which is half full on average.
@@ -112,6 +112,8 @@ pub enum OfClient {
     Floor(RepositoryId),
     /// The summary of one of its series in a repository. Level 9.
     Summary(RepositoryId, SeriesId),
+    /// The history of its backups. Level 10.
+    Runs,
 }
 
 /// The parts of a domain's deduplication state. Objects are sharded by the first byte of their SHA-256, and lost leases
@@ -246,6 +248,7 @@ impl Client {
             statements,
             holds,
             failed_days,
+            runs,
         } = self;
         let enrollment = codec::encode(&(enrollment, welcomed, machines));
         let mut parts = Parts::from([(PartKey::Client(id, OfClient::Enrollment), enrollment)]);
@@ -265,6 +268,7 @@ impl Client {
         parts.extend((*holds != Holds::default()).then(|| part(OfClient::Holds, codec::encode(holds))));
         let has_failed = *failed_days != FailedDays::default();
         parts.extend(has_failed.then(|| part(OfClient::FailedDays, codec::encode(failed_days))));
+        parts.extend((*runs != Runs::default()).then(|| part(OfClient::Runs, codec::encode(runs))));
 
         for (repository, chain) in chains {
             parts.extend(chain.parts(id, *repository));

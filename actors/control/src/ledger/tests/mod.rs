@@ -19,6 +19,7 @@ mod rebuild;
 mod recovery_tokens;
 mod results;
 mod retention;
+mod runs;
 mod separate;
 mod sharing;
 mod strays;

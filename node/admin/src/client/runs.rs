@@ -1,0 +1,168 @@
+//! The `client runs` command, and the words for a run that it shares with the machine's page.
+
+use control::{run_history, run_outcome::RunOutcome, snapshots::JobNames};
+use node_host::human;
+use node_session::{
+    error::CliError,
+    lookup::clients,
+    options::args::HomeArgs,
+    render::{cause::CauseText, jobs},
+    session::OperatorSession,
+    terminal::{json_help, output::Output},
+};
+use protocol::wire::ListedRun;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The note below a list from a cluster that keeps no history.
+pub const ONLY_SNAPSHOTS: &str = "Failed backups are listed once all orchestrators run version 0.6.0 or later.";
+
+/// List a machine's recent backups with their duration, size and outcome.
+///
+/// The list has the last 32 failures, and a week or more of other backups. Error messages name files, so they stay on
+/// the machine; `order diagnose --run` fetches them.
+#[derive(Debug, clap::Args)]
+#[command(alias = "history", after_long_help = json_help::with_keys::<Report>("\
+Example:
+  nuthatch client runs laptop"))]
+pub struct Args {
+    /// The client's name or id prefix.
+    #[arg(value_name = "CLIENT")]
+    client: String,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Report {
+    name: String,
+    client: String,
+    /// False if the cluster has an older orchestrator, so that only snapshots are listed.
+    has_failures: bool,
+    /// Newest first.
+    runs: Vec<RunJson>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RunJson {
+    /// Null if only the snapshot is known.
+    run: Option<u64>,
+    job: String,
+    started_ms: u64,
+    /// The number of runs that failed in a row for one cause. The other keys describe the last of them.
+    count: u32,
+    first_started_ms: u64,
+    duration_ms: Option<u64>,
+    outcome: &'static str,
+    why: Option<CauseText>,
+    files: Option<u64>,
+    problems: Option<u64>,
+    bytes: Option<u64>,
+    bytes_stored: Option<u64>,
+    snapshot: Option<String>,
+}
+
+impl RunJson {
+    fn new(listed: &ListedRun, names: &JobNames) -> Self {
+        let record = &listed.record;
+        let reported = listed.number.map(|_| record.run);
+        Self {
+            run: listed.number,
+            job: names.label_of(record.key.job),
+            started_ms: record.run.at.0,
+            count: record.count,
+            first_started_ms: record.key.started.0,
+            duration_ms: record.duration_ms,
+            outcome: outcome_name(listed),
+            why: record.run.failed.map(CauseText),
+            files: reported.map(|run| run.files),
+            problems: reported.map(|run| run.problems),
+            bytes: record.bytes,
+            bytes_stored: record.bytes_stored,
+            snapshot: listed.snapshot.map(|id| id.to_string()),
+        }
+    }
+}
+
+/// The outcome in one word. It is `stored` if only the snapshot is known.
+pub fn outcome_name(listed: &ListedRun) -> &'static str {
+    run_history::outcome(listed).map_or("stored", RunOutcome::name)
+}
+
+/// The reason why a run was not complete, and how often it was repeated.
+pub fn explanation(listed: &ListedRun) -> Option<String> {
+    let record = &listed.record;
+    let repeats = (record.count > 1)
+        .then(|| format!("{} times since {}", human::count(record.count.into()), human::time(record.key.started)));
+    let reason = match run_history::outcome(listed)? {
+        RunOutcome::Failed(cause) => CauseText(cause).to_string(),
+        RunOutcome::Incomplete => human::counted(record.run.problems, "error"),
+        RunOutcome::Empty => "it found no files".into(),
+        RunOutcome::Complete | RunOutcome::Interrupted => return repeats,
+    };
+    Some(match repeats {
+        Some(repeats) => format!("{reason} ({repeats})"),
+        None => reason,
+    })
+}
+
+/// Whether a run had errors whose messages its machine can send. Only a release that keeps them reports a duration.
+pub fn has_messages(listed: &ListedRun) -> bool {
+    let has_errors = matches!(run_history::outcome(listed), Some(RunOutcome::Failed(_) | RunOutcome::Incomplete));
+    has_errors && listed.record.duration_ms.is_some()
+}
+
+/// Runs `client runs`.
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let (client, (runs, has_failures)) = OperatorSession::with(&args.home, async |session| {
+        let client = clients::find(session, &args.client).await?;
+        let history = session.operator.runs(client.enrollment.client).await?;
+        Ok((client, history))
+    })
+    .await?;
+
+    let names = JobNames::of_client(&client);
+    let id = client.enrollment.client;
+    let report = Report {
+        name: client.enrollment.name.clone(),
+        client: id.to_string(),
+        has_failures,
+        runs: runs.iter().map(|listed| RunJson::new(listed, &names)).collect(),
+    };
+    output.result(report, || table(&runs, &names));
+
+    if !has_failures {
+        output.note(ONLY_SNAPSHOTS);
+    }
+    let with_messages = runs.iter().find(|listed| has_messages(listed)).and_then(|listed| listed.number);
+    if let Some(number) = with_messages.filter(|_| !client.revoked) {
+        // A name may need quoting, or be ambiguous.
+        let is_plain = args.client.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter));
+        let machine = if is_plain { args.client } else { id.short() };
+        output.note(&format!("For a run's error messages: `nuthatch order diagnose client:{machine} --run {number}`"));
+    }
+    Ok(())
+}
+
+fn table(runs: &[ListedRun], names: &JobNames) -> String {
+    if runs.is_empty() {
+        return "No backup of this machine is known yet.".into();
+    }
+    let known = |value: Option<String>| value.unwrap_or_else(|| "-".into());
+    let mut rows = vec![["RUN", "STARTED", "DURATION", "SIZE", "ADDED", "OUTCOME"].map(String::from).to_vec()];
+    for listed in runs {
+        let record = &listed.record;
+        let reason = explanation(listed).map(|reason| format!(": {reason}")).unwrap_or_default();
+        rows.push(vec![
+            known(listed.number.map(|number| number.to_string())),
+            human::time(record.run.at),
+            known(record.duration_ms.map(human::span)),
+            known(record.bytes.map(human::bytes)),
+            known(record.bytes_stored.map(human::bytes)),
+            format!("{}{reason}", outcome_name(listed)),
+        ]);
+    }
+    let labels: Vec<String> = runs.iter().map(|listed| names.label_of(listed.record.key.job)).collect();
+    let shift = jobs::add_job_column(&mut rows, 2, &labels);
+    human::columns(&rows, &[0, 2 + shift, 3 + shift, 4 + shift])
+}
