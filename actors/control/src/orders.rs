@@ -4,12 +4,13 @@
 //! orchestrator can withhold an order, but cannot forge or redirect one.
 
 use protocol::{
-    ids::{ClientId, PublicKey},
+    ids::{ClientId, ClusterId, PublicKey},
     limits,
     path::{Component, Path},
     record::{Order, Payload, Record, Task},
-    replicated::{Enrollment, OrderAnswer},
+    replicated::{Enrollment, OrderAnswer, audit::Act},
     time::UnixMillis,
+    wire::ClientStatus,
 };
 
 use crate::{
@@ -46,6 +47,39 @@ pub fn participation(records: &RecordSet, ledger: &Ledger, kept: &KeptOrder, enr
         Participation::Waiting
     } else {
         Participation::None
+    }
+}
+
+/// Whether a client is executing an order. `is_unanswered` says that the order is known to wait for this client.
+pub fn is_running(order: &Order, client: &ClientStatus, is_unanswered: bool, now: UnixMillis) -> bool {
+    let Some(health) = client.health() else { return false };
+    let reported = health.report.as_ref().map(|(_, report)| report.running_orders()).unwrap_or_default();
+    if reported.is_empty() {
+        // An older release does not name its orders, but starts no other backup while an order to back up waits.
+        let has_started_since = health.running().is_some_and(|backup| backup.started >= order.given);
+        return is_unanswered && order.task == Task::BackUp && has_started_since;
+    }
+    // A machine that was switched off cannot take its report back, and a backup can outlast its order.
+    let is_at_work = client.lease.is_some() || health.restoring().is_some();
+    reported.contains(&order.id) && (now < order.expires || is_at_work)
+}
+
+/// The order that an entry of the audit trail holds.
+pub fn of_act(cluster: &ClusterId, act: &Act) -> Option<Order> {
+    let Act::Signed { record: Some(signed), .. } = act else { return None };
+    match Record::open(signed.clone(), cluster).ok()?.payload() {
+        Payload::Order(order) => Some(order.clone()),
+        _ => None,
+    }
+}
+
+/// The words for an order in the audit log, the event log and the weekly report.
+pub fn action(task: Task) -> &'static str {
+    match task {
+        Task::Restore => "restore ordered",
+        Task::Pause(_) => "backups paused",
+        Task::Resume => "backups resumed",
+        Task::BackUp | Task::Verify(_) | Task::TestRestore | Task::Diagnose => "order given",
     }
 }
 

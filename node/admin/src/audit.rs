@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use control::report::Change;
+use control::{orders, report::Change};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -26,7 +26,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    audit_wording::{History, Wording},
+    audit_wording::{History, Wording, order_details},
     person,
 };
 
@@ -310,6 +310,14 @@ impl<'a> Entry<'a> {
             Act::Signed { subject: Subject::Keyset, .. } => self.about.replacen("keyset", "revision", 1),
             Act::Signed { subject: Subject::ClientName(_), .. } => self.about.clone(),
             Act::Signed { .. } => with_name(&self.about, labels),
+            // These entries have the name under which the machine enrolled.
+            Act::Separated { client, name, .. }
+            | Act::Succeeded { client, name, .. }
+            | Act::DispositionChanged { client, name, .. } => {
+                let id = client.short();
+                let current = labels.get(&id).unwrap_or(name);
+                self.about.replacen(&format!("{name} ({id})"), &format!("{current} ({id})"), 1)
+            }
             Act::Pruning { repository, .. } => with_name(&repository.short(), labels),
             _ => self.about.clone(),
         };
@@ -378,7 +386,7 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
                 let path = String::from_utf8_lossy(&source.path.0);
                 ("restore ordered", format!("{}:{path} on {}", source.snapshot, client.short()))
             }
-            _ => subject_only(&record.subject()),
+            _ => (orders::action(order.task), order_details(order, &BTreeMap::new())),
         },
         Payload::Address(_) | Payload::Policy(_) | Payload::Unknown(..) => subject_only(&record.subject()),
     }

@@ -3,6 +3,7 @@
 pub(super) mod clone_detection;
 pub mod enroll;
 pub mod kit;
+mod name;
 pub mod profile;
 pub mod rebuilt;
 pub(super) mod recovery;

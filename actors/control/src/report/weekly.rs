@@ -17,7 +17,7 @@ use protocol::{
 };
 
 use super::{Change, Document, Table, tables::Tables};
-use crate::{Ledger, RecordSet};
+use crate::{Ledger, RecordSet, orders};
 
 /// The most issues and storages in the summary for chats.
 const SUMMARY_ROWS_MAX: usize = 5;
@@ -63,7 +63,7 @@ pub fn changes(ledger: &Ledger, period: ReportPeriod) -> Vec<Change> {
     let mut times: BTreeMap<(&str, &str), Vec<UnixMillis>> = BTreeMap::new();
     let omitted = Change::intermediate_steps(ledger.audit(0));
     for entry in ledger.audit(0).filter(|entry| period.contains(entry.at) && !omitted.contains(&entry.number)) {
-        times.entry(author_and_action(&entry.act)).or_default().push(entry.at);
+        times.entry(author_and_action(ledger.cluster(), &entry.act)).or_default().push(entry.at);
     }
     let change = |((who, action), times): ((&str, &str), Vec<UnixMillis>)| Change {
         at: times.last().copied().unwrap_or_default(),
@@ -78,8 +78,11 @@ pub fn changes(ledger: &Ledger, period: ReportPeriod) -> Vec<Change> {
 }
 
 /// The author of an act, and the kind of change in a few words.
-pub fn author_and_action(act: &Act) -> (&str, &'static str) {
+pub fn author_and_action<'a>(cluster: &ClusterId, act: &'a Act) -> (&'a str, &'static str) {
     match act {
+        Act::Signed { name, subject: Subject::Order(_), .. } => {
+            (name, orders::of_act(cluster, act).map_or("order given", |order| orders::action(order.task)))
+        }
         Act::Signed { name, subject, .. } => (name, action(subject)),
         Act::Voters(_) => ("the cluster", "voters changed"),
         Act::ClusterVersion(_) => ("the cluster", "cluster version raised"),
@@ -109,7 +112,7 @@ fn action(subject: &Subject) -> &'static str {
         Subject::Policies | Subject::Policy(_) => "policies changed",
         Subject::Target(_) => "alert target saved or removed",
         Subject::Person(_) => "role set",
-        Subject::Order(_) => "restore ordered",
+        Subject::Order(_) => "order given",
         Subject::Reader(_) => "snapshots read",
         Subject::Address(_) | Subject::Unknown { .. } => "other change",
     }

@@ -57,7 +57,7 @@ pub async fn find_client(
     let ledger = context.log.ledger().read();
     let enrollment = ledger.client_of_kit(&call.proof.author, &proof)?;
     if records.client_revoked(&enrollment.client) {
-        return Err(ended(&enrollment.name));
+        return Err(ended(records.client_name(enrollment)));
     }
     predecessor(&records, &ledger, enrollment)
 }
@@ -77,7 +77,8 @@ pub fn predecessor(
     ledger: &Ledger,
     enrollment: &Enrollment,
 ) -> Result<wire::Predecessor, Failure> {
-    let Enrollment { client, name, domain, .. } = enrollment;
+    let Enrollment { client, domain, .. } = enrollment;
+    let name = records.client_name(enrollment);
     let ring = ledger.ring(client).cloned().ok_or_else(|| {
         Failure::invalid(format!(
             "{name:?} never deposited its key ring with the orchestrators, because it ran an older nuthatch; \
@@ -120,7 +121,11 @@ pub async fn replace_keys(
         let enrollment = ledger.enrollment(&succession.client);
         let is_applied = enrollment.is_some_and(|enrollment| enrollment.keys == succession.keys);
         let check_revocation = |enrollment: &Enrollment| {
-            if records.client_revoked(&enrollment.client) { Err(ended(&enrollment.name)) } else { Ok(()) }
+            if records.client_revoked(&enrollment.client) {
+                Err(ended(records.client_name(enrollment)))
+            } else {
+                Ok(())
+            }
         };
         // A repeated request succeeds although the first one has spent its token.
         if let Some(enrollment) = enrollment.filter(|_| is_applied) {

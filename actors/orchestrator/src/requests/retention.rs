@@ -43,6 +43,7 @@ pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> R
         hold = history.pause;
     }
     let now = context.now();
+    let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let reviewed = |snapshot: &SnapshotRecord| {
         let mut record = SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
@@ -60,7 +61,7 @@ pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> R
         rules,
         hold,
         shares: ledger.shares(&call.client).shares.iter().filter(|share| share.expires > now).count() as u64,
-        separated: separated.take(SEPARATED_MAX).map(|it| it.name.clone()).collect(),
+        separated: separated.take(SEPARATED_MAX).map(|it| records.client_name(it).to_owned()).collect(),
         snapshots: wire::Page::of(all.into_iter().skip(start).map(reviewed)),
     })
 }

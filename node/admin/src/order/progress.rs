@@ -3,24 +3,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use node_host::text::safe;
-use node_session::{render::activity, session::OperatorSession, terminal::output::Output};
+use node_session::{session::OperatorSession, terminal::output::Output};
 use protocol::{ids::ClientId, wire::OrderStatus};
+
+use super::surroundings::Machines;
 
 /// The first and the longest pause between two updates. Each lists all clients, and prints new lines.
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The number of machines in one update.
 const SHOWN_MAX: usize = 5;
-
-/// The activity of each busy machine. It is empty if the clients cannot be listed, because the order matters more.
-pub async fn activities(session: &OperatorSession, status: &OrderStatus) -> BTreeMap<ClientId, String> {
-    if status.waiting == 0 {
-        return BTreeMap::new();
-    }
-    let clients = session.operator.clients().await.unwrap_or_default();
-    let now = session.env().clock.now();
-    clients.iter().filter_map(|client| Some((client.enrollment.client, activity::of_client(client, now)?))).collect()
-}
 
 /// Prints the activities that have changed. Times are by the monotonic clock.
 pub struct Display {
@@ -41,7 +33,7 @@ impl Display {
         }
         self.due = now + self.pause;
         self.pause = PAUSE_MAX.min(self.pause * 5 / 4);
-        let current = activities(session, status).await;
+        let current = Machines::fetch(session, true).await.activities();
         let unanswered = status.clients.iter().filter(|(.., answer)| answer.is_none());
         let changed = unanswered.filter_map(|(client, name, _)| {
             let activity = current.get(client).filter(|activity| self.shown.get(client) != Some(*activity))?;

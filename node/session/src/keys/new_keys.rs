@@ -14,7 +14,8 @@ const NEW_KIT: &str =
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct NewKeysReport {
     acted: bool,
-    name: String,
+    /// The machine's current name.
+    pub name: String,
     client: String,
     tags: Vec<String>,
     has_kit: bool,
@@ -32,7 +33,7 @@ pub async fn finish(client: &mut Client, output: Output) -> NewKeysReport {
         old_kit_only = report_old_kit(client, custody.escrow.is_some(), output).await;
         output.note(NEW_KIT);
     }
-    let enrollment = client.enrollment();
+    let enrollment = client.current_enrollment().await;
     NewKeysReport {
         acted: true,
         name: enrollment.name.clone(),

@@ -57,7 +57,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<(), CliError> {
-    let old = client.enrollment().clone();
+    let old = client.current_enrollment().await;
     let old_name = text::safe(&old.name).into_owned();
     let snapshots = client.snapshots().await?;
     let name = args.name.clone().unwrap_or_else(|| another_name(&old.name));

@@ -55,7 +55,8 @@ impl Sheet {
         let local = known.iter().flat_map(|all| addresses::each(all)).filter(|one| !addresses::is_public(one));
         let public = known.iter().filter_map(|all| addresses::each(all).find(|one| addresses::is_public(one)));
         let orchestrators = local.chain(public).map(str::to_owned).collect();
-        Ok(Self { client: client.enrollment().clone(), kit, earlier, storage, orchestrators })
+        let client = if storage.is_ok() { client.current_enrollment().await } else { client.enrollment().clone() };
+        Ok(Self { client, kit, earlier, storage, orchestrators })
     }
 
     /// The words, and the one command that replaces a lost machine.

@@ -57,7 +57,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if checked.is_ok() {
         custody::deposit(&mut session.client, output).await;
     }
-    let client = session.client.enrollment().clone();
+    let client = session.client.current_enrollment().await;
     session.close(checked).await?;
     let report = Report { client: client.client.to_string(), name: client.name.clone(), checked_ms: now.0 };
     output.result(report, || {

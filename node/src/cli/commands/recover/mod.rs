@@ -187,8 +187,9 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let done = async {
         let Some(target) = &target else {
             let keys = finish_takeover(client, &args, output).await?;
+            let news = taken_over(&keys);
             output.result(Report::Recovered(keys), || {
-                format!("{}\nNext: nuthatch snapshot list, then nuthatch restore", taken_over(client))
+                format!("{news}\nNext: nuthatch snapshot list, then nuthatch restore")
             });
             return Ok(Some(Exit::Success));
         };
@@ -224,8 +225,9 @@ async fn restore(
             // Its failure must not keep the user from seeing a new kit.
             begun = Some(job::begin(client, env.clock.now()).await);
         }
-        keys = Some(finish_takeover(client, args, output).await?);
-        output.note(&taken_over(client));
+        let new_keys = finish_takeover(client, args, output).await?;
+        output.note(&taken_over(&new_keys));
+        keys = Some(new_keys);
     }
     let reporter = Reporter::new(output, String::new());
     let unfinished = begun.transpose()?.or_else(|| RecoveryJob::load(env));
@@ -359,6 +361,6 @@ async fn finish_takeover(client: &mut Client, args: &Args, output: Output) -> Re
     Ok(new_keys::finish(client, output).await)
 }
 
-fn taken_over(client: &Client) -> String {
-    format!("This machine is now {:?}. The old machine's keys no longer work.", client.enrollment().name)
+fn taken_over(keys: &NewKeysReport) -> String {
+    format!("This machine is now {:?}. The old machine's keys no longer work.", keys.name)
 }

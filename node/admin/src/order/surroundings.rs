@@ -1,0 +1,68 @@
+//! The facts about orders that their results lack: the names of their authors, and the machines that are at work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::orders;
+use node_session::{render::activity, session::OperatorSession};
+use protocol::{
+    ids::{ClientId, PublicKey},
+    record::Order,
+    time::UnixMillis,
+    wire::{ClientStatus, OrderStatus},
+};
+
+/// The names of the people who have given orders.
+pub struct Authors(BTreeMap<PublicKey, String>);
+
+impl Authors {
+    /// Looks the names up. If that fails, the keys stand for them, because the orders matter more.
+    pub async fn of(session: &OperatorSession, orders: &[&OrderStatus]) -> Self {
+        let keys: BTreeSet<PublicKey> = orders.iter().map(|status| status.order.head.author).collect();
+        if keys.is_empty() {
+            return Self(BTreeMap::new());
+        }
+        Self(Box::pin(session.operator.names_of(&keys)).await.unwrap_or_default())
+    }
+
+    /// The name of an order's author. A removed admin, and a person whom the caller may not see, have only a key.
+    pub fn name(&self, status: &OrderStatus) -> String {
+        let key = &status.order.head.author;
+        self.0.get(key).cloned().unwrap_or_else(|| format!("key {}", key.short()))
+    }
+}
+
+/// The state of the machines, as far as unanswered orders need it.
+pub(super) struct Machines {
+    all: Vec<ClientStatus>,
+    now: UnixMillis,
+}
+
+impl Machines {
+    /// Lists the clients if any is awaited. The list is empty if that fails, because the orders matter more.
+    pub async fn fetch(session: &OperatorSession, is_any_awaited: bool) -> Self {
+        let all = if is_any_awaited { session.operator.clients().await.unwrap_or_default() } else { Vec::new() };
+        Self { all, now: session.env().clock.now() }
+    }
+
+    /// The machines that are executing an order.
+    pub fn running(&self, order: &Order, status: &OrderStatus) -> BTreeSet<ClientId> {
+        if status.waiting == 0 {
+            return BTreeSet::new();
+        }
+        let is_running = |client: &&ClientStatus| {
+            let listed = status.clients.iter().find(|(id, ..)| *id == client.enrollment.client);
+            match listed {
+                Some((.., Some(_answer))) => false,
+                _ => orders::is_running(order, client, listed.is_some(), self.now),
+            }
+        };
+        self.all.iter().filter(is_running).map(|client| client.enrollment.client).collect()
+    }
+
+    /// The activity of each busy machine.
+    pub fn activities(&self) -> BTreeMap<ClientId, String> {
+        let of_client =
+            |client: &ClientStatus| Some((client.enrollment.client, activity::of_client(client, self.now)?));
+        self.all.iter().filter_map(of_client).collect()
+    }
+}
