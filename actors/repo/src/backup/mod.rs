@@ -35,7 +35,7 @@ mod rule_record;
 pub(crate) mod rule_replay;
 mod rules;
 mod scan;
-mod segments;
+pub(crate) mod segments;
 mod shortfall;
 mod size_estimate;
 mod sources;
@@ -85,7 +85,7 @@ pub use self::{
     rules::Rules,
     scan::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     shortfall::Shortfall,
-    size_estimate::count,
+    size_estimate::{PausedCount, count},
     stream::Stream,
     tool_data::is_unnamed_snapshot,
     uplink::{Transfer, UploadMeter},
@@ -203,7 +203,7 @@ async fn run(
     check_job(&context, &job, checkpoint.is_some(), &progress).await?;
     let index = Arc::new(Index::new(context.clone(), Segments::of_view(&job.lease.view)));
     let baseline = Baseline::load(&context, &job, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
-    progress.expect(baseline.bytes);
+    progress.expect_as_before(baseline.bytes);
 
     let needed = checkpoint.as_ref().map_or(&[][..], |checkpoint| checkpoint.left(&job.lease));
     let recovered = adopt_packs::recover(&context, &job, needed, &index).await?;

@@ -6,6 +6,7 @@ use control::{
         verdict::{Headline, HomeCoverage, Knowledge, LastGood, LocalVerdict},
     },
     next_run::NextRun,
+    pace::Completion,
     run_outcome::RunOutcome,
 };
 use node_host::human;
@@ -15,7 +16,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::cause::CauseText;
+use super::{activity::amount, cause::CauseText};
 
 /// The verdict as a heading.
 pub fn title(verdict: &LocalVerdict) -> &'static str {
@@ -138,11 +139,14 @@ fn backup_problem(run: Run) -> Option<String> {
 /// Describes the agent's activity, or the reason for its wait, in a sentence.
 pub fn activity(status: &Status, now: UnixMillis) -> String {
     if let Some(backup) = status.running {
-        let done = format!("{}, {}", human::counted(backup.files, "file"), human::bytes(backup.bytes));
+        let done = amount(Completion::of_backup(&backup, status.backup_rate()), backup.files, backup.bytes);
         return match backup.waits {
-            Some((cause, _)) => format!("The backup is waiting, because {} ({done} so far).", reason(cause)),
-            None => format!("Backing up: {done} so far."),
+            Some((cause, _)) => format!("The backup is waiting, because {} ({done}).", reason(cause)),
+            None => format!("Backing up: {done}."),
         };
+    }
+    if let Some(restore) = status.restoring() {
+        return format!("Restoring: {}.", amount(Completion::of_restore(&restore), restore.files, restore.bytes));
     }
     if status.is_requested {
         return "A backup is starting.".into();
