@@ -86,7 +86,12 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     let roster = operator.roster().await?;
     let node = choose_orchestrator(&roster, args.orchestrator.as_deref())?;
     let all = storages(session).await?;
-    let storage = choose_storage(&all, node, roster.find(&node.name).unwrap_or(node), args)?;
+    // The keyset keeps the first address of a server that has been opened or moved since.
+    let mut own_addresses = vec![node.address.clone()];
+    if roster.nodes.len() == 1 {
+        own_addresses.extend(operator.trust().addresses);
+    }
+    let storage = choose_storage(&all, &own_addresses, args)?;
     if node.public_address() != args.address {
         let root = args.root.unlock(session)?;
         operator.set_public_address(&roster, node.key, args.address.as_ref(), &root).await.map_err(again)?;
@@ -152,14 +157,8 @@ fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a
     chosen.map_err(|error| error.hint("Run `nuthatch orchestrator list` to see them all."))
 }
 
-/// The named storage, or else the one that has its own CA and is on the orchestrator's host. `current` has the
-/// orchestrator's address after any move.
-fn choose_storage(
-    all: &[Storage],
-    node: &Orchestrator,
-    current: &Orchestrator,
-    args: &Args,
-) -> Result<Option<Storage>, CliError> {
+/// The named storage, or else the one that has its own CA and is on the host of one of the orchestrator's addresses.
+fn choose_storage(all: &[Storage], own_addresses: &[String], args: &Args) -> Result<Option<Storage>, CliError> {
     if let Some(name) = &args.storage {
         let storage = among(all, name)?;
         if !storage.endpoint.starts_with("https://") {
@@ -171,7 +170,7 @@ fn choose_storage(
         return Ok(Some(storage.clone()));
     }
     let host = |address: &str| TunnelUrl::parse(address).map(|url| url.host().to_owned());
-    let hosts: Vec<_> = addresses::each(&current.address).chain([node.address.as_str()]).map(host).collect();
+    let hosts: Vec<_> = own_addresses.iter().flat_map(|list| addresses::each(list)).map(host).collect();
     let mut local = all.iter().filter(|it| !it.ca_certificates.is_empty() && hosts.contains(&host(&it.endpoint)));
     match (local.next(), local.next()) {
         (Some(only), None) => Ok(Some(only.clone())),

@@ -121,7 +121,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
             None => for_enrollment(session, &args, output).await?,
         };
         if !output.is_json() {
-            created.notes.extend(loopback_warning(session).await.map(|warning| format!("Warning: {warning}")));
+            created.notes.extend(loopback_warning(session).map(|warning| format!("Warning: {warning}")));
         }
         Ok(created)
     });

@@ -16,14 +16,14 @@ use crate::{error::CliError, session::OperatorSession};
 pub const LOOPBACK_ONLY: &str = "Only this machine can reach the server, which listens on loopback. To open it to \
     other machines, run `nuthatch setup --address HOST`.";
 
-/// That warning, if it applies. A cluster that `setup` has not made gets it without the command.
-pub async fn loopback_warning(session: &OperatorSession) -> Option<&'static str> {
-    let roster = session.operator.roster().await.ok()?;
-    let has_public = roster.keyset.orchestrators.iter().any(|node| node.public_address().is_some());
-    let is_local = roster.nodes.iter().all(|(node, _)| addresses::each(&node.address).all(addresses::is_loopback));
+/// That warning, if it applies to a token that was just made. A cluster that `setup` has not made gets it without the
+/// command.
+pub fn loopback_warning(session: &OperatorSession) -> Option<&'static str> {
+    let known = session.operator.trust().addresses;
+    let is_local = known.iter().flat_map(|list| addresses::each(list)).all(addresses::is_loopback);
     let is_from_setup = Path::new(&session.home.location()).join("setup.json").exists();
     let warning = if is_from_setup { LOOPBACK_ONLY } else { first_sentence(LOOPBACK_ONLY).0 };
-    (is_local && !has_public).then_some(warning)
+    is_local.then_some(warning)
 }
 
 /// The settings of a new token.

@@ -148,7 +148,7 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let machines = human::counted(uses.into(), "machine");
     let until = human::time(UnixMillis(expires_ms));
     let mut text = format!("The token can enroll {machines} until {until}. It is shown only once.");
-    text.extend(Box::pin(loopback_warning(&fleet.session)).await.map(|warning| format!(" {warning}")));
+    text.extend(loopback_warning(&fleet.session).map(|warning| format!(" {warning}")));
     let command = tags.iter().fold(command, |command, tag| command.option("--tag", tag));
     Ok(Notice { token: Some(page::NewToken::Enrollment(token.to_text())), ..Notice::new(text, command) })
 }
