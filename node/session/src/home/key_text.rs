@@ -35,9 +35,9 @@ pub(super) fn lines(key: &EncryptedKeyFile) -> Result<String, Failure> {
     Ok(bytes.chunks(LINE_BYTES).zip(1..).map(line).collect())
 }
 
-/// The code that shows that somebody has a sheet of this key in front of them.
-pub(super) fn confirmation_code(key: &EncryptedKeyFile) -> Result<String, Failure> {
-    let hash = blake3::derive_key(CONFIRMATION_CONTEXT, &key.to_bytes()?);
+/// The code that shows that somebody has a sheet of this key and these locations in front of them.
+pub(super) fn confirmation_code(key: &EncryptedKeyFile, locations: &str) -> Result<String, Failure> {
+    let hash = blake3::derive_key(CONFIRMATION_CONTEXT, &[&key.to_bytes()?[..], locations.as_bytes()].concat());
     Ok(grouped(&encode(&hash[..5])).replace(' ', "-"))
 }
 

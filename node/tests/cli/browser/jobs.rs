@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// The machine that serves the page.
-const OWN: &str = "own";
+pub(super) const OWN: &str = "own";
 /// Another machine. Its name, like the others in this test, would add an image to a page that did not escape it.
-const OTHER: &str = "<img src=x>pc";
+pub(super) const OTHER: &str = "<img src=x>pc";
 
 #[test]
 #[ignore = "needs Chromium"]
@@ -52,12 +52,13 @@ fn an_admin_does_each_job_where_it_is_shown() {
 /// The other machine's kit, and a check of this one, which runs no agent, cannot be finished on the page.
 fn assert_remaining_items(browser: &mut Browser) {
     open_tab(browser, "Fleet");
-    browser.wait_for_text("Still missing: a saved recovery kit, a passed check");
+    let names = "[...document.querySelectorAll('#missing h3')].map(it => it.textContent)";
+    browser.wait_for(&format!("{names} == 'a saved recovery kit,a passed check'"));
     browser.wait_for("[...document.querySelectorAll('#missing .button')].map(it => it.innerText) == 'Check own'");
 }
 
 /// Two machines whose second backups lack most of the data.
-fn fleet_with_holds() -> Fleet {
+pub(super) fn fleet_with_holds() -> Fleet {
     let fleet = Fleet::ready().with_source(&["schedule=manual", "keep_last=1"]);
     let token = fleet.token(&["--uses", "2"]);
     plant(&fleet.path("source/photos"), 3, 1);
@@ -78,7 +79,7 @@ fn is_held(fleet: &Fleet, name: &str) -> bool {
     fleet.operator(&["snapshot", "retention", "--client", name]).well().to_string().contains("held: ")
 }
 
-fn start_agent(fleet: &Fleet) -> Node {
+pub(super) fn start_agent(fleet: &Fleet) -> Node {
     let config = fleet.path("agent.toml");
     let client = format!("[client]\nrefresh = \"1s\"\nrestore_dir = {:?}\n", fleet.path("restored"));
     put(&config, &format!("data_dir = {:?}\nroles = [\"client\"]\n{client}", fleet.path(OTHER)));
@@ -87,7 +88,7 @@ fn start_agent(fleet: &Fleet) -> Node {
 
 /// Waits for a text, and checks that the page has no image from a name, and fits a phone.
 #[track_caller]
-fn expect(browser: &mut Browser, text: &str) {
+pub(super) fn expect(browser: &mut Browser, text: &str) {
     browser.wait_for_text(text);
     assert_eq!(browser.evaluate("document.querySelectorAll('main img').length"), 0, "a name became markup");
     browser.resize(390, 844);
@@ -100,13 +101,13 @@ fn open_missing(browser: &mut Browser, label: &str) {
     browser.follow("#missing a", label);
 }
 
-fn open_machine(browser: &mut Browser, name: &str) {
+pub(super) fn open_machine(browser: &mut Browser, name: &str) {
     open_tab(browser, "Fleet");
     expect(browser, OTHER);
     browser.follow("#machines a", name);
 }
 
-fn add_an_alert_target(browser: &mut Browser) {
+pub(super) fn add_an_alert_target(browser: &mut Browser) {
     let receiver = Receiver::new(Receiver::http);
     open_missing(browser, "Add an alert target");
     browser.click("label", "Chat or phone");
@@ -169,7 +170,7 @@ fn restore_from_the_holds(browser: &mut Browser, fleet: &Fleet) {
     assert_eq!(fs::read_to_string(directory.join("list.txt")).unwrap(), "holiday");
 }
 
-fn release_a_hold(browser: &mut Browser, fleet: &Fleet) {
+pub(super) fn release_a_hold(browser: &mut Browser, fleet: &Fleet) {
     open_machine(browser, OTHER);
     browser.follow("#holds a", "Release");
     expect(browser, "forgets 1, keeps 1");
@@ -179,7 +180,7 @@ fn release_a_hold(browser: &mut Browser, fleet: &Fleet) {
     assert_eq!([is_held(fleet, OTHER), is_held(fleet, OWN)], [false, true]);
 }
 
-fn change_the_settings(browser: &mut Browser, fleet: &Fleet) {
+pub(super) fn change_the_settings(browser: &mut Browser, fleet: &Fleet) {
     let added = fleet.file("<img src=x>mail");
     put(&fleet.path("<img src=x>mail/inbox"), "hello");
     open_machine(browser, OTHER);

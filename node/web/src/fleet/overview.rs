@@ -30,6 +30,8 @@ use crate::{
 
 /// The most tags in the menu. The search finds the others.
 const TAGS_MAX: usize = 200;
+/// A phone shows this many machines without the search and the filters, which would push them down.
+const SHORT_LIST_MAX: usize = 8;
 
 type Test = fn(&Machine<'_>) -> bool;
 
@@ -68,6 +70,8 @@ struct Overview {
     storages: Vec<StorageCards>,
     has_copies: bool,
     is_empty: bool,
+    /// Whether the table has all machines, and they are few.
+    is_short: bool,
     filters: Vec<Filter>,
     tags: Vec<Tag>,
     rows: Vec<Facts>,
@@ -171,9 +175,10 @@ impl Overview {
         Self {
             refresh_secs: refresh_secs(is_busy, clients.len()),
             issues: cluster_issues.map(health::issues).unwrap_or_default(),
-            // A storage's card already says that it has no copy.
+            // "Still missing" already says that a storage has no copy.
             notes: notes.filter(|it| it.kind != IssueKind::NoCopy || storages.is_empty()).map(Issue::of).collect(),
             storages: storages.iter().map(|storage| StorageCards::new(storage, now)).collect(),
+            is_short: rows.len() == clients.len() && rows.len() <= SHORT_LIST_MAX,
             has_copies: rows.iter().any(|row| row.copied.is_some()),
             page,
             selection,
@@ -317,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn the_headline_lists_what_is_missing_until_it_is_there() {
+    fn the_page_lists_once_what_is_missing_until_it_is_there() {
         let storage = StorageHealth {
             repository: RepositoryId([1; RepositoryId::LEN]),
             name: "main".into(),
@@ -332,7 +337,10 @@ mod tests {
             ClusterHealth { storages: vec![storage], has_alert_target: Some(false), ..ClusterHealth::default() };
         let fresh = ["<b>", "b", "c", "d", "e"].map(|name| client(name, Some(NOW), Some(("no_kit", Severity::Info))));
         let html = overview(&fresh, Some(&cluster)).render().unwrap();
-        assert!(html.contains("a saved recovery kit, a second copy, an alert target, a passed check"), "{html}");
+        let names = ["Still missing", "a second copy", "a saved recovery kit", "an alert target", "a passed check"];
+        let names = names.map(|name| format!(">{name}<"));
+        assert!(names.iter().all(|name| html.matches(name).count() == 1), "{html}");
+        assert!(names.map(|name| html.find(&name)).is_sorted() && html.matches("Add a copy").count() == 1, "{html}");
         assert!(html.contains("href=\"/alerts/targets\"") && html.contains("href=\"/storage/copy?storage="), "{html}");
         assert!(html.contains("nuthatch order verify client:b") && !html.contains("value=\"verify\""), "{html}");
         assert!(html.contains("b, c and 2 others") && !html.contains("<b>"), "{html}");

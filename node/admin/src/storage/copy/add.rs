@@ -4,8 +4,11 @@ use std::path::{Path, PathBuf};
 
 use node_host::text::word;
 use node_s3::client::{Address, PLAIN_HTTP_RISK, ProbeResult, Verdict};
+#[cfg(target_os = "linux")]
+use node_session::remote::SavedLogin;
 use node_session::{
     error::CliError,
+    home::sheet::Sheet,
     options::{args::HomeArgs, value_parsers::label},
     remote::LoginOptions,
     session::OperatorSession,
@@ -244,9 +247,17 @@ impl NewCopy {
             #[cfg(target_os = "linux")]
             Target::Remote(remote) => {
                 let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
-                let (disk, mount) = Box::pin(remote.mount(home, old_service.as_ref(), output)).await?;
+                let old_login = old_service.as_ref().and_then(DiskService::remote).and_then(SavedLogin::of);
                 let around = Surroundings { storage: &storage, known: &known, earlier, home };
-                return Box::pin(self.add_mounted(session, around, disk, mount, output)).await;
+                let added = async {
+                    let (disk, mount) = Box::pin(remote.mount(home, old_service.as_ref(), output)).await?;
+                    Box::pin(self.add_mounted(session, around, disk, mount, output)).await
+                };
+                let added = added.await;
+                if added.is_err() {
+                    super::remote::resume(old_service.as_ref(), old_login, output).await;
+                }
+                return added;
             }
         };
         let mut others = known.iter().flat_map(Storage::locations).filter(|other| other.storage.name != self.name);
@@ -318,6 +329,8 @@ impl NewCopy {
         if let Some(broken) = findings.iter().find(|it| it.check == "read_after_write" && it.verdict == Verdict::Bad) {
             return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
         }
+        // A sheet whose locations are unknown gets those of today recorded, which must not include this one.
+        Sheet::is_missing(session).await?;
         let location = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await?;
         let mut risks: Vec<String> = dangers(&findings).collect();
         if location.storage.has(StorageFlag::PlainHttp) {
