@@ -54,7 +54,19 @@ pub fn time(at: UnixMillis) -> String {
     i64::try_from(at.0 / 1000).ok().and_then(|seconds| in_zone(seconds, ZONE.get()?)).unwrap_or_else(|| at.to_string())
 }
 
-/// The same for a file.
+/// `2026-01-31`, in the zone of [`time`].
+pub fn date(at: UnixMillis) -> String {
+    time(at).split(' ').next().unwrap_or_default().to_owned()
+}
+
+/// The time at which a [`date`] begins.
+pub fn start_of_date(date: &str) -> Option<UnixMillis> {
+    let zone = ZONE.get().cloned().unwrap_or(TimeZone::UTC);
+    let midnight = date.parse::<jiff::civil::Date>().ok()?.at(0, 0, 0, 0);
+    u64::try_from(zone.to_timestamp(midnight).ok()?.as_millisecond()).ok().map(UnixMillis)
+}
+
+/// The same as [`time`] for a file.
 pub fn file_time(at: FileTime) -> String {
     ZONE.get().and_then(|zone| in_zone(at.secs, zone)).unwrap_or_else(|| at.to_string())
 }

@@ -28,7 +28,8 @@ document.addEventListener("click", (event) => {
 
 document.addEventListener("submit", (event) => {
   const form = event.target;
-  if (event.defaultPrevented) return;
+  // A download leaves the page as it is.
+  if (event.defaultPrevented || event.submitter?.matches("[data-download]")) return;
   // A second click must not repeat an action.
   if (form.ariaBusy === "true" || (form.dataset.confirm && !confirm(form.dataset.confirm))) {
     event.preventDefault();
@@ -40,7 +41,24 @@ document.addEventListener("submit", (event) => {
 
 document.addEventListener("change", (event) => {
   if (event.target.matches("[data-submit]")) event.target.form.requestSubmit();
+  const form = event.target.closest(".ticks");
+  if (form) countTicks(form, event.target);
 });
+
+// Applies the box "Tick all" if that has changed, and shows the number of ticks.
+function countTicks(form, changed) {
+  const all = form.querySelector("[data-tick-all]");
+  if (!all) return;
+  const boxes = [...form.querySelectorAll("tbody [type=checkbox]")];
+  if (changed === all) for (const box of boxes) box.checked = all.checked;
+  const count = boxes.filter((box) => box.checked).length;
+  all.checked = count > 0 && count === boxes.length;
+  all.indeterminate = count > 0 && !all.checked;
+  form.querySelector("[data-tick-count]").textContent = `${count} ticked`;
+}
+
+// The Back button brings the ticks back.
+addEventListener("pageshow", () => document.querySelectorAll(".ticks").forEach((form) => countTicks(form)));
 
 const inBackground = { headers: { "x-background": "1" } };
 const parse = (html) => new DOMParser().parseFromString(html, "text/html");
@@ -68,6 +86,7 @@ async function update() {
     if (!response.ok) throw new Error(response.statusText);
     for (const fresh of parse(await response.text()).querySelectorAll("[data-live]")) {
       const old = document.getElementById(fresh.id);
+      for (const fold of fresh.querySelectorAll("details[id]")) fold.open = document.getElementById(fold.id)?.open ?? fold.open;
       if (!old || old.isEqualNode(fresh) || old.contains(document.activeElement)) continue;
       if (getSelection().isCollapsed || !getSelection().containsNode(old, true)) old.replaceWith(fresh);
     }

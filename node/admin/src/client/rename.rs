@@ -7,6 +7,7 @@ use node_session::{
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
+use protocol::replicated::Enrollment;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -37,19 +38,8 @@ struct Report<'a> {
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let name = &args.name;
-    let (before, is_shown) = OperatorSession::with(&args.home, async |session| {
-        let all = session.operator.clients().await?;
-        let before = clients::among(&all, &args.client)?.enrollment.clone();
-        let others = all.iter().filter(|other| other.enrollment.client != before.client && !other.is_ended());
-        if let Some(other) = others.map(|other| &other.enrollment).find(|other| other.name == *name) {
-            return Err(CliError::invalid(format!("the client {} is already called {name:?}", other.client.short()))
-                .hint("Choose another name, or rename that client first."));
-        }
-        session.operator.rename_client(before.client, name).await?;
-        let is_shown = clients::find(session, &before.client.to_string()).await?.enrollment.name == *name;
-        Ok((before, is_shown))
-    })
-    .await?;
+    let (before, is_shown) =
+        OperatorSession::with(&args.home, async |session| rename(session, &args.client, name).await).await?;
     output.result(Report { client: before.client.to_string(), name, old_name: &before.name }, || {
         format!("Renamed {:?} ({}) to {name:?}.", before.name, before.client.short())
     });
@@ -59,4 +49,20 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         );
     }
     Ok(())
+}
+
+/// Renames a client. Returns its old enrollment, and whether the orchestrator that answered shows the new name.
+pub async fn rename(session: &OperatorSession, client: &str, name: &str) -> Result<(Enrollment, bool), CliError> {
+    let all = session.operator.clients().await?;
+    let before = clients::among(&all, client)?.enrollment.clone();
+    let mut others = all.iter().filter(|other| other.enrollment.client != before.client && !other.is_ended());
+    if let Some(other) = others.find(|other| other.enrollment.name == name) {
+        let id = other.enrollment.client.short();
+        return Err(CliError::invalid(format!("the client {id} is already called {name:?}"))
+            .hint("Choose another name, or rename that client first."));
+    }
+
+    session.operator.rename_client(before.client, name).await?;
+    let is_shown = clients::find(session, &before.client.to_string()).await?.enrollment.name == name;
+    Ok((before, is_shown))
 }

@@ -14,7 +14,7 @@ use control::{
 };
 use node_admin::{
     client::summary,
-    order::{answer_text, describe_restore, outcome, task_name},
+    order::{Authors, answer_text, describe_restore, outcome, task_name},
 };
 use node_host::{human, text};
 use node_session::{
@@ -26,16 +26,17 @@ use protocol::{
     record::{Order, Selector},
     replicated::{PassedCheck, SnapshotRecord},
     time::UnixMillis,
-    wire::OrderStatus,
+    wire::{ClientStatus, OrderStatus},
 };
 
 use super::{
     Fleet, Shared,
     chosen::Chosen,
     holds::release_command,
-    machine_actions::Action,
+    machine_actions::{Action, pause_dates},
     read, read_within,
-    simple_settings::Settings,
+    runs::Runs,
+    simple_settings::Summary,
     standing::{Facts, Machine},
     widgets::{Badge, Issue, Moment, Paged, Pager, label, shown},
 };
@@ -83,14 +84,17 @@ struct MachinePage {
     details: Vec<(&'static str, String)>,
     /// The last passed check of each location, and what it read.
     checks: Vec<(Moment, String)>,
-    /// The folders, the schedule and the retention, if the policies can be read.
-    settings: Option<Settings>,
+    /// The settings of each job. It is empty if the policies cannot be read.
+    settings: Vec<Summary>,
+    /// The first and the last date on which a pause can end.
+    pause_dates: (String, String),
     held: Vec<SnapshotRow>,
     release_command: CommandLine,
     snapshot_count: String,
     snapshots: Vec<SnapshotRow>,
     pager: Pager,
     orders: Vec<OrderRow>,
+    runs: Option<Runs>,
     commands: Vec<(&'static str, CommandLine)>,
 }
 
@@ -108,6 +112,7 @@ struct SnapshotRow {
 struct OrderRow {
     task: String,
     given: Moment,
+    author: String,
     badge: Badge,
     outcome: String,
     /// The machine's own error messages, which only the key that gave the order can decrypt.
@@ -143,18 +148,21 @@ impl SnapshotRow {
 }
 
 impl OrderRow {
-    fn new(fleet: &Fleet, order: &Order, status: &OrderStatus, now: UnixMillis) -> Self {
+    fn new(fleet: &Fleet, client: &ClientStatus, order: &Order, status: &OrderStatus, authors: &Authors) -> Self {
+        let now = fleet.now();
         let answer = status.clients.first().and_then(|(_, _, answer)| answer.as_ref());
         let run = answer.map(|answer| answer.run);
-        let details = answer.and_then(|answer| fleet.session.operator.details(answer.details.as_ref()?));
+        let details = answer.and_then(|answer| fleet.details(answer.details.as_ref()?));
         let details = details.filter(|it| !it.trim().is_empty()).map(|it| text::printable(it.trim()).into_owned());
-        let is_awaited = run.is_none() && now < order.given.plus_secs(AWAIT_SECS);
+        let is_running = run.is_none() && control::orders::is_running(order, client, true, now);
+        let is_awaited = is_running || (run.is_none() && now < order.given.plus_secs(AWAIT_SECS));
         let badge = match run {
             Some(run) if run.failed.is_some() => Badge::new("critical", "failed"),
             Some(_) => match node_admin::order::backup_outcome(order.task, answer) {
                 None | Some(control::run_outcome::RunOutcome::Complete) => Badge::new("good", "done"),
                 Some(outcome) => Badge::new("warning", outcome.name()),
             },
+            None if is_running => Badge::new("info", "running"),
             None if now < order.expires => Badge::new("info", "pending"),
             None => Badge::new("neutral", "expired"),
         };
@@ -162,7 +170,7 @@ impl OrderRow {
         let given = Moment::new(order.given, now);
         let outcome = answer.map(|answer| answer_text(order.task, answer)).unwrap_or_default();
         let notes = describe_restore(order, status).iter().map(|note| Prose::new(note)).collect();
-        Self { task, given, badge, outcome, details, notes, is_awaited }
+        Self { task, given, author: shown(&authors.name(status)), badge, outcome, details, notes, is_awaited }
     }
 }
 
@@ -219,9 +227,16 @@ pub(super) async fn show(
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
     let pager = Pager::new(snapshots.len(), &paged.page, &format!("{}/fleet/{id}", page.base));
     let own = orders.iter().rev().filter(|(order, _)| order.to == Selector::Client(id)).take(ORDERS_MAX);
-    let orders: Vec<OrderRow> = own.map(|(order, status)| OrderRow::new(&fleet, order, status, now)).collect();
-    let is_busy =
-        client.lease.is_some() || machine.health.running().is_some() || orders.iter().any(|order| order.is_awaited);
+    let own: Vec<&(Order, OrderStatus)> = own.collect();
+    let statuses: Vec<&OrderStatus> = own.iter().map(|(_, status)| status).collect();
+    let authors = Authors::of(&fleet.session, &statuses).await;
+    let orders: Vec<OrderRow> =
+        own.iter().map(|(order, status)| OrderRow::new(&fleet, client, order, status, &authors)).collect();
+    let runs = Runs::fetch(&fleet, &page, client).await;
+    let is_busy = client.lease.is_some()
+        || machine.health.running().is_some()
+        || machine.health.restoring().is_some()
+        || orders.iter().any(|order| order.is_awaited);
     let names = JobNames::of_client(client);
     let check_row = |it: &PassedCheck| (Moment::new(it.at, now), check::scope_text(it));
     let held = snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX);
@@ -247,7 +262,8 @@ pub(super) async fn show(
         shows_jobs: has_named_job(&snapshots),
         details: details(&machine, domain, knows_connection),
         checks: client.passed_checks().iter().map(check_row).collect(),
-        settings: policies.map(|(_, policies)| Settings::of(&Layers::as_read_by(&policies, client).resolve())),
+        settings: policies.map(|(_, all)| Summary::of_jobs(&Layers::as_read_by(&all, client))).unwrap_or_default(),
+        pause_dates: pause_dates(now),
         held: held.map(|snapshot| SnapshotRow::new(snapshot, &names, now)).collect(),
         release_command: release_command(&page, &chosen),
         snapshot_count: human::count(snapshots.len() as u64),
@@ -257,6 +273,7 @@ pub(super) async fn show(
             .collect(),
         pager,
         orders,
+        runs,
         commands: buttons.map(|(label, action)| (label, action.command(&page, &chosen.word, "TAG"))).to_vec(),
         machine: chosen,
         page,

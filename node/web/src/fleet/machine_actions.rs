@@ -1,4 +1,4 @@
-//! The buttons of a machine's page: orders, silences, tags and revocation.
+//! The buttons of a machine's page: orders, silences, tags, renaming and revocation.
 
 use std::time::Duration;
 
@@ -8,12 +8,14 @@ use axum::{
     response::Response,
 };
 use control::policy::{Change, Policies};
-use node_admin::policy::amendment::Amendment;
+use node_admin::{client::rename, policy::amendment::Amendment};
 use node_host::human;
 use node_session::{create::tokens, lookup::clients, options::value_parsers};
 use protocol::{
     failure::Failure,
+    limits,
     record::{Selector, Task},
+    time::UnixMillis,
     wire::ClientStatus,
 };
 use serde::Deserialize;
@@ -40,6 +42,7 @@ const VERIFY_PERCENT: u8 = 1;
 pub(super) enum Action {
     Backup,
     Pause,
+    PauseUntil,
     Resume,
     Verify,
     Diagnose,
@@ -47,6 +50,7 @@ pub(super) enum Action {
     Unsilence,
     Tag,
     Untag,
+    Rename,
     Revoke,
     RevokeKeys,
 }
@@ -62,6 +66,12 @@ pub(super) struct ActionForm {
     /// The machine's name, typed to confirm a revocation.
     #[serde(default)]
     confirm: String,
+    /// The machine's new name.
+    #[serde(default)]
+    name: String,
+    /// The date on which a pause ends.
+    #[serde(default)]
+    until: String,
 }
 
 impl Action {
@@ -70,7 +80,7 @@ impl Action {
         let order = |command: &str| page.operator_command(command).arg(format!("client:{client}"));
         match self {
             Self::Backup => order("order backup"),
-            Self::Pause => order("order pause"),
+            Self::Pause | Self::PauseUntil => order("order pause"),
             Self::Resume => order("order resume"),
             Self::Verify => order("order verify"),
             Self::Diagnose => order("order diagnose"),
@@ -78,6 +88,7 @@ impl Action {
             Self::Unsilence => about("alert unsilence"),
             Self::Tag => about("client tag").option("--add", tag),
             Self::Untag => about("client tag").option("--remove", tag),
+            Self::Rename => about("client rename"),
             Self::Revoke => about("client revoke"),
             Self::RevokeKeys => about("client revoke").flag("--keys-only"),
         }
@@ -106,6 +117,12 @@ pub(super) async fn act(
     let text = match form.action {
         Action::Backup => order(&fleet, client, Task::BackUp, "to back up").await,
         Action::Pause => order(&fleet, client, Task::Pause(tomorrow), "to pause for one day").await,
+        Action::PauseUntil => {
+            let now = fleet.now();
+            let until = end_of_pause(&form.until, now)?;
+            command = command.option("--for", format!("{}h", until.since(now).div_ceil(3_600_000)));
+            order(&fleet, client, Task::Pause(until), &format!("to pause until {}", human::time(until))).await
+        }
         Action::Resume => order(&fleet, client, Task::Resume, "to resume its schedule").await,
         Action::Verify => {
             let ordered = format!("to verify its snapshots, and to read about {VERIFY_PERCENT}% of the data");
@@ -114,6 +131,10 @@ pub(super) async fn act(
         Action::Diagnose => order(&fleet, client, Task::Diagnose, "to report its recent errors").await,
         Action::Silence | Action::Unsilence => silence(&fleet, client, form.action == Action::Silence).await,
         Action::Tag | Action::Untag => return Box::pin(tag(&fleet, page, client, &form, command)).await,
+        Action::Rename => {
+            command = command.arg(form.name.trim());
+            Box::pin(change_name(&fleet, client, form.name.trim(), &command)).await
+        }
         Action::Revoke | Action::RevokeKeys => {
             command = command.flag("--yes");
             Box::pin(revoke(&fleet, client, &form)).await
@@ -126,6 +147,31 @@ async fn order(fleet: &Fleet, client: &ClientStatus, task: Task, ordered: &str) 
     Box::pin(fleet.session.operator.order(Selector::Client(client.enrollment.client), task, ONE_DAY)).await?;
     let name = shown(&client.enrollment.name);
     Ok(format!("Ordered {name} {ordered}. If it is offline, the order waits for up to one day."))
+}
+
+/// The first and the last date on which a pause can end.
+pub(super) fn pause_dates(now: UnixMillis) -> (String, String) {
+    (human::date(now.plus_secs(ONE_DAY.as_secs())), human::date(now.plus_secs(limits::ORDER_SECS_MAX)))
+}
+
+fn end_of_pause(date: &str, now: UnixMillis) -> Result<UnixMillis, PageError> {
+    let is_allowed = |until: &UnixMillis| now < *until && *until <= now.plus_secs(limits::ORDER_SECS_MAX);
+    human::start_of_date(date.trim()).filter(is_allowed).ok_or_else(|| {
+        let (first, last) = pause_dates(now);
+        PageError::invalid("nothing was paused, because a pause must end within the next 30 days")
+            .hint(format!("Choose a date from {first} to {last}."))
+    })
+}
+
+async fn change_name(
+    fleet: &Fleet,
+    client: &ClientStatus,
+    name: &str,
+    command: &CommandLine,
+) -> Result<String, PageError> {
+    fleet.require_admin_for("rename machines", command).await?;
+    let (before, _) = rename::rename(&fleet.session, &client.enrollment.client.to_string(), name).await?;
+    Ok(shown(&format!("Renamed {} to {name}.", before.name)))
 }
 
 async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<String, PageError> {
@@ -189,4 +235,21 @@ async fn revoke(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Resu
         );
     }
     Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_ends_on_one_of_the_offered_dates() {
+        let now = UnixMillis(1_800_000_000_000);
+        let (first, last) = pause_dates(now);
+        for date in [first, last] {
+            assert_eq!(human::date(end_of_pause(&date, now).unwrap()), date);
+        }
+        for date in ["", "soon", "2027-02-30", "1969-01-01", "2028-01-01", &human::date(now)] {
+            assert!(end_of_pause(date, now).is_err(), "{date}");
+        }
+    }
 }

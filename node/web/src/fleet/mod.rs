@@ -23,9 +23,13 @@ mod policy_form;
 pub(super) mod policy_preview;
 mod recovery;
 mod report;
+mod retention_words;
+mod run_chart;
+mod runs;
 mod sample;
 mod sheet;
 mod simple_settings;
+mod snapshots;
 mod space;
 mod standing;
 mod storage;
@@ -44,7 +48,7 @@ use axum::{
     routing::{get, post},
 };
 use node_session::{error::CliError, session::OperatorSession};
-use protocol::time::UnixMillis;
+use protocol::{crypto::encryption::EncryptedBox, time::UnixMillis};
 
 pub use self::{overview::fleet_html, sample::SampleHistory};
 use super::error::PageError;
@@ -63,8 +67,14 @@ pub(super) struct Fleet {
     pub(super) data_dir: Option<PathBuf>,
     /// The work that must go on if the browser leaves, which drops the future of its request.
     tasks: Tasks,
-    copy_jobs: new_copy::CopyJobs,
+    copy_jobs: Arc<new_copy::CopyJobs>,
     is_service: bool,
+    /// Whether this is a service's connection with its admin key.
+    is_unlocked: bool,
+    /// The service's connection with its other key, if this is the one with the admin key.
+    locked: Option<Arc<Fleet>>,
+    /// Whether the last known keyset has the admin key in the service's directory.
+    pub(super) has_admin_key: Arc<AtomicBool>,
     health: health::HealthCache,
     /// Whether the last known keyset has a single orchestrator.
     has_one_orchestrator: AtomicBool,
@@ -73,10 +83,8 @@ pub(super) struct Fleet {
 type Shared = axum::extract::State<Arc<Fleet>>;
 
 impl Fleet {
-    pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
-        let session = OperatorSession::open(home).await?;
-        let cluster_name = session.home.admin()?.1.name;
-        let fleet = Self {
+    fn new(session: OperatorSession, cluster_name: String, home: &Path) -> Self {
+        Self {
             session,
             cluster_name,
             sample: Default::default(),
@@ -84,10 +92,19 @@ impl Fleet {
             data_dir: None,
             tasks: Tasks::new(),
             copy_jobs: Default::default(),
-            is_service,
+            is_service: false,
+            is_unlocked: false,
+            locked: None,
+            has_admin_key: Arc::default(),
             health: Default::default(),
             has_one_orchestrator: AtomicBool::new(false),
-        };
+        }
+    }
+
+    pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
+        let session = OperatorSession::open(home).await?;
+        let cluster_name = session.home.admin()?.1.name;
+        let fleet = Self { is_service, ..Self::new(session, cluster_name, home) };
         // The service must also start during an outage, so each request repeats this check.
         if is_service
             && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.access())).await
@@ -96,6 +113,31 @@ impl Fleet {
             return Err(error);
         }
         Ok(fleet)
+    }
+
+    /// The same pages for a service's admin key.
+    pub(super) fn unlocked(self: &Arc<Self>, seed: &[u8; 32]) -> Result<Self, CliError> {
+        let fleet = Self::new(self.session.with_key(seed)?, self.cluster_name.clone(), &self.home);
+        Ok(Self {
+            is_service: true,
+            is_unlocked: true,
+            locked: Some(self.clone()),
+            copy_jobs: self.copy_jobs.clone(),
+            has_admin_key: self.has_admin_key.clone(),
+            ..fleet
+        })
+    }
+
+    /// Ends the background work and the connection, which both hold the key.
+    pub(super) async fn close(&self) {
+        self.tasks.abort_all();
+        self.session.operator.close().await;
+    }
+
+    /// Decrypts a machine's answer to an order that these pages have given.
+    fn details(&self, encrypted: &EncryptedBox) -> Option<String> {
+        let mut fleets = std::iter::once(self).chain(self.locked.as_deref());
+        fleets.find_map(|fleet| fleet.session.operator.details(encrypted))
     }
 
     fn now(&self) -> UnixMillis {
@@ -128,6 +170,8 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/fleet/health", get(cluster::health))
         .route("/fleet/{client}", get(machine::show).post(machine_actions::act))
         .route("/fleet/{client}/settings", get(machine_settings::show).post(machine_settings::submit))
+        .route("/fleet/{client}/snapshots", get(snapshots::show).post(snapshots::submit))
+        .route("/fleet/{client}/errors", post(runs::ask_for_errors))
         .route("/fleet/{client}/holds", get(holds::preview_release).post(holds::release))
         .route("/fleet/{client}/restore", get(holds::offer_restore).post(holds::order_restore))
         .route("/fleet/{client}/recovery", get(recovery::show).post(recovery::create))

@@ -1,10 +1,13 @@
 //! The `snapshot forget` command.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use clap::ArgGroup;
-use control::snapshots::{ForgetSelection, JobNames, is_of_job, leaves_no_complete_snapshot};
-use node_admin::client::{comparisons, holds::is_held};
+use control::snapshots::is_of_job;
+use node_admin::client::{
+    comparisons,
+    forget::{Choice, Request},
+};
 use node_host::human;
 use node_session::{
     error::{CliError, Exit},
@@ -14,24 +17,17 @@ use node_session::{
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
-use protocol::{
-    ids::SnapshotId,
-    job::JobName,
-    replicated::{Disposition, DispositionAction, Enrollment, SnapshotRecord},
-    wire::{ReviewedSnapshot, SnapshotReview},
-};
+use protocol::{job::JobName, replicated::SnapshotRecord, wire::ReviewedSnapshot};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
     describe::RecordInfo,
-    review::{ClientArgs, client_status, find},
+    review::{ClientArgs, client_status},
 };
 
 /// Snapshots that the preview lists. The rest are counted.
 const LISTED_MAX: usize = 50;
-/// Finding the holds needs the storage. Forgetting does not, so it goes on without them after this time.
-const HOLDS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The next steps for an admin who needs space today, if no snapshot has expired.
 const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --expired for snapshots that were forgotten \
     by hand, tighten the retention policy, or forget snapshots by their ids.";
@@ -87,6 +83,17 @@ impl Args {
     fn selects_all(&self) -> bool {
         self.all || (self.snapshots.is_empty() && !self.expired && !self.forgotten)
     }
+
+    fn request(&self) -> Request<'_> {
+        Request {
+            snapshots: &self.snapshots,
+            all: self.selects_all(),
+            expired: self.expired,
+            forgotten: self.forgotten,
+            job: self.job.as_ref(),
+            now: self.now,
+        }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -105,17 +112,6 @@ struct Item {
     client_name: String,
 }
 
-/// The snapshots of one client that are to be forgotten.
-struct Choice {
-    client: Enrollment,
-    /// The jobs that its policy has.
-    jobs: Vec<JobName>,
-    /// Those, and the job that the user has named.
-    names: JobNames,
-    review: SnapshotReview,
-    chosen: Vec<SnapshotRecord>,
-}
-
 /// Runs `snapshot forget`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let choices = OperatorSession::with(&args.whose.home, async |session| {
@@ -128,23 +124,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         };
         let mut choices = Vec::new();
         for status in clients {
-            let health = status.health().unwrap_or_default();
-            let jobs: Vec<JobName> = health.jobs().into_iter().map(|job| job.name).collect();
-            let names = jobs.iter().chain(&args.job).cloned().collect();
-            let client = status.enrollment;
-            let mut review = if args.expired {
-                comparisons::await_review(session, client.client).await?
-            } else {
-                session.operator.review_snapshots(client.client, None).await?
-            };
-            if !args.expired && !args.snapshots.is_empty() {
-                let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
-                if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
-                    review = SnapshotReview { hold: None, ..evaluated };
-                }
-            }
-            let chosen = choose(&args, &client, &review)?;
-            choices.push(Choice { client, jobs, names, review, chosen });
+            choices.push(Choice::fetch(session, status, &args.request()).await?);
         }
         require_job(&args, &choices)?;
         if args.expired && choices.iter().all(|choice| choice.review.rules.is_empty()) {
@@ -152,10 +132,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
                 "Set one with `nuthatch policy set cluster --preset retention`, or name the snapshots to forget.",
             ));
         }
-        let action = if args.now { DispositionAction::ForgetNow } else { DispositionAction::Forget };
-        for Choice { client, review, chosen, .. } in choices.iter().filter(|_| args.yes) {
-            let ids: Vec<SnapshotId> = chosen.iter().map(|snapshot| snapshot.id).collect();
-            session.operator.change_dispositions((client.client, review), action, &ids).await?;
+        for choice in choices.iter().filter(|_| args.yes) {
+            choice.apply(session, &args.request()).await?;
         }
         Ok(choices)
     })
@@ -184,82 +162,10 @@ fn require_job(args: &Args, choices: &[Choice]) -> Result<(), CliError> {
     Err(unknown_job(job, &existing, note))
 }
 
-/// The snapshots that the arguments select and whose mark would change, oldest first.
-fn choose(args: &Args, client: &Enrollment, review: &SnapshotReview) -> Result<Vec<SnapshotRecord>, CliError> {
-    let mut named = Vec::new();
-    for wanted in &args.snapshots {
-        let ReviewedSnapshot { record, disposition, .. } = find(review, client, wanted)?;
-        if *disposition == Some(Disposition::Pinned) {
-            let id = record.id.short();
-            let client = client.client.short();
-            return Err(CliError::invalid(format!("snapshot {id} is pinned"))
-                .hint(format!("Remove the pin first: nuthatch snapshot unpin --client {client} {id}")));
-        }
-        if let Some(job) = args.job.as_ref().filter(|job| !is_of_job(record, job)) {
-            return Err(CliError::invalid(format!("snapshot {} does not belong to the job {job}", record.id.short()))
-                .hint("Leave out that snapshot, or --job."));
-        }
-        named.push(record);
-    }
-    let Args { expired, forgotten, now, .. } = *args;
-    Ok(ForgetSelection { named, all: args.selects_all(), expired, forgotten, job: args.job.as_ref(), now }
-        .apply(&review.snapshots.items))
-}
-
-/// The consequences that a person may not expect.
-fn warnings(args: &Args, Choice { client, jobs, review, chosen, .. }: &Choice) -> Vec<String> {
-    let name = &client.name;
-    let all = &review.snapshots.items;
-    let mut warnings = Vec::new();
-    warnings.extend(review.hold.iter().map(|hold| format!("Nothing of {name:?} expires at present: {hold}.")));
-    if args.expired {
-        warnings.extend(comparisons::warning(review).map(|warning| format!("{name:?}: {warning}")));
-    }
-    let in_job = all.iter().filter(|it| args.job.as_ref().is_none_or(|job| is_of_job(&it.record, job)));
-    let pinned = in_job.filter(|it| it.disposition == Some(Disposition::Pinned)).count() as u64;
-    if args.selects_all() && pinned > 0 {
-        warnings.push(format!("{name:?} keeps {}.", human::counted(pinned, "pinned snapshot")));
-    }
-    if chosen.is_empty() {
-        return warnings;
-    }
-    for held in all.iter().filter(|it| is_held(it) && chosen.contains(&it.record)) {
-        warnings.push(format!("Snapshot {} is held: it has files that later backups lack.", held.record.id.short()));
-    }
-    if leaves_no_complete_snapshot(all, chosen) {
-        warnings.push(format!("No complete snapshot of {name:?} is left after this."));
-    } else {
-        for job in jobs.iter().filter(|job| chosen.iter().any(|snapshot| is_of_job(snapshot, job))) {
-            let of_job: Vec<ReviewedSnapshot> = all.iter().filter(|it| is_of_job(&it.record, job)).cloned().collect();
-            if leaves_no_complete_snapshot(&of_job, chosen) {
-                warnings.push(format!(
-                    "{name:?} still has the job {job}, and no complete snapshot of it is left after this."
-                ));
-            }
-        }
-    }
-    if review.shares > 0 && !args.expired {
-        let shares = human::counted(review.shares, "open share");
-        warnings.push(format!("{name:?} has {shares}. A share of a forgotten snapshot stops working after the prune."));
-    }
-    if review.shares > 0 && args.expired {
-        warnings.push(format!(
-            "{name:?} has open shares. One that version 0.1.0 made does not keep its snapshot from this command."
-        ));
-    }
-    if !review.separated.is_empty() {
-        warnings.push(format!(
-            "These machines separated from {name:?} and still read its earlier snapshots: {:?}.",
-            review.separated
-        ));
-    }
-    warnings
-}
-
 fn show(args: &Args, choices: &[Choice], output: Output) {
     let all = || choices.iter().flat_map(|choice| choice.chosen.iter().map(move |snapshot| (choice, snapshot)));
     let count = all().count();
-    let warnings: Vec<String> = choices.iter().flat_map(|it| warnings(args, it)).collect();
+    let warnings: Vec<String> = choices.iter().flat_map(|it| it.warnings(&args.request())).collect();
     let item = |(Choice { client, names, .. }, snapshot): (&Choice, &SnapshotRecord)| Item {
         record: RecordInfo::new(snapshot, names),
         client: client.client.to_string(),

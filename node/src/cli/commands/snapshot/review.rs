@@ -1,18 +1,13 @@
-//! Lookup of the client and the snapshots that `forget`, `undelete`, `pin`, `unpin` and `retention` act on.
+//! Lookup of the client that `forget`, `undelete`, `pin`, `unpin` and `retention` act on.
 
 use actors_client::Profile;
-use control::snapshots::{NoMatch, find_reviewed};
 use node_session::{
     error::CliError,
     lookup::clients,
     options::args::{DataArgs, HomeArgs},
     session::{OperatorSession, reader_env},
 };
-use protocol::{
-    ids::ClientId,
-    replicated::Enrollment,
-    wire::{ClientStatus, ReviewedSnapshot, SnapshotReview},
-};
+use protocol::{ids::ClientId, replicated::Enrollment, wire::ClientStatus};
 
 /// The options that select a client, and the keys that act on it.
 #[derive(Debug, clap::Args)]
@@ -57,21 +52,4 @@ async fn local_client(data: &DataArgs) -> Option<ClientId> {
     let profile = Profile::load(&*real.env().disk);
     real.close().await;
     Some(profile.ok()??.client())
-}
-
-/// The snapshot whose id starts with these digits.
-pub fn find<'a>(
-    review: &'a SnapshotReview,
-    client: &Enrollment,
-    wanted: &str,
-) -> Result<&'a ReviewedSnapshot, CliError> {
-    let hint = format!("`nuthatch snapshot retention {}` lists its snapshots.", client.client.short());
-    find_reviewed(&review.snapshots.items, wanted).map_err(|reason| match reason {
-        NoMatch::UnknownId(_) => {
-            CliError::not_found(format!("the client {:?} has no snapshot {wanted:?}", client.name))
-                .hint(format!("{hint} The id of a snapshot that was purged over 15 days ago may no longer be known."))
-        }
-        NoMatch::InvalidId(_) => CliError::from(reason).hint(hint),
-        _ => reason.into(),
-    })
 }

@@ -1,0 +1,69 @@
+//! Pins, unpins and undeletes snapshots, for the commands and for the fleet page.
+
+use control::snapshots::{NoMatch, find_reviewed};
+use node_host::human;
+use node_session::{error::CliError, selection::purged, session::OperatorSession};
+use protocol::{
+    ids::SnapshotId,
+    replicated::{Disposition, DispositionAction, Enrollment},
+    wire::{ReviewedSnapshot, SnapshotReview},
+};
+
+/// Applies `Pin`, `Unpin` or `Undelete` to the snapshots with these id prefixes, or to none if one of them is refused.
+pub async fn change(
+    session: &OperatorSession,
+    client: &Enrollment,
+    snapshots: &[String],
+    action: DispositionAction,
+) -> Result<Vec<SnapshotId>, CliError> {
+    let review = session.operator.review_snapshots(client.client, None).await?;
+    let mut ids: Vec<SnapshotId> = Vec::new();
+    for wanted in snapshots {
+        let ReviewedSnapshot { record, disposition, .. } = find(&review, client, wanted)?;
+        if action == DispositionAction::Undelete && disposition.is_none() {
+            return Err(CliError::invalid(format!("snapshot {} is not forgotten", record.id.short()))
+                .hint("`nuthatch snapshot pin` keeps it from expiring."));
+        }
+        if action == DispositionAction::Unpin && *disposition != Some(Disposition::Pinned) {
+            return Err(CliError::invalid(format!("snapshot {} is not pinned", record.id.short())));
+        }
+        let purge = disposition.and_then(|it| it.forgotten().copied()).filter(|it| it.purged.is_some());
+        if let Some(purge) = purge {
+            return Err(purged::refusal(session, record, purge.at).await);
+        }
+        if !ids.contains(&record.id) {
+            ids.push(record.id);
+        }
+    }
+    session.operator.change_dispositions((client.client, &review), action, &ids).await?;
+    Ok(ids)
+}
+
+/// The sentences that report a [`change`].
+pub fn result_text(client: &Enrollment, ids: &[SnapshotId], action: DispositionAction) -> String {
+    let what = format!("{} of {:?}", human::counted(ids.len() as u64, "snapshot"), client.name);
+    match action {
+        DispositionAction::Undelete => {
+            format!("Undeleted and pinned {what}. `nuthatch snapshot unpin` hands a snapshot back to retention.")
+        }
+        DispositionAction::Unpin => format!("Unpinned {what}. The retention policy applies again."),
+        _ => format!("Pinned {what}. A pinned snapshot never expires, and cannot be forgotten."),
+    }
+}
+
+/// The snapshot whose id starts with these digits.
+pub fn find<'a>(
+    review: &'a SnapshotReview,
+    client: &Enrollment,
+    wanted: &str,
+) -> Result<&'a ReviewedSnapshot, CliError> {
+    let hint = format!("`nuthatch snapshot retention {}` lists its snapshots.", client.client.short());
+    find_reviewed(&review.snapshots.items, wanted).map_err(|reason| match reason {
+        NoMatch::UnknownId(_) => {
+            CliError::not_found(format!("the client {:?} has no snapshot {wanted:?}", client.name))
+                .hint(format!("{hint} The id of a snapshot that was purged over 15 days ago may no longer be known."))
+        }
+        NoMatch::InvalidId(_) => CliError::from(reason).hint(hint),
+        _ => reason.into(),
+    })
+}

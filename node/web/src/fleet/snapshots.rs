@@ -1,0 +1,226 @@
+//! The page that pins, forgets and undeletes a machine's snapshots. Forgetting has a preview, and keeps its delay.
+
+use askama::Template;
+use axum::{
+    Form,
+    extract::{Path, Query, State},
+    http::StatusCode,
+    response::{IntoResponse as _, Response},
+};
+use control::snapshots::{JobNames, has_named_job};
+use node_admin::client::{
+    dispositions,
+    forget::{Choice, Request},
+};
+use node_host::human;
+use protocol::{
+    replicated::{Disposition, DispositionAction, SnapshotRecord},
+    wire::ReviewedSnapshot,
+};
+use serde::Deserialize;
+
+use super::{
+    Fleet, Shared,
+    chosen::Chosen,
+    read,
+    widgets::{Pager, with_query},
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Notice, Page, Prose, render},
+};
+
+#[derive(Template)]
+#[template(path = "fleet/snapshots.html")]
+struct SnapshotsPage {
+    page: Page,
+    machine: Chosen,
+    /// Whether the table has the forgotten snapshots instead of the kept ones.
+    shows_forgotten: bool,
+    kept_count: usize,
+    forgotten_count: usize,
+    shows_jobs: bool,
+    rows: Vec<Row>,
+    pager: Pager,
+    may_change: bool,
+    commands: Vec<(&'static str, CommandLine)>,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/forget.html")]
+struct ForgetPage {
+    page: Page,
+    machine: Chosen,
+    /// The ids that were ticked. `rows` also has their partial snapshots.
+    ticked: Vec<String>,
+    shows_jobs: bool,
+    rows: Vec<Row>,
+    counted: String,
+    warnings: Vec<Prose>,
+    /// Identifies the snapshots and the warnings that the page shows.
+    digest: String,
+    command: CommandLine,
+    error: Option<PageError>,
+}
+
+struct Row {
+    id: String,
+    full_id: String,
+    job: String,
+    time: String,
+    added: String,
+    is_complete: bool,
+    is_held: bool,
+    is_pinned: bool,
+    /// The end of a forgotten snapshot's grace period.
+    grace_ends: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Listing {
+    forgotten: bool,
+    page: String,
+}
+
+impl Row {
+    fn new(record: &SnapshotRecord, disposition: Option<Disposition>, names: &JobNames) -> Self {
+        let forgotten = disposition.as_ref().and_then(Disposition::forgotten);
+        Self {
+            id: record.id.short(),
+            full_id: record.id.to_string(),
+            job: names.label(record),
+            time: human::time(record.taken_at()),
+            added: human::bytes(record.commit.bytes_stored),
+            is_complete: record.commit.complete,
+            is_held: record.is_held(),
+            is_pinned: disposition == Some(Disposition::Pinned),
+            grace_ends: forgotten.map(|forgotten| human::time(forgotten.grace_ends())).unwrap_or_default(),
+        }
+    }
+}
+
+fn command(page: &Page, machine: &Chosen, verb: &str, ids: &[impl AsRef<str>]) -> CommandLine {
+    let start = page.operator_command(&format!("snapshot {verb}")).option("--client", &machine.word);
+    ids.iter().fold(start, |line, id| line.arg(id.as_ref()))
+}
+
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Query(listing): Query<Listing>,
+) -> Result<Response, PageError> {
+    let machine = Chosen::find(&fleet, &wanted).await?;
+    let review = read(fleet.session.operator.review_snapshots(machine.id, None)).await?;
+    let mut all = review.snapshots.items;
+    all.retain(|snapshot| !snapshot.disposition.is_some_and(|disposition| disposition.is_purged()));
+    all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.record.taken_at()));
+    let is_forgotten = |snapshot: &ReviewedSnapshot| matches!(snapshot.disposition, Some(Disposition::Forgotten(_)));
+    let (forgotten, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(is_forgotten);
+
+    let listed = if listing.forgotten { &forgotten } else { &kept };
+    let path = format!("{}{}", page.base, machine.path("/snapshots"));
+    let href = with_query(&path, &[("forgotten", if listing.forgotten { "true" } else { "" })]);
+    let pager = Pager::new(listed.len(), &listing.page, &href);
+    let names = JobNames::of_client(&machine.client);
+    let rows = listed[pager.range.clone()].iter().map(|it| Row::new(&it.record, it.disposition, &names)).collect();
+    let buttons = [("Pin", "pin"), ("Unpin", "unpin"), ("Forget", "forget"), ("Undelete", "undelete")];
+    render(&SnapshotsPage {
+        shows_forgotten: listing.forgotten,
+        kept_count: kept.len(),
+        forgotten_count: forgotten.len(),
+        shows_jobs: has_named_job(listed.iter().map(|snapshot| &snapshot.record)),
+        rows,
+        pager,
+        may_change: page.is_admin() || is_owner(&page) || page.can_unlock(),
+        commands: buttons.map(|(label, verb)| (label, command(&page, &machine, verb, &["SNAPSHOT"]))).to_vec(),
+        machine,
+        page,
+    })
+}
+
+/// An owner sees only the own machine, and may change its snapshots like an admin.
+fn is_owner(page: &Page) -> bool {
+    !page.sees_cluster()
+}
+
+/// Handles the buttons `pin`, `unpin`, `undelete` and `forget`. The form has one input `snapshot` for each tick.
+pub(super) async fn submit(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Form(form): Form<Vec<(String, String)>>,
+) -> Result<Response, PageError> {
+    let values = |name: &str| -> Vec<String> {
+        form.iter().filter(|(key, _)| key == name).map(|(_, value)| value.clone()).collect()
+    };
+    let verb = values("action").concat();
+    let action = match verb.as_str() {
+        "pin" => DispositionAction::Pin,
+        "unpin" => DispositionAction::Unpin,
+        "undelete" => DispositionAction::Undelete,
+        "forget" => DispositionAction::Forget,
+        _ => return Err(PageError::invalid("the form is incomplete")),
+    };
+    let machine = Chosen::find(&fleet, &wanted).await?;
+    if !is_owner(&page) {
+        let example = command(&page, &machine, &verb, &["SNAPSHOT"]);
+        fleet.require_admin_for(&format!("{verb} snapshots"), &example).await?;
+    }
+    let ticked = values("snapshot");
+    if ticked.is_empty() {
+        return Err(PageError::invalid("no snapshot is ticked").hint("Go back, and tick at least one."));
+    }
+    if action == DispositionAction::Forget {
+        return Box::pin(forget(&fleet, page, machine, ticked, &values("previewed").concat())).await;
+    }
+
+    let client = &machine.client.enrollment;
+    let ids = Box::pin(dispositions::change(&fleet.session, client, &ticked, action)).await?;
+    let text = match action {
+        DispositionAction::Undelete => {
+            let counted = human::counted(ids.len() as u64, "snapshot");
+            format!("Undeleted and pinned {counted}. Unpin hands a snapshot back to retention.")
+        }
+        _ => dispositions::result_text(client, &ids, action),
+    };
+    let short: Vec<String> = ids.iter().map(|id| id.short()).collect();
+    Ok(page.done(&machine.path("/snapshots"), text, command(&page, &machine, &verb, &short)))
+}
+
+/// Shows the preview, unless `previewed` is the digest of exactly that preview.
+async fn forget(
+    fleet: &Fleet,
+    page: Page,
+    machine: Chosen,
+    ticked: Vec<String>,
+    previewed: &str,
+) -> Result<Response, PageError> {
+    let request = Request { snapshots: &ticked, ..Request::default() };
+    let choice = read(Choice::fetch(&fleet.session, machine.client.clone(), &request)).await?;
+    if choice.chosen.is_empty() {
+        return Err(PageError::invalid("these snapshots are forgotten already"));
+    }
+    let warnings = choice.warnings(&request);
+    let ids: Vec<String> = choice.chosen.iter().map(|snapshot| snapshot.id.short()).collect();
+    let digest = blake3::hash(format!("{ids:?}{warnings:?}").as_bytes()).to_hex().to_string();
+    let counted = human::counted(ids.len() as u64, "snapshot");
+    let command = command(&page, &machine, "forget", &ids).flag("--yes");
+    let warnings: Vec<Prose> = warnings.iter().map(|warning| Prose::new(warning)).collect();
+
+    if previewed == digest {
+        choice.apply(&fleet.session, &request).await?;
+        let text = format!("Forgot {counted}. Undelete works for seven days.");
+        let path = machine.path("/snapshots?forgotten=true");
+        return Ok(page.redirect(&path, Notice { notes: warnings, ..Notice::new(text, command) }));
+    }
+    let error = (!previewed.is_empty())
+        .then(|| PageError::invalid("nothing was forgotten, because the snapshots have changed since the preview"));
+    let status = if error.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
+    let shows_jobs = has_named_job(&choice.chosen);
+    let rows = choice.chosen.iter().rev().map(|snapshot| Row::new(snapshot, None, &choice.names)).collect();
+    let preview = ForgetPage { page, machine, ticked, shows_jobs, rows, counted, warnings, digest, command, error };
+    Ok((status, render(&preview)?).into_response())
+}
