@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use super::{
     alerts::{REFUSED, Receiver},
     copies::Sites,
-    fleet::{Fleet, nuthatch},
+    fleet::{Fleet, nuthatch, put},
     people::key_of,
     web::Web,
 };
@@ -46,6 +46,7 @@ fn a_limited_role_is_refused_and_gets_the_complete_command() {
     for web in &people {
         for (path, form) in [
             ("/fleet/a/settings", settings("/b", "manual", "save")),
+            ("/fleet/a", vec![("action", "rename"), ("name", "b")]),
             ("/fleet/a/holds", Vec::new()),
             ("/fleet/a/recovery", Vec::new()),
             ("/fleet/a/kit", Vec::new()),
@@ -62,6 +63,11 @@ fn a_limited_role_is_refused_and_gets_the_complete_command() {
         }
     }
     people[0].post("/fleet/a/restore", &[("path", "/a")]).is(403, &[]);
+    for action in ["pin", "unpin", "forget", "undelete"] {
+        let form = [("action", action), ("snapshot", "abcd")];
+        // The owner may, and learns only that there is no such snapshot.
+        assert_eq!(people.each_ref().map(|web| web.post("/fleet/a/snapshots", &form).status), [403, 403, 404]);
+    }
     assert_eq!(count(&fleet, &["audit"], "entries"), audited);
 
     let operator = &people[1];
@@ -160,5 +166,82 @@ fn a_mistake_changes_nothing_and_no_secret_is_shown_or_logged() {
     seen += &fs::read_to_string(fleet.path("web.log")).unwrap();
     for secret in [SECRET, secret_key, &token] {
         assert!(!seen.contains(secret), "{secret} was shown or logged");
+    }
+}
+
+#[test]
+fn snapshots_names_pauses_and_jobs_change_only_as_previewed() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual", "keep_daily=7", "keep_last=5"]);
+    let token = fleet.token(&["--uses", "2"]);
+    for name in ["a", "b"] {
+        fleet.enroll(name, &token).well();
+    }
+    for text in ["first", "second"] {
+        put(&fleet.path("source/note"), text);
+        fleet.back_up("a").well();
+    }
+    let web = Web::start(&fleet, "home");
+    web.get("/fleet/a").is(200, &["The last 5 snapshots and one a day for 7 days"]);
+
+    let listed = web.get("/fleet/a/snapshots").is(200, &[]).body;
+    let ids: Vec<&str> = listed.split("name=\"snapshot\" value=\"").skip(1).map(|rest| &rest[..64]).collect();
+    let mark = |action: &str, id: &str, previewed: &str| {
+        web.post("/fleet/a/snapshots", &[("action", action), ("snapshot", id), ("previewed", previewed)])
+    };
+    let preview = |id: &str| mark("forget", id, "").between("name=\"previewed\" value=\"", "\"").to_owned();
+    let kept = || web.get("/fleet/a/snapshots").between(">Kept <span>", "<").to_owned();
+    web.post("/fleet/a/snapshots", &[("action", "pin")]).is(400, &["No snapshot is ticked"]);
+    mark("forget_now", ids[0], "").is(400, &[]);
+    assert!(!mark("pin", "<img src=x>", "").is(400, &[]).body.contains("<img src=x>"));
+    mark("pin", ids[0], "").is(303, &[]);
+    mark("forget", ids[0], "").is(400, &["is pinned"]);
+    mark("unpin", ids[0], "").is(303, &[]);
+    let previews = [preview(ids[0]), preview(ids[1])];
+    assert_eq!(kept(), "2");
+    mark("forget", ids[0], &previews[0]).is(303, &[]);
+    // The other preview did not say that this snapshot is the last.
+    mark("forget", ids[1], &previews[1]).is(409, &["Nothing was forgotten", "No complete snapshot"]);
+    assert_eq!(kept(), "1");
+    web.get("/fleet/a/snapshots?forgotten=true").is(200, &[ids[0]]);
+    mark("undelete", ids[0], "").is(303, &[]);
+    web.get("/fleet/a/snapshots").is(200, &[">Kept <span>2<", "Undeleted and pinned 1 snapshot"]);
+
+    for until in ["", "tomorrow", "2001-01-01", "2999-01-01"] {
+        web.post("/fleet/a", &[("action", "pause_until"), ("until", until)]).is(400, &["Nothing was paused"]);
+    }
+    assert_eq!(count(&fleet, &["order", "list"], "orders"), 0);
+    let last_day = web.get("/fleet/a").between("\" max=\"", "\" required").to_owned();
+    web.post("/fleet/a", &[("action", "pause_until"), ("until", &last_day)]).is(303, &[]);
+    web.get("/fleet/a").is(200, &[&format!("to pause until {last_day} 00:00:00")]);
+
+    let job = |name: &str, folders: &str, extra: (&str, &str)| {
+        let was = [("was.folders", ""), ("was.when", "manual"), ("was.time", "02:00"), ("was.keep", "as-now")];
+        let typed =
+            [("folders", folders), ("exclude", "<img src=x>*"), ("when", "sun"), ("time", "02:00"), ("keep", "month")];
+        web.post("/fleet/a/settings", &[&was[..], &typed, &[("job", name), ("action", "save"), extra]].concat())
+    };
+    let new = ("new", "true");
+    assert!(
+        !job("<img src=x>", "/photos", new).is(400, &["lower-case", "/photos</textarea>"]).body.contains("<img src=x>")
+    );
+    job("photos", "", new).is(400, &["at least one folder"]);
+    job("main", "/photos", new).is(400, &["already has the job main"]);
+    job("main", "/photos", ("clear", "true")).is(400, &["cannot be removed"]);
+    job("photos", "/photos", new).is(303, &[]);
+    let page =
+        web.get("/fleet/a").is(200, &["Job photos", "Every Sunday at 02:00", "one a day for 30 days", "Leaves out"]);
+    assert!(!page.body.contains("<img src=x>"));
+    web.get("/fleet/a/settings?job=photos").is(200, &["Remove this job", "*</textarea>"]);
+    job("photos", "/photos", ("clear", "true")).is(303, &[]);
+    web.get("/fleet/a/settings?job=photos").is(404, &[]);
+
+    for name in ["", "b", "line\nbreak"] {
+        web.post("/fleet/a", &[("action", "rename"), ("name", name)]).is(400, &[]);
+    }
+    let renamed = web.post("/fleet/a", &[("action", "rename"), ("name", "<img src=x>")]).is(303, &[]);
+    let id = renamed.header("location").rsplit('/').next().unwrap();
+    for below in ["", "/snapshots", "/settings"] {
+        let page = web.get(&format!("/fleet/{id}{below}")).is(200, &["img src=x"]);
+        assert!(!page.body.contains("<img src=x>"), "{below}");
     }
 }

@@ -1,14 +1,19 @@
-//! The simple form for a machine's folders, schedule and retention. It has the preview of the full editor.
+//! The simple form for the folders, exclusions, schedule and retention of a machine's jobs. It has the preview of the
+//! full editor.
 
 use askama::Template;
 use axum::{
     Form,
-    extract::{Path, State},
+    extract::{Path, Query, State},
     response::{IntoResponse as _, Response},
 };
-use control::policy::{Change, Layers, Origin, Policies, Resolved};
+use control::policy::{self, Change, Layers, Origin, Policies, Resolved};
 use node_admin::policy::amendment::Amendment;
-use protocol::{failure::Failure, job::JobName, record::Selector};
+use protocol::{
+    failure::Failure,
+    job::JobName,
+    record::{Layer, Selector},
+};
 
 use super::{
     Fleet, Shared,
@@ -16,7 +21,7 @@ use super::{
     policy_form::{Submitted, message},
     policy_preview::{Preview, saved},
     read,
-    simple_settings::Settings,
+    simple_settings::{Choice, Settings, exclusions},
 };
 use crate::{
     error::PageError,
@@ -28,31 +33,113 @@ use crate::{
 struct SettingsPage {
     page: Page,
     machine: Chosen,
+    /// The name of the job, which the user types if the job is new.
+    job: String,
+    is_new: bool,
+    /// Whether only the machine's own policy defines the job.
+    is_removable: bool,
     typed: Settings,
     /// The settings from which the edit started.
     was: Settings,
-    /// The machine's named jobs. The form has only the settings of `main`.
-    jobs: Vec<JobName>,
+    plans: Vec<Choice>,
+    built_in_exclusions: Vec<String>,
+    /// The name of each job of the machine, and whether the form shows it.
+    tabs: Vec<(JobName, bool)>,
     error: Option<PageError>,
 }
 
-fn resolve(policies: &Policies, machine: &Chosen) -> Resolved {
-    Layers::as_read_by(policies, &machine.client).resolve()
+fn resolve(policies: &Policies, machine: &Chosen, job: &JobName) -> Resolved {
+    Layers::as_read_by(policies, &machine.client).of_job(job).resolve()
 }
 
-fn named_jobs(policies: &Policies, machine: &Chosen) -> Vec<JobName> {
-    Layers::as_read_by(policies, &machine.client).named_jobs().into_iter().map(|job| job.name).collect()
+/// The machine's jobs. `main` is among them also while it has no folder.
+fn job_names(policies: &Policies, machine: &Chosen) -> Vec<JobName> {
+    let named = Layers::as_read_by(policies, &machine.client).named_jobs();
+    [JobName::main()].into_iter().chain(named.into_iter().map(|job| job.name)).collect()
 }
 
-pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
+/// The policies after a change of a job in the machine's own policy. `None` removes the job from it.
+fn amended(before: &Policies, machine: &Chosen, job: &JobName, changes: Option<&[Change]>) -> Policies {
+    let mut after = before.clone();
+    let layer = after.entry(Selector::Client(machine.id)).or_default();
+    let mut section = policy::job_section(layer, job);
+    match changes {
+        Some(changes) => Change::apply_all(changes, &mut section, None, None),
+        None => section = Layer::default(),
+    }
+    policy::set_job_section(layer, job, section);
+    after
+}
+
+/// A name that no policy has settings for, which therefore shows what a new job inherits.
+fn unused_name() -> Result<JobName, PageError> {
+    "0--new".parse().map_err(PageError::invalid)
+}
+
+impl SettingsPage {
+    /// The form for the job that the inputs `job` and `new` name, with its present settings.
+    fn new(page: Page, machine: Chosen, policies: &Policies, form: &Submitted) -> Result<Self, PageError> {
+        let is_new = form.contains_key("new");
+        let typed_name = form.get("job").map_or("", |name| name.trim());
+        let names = job_names(policies, &machine);
+        let job = match typed_name {
+            _ if is_new => unused_name()?,
+            "" => JobName::main(),
+            name => names.iter().find(|job| job.as_str() == name).cloned().ok_or_else(|| {
+                PageError::not_found("this machine has no such job").hint("Its page lists the jobs that it has.")
+            })?,
+        };
+
+        let present = resolve(policies, &machine, &job);
+        let was = Settings::of(&present);
+        let is_named = !is_new && !job.is_main();
+        Ok(Self {
+            job: if is_new { typed_name.to_owned() } else { job.to_string() },
+            is_new,
+            is_removable: is_named && !job_names(&amended(policies, &machine, &job, None), &machine).contains(&job),
+            typed: was.clone(),
+            plans: was.plans(&present),
+            was,
+            built_in_exclusions: exclusions(&present, true),
+            tabs: names.iter().map(|name| (name.clone(), *name == job)).collect(),
+            error: None,
+            page,
+            machine,
+        })
+    }
+
+    /// The job that the form changes or creates.
+    fn job_name(&self) -> Result<JobName, PageError> {
+        let job: JobName = self.job.parse().map_err(PageError::invalid)?;
+        if self.is_new && self.tabs.iter().any(|(name, _)| *name == job) {
+            return Err(
+                PageError::invalid(format!("this machine already has the job {job}")).hint("Choose another name.")
+            );
+        }
+        if self.is_new && !self.typed.has_folders() {
+            return Err(PageError::invalid("name at least one folder"));
+        }
+        Ok(job)
+    }
+}
+
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Query(mut query): Query<Submitted>,
+) -> Result<Response, PageError> {
+    // A link must not fill in a name that the user did not type.
+    if query.contains_key("new") {
+        query.remove("job");
+    }
     let machine = Chosen::find(&fleet, &wanted).await?;
     let (_, policies) = read(fleet.session.operator.policies()).await?;
-    let was = Settings::of(&resolve(&policies, &machine));
-    let jobs = named_jobs(&policies, &machine);
-    render(&SettingsPage { page, machine, typed: was.clone(), was, jobs, error: None })
+    render(&SettingsPage::new(page, machine, &policies, &query)?)
 }
 
-/// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed.
+/// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed. With the input
+/// `clear`, the change removes the job.
 pub(super) async fn submit(
     State(fleet): Shared,
     page: Page,
@@ -67,8 +154,7 @@ pub(super) async fn submit(
     let inputs = Settings::submitted(&form, "").zip(Settings::submitted(&form, "was."));
     let (typed, was) = inputs.ok_or_else(|| PageError::invalid("the form is incomplete"))?;
     let (_, policies) = read(fleet.session.operator.policies()).await?;
-    let jobs = named_jobs(&policies, &machine);
-    let edited = SettingsPage { page, machine, typed, was, jobs, error: None };
+    let edited = SettingsPage { typed, was, ..SettingsPage::new(page, machine, &policies, &form)? };
     if action == "edit" {
         return render(&edited);
     }
@@ -78,6 +164,21 @@ pub(super) async fn submit(
     }
 }
 
+/// The arguments of `policy set` for the edits in the form, and the same as changes.
+fn edits(edited: &SettingsPage, job: &JobName, policies: &Policies) -> Result<(Vec<String>, Vec<Change>), PageError> {
+    let SettingsPage { machine, typed, was, .. } = edited;
+    let present = resolve(policies, machine, job);
+    let arguments = typed.arguments(was, &present, job).map_err(PageError::invalid)?;
+    if arguments.is_empty() {
+        return Err(PageError::invalid("the form has the present settings, so there is nothing to save"));
+    }
+    let changes: Result<Vec<Change>, String> = arguments.iter().map(|argument| Change::parse(argument)).collect();
+    let changes = changes.map_err(PageError::invalid)?;
+    let after = resolve(&amended(policies, machine, job, Some(&changes)), machine, job);
+    refuse_fixed(&present, &after, &Selector::Client(machine.id), &arguments)?;
+    Ok((arguments, changes))
+}
+
 async fn change(
     fleet: &Fleet,
     edited: &SettingsPage,
@@ -85,25 +186,27 @@ async fn change(
     form: &Submitted,
     saves: bool,
 ) -> Result<Response, PageError> {
-    let SettingsPage { page, machine, typed, was, .. } = edited;
-    let present = resolve(policies, machine);
-    let arguments = typed.arguments(was, &present).map_err(PageError::invalid)?;
-    if arguments.is_empty() {
-        return Err(PageError::invalid("the form has the present settings, so there is nothing to save"));
+    let SettingsPage { page, machine, .. } = edited;
+    let job = edited.job_name()?;
+    let clears = form.contains_key("clear");
+    if clears && !edited.is_removable {
+        return Err(PageError::invalid(format!("the job {job} cannot be removed here"))
+            .hint("The full editor names the policy that defines it."));
     }
-    let changes: Result<Vec<Change>, String> = arguments.iter().map(|argument| Change::parse(argument)).collect();
-    let changes = changes.map_err(PageError::invalid)?;
-    let selector = Selector::Client(machine.id);
+    let (arguments, changes) = if clears { Default::default() } else { edits(edited, &job, policies)? };
     let apply = |before: &Policies| -> Result<Policies, Failure> {
-        let mut after = before.clone();
-        Change::apply_all(&changes, after.entry(selector.clone()).or_default(), None, None);
-        Ok(after)
+        Ok(amended(before, machine, &job, (!clears).then_some(&changes[..])))
     };
-    refuse_fixed(&present, &resolve(&apply(policies)?, machine), &selector, &arguments)?;
 
     let message = message(form)?;
     let who = format!("client:{}", machine.word);
     let mut command = arguments.iter().fold(page.operator_command("policy set").arg(&who), |line, it| line.arg(it));
+    if !job.is_main() {
+        command = command.option("--job", job.as_str());
+    }
+    if clears {
+        command = command.flag("--clear");
+    }
     if !message.is_empty() {
         command = command.option("--message", &message);
     }

@@ -1,11 +1,15 @@
-//! A machine's folders, schedule and retention as a few choices, and their translation into arguments of `policy set`.
+//! A job's folders, exclusions, schedule and retention as a few choices, which translate into arguments of `policy set`.
 //!
 //! Invariant: a part of the form that was not edited yields no argument, so it stays inherited, and a value that the
 //! form has no choice for stays as it is.
 
-use control::policy::{Resolved, shown_value};
+use control::policy::{Change, Layers, Origin, Resolved, shown_value};
+use protocol::{
+    job::JobName,
+    record::{Layer, Selector},
+};
 
-use super::policy_form::Submitted;
+use super::{policy_form::Submitted, retention_words::retention_words, widgets::shown};
 
 /// The value and the label of each schedule, and whether it has a time of day.
 const SCHEDULES: [(&str, &str, bool); 6] = [
@@ -24,18 +28,22 @@ const KEEP_FIELDS: [&str; 7] =
     ["keep_within", "keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly"];
 /// The value and the label of each retention plan, and its setting of each of `KEEP_FIELDS`.
 const PLANS: [(&str, &str, [&str; 7]); 4] = [
-    ("month", "One month: 30 daily snapshots", ["2d", "0", "0", "30", "0", "0", "0"]),
-    ("year", "One year: 14 daily, 8 weekly and 12 monthly", ["2d", "0", "0", "14", "8", "12", "0"]),
-    ("years", "Three years: 14 daily, 8 weekly, 12 monthly and 3 yearly", ["2d", "0", "0", "14", "8", "12", "3"]),
-    ("all", "Every snapshot, forever", NO_RULES),
+    ("month", "One month", ["2d", "0", "0", "30", "0", "0", "0"]),
+    ("year", "One year", ["2d", "0", "0", "14", "8", "12", "0"]),
+    ("years", "Three years", ["2d", "0", "0", "14", "8", "12", "3"]),
+    ("all", "Forever", NO_RULES),
 ];
 const NO_RULES: [&str; 7] = ["none", "0", "0", "0", "0", "0", "0"];
+/// The exclusions that a machine's page names. A preset has dozens.
+const EXCLUDED_SHOWN_MAX: usize = 5;
 
 /// The inputs of the form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Settings {
     /// One folder on each line.
     pub(super) folders: String,
+    /// One pattern on each line, without the built-in ones.
+    pub(super) exclude: String,
     /// A value of `SCHEDULES`, or the text of any other schedule.
     pub(super) when: String,
     pub(super) time: String,
@@ -48,6 +56,72 @@ pub(super) struct Choice {
     pub(super) value: String,
     pub(super) label: String,
     pub(super) has_time: bool,
+    /// The snapshots that a retention plan keeps.
+    pub(super) words: String,
+}
+
+/// The settings of one job, as a machine's page shows them.
+pub(super) struct Summary {
+    pub(super) job: JobName,
+    pub(super) folders: Vec<String>,
+    pub(super) excluded: Vec<String>,
+    pub(super) more_excluded: usize,
+    pub(super) schedule: String,
+    pub(super) keeps: String,
+}
+
+impl Summary {
+    pub(super) fn of_jobs(machine: &Layers) -> Vec<Self> {
+        let mut summaries = Vec::new();
+        for job in machine.jobs() {
+            let settings = Settings::of(&job.layers.resolve());
+            let excluded = lines(&settings.exclude);
+            summaries.push(Self {
+                job: job.name,
+                folders: lines(&settings.folders).into_iter().map(shown).collect(),
+                excluded: excluded.iter().copied().take(EXCLUDED_SHOWN_MAX).map(shown).collect(),
+                more_excluded: excluded.len().saturating_sub(EXCLUDED_SHOWN_MAX),
+                schedule: settings.schedule_label(),
+                keeps: retention_words(&job.values),
+            });
+        }
+        summaries
+    }
+}
+
+/// The exclude patterns that are built in, or else all others.
+pub(super) fn exclusions(resolved: &Resolved, is_built_in: bool) -> Vec<String> {
+    let items = resolved.items("exclude").iter().filter(|item| (item.origin == Origin::Default) == is_built_in);
+    items.map(|item| shown_value(&item.text)).collect()
+}
+
+fn lines(text: &str) -> Vec<&str> {
+    text.lines().filter(|line| !line.trim().is_empty()).collect()
+}
+
+/// The arguments that turn one list of lines into another.
+fn list_arguments(field: &str, was: &str, typed: &str) -> Vec<String> {
+    let before = lines(was);
+    // Spaces around an item are a typing mistake, unless the policy has them already or they are escaped.
+    let is_exact = |item: &str| before.contains(&item) || item.ends_with("\\ ");
+    let after: Vec<&str> =
+        lines(typed).into_iter().map(|item| if is_exact(item) { item } else { item.trim() }).collect();
+    let (kept, removed): (Vec<&str>, Vec<&str>) = before.iter().partition(|item| after.contains(item));
+
+    // The last pattern that matches decides, and adding an item again moves it to the end.
+    let order_matters = after.iter().any(|item| item.starts_with('!'));
+    let in_order = kept.iter().zip(&after).take_while(|(old, new)| old == new).count();
+    let added = after[in_order..].iter().filter(|item| order_matters || !kept.contains(item));
+    let removals = removed.iter().map(|item| format!("{field}-={item}"));
+    removals.chain(added.map(|item| format!("{field}+={item}"))).collect()
+}
+
+/// The settings that these arguments give to a machine that has no other.
+fn resolve_alone(arguments: impl Iterator<Item = String>) -> Resolved {
+    let changes: Vec<Change> = arguments.filter_map(|argument| Change::parse(&argument).ok()).collect();
+    let mut layer = Layer::default();
+    Change::apply_all(&changes, &mut layer, None, None);
+    Layers { layers: vec![(Selector::Cluster, layer)], ..Layers::default() }.resolve()
 }
 
 fn has_time(when: &str) -> bool {
@@ -63,7 +137,7 @@ fn value(resolved: &Resolved, field: &str) -> String {
 }
 
 impl Settings {
-    /// The effective settings of a machine.
+    /// The effective settings of a job.
     pub(super) fn of(resolved: &Resolved) -> Self {
         let folders: Vec<String> = resolved.texts("sources").iter().map(|source| shown_value(source)).collect();
         let schedule = value(resolved, "schedule");
@@ -82,17 +156,20 @@ impl Settings {
                 set.map(|index| format!("{}={}", KEEP_FIELDS[index], rules[index])).collect::<Vec<_>>().join(" ")
             }
         };
-        Self { folders: folders.join("\n"), when: when.into(), time: time.into(), keep }
+        let exclude = exclusions(resolved, false).join("\n");
+        Self { folders: folders.join("\n"), exclude, when: when.into(), time: time.into(), keep }
     }
 
     /// Reads the inputs whose names begin with `prefix`. Returns `None` if the form lacks one.
     pub(super) fn submitted(form: &Submitted, prefix: &str) -> Option<Self> {
         let get = |name: &str| form.get(&format!("{prefix}{name}")).cloned();
-        Some(Self { folders: get("folders")?, when: get("when")?, time: get("time")?, keep: get("keep")? })
+        // The form of release 0.5.0 had no exclusions.
+        let exclude = get("exclude").unwrap_or_default();
+        Some(Self { folders: get("folders")?, exclude, when: get("when")?, time: get("time")?, keep: get("keep")? })
     }
 
-    pub(super) fn folders(&self) -> Vec<&str> {
-        self.folders.lines().filter(|line| !line.trim().is_empty()).collect()
+    pub(super) fn has_folders(&self) -> bool {
+        !lines(&self.folders).is_empty()
     }
 
     /// The schedule as a policy has it.
@@ -104,7 +181,7 @@ impl Settings {
         }
     }
 
-    pub(super) fn schedule_label(&self) -> String {
+    fn schedule_label(&self) -> String {
         match SCHEDULES.iter().find(|(value, ..)| *value == self.when) {
             Some((_, label, true)) => format!("{label} at {}", self.time),
             Some((_, label, false)) => (*label).into(),
@@ -112,33 +189,48 @@ impl Settings {
         }
     }
 
-    pub(super) fn keep_label(&self) -> &str {
-        PLANS.iter().find(|(value, ..)| *value == self.keep).map_or(&self.keep, |(_, label, _)| label)
-    }
-
     /// The schedules that the form offers, which include this one.
     pub(super) fn schedules(&self) -> Vec<Choice> {
-        let usual = SCHEDULES.iter().map(|(value, label, has_time)| (*value, *label, *has_time));
-        choices(usual, &self.when)
+        let choice = |value: &str, label: String, has_time| Choice {
+            value: value.into(),
+            label,
+            has_time,
+            words: String::new(),
+        };
+        let mut all: Vec<Choice> =
+            SCHEDULES.iter().map(|(value, label, has_time)| choice(value, (*label).into(), *has_time)).collect();
+        if all.iter().all(|choice| choice.value != self.when) {
+            all.push(choice(&self.when, format!("As now: {}", self.when), false));
+        }
+        all
     }
 
-    /// The retention plans that the form offers, which include this one.
-    pub(super) fn plans(&self) -> Vec<Choice> {
-        choices(PLANS.iter().map(|(value, label, _)| (*value, *label, false)), &self.keep)
+    /// The retention plans that the form offers, which include this one. `present` is the policy of today.
+    pub(super) fn plans(&self, present: &Resolved) -> Vec<Choice> {
+        let choice = |value: &str, label: &str, rules: &Resolved| Choice {
+            value: value.into(),
+            label: label.into(),
+            has_time: false,
+            words: retention_words(&rules.values()),
+        };
+        let mut all = Vec::new();
+        for (value, label, plan) in PLANS {
+            let arguments = KEEP_FIELDS.iter().zip(plan).map(|(field, wanted)| format!("{field}={wanted}"));
+            all.push(choice(value, label, &resolve_alone(arguments)));
+        }
+        if all.iter().all(|choice| choice.value != self.keep) {
+            all.push(choice(&self.keep, "As now", present));
+        }
+        all
     }
 
-    /// The arguments of `policy set` for the edits since the form showed `was`. `present` is the policy of today.
-    pub(super) fn arguments(&self, was: &Self, present: &Resolved) -> Result<Vec<String>, String> {
-        let before = was.folders();
-        // Spaces around a folder are a typing mistake, unless the policy has them already.
-        let after: Vec<&str> =
-            self.folders().iter().map(|it| if before.contains(it) { it } else { it.trim() }).collect();
-        if after.is_empty() && !before.is_empty() {
+    /// The arguments of `policy set` for the edits since the form showed `was`. `present` is the job's policy of today.
+    pub(super) fn arguments(&self, was: &Self, present: &Resolved, job: &JobName) -> Result<Vec<String>, String> {
+        if !self.has_folders() && was.has_folders() {
             return Err("name at least one folder".into());
         }
-        let removed = before.iter().filter(|it| !after.contains(it)).map(|folder| format!("sources-={folder}"));
-        let added = after.iter().filter(|it| !before.contains(it)).map(|folder| format!("sources+={folder}"));
-        let mut arguments: Vec<String> = removed.chain(added).collect();
+        let mut arguments = list_arguments("sources", &was.folders, &self.folders);
+        arguments.extend(list_arguments("exclude", &was.exclude, &self.exclude));
 
         if has_time(&self.when) && !is_time(&self.time) {
             return Err("give the time of day as hours and minutes, such as 02:00".into());
@@ -149,28 +241,21 @@ impl Settings {
 
         if self.keep != was.keep {
             let (.., plan) = PLANS.iter().find(|(value, ..)| *value == self.keep).ok_or("choose how long to keep")?;
-            let differing = KEEP_FIELDS.iter().zip(plan).filter(|(field, wanted)| value(present, field) != **wanted);
-            arguments.extend(differing.map(|(field, wanted)| format!("{field}={wanted}")));
+            for ((field, wanted), unset) in KEEP_FIELDS.iter().zip(plan).zip(NO_RULES) {
+                // A named job that sets one rule inherits no other, so it needs the whole plan.
+                let is_needed = !job.is_main() && *wanted != unset;
+                if is_needed || value(present, field) != *wanted {
+                    arguments.push(format!("{field}={wanted}"));
+                }
+            }
         }
         Ok(arguments)
     }
 }
 
-/// The usual choices, followed by `own` if it is none of them.
-fn choices(usual: impl Iterator<Item = (&'static str, &'static str, bool)>, own: &str) -> Vec<Choice> {
-    let mut all: Vec<Choice> =
-        usual.map(|(value, label, has_time)| Choice { value: value.into(), label: label.into(), has_time }).collect();
-    if all.iter().all(|choice| choice.value != own) {
-        all.push(Choice { value: own.into(), label: format!("As now: {own}"), has_time: false });
-    }
-    all
-}
-
 #[cfg(test)]
 mod tests {
-    use control::policy::{Change, Layers};
     use node_session::render::policy_text;
-    use protocol::record::{Layer, Selector};
 
     use super::*;
 
@@ -179,10 +264,7 @@ mod tests {
     }
 
     fn with(words: &[impl AsRef<str>]) -> Resolved {
-        let changes: Vec<Change> = words.iter().map(|word| Change::parse(word.as_ref()).unwrap()).collect();
-        let mut layer = Layer::default();
-        Change::apply_all(&changes, &mut layer, None, None);
-        resolve(layer)
+        resolve_alone(words.iter().map(|word| word.as_ref().to_owned()))
     }
 
     #[test]
@@ -192,7 +274,7 @@ mod tests {
         for ((when, ..), (keep, ..)) in SCHEDULES.iter().zip(PLANS.iter().cycle()) {
             let typed = Settings { when: (*when).into(), keep: (*keep).into(), ..was.clone() };
             let mut words = vec!["keep_last=5".to_owned(), "keep_yearly=9".to_owned()];
-            words.extend(typed.arguments(&was, &present).unwrap());
+            words.extend(typed.arguments(&was, &present, &JobName::main()).unwrap());
             assert_eq!(Settings::of(&with(&words)), typed);
         }
     }
@@ -204,19 +286,44 @@ mod tests {
     }
 
     #[test]
+    fn exclusions_end_up_in_the_typed_order() {
+        let before = ["exclude+=*.iso", "exclude+=*.tmp", "exclude+=!keep.iso"];
+        let present = with(&before);
+        let was = Settings::of(&present);
+        assert_eq!(was.exclude, "*.iso\n*.tmp\n!keep.iso");
+        for exclude in ["*.iso\nkeep.*\n!keep.iso", "!keep.iso\n*.iso\n*.tmp", "*.tmp\nspace\\ ", ""] {
+            let typed = Settings { exclude: exclude.into(), ..was.clone() };
+            let mut words = before.map(str::to_owned).to_vec();
+            words.extend(typed.arguments(&was, &present, &JobName::main()).unwrap());
+            assert_eq!(Settings::of(&with(&words)), typed);
+            assert_eq!(exclusions(&with(&words), true), exclusions(&present, true));
+        }
+    }
+
+    #[test]
+    fn a_named_job_gets_also_the_rules_that_it_has_inherited_so_far() {
+        let present = with(&["keep_within=2d", "keep_daily=7"]);
+        let was = Settings::of(&present);
+        let typed = Settings { keep: "month".into(), ..was.clone() };
+        let arguments = |job: &str| typed.arguments(&was, &present, &job.parse().unwrap()).unwrap();
+        assert_eq!(arguments("main"), ["keep_daily=30"]);
+        assert_eq!(arguments("photos"), ["keep_within=2d", "keep_daily=30"]);
+    }
+
+    #[test]
     fn only_edits_become_arguments() {
         let present = with(&["sources=/a", "sources=/b ", "sources=/c", "schedule=every 7h", "keep_last=5"]);
         let was = Settings::of(&present);
-        assert_eq!(was.plans().last().unwrap().label, "As now: keep_last=5");
+        assert_eq!(was.plans(&present).last().unwrap().words, "The last 5 snapshots");
         let typed = Settings { folders: "/b \r\n\r\n /d \r\n/a".into(), time: String::new(), ..was.clone() };
-        assert_eq!(typed.arguments(&was, &present).unwrap(), ["sources-=/c", "sources+=/d"]);
+        assert_eq!(typed.arguments(&was, &present, &JobName::main()).unwrap(), ["sources-=/c", "sources+=/d"]);
 
         for wrong in [
             Settings { folders: " \n".into(), ..was.clone() },
             Settings { when: "sun".into(), time: String::new(), ..was.clone() },
             Settings { keep: "keep_last=1".into(), ..was.clone() },
         ] {
-            assert!(wrong.arguments(&was, &present).is_err(), "{wrong:?}");
+            assert!(wrong.arguments(&was, &present, &JobName::main()).is_err(), "{wrong:?}");
         }
     }
 }
