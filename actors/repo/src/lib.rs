@@ -29,6 +29,7 @@ mod problems;
 mod progress;
 mod region;
 mod restore;
+mod rewrite;
 mod sizes;
 mod spelling;
 pub mod spool;
@@ -40,7 +41,7 @@ mod window;
 
 pub use backup::{
     BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,
-    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, ProtectedDirs, Rules, Shortfall, Skeleton,
+    ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, PausedCount, ProtectedDirs, Rules, Shortfall, Skeleton,
     SnapshotFiles, SnapshotPlan, StoredPack, Stream, Transfer, UploadMeter, backup, count, dry_run,
     is_unnamed_snapshot,
 };
@@ -49,7 +50,7 @@ pub use contains::{PathSearch, search_path};
 pub use context::Context;
 pub use damage::DamagedObjects;
 pub use decrypt::ChunkDecryptor;
-pub use diff::{Addition, Additions, Change, DiffJob, DiffSummary, Difference, additions, diff};
+pub use diff::{Addition, Additions, Change, DiffJob, DiffSummary, Difference, additions, compare, diff};
 pub use encrypt::ChunkEncryptor;
 pub use error::{Kind, RepoError};
 pub use excerpt::{ExcerptJob, excerpt};
@@ -70,8 +71,9 @@ pub use restore::{
     Limitations, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome,
     Selection, StaleJournal, Superseded, Withdrawal,
     hard_links::{Links as HardLinks, Relation as LinkRelation},
-    is_device_path, plan_deletion, restore, withdraw,
+    is_device_path, plan_deletion, restore, restore_size, withdraw,
 };
+pub use rewrite::{Removal, Replacement, Rewriter};
 pub use sizes::{Largest, Size, Sizes};
 pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
 pub use tokio_util::sync::CancellationToken;

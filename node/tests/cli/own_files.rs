@@ -392,4 +392,36 @@ fn my_backups_hides_dot_folders_and_searches_by_words() {
     search("taxes+2025&hidden=true").is(200, &["2 results in", "taxes-2025.tmp"]);
     search(".cache").is(200, &["1 result in"]);
     assert_eq!(ann.run(&["find", "taxes", "2025"]).well()["paths"], 2);
+
+    compare_and_tick_only_own_files(&machine, &web);
+}
+
+fn compare_and_tick_only_own_files(machine: &Machine, web: &Web) {
+    let Machine { ann, bob, .. } = machine;
+    for (account, name) in [(ann, "docs/ann-letter"), (ann, ".cache/ann-thumb"), (bob, "docs/bob-letter")] {
+        put(&account.home.join(name), "a letter");
+        account.give(&account.home.join(name));
+    }
+    put(&ann.home.join("docs/of-root"), "a secret");
+    machine.back_up();
+
+    let people = machine.fleet.file("people");
+    let changes = web.get(&format!("/restore/changes?path={people}")).is(200, &["ann-letter", "hidden items"]);
+    assert!(!changes.body.contains("ann-thumb"));
+    let all = web.get(&format!("/restore/changes?path={people}&hidden=true")).is(200, &["ann-thumb"]);
+    assert!(!all.body.contains("bob-letter") && !all.body.contains("of-root"), "{all:?}");
+    assert_ne!(web.get(&format!("/restore/changes?path={people}/bob")).status, 200);
+
+    let snapshot = all.between("<option value=\"", "\"");
+    let ticked = |route: &str, pick: &str| {
+        web.get(&format!("/restore/{route}?snapshot={snapshot}&path={people}&pick=ann/docs/ann-thesis&pick={pick}"))
+    };
+    for pick in ["bob", "bob/docs/bob-letter", "ann/docs/of-root", "ann/../bob"] {
+        for route in ["confirm", "download/tar"] {
+            let status = ticked(route, pick).status;
+            assert!([400, 403, 404].contains(&status), "{route} {pick}: {status}");
+        }
+    }
+    let tar = ticked("download/tar", "ann/docs").is(200, &["a letter"]);
+    assert!(!tar.body.contains("a secret") && !tar.body.contains("bob-"));
 }

@@ -9,7 +9,7 @@
 mod additions;
 mod content;
 mod read_ahead;
-mod sides;
+pub(crate) mod sides;
 
 use protocol::{
     format::tree::{Directory, Entry, What},
@@ -109,7 +109,8 @@ pub async fn diff(
     compare(&view, &before, &after, &job.path, visit).await
 }
 
-async fn compare(
+/// The same as [`diff`], for two snapshots that `view` reads.
+pub async fn compare(
     view: &View,
     before: &Snapshot,
     after: &Snapshot,

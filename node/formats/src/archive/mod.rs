@@ -11,7 +11,7 @@ mod tar;
 mod tests;
 mod zip;
 
-use std::{io, sync::Arc};
+use std::{collections::VecDeque, io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -114,6 +114,8 @@ struct Archive {
     /// The entry that was asked for, until it is written.
     top: Option<(PathBuf, Entry)>,
     walk: PrefetchingWalk,
+    /// Further entries that were asked for. Each is written once the walk of the previous one has ended.
+    following: VecDeque<(PathBuf, Entry)>,
     /// Content that was read and not yet encoded.
     unencoded: Bytes,
     /// Whether the archive ends with a list of the files that it lacks.
@@ -158,7 +160,8 @@ impl Export {
         entry: Entry,
         format: Option<Format>,
     ) -> Result<Self, RepoError> {
-        let never_saved = omissions::backup_errors(&snapshot.manifest.problems, snapshot.manifest.stats.problems, path);
+        let never_saved =
+            omissions::backup_errors(&snapshot.manifest.problems, snapshot.manifest.stats.problems, &[path]);
         let cache = ChunkCache::default();
         let summary = Summary { never_saved, ..Summary::default() };
         let mut export =
@@ -175,19 +178,34 @@ impl Export {
                 return Ok(export);
             }
         };
-        let below = if let What::Directory { content } = &entry.what { content.clone() } else { Vec::new() };
+        let walk = walk_below(&view, &cache, path, &entry);
         export.archive = Some(Archive {
             encoder,
             base: path.parent().unwrap_or(path).into(),
             system: snapshot.manifest.system(),
             // The root has no name. An entry for it would change the directory in which the archive is extracted.
             top: path.parent().map(|_| (path.into(), entry)),
-            walk: PrefetchingWalk::new(view, cache, Walk::new(path.into(), below)),
+            walk,
+            following: VecDeque::new(),
             unencoded: Bytes::new(),
             lists_omissions: false,
             finished: FileTime { secs: (snapshot.manifest.finished.0 / 1000).cast_signed(), nanos: 0 },
         });
         Ok(export)
+    }
+
+    /// Limits the archive of a directory to some entries below it, which have absolute paths and must not overlap.
+    pub fn only(mut self, snapshot: &Snapshot, entries: Vec<(PathBuf, Entry)>) -> Self {
+        let Some(archive) = &mut self.archive else { return self };
+        let paths: Vec<&Path> = entries.iter().map(|(path, _)| path.as_path()).collect();
+        let manifest = &snapshot.manifest;
+        self.summary.never_saved = omissions::backup_errors(&manifest.problems, manifest.stats.problems, &paths);
+
+        let nothing = Walk::new(archive.base.clone(), Vec::new());
+        archive.top = None;
+        archive.walk = PrefetchingWalk::new(self.view.clone(), self.cache.clone(), nothing);
+        archive.following = entries.into();
+        self
     }
 
     /// Returns the next bytes of the output, or `None` when it is complete.
@@ -257,7 +275,13 @@ impl Export {
                     return Ok(true);
                 }
                 Some(Event::Damaged(path, error)) => return Err(unreadable(&path, error)),
-                None => return archive.finish(&self.summary).map(|()| false).map_err(encoding_failed),
+                None => {
+                    let Some((path, entry)) = archive.following.pop_front() else {
+                        return archive.finish(&self.summary).map(|()| false).map_err(encoding_failed);
+                    };
+                    archive.walk = walk_below(&self.view, &self.cache, &path, &entry);
+                    (path, entry)
+                }
             },
         };
         let added = match entry.understood() {
@@ -275,6 +299,12 @@ impl Export {
         }
         Ok(true)
     }
+}
+
+/// Walks the contents of an entry, which has some only if it is a directory.
+fn walk_below(view: &Arc<View>, cache: &ChunkCache, path: &Path, entry: &Entry) -> PrefetchingWalk {
+    let content = if let What::Directory { content } = &entry.what { content.clone() } else { Vec::new() };
+    PrefetchingWalk::new(view.clone(), cache.clone(), Walk::new(path.into(), content))
 }
 
 /// The name of `path` in an archive of `base`. The drive `C:` becomes `C`, or Windows would extract to that drive.

@@ -12,12 +12,14 @@ use super::Summary;
 /// The name of the list of missing files in an archive that is downloaded.
 pub(super) const LIST_NAME: &str = "nuthatch-missing-files.txt";
 
-/// The errors of a backup at or below `path`. Its manifest names some of its `total` errors; the rest may be anywhere.
-pub(super) fn backup_errors(named: &[Problem], total: u64, path: &Path) -> Problems {
+/// The errors of a backup at or below `paths`. Its manifest names some of its `total` errors; the rest may be anywhere.
+pub(super) fn backup_errors(named: &[Problem], total: u64, paths: &[&Path]) -> Problems {
     let unnamed = total.saturating_sub(named.len() as u64);
-    let path = path.to_string_lossy();
-    let path = Path::new(&*path);
-    let is_below = |it: &Path| it.starts_with(path) || is_windows(path) && starts_with_ignoring_case(it, path);
+    let texts: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
+    let is_below = |it: &Path| {
+        let mut paths = texts.iter().map(|text| Path::new(&**text));
+        paths.any(|path| it.starts_with(path) || is_windows(path) && starts_with_ignoring_case(it, path))
+    };
     let named: Vec<Problem> = named.iter().filter(|it| is_below(Path::new(&it.path))).cloned().collect();
     Problems { count: unnamed + named.len() as u64, named }
 }

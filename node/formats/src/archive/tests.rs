@@ -127,7 +127,7 @@ fn a_default_acl_comes_with_an_access_acl_that_repeats_the_mode() {
 fn backup_errors_count_at_and_below_the_exported_path() {
     let mut all = Problems::default();
     ["/home/ann/secret", "/home/anna", "/etc/shadow"].iter().for_each(|path| all.add(Path::new(path), "denied"));
-    let count = |total, path: &str| omissions::backup_errors(&all.named, total, Path::new(path)).count;
+    let count = |total, path: &str| omissions::backup_errors(&all.named, total, &[Path::new(path)]).count;
     assert_eq!(["/", "/home/ann", "/etc/shadow", "/srv"].map(|path| count(3, path)), [3, 1, 1, 0]);
     assert_eq!(count(5, "/srv"), 2, "errors that the manifest does not name may be anywhere");
 }

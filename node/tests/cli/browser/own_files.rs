@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader},
+    path::Path,
     process::Stdio,
 };
 
@@ -11,6 +12,7 @@ use testkit::Process;
 
 use super::chromium::{self, Browser};
 use crate::{
+    agent::eventually,
     fleet::put,
     own_files::{Account, Machine, thesis_of},
 };
@@ -45,7 +47,46 @@ fn each_account_restores_a_deleted_file_in_four_clicks() {
         assert_eq!(fs::read_to_string(&thesis).unwrap(), thesis_of(name));
 
         see_what_makes_the_backup_large(browser, &machine, user);
+        if name == "bob" {
+            tick_what_changed(browser, &machine, user, &scratch.path().join("downloads"));
+        }
     }
+}
+
+/// Finds a deleted folder and an overwritten file among the changes, and gets both back at once, on a phone.
+fn tick_what_changed(browser: &mut Browser, machine: &Machine, user: &Account, downloads: &Path) {
+    let thesis = user.home.join("docs/bob-thesis");
+    let added = user.home.join("<img src=x>new");
+    fs::remove_dir_all(user.home.join("videos")).unwrap();
+    put(&thesis, "overwritten");
+    put(&added, "new");
+    user.give(&added);
+    machine.back_up();
+
+    browser.resize(390, 844);
+    browser.follow("nav a", "My backups");
+    browser.follow("a", "What changed");
+    browser.wait_for_text("1 added, 1 changed, 1 deleted");
+    assert_eq!(browser.evaluate("document.querySelectorAll('main img').length"), 0, "a name became markup");
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth <= 390"), true, "the page is too wide");
+    browser.click("[data-tick-all]", "");
+    browser.wait_for_text("2 ticked");
+    browser.follow(".ticked button", "Restore");
+    browser.follow("a", "In place");
+    browser.follow("button", "Overwrite 1 file");
+    // The deleted folder also had a file of root.
+    browser.wait_for_text("Only your own files were restored");
+    assert_eq!(fs::read_to_string(&thesis).unwrap(), thesis_of("bob"));
+    assert!(user.home.join("videos/film").exists() && added.exists());
+    assert!(!user.home.join("videos/of-root").exists());
+
+    browser.follow("a", "Back to the folder");
+    browser.click("[name=pick][value=docs]", "");
+    browser.click(".ticked button", "Download zip");
+    let saved = downloads.join("bob.zip");
+    let zip = eventually(|| fs::read(&saved).unwrap_or_default(), |zip| !zip.is_empty());
+    let names = String::from_utf8_lossy(&zip);
+    assert!(names.contains("bob/docs/bob-thesis") && !names.contains("videos"));
 }
 
 /// The sizes count only the user's own files.

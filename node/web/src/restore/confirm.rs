@@ -18,6 +18,7 @@ use super::{
     address::Address,
     display::{self, Row},
     jobs,
+    picks::Picks,
     plan::Plan,
 };
 use crate::{
@@ -36,6 +37,9 @@ struct ConfirmPage {
     frame: Frame,
     crumbs: Vec<(String, String)>,
     address: Address,
+    /// The name of each ticked entry, and the parameters that pass them on.
+    picked: Vec<String>,
+    picks: String,
     in_place: bool,
     /// Whether this preview replaces one that the user confirmed after files had changed.
     is_outdated: bool,
@@ -126,7 +130,7 @@ impl ConfirmPage {
     /// Makes the page. For a restore in place, that takes a dry run.
     async fn new(state: &State, page: Page, item: &Item, plan: &Plan, in_place: bool) -> Result<Self, PageError> {
         let tried = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(Changes::default()) };
-        let Item { snapshot, path, entry, .. } = item;
+        let Item { snapshot, path, .. } = item;
         let mut frame = state.frame_of(&snapshot.id, Some(path)).await?;
         if tried.as_ref().is_ok_and(|changes| changes.has_withheld) {
             frame.notices.extend(display::notices(&[Caution::Withheld], None));
@@ -136,9 +140,11 @@ impl ConfirmPage {
             frame,
             crumbs: display::crumbs(&snapshot.id, path),
             address: Address::new(&snapshot.id, path),
+            picked: item.picked_paths().iter().map(safe_path).collect(),
+            picks: Picks(item.picked_paths()).query(),
             in_place,
             is_outdated: false,
-            row: Row::new(&snapshot.id, path, entry),
+            row: item.row(),
             backed_up: format!("{} from {}", snapshot.id.short(), human::time(snapshot.taken_at())),
             destination: safe_path(&plan.destination),
             unwritable: plan.unwritable.as_deref().map(safe_path),
@@ -149,8 +155,13 @@ impl ConfirmPage {
     }
 }
 
-pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
-    let item = state.item(&address).await?;
+pub(super) async fn show(
+    state: Shared,
+    page: Page,
+    picks: Picks,
+    Query(address): Query<Address>,
+) -> Result<Response, PageError> {
+    let item = state.item_with(&address, &picks).await?;
     let plan = Plan::new(&state, &page, &item, address.in_place).await?;
     render(&ConfirmPage::new(&state, page, &item, &plan, address.in_place).await?)
 }

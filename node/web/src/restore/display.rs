@@ -10,7 +10,10 @@ use protocol::{
     path::Path,
 };
 
-use super::address::{Address, stored_path};
+use super::{
+    address::{Address, stored_path},
+    picks,
+};
 
 /// An entry in a list.
 pub(super) struct Row {
@@ -23,6 +26,8 @@ pub(super) struct Row {
     /// The size of a file, or else the kind of entry.
     pub(super) size: String,
     pub(super) modified: String,
+    /// The value of its checkbox in a list of its folder.
+    pub(super) pick: String,
 }
 
 impl Row {
@@ -39,7 +44,9 @@ impl Row {
         let is_folder = is_folder(entry);
         let query = Address::new(snapshot, path).query();
         let href = format!("{}?{query}", if is_folder { "" } else { "/file" });
-        Self { name: name(path), href, icon, is_folder, size, modified: human::file_time(entry.attributes.mtime) }
+        let modified = human::file_time(entry.attributes.mtime);
+        let pick = picks::value(stored_path(&entry.name.0));
+        Self { name: name(path), href, icon, is_folder, size, modified, pick }
     }
 }
 

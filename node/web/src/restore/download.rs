@@ -1,4 +1,4 @@
-//! Downloads of a file, or of a folder as an archive.
+//! Downloads of a file, or of a folder or its ticked entries as an archive.
 //!
 //! Invariant: a download that fails midway never looks complete. The connection is cut before the announced length or
 //! the last HTTP chunk, and an archive lacks its end. Content is always an attachment, which browsers do not render.
@@ -23,6 +23,7 @@ use repo::{FileReader, RepoError};
 use super::{
     Item, Shared, State,
     address::{Address, copy_name},
+    picks::Picks,
 };
 use crate::error::PageError;
 
@@ -53,18 +54,21 @@ pub(super) async fn file(
     Ok((status, AppendHeaders(headers), attachment(&file_name(&item.path, None), body)).into_response())
 }
 
-pub(super) async fn zip(state: Shared, Query(address): Query<Address>) -> Result<Response, PageError> {
-    archive(&state, &address, Format::Zip).await
+pub(super) async fn zip(state: Shared, picks: Picks, Query(address): Query<Address>) -> Result<Response, PageError> {
+    archive(&state, &address, &picks, Format::Zip).await
 }
 
-pub(super) async fn tar(state: Shared, Query(address): Query<Address>) -> Result<Response, PageError> {
-    archive(&state, &address, Format::Tar).await
+pub(super) async fn tar(state: Shared, picks: Picks, Query(address): Query<Address>) -> Result<Response, PageError> {
+    archive(&state, &address, &picks, Format::Tar).await
 }
 
-async fn archive(state: &State, address: &Address, format: Format) -> Result<Response, PageError> {
+async fn archive(state: &State, address: &Address, picks: &Picks, format: Format) -> Result<Response, PageError> {
     let contents = state.snapshot(address).await?.contents?;
-    let Item { path, entry, view, .. } = state.item(address).await?;
-    let export = Export::of_entry(view, &contents, &path, entry, Some(format))?;
+    let Item { path, entry, view, picked, .. } = state.item_with(address, picks).await?;
+    let mut export = Export::of_entry(view, &contents, &path, entry, Some(format))?;
+    if !picked.is_empty() {
+        export = export.only(&contents, picked);
+    }
     let name = file_name(&path, Some(format));
     Ok(attachment(&name, Body::from_stream(export.into_stream().map_err(move |error| failed(&path, &error)))))
 }

@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The entries on one page. Most folders fit, and a browser lays this many out without a noticeable delay.
-const ROWS_MAX: usize = 300;
+pub(super) const ROWS_MAX: usize = 300;
 /// The newest snapshots that the menu offers. Search and the versions of a file cover all of them.
 const CHOICES_MAX: usize = 1000;
 
@@ -62,10 +62,10 @@ struct NoSnapshotsPage {
 }
 
 /// An item of the snapshot menu.
-struct Choice {
-    id: String,
-    label: String,
-    is_selected: bool,
+pub(super) struct Choice {
+    pub(super) id: String,
+    pub(super) label: String,
+    pub(super) is_selected: bool,
 }
 
 /// One page of a folder's entries.
@@ -217,13 +217,13 @@ fn just_before(mut name: Vec<u8>) -> Option<Blob> {
 }
 
 /// The deepest path that contains all sources. Browsing starts there.
-fn common_ancestor(sources: &[&Path]) -> PathBuf {
+pub(super) fn common_ancestor(sources: &[&Path]) -> PathBuf {
     let mut ancestors = sources.iter().take(1).flat_map(|first| first.ancestors());
     ancestors.find(|path| sources.iter().all(|source| source.starts_with(path))).unwrap_or(Path::new("/")).into()
 }
 
 /// The snapshot menu, newest first. Snapshots say which job they belong to, and those of other sources which those are.
-fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice> {
+pub(super) fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice> {
     let is_selected = |listed: &ListedSnapshot| listed.record.id == selected.record.id;
     let names = has_named_job(listing.iter().map(|listed| &listed.record)).then(|| listed_job_names(listing));
     let mut jobs = BTreeSet::new();

@@ -19,15 +19,19 @@ use axum::{
         sse::{Event, Sse},
     },
 };
-use control::snapshots::Caution;
+use control::{
+    pace::{Completion, RateWindow},
+    snapshots::Caution,
+};
+use env::Clock as _;
 use futures_util::stream;
 use node_host::{
-    human,
+    SystemClock, human,
     text::{safe, safe_path},
 };
-use node_session::restore::summary;
-use protocol::{format::tree::What, path::PathBuf};
-use repo::{CancellationToken, Kind, Problems, Progress, RepoError, RestoreOutcome, Walk};
+use node_session::{render::activity, restore::summary};
+use protocol::path::PathBuf;
+use repo::{CancellationToken, Kind, Problems, Progress, RepoError, RestoreOutcome};
 use serde::Serialize;
 
 use super::{
@@ -35,6 +39,7 @@ use super::{
     address::Address,
     confirm,
     display::{self, Notice, Row},
+    picks::Picks,
     plan::Plan,
 };
 use crate::{
@@ -67,8 +72,8 @@ struct Job {
     destination: PathBuf,
     command: CommandLine,
     progress: Arc<Progress>,
-    /// Set once the size of the restored files has been added up.
-    bytes_total: OnceLock<u64>,
+    clock: SystemClock,
+    window: Mutex<RateWindow>,
     cancel: CancellationToken,
     report: OnceLock<Report>,
     /// Cancelled once `report` is set.
@@ -128,12 +133,13 @@ impl Jobs {
         }
         let job = Arc::new(Job {
             number: recent.back().map_or(1, |job| job.number + 1),
-            row: Row::new(&item.snapshot.id, &item.path, &item.entry),
+            row: item.row(),
             notices,
             destination: plan.destination.clone(),
             command: plan.command.clone(),
             progress: Arc::default(),
-            bytes_total: OnceLock::new(),
+            clock: SystemClock::new(),
+            window: Mutex::default(),
             cancel: CancellationToken::new(),
             report: OnceLock::new(),
             ended: CancellationToken::new(),
@@ -159,21 +165,28 @@ impl Jobs {
 
 impl Job {
     fn status(&self) -> Status {
-        let done = self.progress.bytes.get();
-        let total = self.bytes_total.get().copied();
-        let of_total = total.map(|total| format!(" of {}", human::bytes(total))).unwrap_or_default();
-        let text = match self.progress.waiting() {
+        let done = self.progress.bytes_done();
+        let waiting = self.progress.waiting();
+        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let rate = window.measure(self.clock.monotonic(), done, waiting.is_some());
+        let completion = Completion::new(done, self.progress.bytes_expected(), rate);
+        let text = match waiting {
             _ if self.cancel.is_cancelled() => "Stopping…".into(),
             Some(reason) => format!("Waiting: {}", safe(&reason)),
-            None => format!("{}, {}{of_total}", human::counted(self.progress.files.get(), "file"), human::bytes(done)),
+            None => activity::amount(completion, self.progress.files.get(), done),
         };
-        let percent = total.and_then(|total| done.min(total).saturating_mul(100).checked_div(total));
+        let percent = completion.map(|completion| completion.percent);
         Status { text, percent, has_ended: self.ended.is_cancelled() }
     }
 }
 
-pub(super) async fn start(state: Shared, page: Page, Form(address): Form<Address>) -> Result<Response, PageError> {
-    let item = state.item(&address).await?;
+pub(super) async fn start(
+    state: Shared,
+    page: Page,
+    picks: Picks,
+    Form(address): Form<Address>,
+) -> Result<Response, PageError> {
+    let item = state.item_with(&address, &picks).await?;
     let plan = Plan::new(&state, &page, &item, address.in_place).await?;
     if address.in_place
         && let Some(preview) = confirm::preview_if_changed(&state, &page, &item, &plan, &address.replaced).await?
@@ -183,7 +196,6 @@ pub(super) async fn start(state: Shared, page: Page, Form(address): Form<Address
     let frame = state.frame_of(&item.snapshot.id, Some(&item.path)).await?;
     let job = state.jobs.add(&item, &plan, frame.notices)?;
     let location = format!("{}/restore/jobs/{}", page.base, job.number);
-    state.jobs.tasks.spawn(measure(item, job.clone()));
     state.jobs.tasks.spawn(run(state.0.clone(), plan.request, job));
     Ok(Redirect::to(&location).into_response())
 }
@@ -194,30 +206,6 @@ async fn run(state: Arc<State>, request: RestoreRequest, job: Arc<Job>) {
     report.paragraphs.extend(job.progress.warnings());
     let _ = job.report.set(report);
     job.ended.cancel();
-}
-
-/// Adds up the size of the restored files, for the progress bar. The restore itself reports any errors.
-async fn measure(item: Item, job: Arc<Job>) {
-    let mut total = 0_u64;
-    match item.entry.what {
-        What::File { len, .. } => total = len,
-        What::Directory { content } => {
-            let mut walk = Walk::new(item.path, content);
-            while !job.ended.is_cancelled() {
-                match walk.next(&item.view.trees).await {
-                    Ok(Some(repo::Event::Other(_, entry))) => {
-                        total = total.saturating_add(if let What::File { len, .. } = entry.what { len } else { 0 });
-                    }
-                    // Cached trees are read without waiting.
-                    Ok(Some(_)) => tokio::task::yield_now().await,
-                    Ok(None) => break,
-                    Err(_) => return,
-                }
-            }
-        }
-        _ => {}
-    }
-    let _ = job.bytes_total.set(total);
 }
 
 pub(super) async fn show(state: Shared, page: Page, Path(number): Path<u64>) -> Result<Response, PageError> {

@@ -2,16 +2,19 @@
 //!
 //! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
 //! `confirm` previews a restore on this machine, and `jobs` runs it. All links name a snapshot and a path in the way
-//! that `address` defines. `sizes` and `additions` show what makes a backup large.
+//! that `address` defines, and `picks` adds the entries that are ticked there. `changes` compares two snapshots. `sizes`
+//! and `additions` show what makes a backup large.
 
 mod additions;
 mod address;
+mod changes;
 mod confirm;
 mod display;
 mod download;
 mod file;
 mod folder;
 mod jobs;
+mod picks;
 mod plan;
 mod preview;
 mod search;
@@ -29,7 +32,7 @@ use axum::{
 };
 use control::snapshots::{SnapshotFilter, SnapshotRef};
 use env::Env;
-use node_host::{host_name, text::safe};
+use node_host::{host_name, human, text::safe};
 use node_session::{
     error::{CliError, Exit},
     local,
@@ -48,7 +51,12 @@ use protocol::{
 };
 use repo::{ChunkCache, Kind, Sizes, View};
 
-use self::{address::Address, display::Notice, jobs::Jobs};
+use self::{
+    address::Address,
+    display::{Notice, Row},
+    jobs::Jobs,
+    picks::Picks,
+};
 use super::{error::PageError, server::asset};
 
 /// The time after which a page reports that the orchestrators do not answer. A running restore keeps waiting.
@@ -80,6 +88,24 @@ struct Item {
     path: PathBuf,
     entry: Entry,
     view: Arc<View>,
+    /// The ticked entries below a folder, with their absolute paths. If there are none, all of the entry is meant.
+    picked: Vec<(PathBuf, Entry)>,
+}
+
+impl Item {
+    /// Describes the entry, or its ticked part.
+    fn row(&self) -> Row {
+        let row = Row::new(&self.snapshot.id, &self.path, &self.entry);
+        if self.picked.is_empty() {
+            return row;
+        }
+        Row { name: format!("{} of {}", human::counted(self.picked.len() as u64, "item"), row.name), ..row }
+    }
+
+    /// The paths of the ticked entries, relative to the folder.
+    fn picked_paths(&self) -> Vec<PathBuf> {
+        self.picked.iter().filter_map(|(path, _)| path.strip_prefix(&self.path).ok()).map(Path::to_path_buf).collect()
+    }
 }
 
 /// The parts of `restore/layout.html`, which all Restore pages show.
@@ -104,6 +130,7 @@ pub(super) fn router(state: Arc<State>) -> Router {
         .route("/restore", get(folder::show))
         .route("/restore/search", get(search::show))
         .route("/restore/additions", get(additions::show))
+        .route("/restore/changes", get(changes::show))
         .route("/restore/file", get(file::show))
         .route("/restore/picture", get(preview::picture))
         .route("/restore/download", get(download::file))
@@ -126,7 +153,7 @@ impl State {
         let session = ClientSession::of(reader_env(data_dir).await?)?;
         session.client.link().try_for(ORCHESTRATOR_TIMEOUT);
         session.client.link().accept_isolated();
-        let name = session.client.enrollment().name.clone();
+        let name = session.client.current_enrollment().await.name;
         let client = Some(session.client.enrollment().client);
         Ok(Self {
             client,
@@ -213,12 +240,23 @@ impl State {
 
     /// The entry that an address names.
     async fn item(&self, address: &Address) -> Result<Item, PageError> {
+        self.item_with(address, &Picks::default()).await
+    }
+
+    /// The same, with the entries that are ticked below it.
+    async fn item_with(&self, address: &Address, picks: &Picks) -> Result<Item, PageError> {
         let path = address.path()?;
         let ListedSnapshot { record, contents, .. } = self.snapshot(address).await?;
         let contents = contents?;
         let view = self.catalog.view(&record).await?;
         let entry = view.lookup(&contents, &path).await?;
-        Ok(Item { snapshot: record, path, entry, view })
+        let mut picked = Vec::new();
+        for relative in &picks.0 {
+            let path = path.join(relative);
+            let entry = view.lookup(&contents, &path).await?;
+            picked.push((path, entry));
+        }
+        Ok(Item { snapshot: record, path, entry, view, picked })
     }
 
     /// The frame of a page about one path, or all, of a snapshot.

@@ -6,7 +6,7 @@ use actors_client::{JobLimits, RestoreRequest};
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
 use protocol::path::{Path, PathBuf, from_host, is_windows, to_host};
-use repo::{Overwrite, RestoreOptions, Selection};
+use repo::{Overwrite, RestoreOptions};
 
 use super::{Item, State, address, display};
 use crate::{command::CommandLine, error::PageError, page::Page};
@@ -14,10 +14,10 @@ use crate::{command::CommandLine, error::PageError, page::Page};
 /// The most folders of one name that are tried, as `NAME`, `NAME-2` and so on.
 const NAMES_TRIED_MAX: u32 = 1000;
 
-/// A restore of one entry.
+/// A restore of one entry, or of the ticked entries of one folder.
 pub(super) struct Plan {
     pub(super) request: RestoreRequest,
-    /// The path that the entry will have.
+    /// The path that the entry will have, or the folder in which the ticked entries will be.
     pub(super) destination: PathBuf,
     /// The directory of the original, if the new folder is elsewhere because this user cannot write there.
     pub(super) unwritable: Option<PathBuf>,
@@ -27,48 +27,56 @@ pub(super) struct Plan {
 impl Plan {
     /// Plans a restore over the original, or else into a new folder beside it.
     pub(super) async fn new(state: &State, page: &Page, item: &Item, in_place: bool) -> Result<Self, PageError> {
-        let parent = item.path.parent().unwrap_or(&item.path);
-        let name = address::copy_name(&item.path).map(Path::to_path_buf);
-        let mut options = RestoreOptions { data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
+        let picked = item.picked_paths();
+        let has_picks = !picked.is_empty();
         let is_folder = display::is_folder(&item.entry);
+        // The folder that holds the originals.
+        let parent = if has_picks { item.path.as_path() } else { item.path.parent().unwrap_or(&item.path) };
+        let mut options = RestoreOptions { data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
+        options.selection.paths = picked;
         let (source, target, destination);
         let mut unwritable = None;
         if in_place {
-            if !is_of_this_system(&item.path) {
-                return Err(PageError::invalid(format!("{} is not a path on this system", safe_path(&item.path)))
+            let mut paths = item.picked.iter().map(|(path, _)| path).chain([&item.path]);
+            if let Some(foreign) = paths.find(|path| !is_of_this_system(path)) {
+                return Err(PageError::invalid(format!("{} is not a path on this system", safe_path(foreign)))
                     .hint("Go back, and restore into a new folder."));
             }
-            // One file is cheap to compare, which finds damage that has left its size and time unchanged.
-            options.overwrite = if is_folder { Overwrite::IfChanged } else { Overwrite::Always };
+            // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
+            let has_folder =
+                if has_picks { item.picked.iter().any(|(_, it)| display::is_folder(it)) } else { is_folder };
+            options.overwrite = if has_folder { Overwrite::IfChanged } else { Overwrite::Always };
             source = item.path.clone();
             destination = item.path.clone();
             target = if is_folder { item.path.clone() } else { parent.to_path_buf() };
         } else {
-            let time = human::time(item.snapshot.taken_at());
-            let day = time.split(' ').next().unwrap_or_default();
-            let original = item.path.clone();
+            let original = options.selection.paths.first().and_then(|path| path.components().next());
+            let original = original.map_or_else(|| item.path.clone(), |name| item.path.join(name.as_os_str()));
+            let may_be_inside = is_folder && !has_picks;
             let home = os::home_dir().map(|home| from_host(&home));
-            let search = move || substitute_directory(&original, is_folder, home, may_create_in);
+            let search = move || substitute_directory(&original, may_be_inside, home, may_create_in);
             let substitute = run_blocking(&*state.env.blocking, search).await;
             if substitute.is_none() && !is_of_this_system(parent) {
                 return Err(PageError::invalid("there is no folder to restore this into")
                     .hint("Download it, or name a target with `nuthatch restore`."));
             }
             let directory = substitute.as_deref().unwrap_or(parent);
+            let day = human::date(item.snapshot.taken_at());
             let folder = unused_path(state, directory, format!("restored-from-{day}")).await?;
-            destination = name.as_ref().map_or_else(|| folder.clone(), |name| folder.join(name));
+            let copy = address::copy_name(&item.path).map_or_else(|| folder.clone(), |name| folder.join(name));
             if substitute.is_some() {
                 // The parent's owner and permissions are not this user's, so the new folder must not get them.
                 unwritable = Some(parent.to_path_buf());
                 source = item.path.clone();
-                target = if is_folder { destination.clone() } else { folder };
+                target = if is_folder { copy.clone() } else { folder };
+                destination = copy;
             } else {
-                // The entry is selected from its parent, so the new folder gets the parent's owner and permissions.
-                options.selection = Selection {
-                    paths: item.path.file_name().into_iter().map(PathBuf::from).collect(),
-                    ..Selection::default()
-                };
+                // The entries are selected from their parent, so the new folder gets the parent's owner and permissions.
+                if !has_picks {
+                    options.selection.paths = item.path.file_name().into_iter().map(PathBuf::from).collect();
+                }
                 source = parent.to_path_buf();
+                destination = if has_picks { folder.clone() } else { copy };
                 target = folder;
             }
         }

@@ -1,0 +1,263 @@
+//! The page of the differences between two snapshots. Ticked entries are restored from the earlier one.
+
+use actors_client::snapshots::{ListedSnapshot, predecessor};
+use askama::Template;
+use axum::{
+    extract::Query,
+    response::{IntoResponse as _, Redirect, Response},
+};
+use node_host::{human, text::safe_path};
+use protocol::{
+    ids::SnapshotId,
+    path::{OsStrExt as _, Path, PathBuf},
+    replicated::SnapshotRecord,
+};
+use repo::{Change, Difference};
+use serde::Deserialize;
+
+use super::{
+    Frame, Shared, State,
+    address::Address,
+    display::{self, Row},
+    folder::{Choice, ROWS_MAX, choices, common_ancestor},
+    picks,
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, render},
+};
+
+/// The parameters that this page has besides its address.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Comparison {
+    /// The full id of the other snapshot, or nothing for the previous one.
+    since: String,
+    /// The number of changes on the preceding pages.
+    skip: usize,
+}
+
+#[derive(Template)]
+#[template(path = "restore/changes.html")]
+struct ChangesPage {
+    page: Page,
+    frame: Frame,
+    name: String,
+    crumbs: Vec<(String, String)>,
+    /// The folder in the later snapshot.
+    later: Address,
+    /// The same in the earlier one, from which ticked entries are restored.
+    address: Address,
+    has_earlier: bool,
+    earlier_choices: Vec<Choice>,
+    later_choices: Vec<Choice>,
+    shows_hidden: bool,
+    rows: Vec<ChangeRow>,
+    summary: String,
+    /// The number of changes to hidden entries, whether they are shown or not.
+    hidden: u64,
+    /// The queries of this page with hidden entries toggled, and of the neighbouring pages.
+    toggled: String,
+    previous: Option<String>,
+    next: Option<String>,
+    commands: Vec<(&'static str, CommandLine)>,
+}
+
+struct ChangeRow {
+    entry: Row,
+    /// A tone of the stylesheet.
+    tone: &'static str,
+    word: &'static str,
+    /// Whether the earlier snapshot has the entry.
+    is_restorable: bool,
+}
+
+/// Collects one page of changes. A folder that was added or deleted stands for all that is in it.
+struct Collector<'a> {
+    folder: &'a Path,
+    /// The earlier and the later snapshot.
+    snapshots: [SnapshotId; 2],
+    /// The sources, if entries below them are hidden by a leading dot.
+    hides_below: Option<Vec<&'a Path>>,
+    shows_hidden: bool,
+    to_skip: usize,
+    /// The last folder that is listed in place of its contents.
+    whole: Option<PathBuf>,
+    rows: Vec<ChangeRow>,
+    hidden: u64,
+    has_more: bool,
+}
+
+impl Collector<'_> {
+    /// Returns false once the page is full.
+    fn visit(&mut self, change: &Change<'_>) -> bool {
+        let is_covered = self.whole.as_ref().is_some_and(|folder| change.path.starts_with(folder));
+        if is_covered || change.path == self.folder {
+            return true;
+        }
+        if change.difference != Difference::Metadata {
+            self.whole = Some(change.path.to_path_buf());
+        }
+        if self.is_hidden(change.path) {
+            self.hidden += 1;
+            if !self.shows_hidden {
+                return true;
+            }
+        }
+
+        if self.to_skip > 0 {
+            self.to_skip -= 1;
+        } else if self.rows.len() == ROWS_MAX {
+            self.has_more = true;
+        } else {
+            self.rows.extend(self.row(change));
+        }
+        !self.has_more
+    }
+
+    fn is_hidden(&self, path: &Path) -> bool {
+        let Some(sources) = &self.hides_below else { return false };
+        let has_dot = |path: &Path| path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."));
+        let mut below_folder = path.ancestors().take_while(|ancestor| *ancestor != self.folder);
+        below_folder.any(|ancestor| has_dot(ancestor) && !sources.iter().any(|source| source.starts_with(ancestor)))
+    }
+
+    fn row(&self, change: &Change<'_>) -> Option<ChangeRow> {
+        let [earlier, later] = &self.snapshots;
+        let mut entry = match change.after {
+            Some(after) => Row::new(later, change.path, after),
+            None => Row::new(earlier, change.path, change.before?),
+        };
+        let relative = change.path.strip_prefix(self.folder).ok()?;
+        entry.name = safe_path(relative);
+        entry.pick = picks::value(relative);
+        let size = if change.after.is_some() { change.directory_added } else { change.directory_removed };
+        if let Some(size) = size {
+            entry.size = human::bytes(size.bytes);
+        }
+
+        let (tone, word) = match change.difference {
+            Difference::Added => ("added", "Added"),
+            Difference::Removed => ("deleted", "Deleted"),
+            Difference::Modified | Difference::Type => ("changed", "Changed"),
+            Difference::Metadata => ("neutral", "Attributes"),
+        };
+        // Restoring a folder for the sake of its attributes would also put back all that is in it.
+        let is_mere_folder = entry.is_folder && change.difference == Difference::Metadata;
+        Some(ChangeRow { entry, tone, word, is_restorable: change.before.is_some() && !is_mere_folder })
+    }
+
+    /// Counts the changes of each kind, unless other pages have some too.
+    fn summary(&self, skipped: usize) -> String {
+        if self.has_more || skipped > 0 {
+            return format!("Changes {}–{}", skipped.saturating_add(1), skipped.saturating_add(self.rows.len()));
+        }
+        let mut parts = Vec::new();
+        for (tone, words) in [
+            ("added", "added"),
+            ("changed", "changed"),
+            ("deleted", "deleted"),
+            ("neutral", "with a new time, owner or mode"),
+        ] {
+            let count = self.rows.iter().filter(|row| row.tone == tone).count();
+            if count > 0 {
+                parts.push(format!("{count} {words}"));
+            }
+        }
+        parts.join(", ")
+    }
+}
+
+/// The earlier and the later of the two snapshots. Both are `chosen` if it has no predecessor.
+async fn pair(
+    state: &State,
+    chosen: ListedSnapshot,
+    since: &str,
+) -> Result<(ListedSnapshot, ListedSnapshot), PageError> {
+    let other = if since.is_empty() {
+        let records: Vec<SnapshotRecord> = state.snapshots().await?.iter().map(|it| it.record.clone()).collect();
+        let previous = predecessor(&records, &chosen.record).and_then(|record| state.catalog.get(&record.id));
+        previous.unwrap_or_else(|| chosen.clone())
+    } else {
+        state.snapshot(&Address { snapshot: since.into(), ..Address::default() }).await?
+    };
+    if !is_comparable(&other, &chosen) {
+        return Err(PageError::invalid("these snapshots are in different storages, or were made under different keys")
+            .hint("Go back, and choose another pair."));
+    }
+    Ok(if other.record.taken_at() <= chosen.record.taken_at() { (other, chosen) } else { (chosen, other) })
+}
+
+fn is_comparable(one: &ListedSnapshot, other: &ListedSnapshot) -> bool {
+    (one.record.client, one.record.repository) == (other.record.client, other.record.repository)
+}
+
+pub(super) async fn show(
+    state: Shared,
+    page: Page,
+    Query(address): Query<Address>,
+    Query(comparison): Query<Comparison>,
+) -> Result<Response, PageError> {
+    let chosen = state.snapshot_or_latest(&address).await?;
+    let Some(chosen) = chosen else { return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response()) };
+    let (earlier, later) = pair(&state, chosen, &comparison.since).await?;
+    let ids = [earlier.record.id, later.record.id];
+    let sources = [display::sources(&earlier), display::sources(&later)].concat();
+    let folder = if address.path.is_empty() { folder_of(&state, &later, &sources).await? } else { address.path()? };
+
+    // Only the view of the snapshot that was stored last is sure to have the index of both.
+    let stored_last = if earlier.record.commit.lease > later.record.commit.lease { &earlier } else { &later };
+    let view = state.catalog.view(&stored_last.record).await?;
+    let before = earlier.contents.clone()?;
+    let after = later.contents.clone()?;
+    let mut found = Collector {
+        folder: &folder,
+        snapshots: ids,
+        hides_below: state.is_own_files.then_some(sources),
+        shows_hidden: address.hidden,
+        to_skip: comparison.skip,
+        whole: None,
+        rows: Vec::new(),
+        hidden: 0,
+        has_more: false,
+    };
+    let mut visit = |change: &Change<'_>| found.visit(change);
+    Box::pin(repo::compare(&view, &before, &after, &folder, &mut visit)).await?;
+
+    let query = |hidden: bool, skip: usize| {
+        format!("{}&since={}&skip={skip}", Address { hidden, ..Address::new(&ids[1], &folder) }.query(), ids[0])
+    };
+    let skip = comparison.skip;
+    let listing = state.catalog.snapshots();
+    let comparable: Vec<ListedSnapshot> = listing.iter().filter(|it| is_comparable(it, &later)).cloned().collect();
+    let diff = page.client_command("snapshot diff").arg(ids[0].short()).arg(ids[1].short()).arg(&folder);
+    let frame = state.frame_of(&ids[1], None).await?;
+    render(&ChangesPage {
+        frame,
+        name: display::name(&folder),
+        crumbs: display::crumbs(&ids[1], &folder),
+        later: Address::new(&ids[1], &folder),
+        address: Address::new(&ids[0], &folder),
+        has_earlier: ids[0] != ids[1],
+        earlier_choices: choices(&comparable, &earlier),
+        later_choices: choices(&comparable, &later),
+        shows_hidden: address.hidden,
+        summary: found.summary(skip),
+        hidden: found.hidden,
+        toggled: query(!address.hidden, 0),
+        previous: (skip > 0).then(|| query(address.hidden, skip.saturating_sub(ROWS_MAX))),
+        next: found.has_more.then(|| query(address.hidden, skip.saturating_add(ROWS_MAX))),
+        rows: found.rows,
+        commands: vec![("Compare", diff)],
+        page,
+    })
+}
+
+/// The deepest folder that has all sources. A single source may be a file.
+async fn folder_of(state: &State, snapshot: &ListedSnapshot, sources: &[&Path]) -> Result<PathBuf, PageError> {
+    let path = common_ancestor(sources);
+    let item = state.item(&Address::new(&snapshot.record.id, &path)).await?;
+    let parent = path.parent().filter(|_| !display::is_folder(&item.entry));
+    Ok(parent.unwrap_or(&path).to_path_buf())
+}
