@@ -283,6 +283,7 @@ impl Ledger {
             let attest = holder.keeping.attests.get(repository);
             let lacking = self.lacking(holder, repository);
             protection.lacking += lacking.len() as u64;
+            let last_backups = std::cell::LazyCell::new(|| chain.last_backup_times());
 
             for snapshot in chain.visible().rev().filter(|it| it.commit.complete && counts(&it.commit.series)) {
                 let at = Some(self.time.corrected(snapshot.at).min(snapshot.taken_at()));
@@ -305,6 +306,9 @@ impl Ledger {
                     protection.newest_own = protection.newest_own.max(at);
                     break;
                 }
+                // A rewritten snapshot stands for its forgotten original, but cannot claim a later time than any backup.
+                let backup_at = last_backups.get(&snapshot.commit.series).map(|at| self.time.corrected(*at));
+                protection.newest_own = protection.newest_own.max(at.min(backup_at));
             }
         }
         Protection { is_behind: newest_lacking > protection.newest, ..protection }

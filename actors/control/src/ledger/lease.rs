@@ -14,7 +14,8 @@ use protocol::{
     limits,
     names::ObjectName,
     replicated::{
-        ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord, View,
+        ClientUsage, Comparison, Disposition, Extent, Floor, Lease, ParentSnapshot, SeriesSummary, SnapshotRecord,
+        View, cluster_version,
     },
     time::UnixMillis,
 };
@@ -129,6 +130,12 @@ impl Chain {
         self.visible().rev().find(|snapshot| snapshot.commit.complete && snapshot.imported().is_none())
     }
 
+    /// The time of each series' newest complete backup, forgotten or not.
+    pub fn last_backup_times(&self) -> BTreeMap<SeriesId, UnixMillis> {
+        let backups = self.snapshots.values().filter(|it| it.commit.complete && it.imported().is_none());
+        backups.map(|backup| (backup.commit.series, backup.at)).collect()
+    }
+
     /// The leases whose packs this lease's segments may refer to: those it adopted, and itself.
     pub fn sources(&self, lease: LeaseId) -> impl Iterator<Item = LeaseId> {
         let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.commit.lease == lease);
@@ -156,10 +163,14 @@ impl Chain {
     fn choose_parents(
         &self,
         series: &SeriesId,
+        has_rewrites: bool,
         is_usable: impl Fn(&SnapshotRecord) -> bool,
     ) -> (Option<ParentSnapshot>, Option<ParentSnapshot>) {
         let newest_first = || self.visible().rev().filter(|snapshot| is_usable(snapshot));
-        let of_series = || newest_first().filter(|snapshot| snapshot.commit.series == *series);
+        let members = || newest_first().filter(|snapshot| snapshot.commit.series == *series);
+        // A rewritten snapshot is committed after the backups that followed its original.
+        let backup_at = members().find(|it| has_rewrites && it.imported().is_none()).map(|backup| backup.at);
+        let of_series = || members().filter(|it| it.imported().is_none() || Some(it.taken_at()) > backup_at);
         // A new series builds on the machine's own backups if it can: only they have its inode numbers.
         let own = || newest_first().find(|snapshot| snapshot.imported().is_none());
         let latest_import = || {
@@ -189,6 +200,7 @@ impl Ledger {
     pub(super) fn grant(&mut self, log_position: LogPosition, request: LeaseRequest<'_>) -> Result<Lease, Failure> {
         let LeaseRequest { client, repository, series, attempt, after } = request;
         let id = self.lease_id(log_position)?;
+        let has_rewrites = self.cluster_version() >= cluster_version::REWRITES;
         let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
         };
@@ -225,7 +237,8 @@ impl Ledger {
         chain.check_daily_limit(now)?;
 
         // A parent with chunks that were never stored would pass its dangling references on to the new snapshot.
-        let (parent, parent_complete) = chain.choose_parents(series, |snapshot| !never_stored.contains(&snapshot.id));
+        let (parent, parent_complete) =
+            chain.choose_parents(series, has_rewrites, |snapshot| !never_stored.contains(&snapshot.id));
         let newest = chain.newest();
         let lease = OpenLease {
             id,

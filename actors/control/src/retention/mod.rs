@@ -4,7 +4,8 @@
 //! controls. The other uses the dates in the signed commits, which only the client controls.
 //!
 //! The client alone states the original time of an import. So an import neither expires nor displaces anything until an
-//! admin has accepted it, and it never displaces an ordinary snapshot.
+//! admin has accepted it, and it never displaces an ordinary snapshot. Those displace the accepted imports of their own
+//! series, which are rewritten snapshots.
 
 mod changes;
 mod evidence;
@@ -27,7 +28,7 @@ use protocol::{
     ids::{ClientId, LeaseId, SnapshotId},
     limits,
     record::{Payload, Subject},
-    replicated::{Disposition, Expiry, Forgotten, ForgottenBy, SnapshotRecord},
+    replicated::{Disposition, Expiry, Forgotten, ForgottenBy, SnapshotRecord, cluster_version},
     time::UnixMillis,
 };
 
@@ -115,6 +116,8 @@ pub struct History {
     recovering: Vec<SnapshotId>,
     /// The last lease whose imports are accepted.
     accepted: Option<LeaseId>,
+    /// Whether backups displace imports. Older orchestrators would take that for a forged expiry.
+    has_rewrites: bool,
 }
 
 impl History {
@@ -166,6 +169,7 @@ impl History {
             shared: ledger.shared_snapshots(client, now),
             recovering: ledger.reported(client).and_then(|it| it.report.unfinished_recovery()).unwrap_or_default(),
             accepted,
+            has_rewrites: ledger.cluster_version() >= cluster_version::REWRITES,
         })
     }
 
@@ -269,8 +273,8 @@ impl History {
         ids.filter(|id| kept.get(id).is_some_and(|reasons| reasons.iter().any(|reason| reason.is_binding()))).collect()
     }
 
-    /// Applies the rules to each repository and series, and apart from each other to its imports and its ordinary
-    /// snapshots. Snapshots without a date are left out.
+    /// Applies the rules to each repository and series. Its ordinary snapshots are judged without its imports. Snapshots
+    /// without a date are left out.
     fn evaluate<'a>(
         &self,
         snapshots: impl Iterator<Item = &'a SnapshotRecord>,
@@ -292,17 +296,19 @@ impl History {
             ids.push(snapshot.id);
             dated.push(Dated { sequence, at, is_complete, is_missing_data: lacking.contains(&snapshot.id) });
         }
-        let judged = by_series.into_iter().flat_map(|((_, series, is_import), (ids, dated))| {
-            let of_removed_job = || vec![BTreeSet::from([Reason::RemovedJob]); dated.len()];
-            let mut all = self.keep.keep(&series).map_or_else(of_removed_job, |keep| keep.reasons(&dated));
-            for reasons in all.iter_mut().filter(|_| is_import) {
-                if reasons.remove(&Reason::Newest) {
-                    reasons.insert(Reason::ImportedLast);
+        let mut judged = BTreeMap::from_iter(unaccepted);
+        for (&(repository, series, is_import), (ids, dated)) in &by_series {
+            let reasons = match self.keep.keep(&series) {
+                None => vec![BTreeSet::from([Reason::RemovedJob]); dated.len()],
+                Some(keep) if is_import => {
+                    let backups = by_series.get(&(repository, series, false)).filter(|_| self.has_rewrites);
+                    keep.reasons_of_imports(dated, backups.map_or(&[][..], |(_, backups)| backups))
                 }
-            }
-            ids.into_iter().zip(all)
-        });
-        judged.chain(unaccepted).collect()
+                Some(keep) => keep.reasons(dated),
+            };
+            judged.extend(ids.iter().copied().zip(reasons));
+        }
+        judged
     }
 }
 

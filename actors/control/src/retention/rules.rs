@@ -253,6 +253,24 @@ impl Keep {
         reasons
     }
 
+    /// The reasons for keeping the imports of a series, which its backups displace.
+    pub(super) fn reasons_of_imports(&self, imports: &[Dated], backups: &[Dated]) -> Vec<BTreeSet<Reason>> {
+        let together = self.reasons(&[imports, backups].concat());
+        // The ledger lets an import expire only after a later import, so the last ones are found without the backups.
+        let judged = together.into_iter().zip(self.reasons(imports));
+        let combine = |(mut reasons, alone): (BTreeSet<Reason>, BTreeSet<Reason>)| {
+            reasons.remove(&Reason::Newest);
+            if alone.contains(&Reason::Newest) {
+                reasons.insert(Reason::ImportedLast);
+            }
+            if alone.contains(&Reason::Unfinished) {
+                reasons.insert(Reason::Unfinished);
+            }
+            reasons
+        };
+        judged.map(combine).collect()
+    }
+
     /// The oldest snapshot of each counted period, if it is more than half a period away from both the snapshot before
     /// it and the period's newest. Otherwise a nightly backup that ends after midnight would be displaced by the next
     /// one that ends before. `good` has the newest snapshot first, each with the index that is returned.

@@ -148,6 +148,32 @@ fn imports_expire_by_original_time_once_accepted() {
 }
 
 #[test]
+fn rewritten_snapshots_keep_their_place_and_yield_to_later_backups() {
+    let mut ledger = ledger();
+    let mut records = records(&["keep_daily=3"]);
+    let backup = commit(&mut ledger, 0, 13, None);
+    for original in 10..13 {
+        commit(&mut ledger, 0, 13, Some(original));
+    }
+    assert_eq!(lease(&mut ledger, 0).parent.map(|parent| parent.id), Some(backup));
+    assert_eq!(expiring(&records, &ledger, &[]), [0; 0]);
+
+    accept(&mut records, LeaseId { incarnation: u32::MAX, index: 0 });
+    assert_eq!(expiring(&records, &ledger, &[]), [2]);
+    commit(&mut ledger, 0, 14, None);
+    commit(&mut ledger, 0, 15, None);
+    assert_eq!(expiring(&records, &ledger, &[]), [2, 3], "the last import stays");
+}
+
+#[test]
+fn import_in_a_series_counts_as_no_later_than_its_last_backup() {
+    let mut ledger = ledger();
+    commit(&mut ledger, 0, 90, None);
+    commit(&mut ledger, 0, 100, Some(100));
+    assert_eq!(ledger.protection(&client(0)).newest_own, Some(UnixMillis(90 * DAY)));
+}
+
+#[test]
 fn imports_in_an_ordinary_series_displace_none_of_its_snapshots() {
     let mut ledger = ledger();
     let mut records = records(&["keep_daily=2"]);
