@@ -73,6 +73,8 @@ pub const PATHS: &[&str] = &[
     "a cached table is dropped",
     "the records of purged snapshots are dropped",
     "a voter accepts that records were dropped",
+    "a rewrite reuses the nodes of an earlier lease",
+    "a rewrite skips an original that was forgotten meanwhile",
 ];
 
 /// A path that no simulation may reach, because simulated leaders are honest.

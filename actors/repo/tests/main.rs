@@ -24,6 +24,7 @@ mod own_files;
 mod prefetch;
 mod remount;
 mod restore;
+mod rewrite;
 mod rules;
 mod sharing;
 mod sizes;

@@ -16,7 +16,7 @@ use crate::{
         node::{ChunkPositions, Finder, Needs, PositionedRef},
         tree::{Directory, Entry, What},
     },
-    ids::{ChunkId, LeaseId},
+    ids::{ChunkId, LeaseId, SnapshotId},
     limits,
     time::UnixMillis,
 };
@@ -26,6 +26,17 @@ const WHAT: &str = "manifest";
 const GRANTED_TAG: u32 = 60;
 /// The extension that holds the `ExcludedFiles`, unless there are none.
 const EXCLUDED_TAG: u32 = 64;
+/// The extension that holds the `Original` of a rewritten snapshot.
+const ORIGINAL_TAG: u32 = 66;
+
+/// The snapshot that a rewritten one replaces. The removed paths are not recorded, because a name can be a secret too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Original {
+    /// Its id.
+    pub id: SnapshotId,
+    /// Whether its files were backed up by another program, however often it has been rewritten since.
+    pub is_foreign: bool,
+}
 
 /// The files that changes of the policy have taken out of a series since its first backup. The totals only grow, so
 /// any two snapshots show what was excluded between them.
@@ -243,6 +254,16 @@ impl Manifest {
         if excluded != ExcludedFiles::default() {
             self.more.set(EXCLUDED_TAG, &excluded);
         }
+    }
+
+    /// The snapshot that this one claims to replace, if it was rewritten.
+    pub fn original(&self) -> Option<Original> {
+        self.more.read(WHAT, ORIGINAL_TAG).ok().flatten()
+    }
+
+    /// Records that snapshot.
+    pub fn set_original(&mut self, original: Original) {
+        self.more.set(ORIGINAL_TAG, &original);
     }
 
     /// The nodes of the root directory.

@@ -71,8 +71,7 @@ impl<'a> Lookup<'a> {
     pub fn records_omissions(&self) -> bool {
         let manifest = &self.snapshot.manifest;
         let has_left_nothing_out = manifest.stats.excluded == 0 && manifest.stats.problems == 0;
-        self.snapshot.commit.imported().is_none()
-            && (manifest.more.get(Exclusions::TAG).is_some() || has_left_nothing_out)
+        !self.snapshot.is_foreign() && (manifest.more.get(Exclusions::TAG).is_some() || has_left_nothing_out)
     }
 
     fn deepest(&self) -> &Entry {

@@ -206,14 +206,13 @@ fn losses(snapshot: &Snapshot) -> impl Iterator<Item = &Problem> {
 /// spares reading the trees of a whole history for a source that has always been empty or unreadable.
 fn has_same_gaps(older: &Snapshot, successor: &Snapshot) -> bool {
     // An import is not compared with its predecessor, so it reports no source as emptied.
-    let is_imported = |snapshot: &Snapshot| snapshot.commit.imported().is_some();
     let unlisted = |snapshot: &Snapshot| {
         let manifest = &snapshot.manifest;
         manifest.stats.problems.saturating_sub(manifest.problems.len() as u64)
     };
     let older_losses: BTreeSet<_> = losses(older).map(|problem| (&problem.path, &problem.reason)).collect();
-    !is_imported(older)
-        && !is_imported(successor)
+    !older.is_foreign()
+        && !successor.is_foreign()
         && older.manifest.paths == successor.manifest.paths
         && older.manifest.excludes == successor.manifest.excludes
         && unlisted(older) >= unlisted(successor)

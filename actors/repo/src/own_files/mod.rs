@@ -158,7 +158,7 @@ fn is_foreign_import(snapshot: &Snapshot, own_host: &str) -> bool {
     let host = &snapshot.manifest.host;
     // Kopia stores the name in lower case, and without its domain.
     let short = own_host.split_once('.').map_or(own_host, |(short, _)| short);
-    snapshot.commit.imported().is_some() && !host.eq_ignore_ascii_case(own_host) && !host.eq_ignore_ascii_case(short)
+    snapshot.is_foreign() && !host.eq_ignore_ascii_case(own_host) && !host.eq_ignore_ascii_case(short)
 }
 
 /// The home directory if a source contains it, and otherwise the sources in it that the user may see.

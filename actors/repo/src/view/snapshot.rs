@@ -54,6 +54,11 @@ impl Snapshot {
         is_source.then(|| self.manifest.root.clone())
     }
 
+    /// Whether another program backed up its files. A rewritten backup is an import too, and has all that a backup records.
+    pub fn is_foreign(&self) -> bool {
+        self.commit.imported().is_some() && self.manifest.original().is_none_or(|original| original.is_foreign)
+    }
+
     /// The error of a path that is not in it.
     pub fn path_not_found(&self, path: &Path) -> RepoError {
         let path = protocol::path::shown(path);

@@ -248,7 +248,7 @@ fn rules_of(snapshot: &Snapshot, is_share: bool) -> Result<Rules, RepoError> {
     let has_omitted = !manifest.excludes.is_empty() || manifest.stats.excluded > 0 || manifest.stats.problems > 0;
     let reason = match Rules::of_manifest(manifest)? {
         _ if !snapshot.commit.complete => "it is partial, so it lacks files that its backup had not reached",
-        _ if snapshot.commit.imported().is_some() => "it was imported, so its exclusions are unknown",
+        _ if snapshot.is_foreign() => "it was imported, so its exclusions are unknown",
         _ if is_share => "a share does not show its exclusions",
         Some(rules) => return Ok(rules),
         None if !has_omitted => return Ok(Rules::default()),

@@ -1,0 +1,81 @@
+//! Checks that a snapshot is the correct replacement of another.
+//!
+//! Invariant: every entry beside the way to a removed path must be identical, including its references. The check
+//! therefore covers all contents without reading them, and trusts nothing that the replacement says about itself.
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{Entry, What},
+};
+
+use super::{
+    Removal, manifest_without,
+    trees::{Fate, Paths, omit},
+};
+use crate::{
+    diff::sides::{Pair, Sides},
+    error::RepoError,
+    view::{snapshot::Snapshot, trees::TreeReader},
+};
+
+pub(super) async fn is_replacement(
+    trees: &TreeReader,
+    original: &Snapshot,
+    removal: &Removal,
+    candidate: &Snapshot,
+) -> Result<bool, RepoError> {
+    if !has_same_facts(original, removal, candidate) {
+        return Ok(false);
+    }
+
+    let mut waiting = vec![(original.manifest.root.clone(), candidate.manifest.root.clone(), removal.names()?)];
+    while let Some((before, after, paths)) = waiting.pop() {
+        let Some(mut sides) = contents(before, after, &paths) else { return Ok(false) };
+        // Identical nodes are skipped, so a name that is never met is still in the candidate.
+        let mut unmet: BTreeSet<Blob> = paths.iter().map(|path| path[0].clone()).collect();
+        while let Some(Pair { before, after }) = sides.next(trees).await? {
+            let Some(before) = before else { return Ok(false) };
+            unmet.remove(&before.name);
+            match (Fate::of(&before.name, &paths), after) {
+                (Fate::Removed, None) => {}
+                (Fate::Kept, Some(after)) if before == after => {}
+                (Fate::Edited(below), Some(after)) => waiting.push((before, after, below)),
+                _ => return Ok(false),
+            }
+        }
+        if !unmet.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Compares everything in the commits and manifests that a rewrite takes over.
+fn has_same_facts(original: &Snapshot, removal: &Removal, candidate: &Snapshot) -> bool {
+    let mut expected = manifest_without(original, removal);
+    expected.root = candidate.manifest.root.clone();
+    if let Some(granted) = candidate.manifest.granted() {
+        expected.set_granted(granted);
+    }
+
+    let commit = &candidate.commit;
+    expected == candidate.manifest
+        && commit.imported().is_some()
+        && commit.complete
+        && commit.held.is_empty()
+        && commit.series == original.commit.series
+        && commit.coverage() == original.commit.coverage()
+}
+
+/// The contents of a directory on both sides, if its own entries differ only by the removed names.
+fn contents(mut before: Entry, mut after: Entry, paths: &Paths) -> Option<Sides> {
+    omit(&mut before, paths);
+    let (What::Directory { content: one }, What::Directory { content: other }) = (&mut before.what, &mut after.what)
+    else {
+        return None;
+    };
+    let sides = Sides::new(std::mem::take(one), std::mem::take(other));
+    (before == after).then_some(sides)
+}

@@ -1,0 +1,187 @@
+//! Uploads the nodes of a batch, and the commit object of each replacement.
+//!
+//! Invariant: a commit relies on the nodes of an earlier lease only if its own lease's view has them (I12). Until their
+//! snapshot is committed they are garbage, which a prune may have deleted.
+
+use bytes::Bytes;
+use probe::Limit;
+use protocol::{
+    codec::{blob::Blob, extensions::Extensions},
+    format::{
+        commit::{CommitBody, CommitFacts, CommitObject},
+        index::PackRow,
+        kit::WrappedRing,
+        pack::{Pack, PackWriter},
+    },
+    ids::{ChunkId, Sha256},
+    limits,
+    names::ObjectName,
+    replicated::Lease,
+};
+
+use super::{Replacement, Rewriter};
+use crate::{
+    backup::segments,
+    context::Context,
+    damage::recheck::recheck,
+    encrypt::ChunkEncryptor,
+    error::{Kind, RepoError},
+    index::{Index, Segments},
+    objects::ExpectedObject,
+};
+
+/// The objects that were uploaded under a lease before its commit.
+#[derive(Default)]
+struct Uploaded {
+    segments: Vec<ObjectName>,
+    bytes: u64,
+}
+
+impl Rewriter {
+    /// Whether the lease's view has everything that the original needs. `epoch` is that of the original's record.
+    ///
+    /// A snapshot is trusted to need nothing that was suspect when it was made, so later backups would inherit the loss.
+    pub async fn is_intact(&mut self, lease: &Lease, replacement: &Replacement, epoch: u64) -> Result<bool, RepoError> {
+        if lease.view.suspects.iter().all(|suspect| suspect.epoch <= epoch) {
+            return Ok(true);
+        }
+        if self.intact.0 != lease.view.epoch {
+            self.intact = (lease.view.epoch, Default::default());
+        }
+
+        let index = Index::new(self.view.context.clone(), Segments::of_view(&lease.view));
+        let mut seen = std::mem::take(&mut self.intact.1);
+        let mut waiting = replacement.original.nodes.clone();
+        while let Some(id) = waiting.pop() {
+            if !seen.insert(id) {
+                continue;
+            }
+            let mut needs = match self.view.trees.needs(&id).await {
+                Ok(needs) => needs,
+                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(false),
+                Err(error) => return Err(error),
+            };
+            needs.chunks.push(id);
+            if !has_all(&index, &needs.chunks).await? {
+                return Ok(false);
+            }
+            waiting.extend(needs.nodes);
+        }
+        self.intact.1 = seen;
+        Ok(true)
+    }
+
+    /// Stores a replacement of the current batch, up to and including its commit object. `context` writes under `lease`.
+    pub async fn store(
+        &mut self,
+        context: &Context,
+        lease: &Lease,
+        replacement: &Replacement,
+    ) -> Result<CommitFacts, RepoError> {
+        let needed = self.trees.needed_by(&replacement.manifest.directory());
+        let index = Index::new(context.clone(), Segments::of_view(&lease.view));
+        let is_stored = self.is_batch_uploaded && has_all(&index, &needed).await?;
+        let uploaded = if is_stored {
+            probe::sometimes("a rewrite reuses the nodes of an earlier lease");
+            Uploaded::default()
+        } else {
+            self.upload_batch(context, lease, &index).await?
+        };
+        self.is_batch_uploaded = true;
+
+        let body = commit_body(context, lease, replacement, uploaded)?;
+        let bytes = Bytes::from(CommitObject::seal(&body, context.keys.signer()?));
+        let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
+        context.objects.put(context.keys.commit(name), bytes).await?;
+        Ok(body.facts(name))
+    }
+
+    async fn upload_batch(&mut self, context: &Context, lease: &Lease, index: &Index) -> Result<Uploaded, RepoError> {
+        let keys = &context.keys;
+        let mut expected = Vec::new();
+        let mut contents = Vec::new();
+        for Pack { bytes, rows, tail } in self.packs(context) {
+            let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
+            // A pack ends soon after its target size, which is far below 4 GiB.
+            let len = bytes.len() as u32;
+            context.objects.put(keys.pack(name), bytes.into()).await?;
+            expected.push(ExpectedObject { key: keys.pack(name), len: Some(len.into()) });
+            contents.push((PackRow { name, len, tail }, rows));
+        }
+
+        let mut uploaded = Uploaded::default();
+        while !contents.is_empty() {
+            let bytes = segments::encode(context, segments::take(&mut contents, segments::rows_max())).await?;
+            let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
+            context.objects.put(keys.segment(name), bytes.clone()).await?;
+            // This caches the segment for the lookups of the next leases.
+            index.add(name, &bytes)?;
+            expected.push(ExpectedObject { key: keys.segment(name), len: Some(bytes.len() as u64) });
+            uploaded.segments.push(name);
+        }
+
+        recheck(context, &expected).await?;
+        uploaded.bytes = expected.iter().filter_map(|object| object.len).sum();
+        Ok(uploaded)
+    }
+
+    fn packs(&self, context: &Context) -> Vec<Pack> {
+        let index_keys = &context.keys.secrets.index;
+        let target = probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET);
+        let mut packs = Vec::new();
+        let mut writer = PackWriter::new(0);
+        for (id, sealed) in self.trees.sealed() {
+            writer.push(id, sealed);
+            context.cache.insert_node(id.0, sealed);
+            if writer.len() >= target {
+                packs.push(std::mem::replace(&mut writer, PackWriter::new(0)).finish(index_keys));
+            }
+        }
+        if !writer.is_empty() {
+            packs.push(writer.finish(index_keys));
+        }
+        packs
+    }
+}
+
+async fn has_all(index: &Index, ids: &[ChunkId]) -> Result<bool, RepoError> {
+    Ok(index.find_all(ids).await?.iter().all(Option::is_some))
+}
+
+fn commit_body(
+    context: &Context,
+    lease: &Lease,
+    replacement: &Replacement,
+    uploaded: Uploaded,
+) -> Result<CommitBody, RepoError> {
+    let keys = &context.keys;
+    let mut manifest = replacement.manifest.clone();
+    manifest.set_granted(lease.granted);
+    let (manifest, nodes) = ChunkEncryptor::new(keys.domain.codec)?.encrypt_manifest(keys, &lease.id, &manifest);
+
+    let WrappedRing { key_certificate, ring, .. } = keys.for_kit()?.clone();
+    let body = CommitBody {
+        repository: keys.repository,
+        domain: keys.domain.id,
+        client: keys.client,
+        lease: lease.id,
+        sequence: lease.sequence,
+        previous: lease.previous,
+        series: lease.series,
+        complete: true,
+        at: context.clock.now(),
+        nodes,
+        held: Vec::new(),
+        segments: uploaded.segments,
+        bytes_stored: uploaded.bytes,
+        key_certificate,
+        ring,
+        own: keys.secrets.own.number,
+        manifest: Blob(manifest),
+        more: Extensions::default(),
+    };
+    Ok(body
+        .with_coverage(&replacement.original.coverage())
+        .with_stored_key(keys.stored_key.as_ref())
+        .with_imported(Some(replacement.taken_at)))
+}

@@ -1,0 +1,202 @@
+//! Builds the tree nodes of rewritten snapshots, and keeps them until they are uploaded.
+//!
+//! Invariant: a node is rewritten once for all snapshots of a batch, and only if a removed path leads through it. The
+//! cost therefore depends neither on the size of a directory nor on the number of snapshots that share it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use probe::Limit;
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        chunk::ChunkRef,
+        list::ListBuilder,
+        manifest::Omissions,
+        node::Node,
+        tree::{Branch, Directory, Entry, Names, NodeBuilder, What},
+    },
+    ids::ChunkId,
+    limits,
+};
+
+use crate::{encrypt::ChunkEncryptor, error::RepoError, keys::Keys, view::trees::TreeReader};
+
+/// The components of paths below a directory. No path is empty, and none lies below another.
+pub(super) type Paths = Vec<Vec<Blob>>;
+
+/// The effect of removed paths on one name of their directory.
+pub(super) enum Fate {
+    Kept,
+    Removed,
+    /// These paths are removed below it.
+    Edited(Paths),
+}
+
+impl Fate {
+    pub fn of(name: &Blob, paths: &[Vec<Blob>]) -> Self {
+        let below: Paths = paths.iter().filter(|path| path[0] == *name).map(|path| path[1..].to_vec()).collect();
+        if below.is_empty() {
+            Self::Kept
+        } else if below.iter().any(Vec::is_empty) {
+            Self::Removed
+        } else {
+            Self::Edited(below)
+        }
+    }
+}
+
+/// Records the names that are removed from a directory as omitted, so that `restore --delete` spares them.
+pub(super) fn omit(directory: &mut Entry, paths: &[Vec<Blob>]) {
+    let removed = paths.iter().filter(|path| path.len() == 1);
+    let added: Vec<[u8; 8]> = removed.map(|path| Omissions::digest(&path[0].0)).collect();
+    if added.is_empty() {
+        return;
+    }
+    let mut digests = match directory.more.read::<Omissions>("omissions", Omissions::TAG) {
+        Ok(None) => Vec::new(),
+        Ok(Some(Omissions::Names(digests))) => digests,
+        // Readers already assume that any name may be missing.
+        Ok(Some(Omissions::Unknown)) | Err(_) => return,
+    };
+    digests.extend(added);
+    let omissions = if digests.len() <= Omissions::NAMES_MAX { Omissions::Names(digests) } else { Omissions::Unknown };
+    directory.more.set(Omissions::TAG, &omissions);
+}
+
+struct NewNode {
+    sealed: Vec<u8>,
+    children: Vec<ChunkId>,
+}
+
+/// The new nodes of a batch of snapshots.
+pub(super) struct NewTrees {
+    keys: Arc<Keys>,
+    encryptor: ChunkEncryptor,
+    nodes: BTreeMap<ChunkId, NewNode>,
+    bytes: usize,
+    /// The branches that replace a node from which these paths were removed.
+    edited: BTreeMap<(ChunkId, Paths), Vec<Branch>>,
+}
+
+impl NewTrees {
+    pub fn new(keys: Arc<Keys>) -> Result<Self, RepoError> {
+        let encryptor = ChunkEncryptor::new(keys.domain.codec)?;
+        Ok(Self { keys, encryptor, nodes: BTreeMap::new(), bytes: 0, edited: BTreeMap::new() })
+    }
+
+    /// Whether the nodes fill a pack.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET)
+    }
+
+    pub fn clear(&mut self) {
+        self.nodes.clear();
+        self.edited.clear();
+        self.bytes = 0;
+    }
+
+    /// The ids and the encrypted bytes of all nodes.
+    pub fn sealed(&self) -> Vec<(ChunkId, &[u8])> {
+        self.nodes.iter().map(|(id, node)| (*id, &node.sealed[..])).collect()
+    }
+
+    /// The new nodes that a directory needs.
+    pub fn needed_by(&self, directory: &[Branch]) -> Vec<ChunkId> {
+        let mut needed = BTreeSet::new();
+        let mut waiting: Vec<ChunkId> = directory.iter().map(|branch| branch.node.id).collect();
+        while let Some(id) = waiting.pop() {
+            if let Some(node) = self.nodes.get(&id)
+                && needed.insert(id)
+            {
+                waiting.extend(&node.children);
+            }
+        }
+        needed.into_iter().collect()
+    }
+
+    /// A directory's entry without these paths, all of which it has.
+    pub async fn without(&mut self, trees: &TreeReader, mut entry: Entry, paths: Paths) -> Result<Entry, RepoError> {
+        omit(&mut entry, &paths);
+        if let What::Directory { content } = &mut entry.what {
+            *content = self.edit_branches(trees, std::mem::take(content), paths).await?;
+        }
+        Ok(entry)
+    }
+
+    fn edit_branches<'a>(
+        &'a mut self,
+        trees: &'a TreeReader,
+        branches: Vec<Branch>,
+        paths: Paths,
+    ) -> BoxFuture<'a, Result<Directory, RepoError>> {
+        let edit = async move {
+            let mut list = ListBuilder::default();
+            for index in 0..branches.len() {
+                let within = paths_within(&branches, index, &paths);
+                let branch = branches[index].clone();
+                let edited =
+                    if within.is_empty() { vec![branch] } else { self.edit_node(trees, branch, within).await? };
+                for branch in edited {
+                    list.push(branch, &mut |node| Ok::<_, RepoError>(self.seal(node)))?;
+                }
+            }
+            list.finish(&mut |node| Ok::<_, RepoError>(self.seal(node)))
+        };
+        edit.boxed()
+    }
+
+    async fn edit_node(&mut self, trees: &TreeReader, branch: Branch, paths: Paths) -> Result<Vec<Branch>, RepoError> {
+        let key = (branch.node.id, paths.clone());
+        if let Some(known) = self.edited.get(&key) {
+            return Ok(known.clone());
+        }
+        let edited = match trees.names_alone(&branch).await? {
+            Names::Branches(branches) => self.edit_branches(trees, branches, paths).await?,
+            Names::Entries(entries) => self.edit_entries(trees, entries, paths).await?,
+        };
+        self.edited.insert(key, edited.clone());
+        Ok(edited)
+    }
+
+    async fn edit_entries(
+        &mut self,
+        trees: &TreeReader,
+        entries: Vec<Entry>,
+        paths: Paths,
+    ) -> Result<Vec<Branch>, RepoError> {
+        let mut builder = NodeBuilder::default();
+        let mut nodes = Vec::new();
+        for entry in entries {
+            let entry = match Fate::of(&entry.name, &paths) {
+                Fate::Kept => entry,
+                Fate::Removed => continue,
+                Fate::Edited(below) => self.without(trees, entry, below).await?,
+            };
+            nodes.extend(builder.push(entry));
+        }
+        nodes.extend(builder.finish());
+        Ok(nodes.into_iter().map(|(first, node)| Branch { first, node: self.seal(node) }).collect())
+    }
+
+    fn seal(&mut self, node: Node) -> ChunkRef {
+        let key = self.keys.secrets.own.nodes.key(&node);
+        let (reference, sealed) = self.encryptor.encrypt_node(&self.keys, key, &node);
+        let len = sealed.len();
+        if self.nodes.insert(reference.id, NewNode { sealed, children: node.needs.nodes }).is_none() {
+            self.bytes += len;
+        }
+        reference
+    }
+}
+
+/// The paths whose first name lies in the node at `index`.
+fn paths_within(branches: &[Branch], index: usize, paths: &[Vec<Blob>]) -> Paths {
+    let start = &branches[index].first;
+    let end = branches.get(index + 1).map(|next| &next.first);
+    let is_within = |name: &Blob| start <= name && end.is_none_or(|end| name < end);
+    paths.iter().filter(|path| is_within(&path[0])).cloned().collect()
+}
