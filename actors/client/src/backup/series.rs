@@ -8,7 +8,10 @@ use std::{
     io::ErrorKind::PermissionDenied,
 };
 
-use control::series::{self, Choice, Member, NewBackup, Origin, Series, SeriesNote, Survey, Traits};
+use control::{
+    series::{self, Choice, Member, NewBackup, Origin, Series, SeriesNote, Survey, Traits},
+    snapshots::in_time_order,
+};
 use env::run_blocking;
 use protocol::{
     codec::{self, blob::Blob},
@@ -91,7 +94,8 @@ impl SeriesQuery {
 
     /// Reads as much of the series in `records` as the choice needs.
     async fn read_series(&self, context: &Context, records: &[SnapshotRecord]) -> Result<Vec<Series>, RepoError> {
-        let examined = self.examined(records);
+        let foreign = self.foreign_series(context, records).await?;
+        let examined = self.examined(records, &foreign);
         let newest: Vec<&SnapshotRecord> = examined.iter().map(|records| records[0]).collect();
         let newest = self.read(context, &newest).await?;
 
@@ -108,12 +112,46 @@ impl SeriesQuery {
         Ok(known)
     }
 
+    /// The series that were imported from other programs. A series whose backups were all rewritten has only imports too.
+    async fn foreign_series(
+        &self,
+        context: &Context,
+        records: &[SnapshotRecord],
+    ) -> Result<BTreeSet<SeriesId>, RepoError> {
+        let mut imported = BTreeMap::new();
+        for record in records.iter().filter(|record| record.commit.series.job() == self.derived().job()) {
+            imported.insert(record.commit.series, record.commit.object);
+        }
+        for backup in records.iter().filter(|record| record.imported().is_none()) {
+            imported.remove(&backup.commit.series);
+        }
+
+        let mut foreign = BTreeSet::new();
+        let (series, objects): (Vec<_>, Vec<_>) = imported.into_iter().unzip();
+        for (series, objects) in series.chunks(MANIFESTS_AT_ONCE).zip(objects.chunks(MANIFESTS_AT_ONCE)) {
+            for (series, shown) in series.iter().zip(repo::show_all(context, objects).await) {
+                match shown {
+                    Ok(snapshot) if !snapshot.is_foreign() => {}
+                    Err(error) if !matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
+                        return Err(error);
+                    }
+                    _ => _ = foreign.insert(*series),
+                }
+            }
+        }
+        Ok(foreign)
+    }
+
     /// The complete snapshots of each series that the backup might join, or else its partial ones, the newest first.
-    fn examined<'a>(&self, records: &'a [SnapshotRecord]) -> Vec<Vec<&'a SnapshotRecord>> {
+    fn examined<'a>(
+        &self,
+        records: &'a [SnapshotRecord],
+        foreign: &BTreeSet<SeriesId>,
+    ) -> Vec<Vec<&'a SnapshotRecord>> {
         let derived = self.derived();
         let mut by_series = BTreeMap::<SeriesId, Vec<&SnapshotRecord>>::new();
-        for record in records.iter().rev() {
-            if record.imported().is_none() && record.commit.series.job() == derived.job() {
+        for record in in_time_order(records).into_iter().rev() {
+            if !foreign.contains(&record.commit.series) && record.commit.series.job() == derived.job() {
                 by_series.entry(record.commit.series).or_default().push(record);
             }
         }

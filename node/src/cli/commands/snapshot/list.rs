@@ -231,7 +231,8 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
             let mut paths = paths_text(manifest);
             paths += &labels(&[
                 (!record.commit.complete, "partial"),
-                (record.imported().is_some(), "imported"),
+                (record.imported().is_some() && manifest.original().is_none(), "imported"),
+                (manifest.original().is_some(), "rewritten"),
                 (record.is_pinned(), "pinned"),
                 (!listed.is_committed, "interrupted"),
                 (stats.problems > 0, &human::counted(stats.problems, "error")),

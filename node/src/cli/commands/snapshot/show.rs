@@ -78,7 +78,7 @@ async fn show(session: &ReaderSession, args: Args, output: Output) -> Result<Exi
         previous: commit.previous.map(|previous| previous.to_string()),
         excludes: manifest.excludes.clone(),
         program: manifest.program.clone(),
-        read: readings::json(&readings::of_manifest(manifest, record.imported().is_some())),
+        read: readings::json(&readings::of_manifest(manifest, snapshot.is_foreign())),
         cloud_only: manifest.not_stored().cloud_only,
         files_with_streams: manifest.not_stored().with_streams,
         problem_list: FileError::list(&manifest.problems),
@@ -105,7 +105,7 @@ fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, i
     rows.extend(paths.map(|(number, path)| (if number == 0 { "Paths" } else { "" }, escaped(path))));
     // The readings and statistics describe the whole machine, so a user's part of a snapshot has none.
     if !is_excerpt {
-        for (number, reading) in readings::of_manifest(manifest, record.imported().is_some()).iter().enumerate() {
+        for (number, reading) in readings::of_manifest(manifest, snapshot.is_foreign()).iter().enumerate() {
             rows.push((if number == 0 { "Read" } else { "" }, readings::text(reading)));
         }
         let stored = format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new));
@@ -116,7 +116,10 @@ fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, i
         ("Previous", commit.previous.map_or_else(|| "none".into(), |previous| previous.short())),
         ("Written by", manifest.program.clone()),
     ]);
-    if record.imported().is_some() {
+    if let Some(original) = manifest.original() {
+        rows[1].1 = format!("{}, rewritten at {}", human::time(record.taken_at()), human::time(record.at));
+        rows.push(("Replaces", original.id.short()));
+    } else if record.imported().is_some() {
         rows[1].1 = format!("{}, imported at {}", human::time(record.taken_at()), human::time(record.at));
     }
     if !manifest.description.is_empty() {

@@ -1,0 +1,291 @@
+//! Commits the replacements of snapshots from which paths are removed. Each takes one lease, and is an import in the
+//! series of its original. Nothing is forgotten here, because a machine's key cannot do that.
+//!
+//! Invariant: the original is not forgotten after its replacement's lease was granted. Either a prune's second mark sees
+//! the original, or it waits for the lease and sees the replacement (I13).
+
+mod plan;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use protocol::{
+    failure::Failure,
+    format::commit::CommitFacts,
+    ids::{LeaseId, SnapshotId},
+    limits,
+    path::PathBuf,
+    record::Storage,
+    replicated::{Lease, SnapshotRecord, cluster_version},
+    wire,
+};
+use repo::{CancellationToken, Kind, Progress, Replacement, RepoError, Rewriter};
+
+pub use self::plan::{Affected, Refusal, RewritePlan, RewriteState};
+use self::plan::{MANIFESTS_AT_ONCE, OwnFacts, show_all, unless_damaged};
+use super::{RETRY_PAUSE, lock, throttle::PolicyThrottle};
+use crate::{Client, Configuration, Need, Reader as _, RetryPolicy, state, ticketed_objects::UploadSettings};
+
+/// The snapshots of a day's limit that a rewrite leaves to backups: one for every ten minutes.
+const RESERVED_SNAPSHOTS: usize = 144;
+/// The leases that one replacement may lose.
+const LEASES_MAX: u32 = 8;
+/// The checks that the storage has an uploaded commit object.
+const COMMIT_CHECKS: u32 = 5;
+
+/// The result of a run.
+#[derive(Debug, Clone)]
+pub struct Rewritten {
+    /// The number of replacements that it has committed.
+    pub committed: u64,
+    /// Whether it has stopped because of the limit of snapshots within a day.
+    pub is_at_daily_limit: bool,
+    /// The state afterwards, with every replacement compared to its original.
+    pub plan: RewritePlan,
+}
+
+impl Client {
+    /// Finds the snapshots that have any of these absolute paths.
+    pub async fn plan_rewrite(&mut self, paths: &[PathBuf]) -> Result<RewritePlan, RepoError> {
+        let chain = Some((self.enrollment.client, self.current_storage().await?.repository));
+        let shares = self.shares().await?;
+        let shared = shares.iter().map(|share| SnapshotId(share.excerpt.object.hash.0)).collect();
+        Box::pin(RewritePlan::with_facts(self, paths, OwnFacts { chain, shared })).await
+    }
+
+    /// The storage of new snapshots, with its copies.
+    pub async fn current_storage(&mut self) -> Result<Storage, Failure> {
+        Ok(self.configure_for(Need::Storage).await?.storage)
+    }
+
+    /// Commits a replacement for each pending snapshot of a plan, oldest first, and calls `report` with their number so
+    /// far. After an interruption, a new plan has the rest.
+    pub async fn rewrite(
+        &mut self,
+        plan: RewritePlan,
+        retry_policy: &RetryPolicy,
+        report: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<Rewritten, RepoError> {
+        if let Some((original, replacement)) = plan.mismatch() {
+            let (original, replacement) = (original.short(), replacement.short());
+            return Err(RepoError::invalid(format!(
+                "snapshot {original} already has another replacement, {replacement}"
+            )));
+        }
+        let mut pending: Vec<SnapshotRecord> = plan.in_state(&RewriteState::Pending).into_iter().cloned().collect();
+        let Some(any) = pending.first().cloned() else {
+            return Ok(Rewritten { committed: 0, is_at_daily_limit: false, plan });
+        };
+
+        // Older orchestrators would never let the replacements expire.
+        self.link.require_cluster_version(&*self.env.clock, cluster_version::REWRITES, "a rewrite").await?;
+        let _lock = state::try_lock_backups(&self.env, &retry_policy.me)?.ok_or_else(|| lock::busy_error(&self.env))?;
+        let allowance = self.snapshots_left_today().await?;
+        let is_at_daily_limit = pending.len() > allowance;
+        pending.truncate(allowance);
+
+        let reading = self.reading(&any).await?;
+        let rewriter = Rewriter::new(reading.clone(), self.segments(&any).await?, &plan.paths)?;
+        let configuration = self.configure().await?;
+        let values = configuration.followed.layers.resolve().values();
+        let mut run = Run {
+            client: self,
+            throttle: Arc::new(PolicyThrottle::new(&self.env, &values)),
+            configuration,
+            retry_policy,
+            rewriter,
+            last_lease: None,
+            committed: 0,
+            damaged: BTreeSet::new(),
+        };
+        Box::pin(run.replace_all(&reading, &pending, report)).await?;
+        let Run { committed, damaged, .. } = run;
+
+        let mut plan = self.plan_rewrite(&plan.paths).await?;
+        for affected in plan.affected.iter_mut().filter(|it| damaged.contains(&it.record.id)) {
+            affected.state = RewriteState::Refused(Refusal::Damaged);
+        }
+        Ok(Rewritten { committed, is_at_daily_limit, plan })
+    }
+
+    /// The number of snapshots that a rewrite may add without blocking the machine's backups.
+    async fn snapshots_left_today(&self) -> Result<usize, Failure> {
+        let review = actors_net::listings::review(&self.link, self.enrollment.client, None).await?;
+        let now = self.env.clock.now();
+        let recent = review.snapshots.items.iter().filter(|it| it.record.at.plus_secs(86_400) > now).count();
+        Ok(limits::SNAPSHOTS_A_DAY_MAX.saturating_sub(RESERVED_SNAPSHOTS + recent))
+    }
+}
+
+/// One rewrite under way.
+struct Run<'a> {
+    client: &'a Client,
+    configuration: Configuration,
+    retry_policy: &'a RetryPolicy,
+    throttle: Arc<PolicyThrottle>,
+    rewriter: Rewriter,
+    last_lease: Option<LeaseId>,
+    committed: u64,
+    /// The originals that have turned out to lack data.
+    damaged: BTreeSet<SnapshotId>,
+}
+
+impl Run<'_> {
+    async fn replace_all(
+        &mut self,
+        reading: &repo::Context,
+        originals: &[SnapshotRecord],
+        report: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<(), RepoError> {
+        self.announce().await?;
+
+        let mut batch = Vec::new();
+        for some in originals.chunks(MANIFESTS_AT_ONCE) {
+            for (record, shown) in some.iter().zip(show_all(reading, some).await) {
+                let prepared = match shown {
+                    Ok(snapshot) => self.rewriter.prepare(snapshot, record.taken_at()).await,
+                    Err(error) => Err(error),
+                };
+                match unless_damaged(prepared)? {
+                    Some(replacement) => batch.push((record.clone(), replacement)),
+                    None => _ = self.damaged.insert(record.id),
+                }
+                if self.rewriter.is_batch_full() {
+                    self.commit_batch(std::mem::take(&mut batch), report).await?;
+                }
+            }
+        }
+        self.commit_batch(batch, report).await
+    }
+
+    /// Takes the steps that a backup repeats under each lease, and that are needed only once.
+    async fn announce(&mut self) -> Result<(), RepoError> {
+        let client = self.client;
+        let configuration = &self.configuration;
+        let policy = self.retry_policy;
+        retry(client, policy, || client.report_version(configuration)).await?;
+        if let Err(failure) = client.deposit_under(configuration).await {
+            tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators");
+        }
+        let keeper = client.keys(configuration, &client.enrollment.client)?.keeper();
+        retry(client, policy, || client.link.call(wire::StoreKeeperKey { keeper })).await?;
+
+        // Objects that have gone missing become suspect, so that every later lease lists them.
+        let repository = configuration.storage.repository;
+        retry(client, policy, || client.link.call_to_scrub(wire::CheckStorage { repository })).await.map(drop)
+    }
+
+    async fn commit_batch(
+        &mut self,
+        batch: Vec<(SnapshotRecord, Replacement)>,
+        report: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<(), RepoError> {
+        for (original, replacement) in batch {
+            let mut leases = 1;
+            while let Err(error) = self.replace(&original, &replacement).await {
+                if error.kind != Kind::Fenced || leases == LEASES_MAX {
+                    return Err(error);
+                }
+                // Nothing is carried over from a lease that has ended, so a prune since then does no harm.
+                self.last_lease = None;
+                leases += 1;
+            }
+            report(self.committed);
+        }
+        self.rewriter.end_batch();
+        Ok(())
+    }
+
+    /// Commits one replacement under a new lease, unless its original is forgotten or damaged by now.
+    async fn replace(&mut self, original: &SnapshotRecord, replacement: &Replacement) -> Result<(), RepoError> {
+        let client = self.client;
+        let grant = client.lease_request(&self.configuration, original.commit.series, self.last_lease);
+        let lease: Lease = retry(client, self.retry_policy, || client.link.call(grant.clone())).await?;
+        self.last_lease = Some(lease.id);
+
+        let result = Box::pin(self.commit_under(&lease, original, replacement)).await;
+        match &result {
+            Ok(true) => self.committed += 1,
+            Err(error) if matches!(error.kind, Kind::Fenced | Kind::Superseded) => {}
+            // An open lease would hold up a prune until it expires.
+            _ => _ = client.link.call(wire::Close { lease: lease.id }).await,
+        }
+        result.map(drop)
+    }
+
+    /// Returns whether the replacement was committed.
+    async fn commit_under(
+        &mut self,
+        lease: &Lease,
+        original: &SnapshotRecord,
+        replacement: &Replacement,
+    ) -> Result<bool, RepoError> {
+        let client = self.client;
+        lease.view.more.understood("lease", &[]).map_err(|error| {
+            RepoError::invalid("this version of nuthatch cannot determine which data it may reuse").because(error)
+        })?;
+
+        // Clone detection must know the lease before anything is stored under it.
+        let listed = retry(client, self.retry_policy, || is_listed(client, original));
+        let (is_listed, ()) = tokio::join!(listed, client.record_lease(lease.id));
+        if !is_listed? {
+            probe::sometimes("a rewrite skips an original that was forgotten meanwhile");
+            return Ok(false);
+        }
+        if !self.rewriter.is_intact(lease, replacement, original.epoch).await? {
+            self.damaged.insert(original.id);
+            return Ok(false);
+        }
+
+        let settings = UploadSettings {
+            lease: lease.id,
+            timeout: self.retry_policy.timeout,
+            progress: Arc::default(),
+            throttle: Some(self.throttle.clone()),
+        };
+        let context = client.context(&self.configuration, (&original.client, &lease.repository), Some(settings))?;
+        let facts = self.rewriter.store(&context, lease, replacement).await?;
+        submit(client, self.retry_policy, lease, facts).await?;
+        Ok(true)
+    }
+}
+
+/// Asks the orchestrators to make a stored commit object a snapshot.
+async fn submit(client: &Client, policy: &RetryPolicy, lease: &Lease, commit: CommitFacts) -> Result<(), RepoError> {
+    let call = wire::Commit { repository: lease.repository, commit };
+    let mut checks = 1;
+    loop {
+        match retry(client, policy, || client.link.call(call.clone())).await {
+            // On some storages a new object takes a moment to become visible.
+            Err(error) if error.kind == Kind::NotFound && checks < COMMIT_CHECKS => checks += 1,
+            result => return result.map(drop),
+        }
+        client.env.clock.sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Whether a quorum confirms that a snapshot is not forgotten.
+async fn is_listed(client: &Client, snapshot: &SnapshotRecord) -> Result<bool, Failure> {
+    let mut after = snapshot.commit.previous;
+    let mut has_skipped_start = after.is_some();
+    loop {
+        let call = wire::ReviewSnapshots { client: snapshot.client, after, retention: None };
+        let page = client.link.call(call).await?.snapshots;
+        if let Some(found) = page.items.iter().find(|it| it.record.id == snapshot.id) {
+            return Ok(found.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
+        }
+        match page.items.last() {
+            Some(last) if page.more => after = Some(last.record.id),
+            // The list is in the order of the dates, and a wrong clock can put a snapshot before its predecessor.
+            _ if std::mem::take(&mut has_skipped_start) => after = None,
+            _ => return Ok(false),
+        }
+    }
+}
+
+/// Repeats a call until an orchestrator answers or the timeout expires.
+async fn retry<T, A>(client: &Client, policy: &RetryPolicy, call: impl Fn() -> A) -> Result<T, RepoError>
+where
+    A: Future<Output = Result<T, Failure>>,
+{
+    client.retry(policy.timeout, &Progress::default(), &CancellationToken::new(), call).await
+}

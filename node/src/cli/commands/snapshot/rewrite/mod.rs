@@ -1,0 +1,214 @@
+//! The `snapshot rewrite` command.
+
+mod originals;
+mod remains;
+mod report;
+
+use actors_client::{Reader as _, RetryPolicy, RewritePlan, RewriteState};
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::{CliError, Exit},
+    options::{
+        args::{DataArgs, HomeArgs},
+        paths,
+    },
+    reader::{KitArgs, ReaderSession},
+    selection::Reporter,
+    session::{ClientSession, OperatorSession},
+    terminal::{json_help, output::Output},
+};
+use protocol::path::{PathBuf, to_host};
+
+use self::{
+    remains::Remains,
+    report::{Outcome, Report, Stage},
+};
+
+/// The replacements between two lines of progress.
+const PROGRESS_EVERY: u64 = 100;
+
+/// Remove files from all snapshots of this machine.
+///
+/// Each snapshot that has one of the paths gets a replacement without them, which keeps its time, tags and job. No file
+/// data is downloaded. A machine's key can only add snapshots, so the originals stay until an admin forgets them. Without
+/// --yes, this only shows what would change. An interrupted run continues when it is repeated. The exit code is 3 if
+/// some snapshots still need a replacement.
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("kit_file", |arg| arg.requires("check")))]
+#[command(after_long_help = json_help::with_keys::<Report>("\
+Examples:
+  nuthatch snapshot rewrite --remove /home/ada/secret.txt
+  nuthatch snapshot rewrite --remove /home/ada/secret.txt --forget --yes
+An admin checks a machine's rewrite with its kit, and forgets the originals:
+  nuthatch snapshot rewrite --remove /srv/key --check --kit-file kit.txt \\
+    --forget --yes"))]
+pub struct Args {
+    /// A file or directory to remove, which must already be deleted or excluded. May be given several times.
+    #[arg(long, value_name = "PATH", required = true, value_parser = paths::parser())]
+    remove: Vec<PathBuf>,
+    /// Make no replacements. Only check that each existing one equals its original without these paths.
+    #[arg(long)]
+    check: bool,
+    /// Also forget the originals, and give their pins and their place in retention to the replacements. This needs an
+    /// admin's key. The originals can be undeleted for seven days.
+    #[arg(long)]
+    forget: bool,
+    /// Make the changes, instead of only showing them.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    data: DataArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+    #[command(flatten)]
+    kit: KitArgs,
+}
+
+/// Runs `snapshot rewrite`.
+pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
+    if args.check && args.yes && !args.forget {
+        return Err(CliError::usage("--check changes nothing, so there is nothing to confirm")
+            .hint("Leave out --yes, or add --forget to forget the originals."));
+    }
+    let paths = paths_to_remove(&args)?;
+    if !(args.forget && args.yes) {
+        return Box::pin(with_reader(&args, &paths, None, output)).await;
+    }
+    // A missing key must fail the command before it has added anything.
+    OperatorSession::with(&args.home, async |admin| Box::pin(with_reader(&args, &paths, Some(admin), output)).await)
+        .await
+}
+
+fn paths_to_remove(args: &Args) -> Result<Vec<PathBuf>, CliError> {
+    let mut all = Vec::new();
+    for typed in &args.remove {
+        let path = paths::in_snapshot(typed)?;
+        if path.parent().is_none() {
+            return Err(CliError::usage("removing / would leave nothing of any snapshot")
+                .hint("To give up whole snapshots, use `nuthatch snapshot forget`."));
+        }
+        if !all.contains(&path) {
+            all.push(path);
+        }
+    }
+    Ok(all)
+}
+
+async fn with_reader(
+    args: &Args,
+    paths: &[PathBuf],
+    admin: Option<&OperatorSession>,
+    output: Output,
+) -> Result<Exit, CliError> {
+    if let Some(source) = Box::pin(args.kit.open(&args.data, output)).await? {
+        let session = ReaderSession::new(source.erased(), Default::default(), Reporter::new(output, String::new()));
+        let done = Box::pin(check_with_kit(&session, paths, admin, output)).await;
+        return session.close(done).await;
+    }
+    let mut session = args.data.open().await?;
+    let done = Box::pin(on_machine(&mut session, args, paths, admin, output)).await;
+    session.close(done).await
+}
+
+async fn check_with_kit(
+    session: &ReaderSession,
+    paths: &[PathBuf],
+    admin: Option<&OperatorSession>,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let plan = RewritePlan::of(&mut **session.catalog.reader().await?, paths).await?;
+    require_sound(&plan)?;
+
+    let mut outcome = Outcome::new(plan, Stage::Checked);
+    if let Some(admin) = admin {
+        outcome.forgotten = Some(originals::forget(admin, &outcome.plan).await?);
+        outcome.remains = Remains::for_admin(admin, &outcome.plan).await?;
+    }
+    Ok(outcome.show(output))
+}
+
+async fn on_machine(
+    session: &mut ClientSession,
+    args: &Args,
+    paths: &[PathBuf],
+    admin: Option<&OperatorSession>,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let client = &mut session.client;
+    if let Some(admin) = admin {
+        admin.operator.review_snapshots(client.enrollment().client, None).await?;
+    }
+    let plan = client.plan_rewrite(paths).await?;
+    require_sound(&plan)?;
+    let undeleted = plan.in_newest_backup.iter().find(|path| to_host(path).symlink_metadata().is_ok()).cloned();
+
+    let mut outcome = if args.check {
+        Outcome::new(plan, Stage::Checked)
+    } else if !args.yes {
+        let is_admin = args.forget || args.home.path().is_ok_and(|home| home.is_dir());
+        return Ok(Outcome::new(plan, Stage::Preview { is_admin, undeleted }).show(output));
+    } else if let Some(path) = undeleted {
+        return Err(CliError::invalid(format!(
+            "{} still exists, so the next backup would store it again",
+            safe_path(&path)
+        ))
+        .hint("Delete it, or exclude it and back up once. Then run this command again."));
+    } else {
+        Box::pin(rewrite(session, plan, output)).await?
+    };
+
+    if let Some(admin) = admin {
+        outcome.forgotten = Some(originals::forget(admin, &outcome.plan).await?);
+    }
+    let forgotten = session.client.forgotten().await?;
+    outcome.expired = originals::expired_among(forgotten.iter().map(|(record, mark)| (record, *mark)));
+    if args.yes {
+        let storage = session.client.current_storage().await?;
+        let forgotten = forgotten.into_iter().filter_map(|(_, details)| details).collect();
+        let client = session.client.enrollment().client;
+        outcome.remains = Some(Remains { client, storage, forgotten, data_dir: Some(args.data.path()?) });
+    }
+    Ok(outcome.show(output))
+}
+
+async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output) -> Result<Outcome, CliError> {
+    let pending = plan.in_state(&RewriteState::Pending).len() as u64;
+    let retry_policy = RetryPolicy { me: format!("a rewrite, process {}", std::process::id()), ..Default::default() };
+    let report = move |done: u64| {
+        if done > 0 && done < pending && done.is_multiple_of(PROGRESS_EVERY) {
+            output.status(&format!("rewritten {} of {}", human::count(done), human::counted(pending, "snapshot")));
+        }
+    };
+
+    let rewritten = session.client.rewrite(plan, &retry_policy, &report).await.map_err(|error| {
+        let error = CliError::from(error);
+        match error.code {
+            "busy" | "superseded" => error.hint("Run this command again when that backup has ended."),
+            "retry" => error.hint("Run this command again to continue."),
+            _ => error,
+        }
+    })?;
+    require_sound(&rewritten.plan)?;
+    let stage = Stage::Rewritten { count: rewritten.committed, is_at_daily_limit: rewritten.is_at_daily_limit };
+    Ok(Outcome::new(rewritten.plan, stage))
+}
+
+/// Refuses a path that no snapshot has, and a replacement that is not the original without these paths.
+fn require_sound(plan: &RewritePlan) -> Result<(), CliError> {
+    if let Some(path) = plan.unknown.first().filter(|_| !report::has_unreadable(plan)) {
+        return Err(CliError::not_found(format!("no listed snapshot has {}", safe_path(path)))
+            .hint("Give the path as the snapshots have it. `nuthatch find` searches them by name."));
+    }
+    let Some((original, replacement)) = plan.mismatch() else { return Ok(()) };
+    let client = plan.affected.iter().find(|it| it.record.id == original).map(|it| it.record.client.short());
+    let client = client.unwrap_or_default();
+    let original = original.short();
+    let replacement = replacement.short();
+    Err(CliError::invalid(format!(
+        "snapshot {replacement} claims to replace {original}, but is not that snapshot without these paths"
+    ))
+    .hint(format!(
+        "If it comes from a rewrite of other paths, finish that one first, with --forget. Otherwise keep the original, \
+         and have an admin run: nuthatch snapshot forget --client {client} {replacement} --yes"
+    )))
+}

@@ -1,0 +1,304 @@
+//! The result of `snapshot rewrite`, as text and as JSON.
+
+use actors_client::{Affected, Refusal, RewritePlan, RewriteState};
+use node_host::{human, text::safe_path};
+use node_session::{advice, error::Exit, terminal::output::Output};
+use protocol::{path::PathBuf, replicated::SnapshotRecord};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    originals::{self, ForgottenOriginals},
+    remains::Remains,
+};
+
+/// The snapshots and hard links that the text lists. The rest are counted.
+const LISTED_MAX: usize = 20;
+const REFUSALS: [Refusal; 6] =
+    [Refusal::Damaged, Refusal::Shared, Refusal::Held, Refusal::Unfinished, Refusal::PinnedPart, Refusal::Elsewhere];
+
+#[derive(Serialize, JsonSchema)]
+pub struct Report {
+    acted: bool,
+    rewritten: u64,
+    forgotten: u64,
+    snapshots: Vec<Item>,
+    other_links: Vec<String>,
+    warnings: Vec<String>,
+    commands: Vec<String>,
+    remains: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Item {
+    id: String,
+    taken_ms: u64,
+    files: u64,
+    bytes: u64,
+    state: &'static str,
+    replacement: Option<String>,
+}
+
+/// The step that the command has taken with the replacements.
+pub enum Stage {
+    Preview {
+        /// Whether the user seems able to forget snapshots.
+        is_admin: bool,
+        /// A path that the next backup would store again.
+        undeleted: Option<PathBuf>,
+    },
+    Checked,
+    Rewritten {
+        count: u64,
+        is_at_daily_limit: bool,
+    },
+}
+
+/// Everything that the command has found and done.
+pub struct Outcome {
+    pub plan: RewritePlan,
+    stage: Stage,
+    pub forgotten: Option<ForgottenOriginals>,
+    pub remains: Option<Remains>,
+    /// The snapshots that the policy has forgotten, as far as they are known.
+    pub expired: Vec<SnapshotRecord>,
+}
+
+/// Whether a snapshot may have any path, because it cannot be read.
+pub fn has_unreadable(plan: &RewritePlan) -> bool {
+    plan.affected.iter().any(|it| it.state == RewriteState::Refused(Refusal::Damaged) && it.files == 0)
+}
+
+impl Outcome {
+    pub fn new(plan: RewritePlan, stage: Stage) -> Self {
+        Self { plan, stage, forgotten: None, remains: None, expired: Vec::new() }
+    }
+
+    /// Prints the result, and returns the exit code.
+    pub fn show(&self, output: Output) -> Exit {
+        let warnings = self.warnings();
+        let commands = self.commands();
+        let has_listed_originals = !self.is_complete() || self.forgotten.is_none() && !self.plan.affected.is_empty();
+        let remains = self.remains.as_ref().map(|it| it.places(has_listed_originals)).unwrap_or_default();
+
+        let mut advice: Vec<String> = warnings.iter().map(|warning| format!("Warning: {warning}")).collect();
+        advice.push(self.summary());
+        if !commands.is_empty() {
+            advice.push("An admin completes the rewrite with:".into());
+            advice.extend(commands.iter().zip(1..).map(|(command, step)| format!("  Step {step}: {command}")));
+        }
+        if !remains.is_empty() {
+            advice.push("\nThe removed data is still in these places:".into());
+            advice.extend(remains.iter().map(|place| format!("  - {place}")));
+        }
+
+        let rewritten = if let Stage::Rewritten { count, .. } = self.stage { count } else { 0 };
+        let report = Report {
+            acted: matches!(self.stage, Stage::Rewritten { .. }) || self.forgotten.is_some(),
+            rewritten,
+            forgotten: self.forgotten.as_ref().map_or(0, |forgotten| forgotten.count),
+            snapshots: self.plan.affected.iter().map(item).collect(),
+            other_links: self.plan.other_links.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
+            warnings,
+            commands,
+            remains,
+        };
+        // The users' paths stay out of the rendering, because a name may look like a command.
+        output.result(report, || format!("{}{}{}", self.table(), self.paths(), advice::render(&advice.join("\n"))));
+        if self.is_complete() || matches!(self.stage, Stage::Preview { .. }) { Exit::Success } else { Exit::FileErrors }
+    }
+
+    /// Whether every affected snapshot can be forgotten.
+    fn is_complete(&self) -> bool {
+        self.plan.forgettable().len() == self.plan.affected.len()
+    }
+
+    fn table(&self) -> String {
+        let affected = &self.plan.affected;
+        if affected.is_empty() {
+            return String::new();
+        }
+        let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STATE"].map(String::from).to_vec()];
+        for Affected { record, files, bytes, state } in affected.iter().take(LISTED_MAX) {
+            let mut state = match state {
+                RewriteState::Pending => "needs a replacement".to_owned(),
+                RewriteState::Replaced(replacement) => format!("replaced by {}", replacement.id.short()),
+                RewriteState::Dispensable if record.commit.complete => {
+                    "has nothing else, and needs no replacement".into()
+                }
+                RewriteState::Dispensable => "partial, and needs no replacement".into(),
+                other => name(other).into(),
+            };
+            if record.is_pinned() {
+                state += " (pinned)";
+            }
+            rows.push(vec![
+                record.id.short(),
+                human::time(record.taken_at()),
+                human::count(*files),
+                human::bytes(*bytes),
+                state,
+            ]);
+        }
+        format!("{}\n{}\n", human::columns(&rows, &[2, 3]).trim_end(), more(affected.len()))
+    }
+
+    /// The warnings that name the user's files.
+    fn paths(&self) -> String {
+        let mut text = String::new();
+        let links = &self.plan.other_links;
+        if !links.is_empty() {
+            text += "Warning: The same contents stay under these hard links. To erase them, add each with --remove:\n";
+            text.extend(links.iter().take(LISTED_MAX).map(|path| format!("  {}\n", safe_path(path))));
+            text += &more(links.len());
+        }
+        if let Stage::Preview { undeleted: Some(path), .. } = &self.stage {
+            let path = safe_path(path);
+            text += &format!("Warning: {path} still exists. First delete it, or exclude it and back up once.\n");
+        }
+        text
+    }
+
+    /// One for each reason why snapshots keep the paths, with the next step.
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for refusal in REFUSALS {
+            let refused = self.plan.in_state(&RewriteState::Refused(refusal));
+            let Some(first) = refused.first() else { continue };
+            let client = first.client.short();
+            let ids = refused.iter().map(|record| record.id.short()).collect::<Vec<_>>().join(" ");
+            let forget = format!("nuthatch snapshot forget --client {client} {ids} --yes");
+            let (why, next) = match refusal {
+                Refusal::Damaged => (
+                    "because of damage",
+                    format!(
+                        "`nuthatch verify` shows what is missing. If it cannot be repaired, an admin can run: {forget}"
+                    ),
+                ),
+                Refusal::Shared => (
+                    "while shared",
+                    "`nuthatch share list` shows the shares, and `nuthatch share end` ends one.".to_owned(),
+                ),
+                Refusal::Held => (
+                    "while a hold applies, which deleting a large file can cause",
+                    format!(
+                        "If the later backups are right, an admin can run: nuthatch snapshot release-holds {client} --yes"
+                    ),
+                ),
+                Refusal::Unfinished => {
+                    ("as part of an unfinished backup", format!("Complete that backup, or have an admin run: {forget}"))
+                }
+                Refusal::PinnedPart => (
+                    "as a pinned part of a backup",
+                    format!(
+                        "To give up the whole part, an admin can run: nuthatch snapshot unpin --client {client} {ids}"
+                    ),
+                ),
+                Refusal::Elsewhere => (
+                    "in a former storage or under a former identity",
+                    format!("To give up the whole contents, an admin can run: {forget}"),
+                ),
+            };
+            warnings.push(format!(
+                "{} cannot be rewritten {why}. {next}",
+                human::counted(refused.len() as u64, "snapshot")
+            ));
+        }
+        warnings
+    }
+
+    fn commands(&self) -> Vec<String> {
+        match (&self.stage, &self.forgotten) {
+            (Stage::Preview { .. }, _) => Vec::new(),
+            (_, None) => originals::commands(&self.plan, &self.expired),
+            (_, Some(forgotten)) => {
+                let client = self.plan.pairs().last().map(|(original, _)| original.client);
+                Vec::from_iter(client.filter(|_| forgotten.needs_acceptance).map(originals::acceptance_command))
+            }
+        }
+    }
+
+    fn summary(&self) -> String {
+        let plan = &self.plan;
+        if plan.affected.is_empty() {
+            return "No listed snapshot has these paths any more.".into();
+        }
+        let snapshots = |count: usize| human::counted(count as u64, "snapshot");
+        let pending = plan.in_state(&RewriteState::Pending).len();
+        let replaced = plan.pairs().len();
+
+        let mut sentences = Vec::new();
+        match self.stage {
+            Stage::Preview { is_admin, .. } => {
+                let dispensable = plan.in_state(&RewriteState::Dispensable).len();
+                if dispensable > 0 {
+                    sentences.push(format!("{} would be forgotten without a replacement.", snapshots(dispensable)));
+                }
+                let largest = plan.affected.iter().map(|affected| affected.bytes).max().unwrap_or_default();
+                let next = if is_admin { "--forget --yes to do it and forget the originals" } else { "--yes to do it" };
+                sentences.push(format!(
+                    "This would rewrite {}, and remove up to {} from each. Nothing was changed. Add {next}.",
+                    snapshots(pending),
+                    human::bytes(largest)
+                ));
+            }
+            Stage::Checked => {
+                let checked = human::counted(replaced as u64, "replacement");
+                sentences.push(format!("Checked {checked}, and found no other difference than these paths."));
+                if pending > 0 {
+                    sentences
+                        .push(format!("Not yet rewritten: {}. Run the rewrite on the machine.", snapshots(pending)));
+                }
+            }
+            Stage::Rewritten { count, is_at_daily_limit } => {
+                sentences.push(format!("Rewrote {}.", snapshots(count as usize)));
+                if is_at_daily_limit {
+                    sentences.push(format!(
+                        "The machine is near its daily limit of snapshots. Run this command again tomorrow for the \
+                         remaining {}.",
+                        snapshots(pending)
+                    ));
+                } else if pending > 0 {
+                    sentences.push(format!("Run this command again for the remaining {}.", snapshots(pending)));
+                }
+            }
+        }
+        if let Some(forgotten) = self.forgotten.as_ref().filter(|forgotten| forgotten.count > 0) {
+            let originals = human::counted(forgotten.count, "original");
+            sentences.push(format!("Forgot {originals}, which can be undeleted for seven days."));
+        }
+        sentences.join(" ")
+    }
+}
+
+fn more(count: usize) -> String {
+    if count > LISTED_MAX { format!("and {} more\n", count - LISTED_MAX) } else { String::new() }
+}
+
+fn item(affected: &Affected) -> Item {
+    let Affected { record, files, bytes, state } = affected;
+    let replacement = if let RewriteState::Replaced(it) = state { Some(it.id.to_string()) } else { None };
+    Item {
+        id: record.id.to_string(),
+        taken_ms: record.taken_at().0,
+        files: *files,
+        bytes: *bytes,
+        state: name(state),
+        replacement,
+    }
+}
+
+fn name(state: &RewriteState) -> &'static str {
+    match state {
+        RewriteState::Pending => "pending",
+        RewriteState::Replaced(_) => "replaced",
+        RewriteState::Dispensable => "dispensable",
+        RewriteState::Mismatched(_) => "mismatched",
+        RewriteState::Refused(Refusal::Damaged) => "damaged",
+        RewriteState::Refused(Refusal::Shared) => "shared",
+        RewriteState::Refused(Refusal::Held) => "held",
+        RewriteState::Refused(Refusal::Unfinished) => "unfinished",
+        RewriteState::Refused(Refusal::PinnedPart) => "pinned_part",
+        RewriteState::Refused(Refusal::Elsewhere) => "elsewhere",
+    }
+}
