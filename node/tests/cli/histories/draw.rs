@@ -40,7 +40,7 @@ const KINDS: [Kind; 17] = [
         "grow laptop|desk home/notes 200",
     ],
     &["away 20|45|200|400", "keep 1|2"],
-    &["forget WHO 0|1|2|5", "prune", "prune", "release WHO"],
+    &["forget WHO 0|1|2|5", "prune", "prune", "release WHO", "rewrite WHO home/documents/3|home/photos/4|srv/1"],
     &["rot primary|primary|even|odd 0|1|2|3|4|5|6|7|8|9|10|11"],
     &["fill primary|even|odd"],
     &["lose-primary"],

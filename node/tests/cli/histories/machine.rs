@@ -76,6 +76,8 @@ pub struct Machine {
     /// Whether anything but an edit of its policy may explain a hold.
     pub has_cause_for_alarm: bool,
     runs: Vec<Run>,
+    /// The rewritten snapshots by their ids, each with the number of the run that made its original.
+    replacements: BTreeMap<String, (usize, Run)>,
     was_attacked: bool,
 }
 
@@ -93,6 +95,7 @@ impl Machine {
             promises,
             has_cause_for_alarm: false,
             runs: Vec::new(),
+            replacements: BTreeMap::new(),
             was_attacked: false,
         }
     }
@@ -104,10 +107,39 @@ impl Machine {
 
     /// The run that made a snapshot, with its number.
     pub fn run_of(&self, snapshot: &Listed) -> (usize, &Run) {
+        if let Some((number, run)) = self.replacements.get(&snapshot.id) {
+            return (*number, run);
+        }
         let by_id = self.runs.iter().position(|run| run.id.as_ref() == Some(&snapshot.id));
         let by_time = self.runs.iter().rposition(|run| run.started_ms <= snapshot.taken_ms);
         let number = by_id.or(by_time).expect("a backup has made the snapshot");
         (number, &self.runs[number])
+    }
+
+    /// Adds the snapshot that replaces `original` without a file, and passes the original's promises on to it.
+    pub fn add_replacement(&mut self, original: &Listed, id: &str, removed: &Path) {
+        let (number, run) = self.run_of(original);
+        let mut tree = run.backup.tree.clone();
+        tree.remove(removed);
+        let run = Run {
+            id: Some(id.to_owned()),
+            started_ms: run.started_ms,
+            backup: Backup { sources: run.backup.sources, tree, is_imported: false },
+            job: run.job.clone(),
+            unread: run.unread.clone(),
+            kit: self.kit(),
+        };
+        self.replacements.insert(id.to_owned(), (number, run));
+
+        let promises = &mut self.promises;
+        for newest in promises.newest.values_mut().filter(|newest| **newest == original.id) {
+            id.clone_into(newest);
+        }
+        if promises.of_removed_jobs.remove(&original.id) {
+            promises.of_removed_jobs.insert(id.to_owned());
+        }
+        promises.before_exclusion.take_if(|(promised, _)| *promised == original.id);
+        promises.unreadable.take_if(|(path, _)| path == removed);
     }
 
     pub fn absolute(&self, sources: Sources) -> Vec<String> {

@@ -16,6 +16,7 @@ mod machine;
 mod policies;
 mod previews;
 mod recovery;
+mod rewrites;
 mod rules;
 mod secrets;
 mod shell;

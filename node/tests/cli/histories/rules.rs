@@ -42,6 +42,8 @@ pub enum Rule {
     PreviewIsTrue,
     /// The last good version of an unreadable file stays.
     UnreadableIsKept,
+    /// A rewrite replaces every snapshot that has the file, unless it is held or damaged.
+    RewriteRemoves,
     /// An advised command succeeds, and has no unknown placeholder.
     AdviceRuns,
     /// Three rounds of advice end every health issue.

@@ -142,6 +142,11 @@ impl Shell {
         self.kill_after.set(Some(time));
     }
 
+    /// Takes a pending kill back, so that the caller can aim it at a later command.
+    pub fn postpone_kill(&self) -> Option<Duration> {
+        self.kill_after.take()
+    }
+
     /// Runs a command that changes something. If the history kills it, it is repeated.
     pub fn change(&self, host: &str, line: &str) -> Done {
         let first = self.kill_after.take().map(|time| self.run_for(host, line, time));

@@ -151,6 +151,11 @@ pub enum Step {
         age: usize,
     },
     Prune,
+    /// Deletes a file, and removes it from the machine's snapshots.
+    Rewrite {
+        who: Who,
+        path: PathBuf,
+    },
     /// Releases the machine's holds.
     Release {
         who: Who,
@@ -259,6 +264,7 @@ impl Household {
             Step::Keep { last } => self.keep_last(*last),
             Step::Forget { who, age } => self.forget(index(who), *age),
             Step::Prune => self.prune(),
+            Step::Rewrite { who, path } => self.rewrite(index(who), path),
             Step::Release { who } => self.release_holds(index(who)),
             Step::Visit { disk } => self.visit(*disk),
             Step::Rot { location, age } => self.rot(*location, *age),
