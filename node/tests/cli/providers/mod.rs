@@ -161,7 +161,7 @@ fn arns_follow_the_partition_of_the_region() {
     ] {
         let done =
             run(nuthatch().args(["storage", "policy", "--bucket=backups"]).args(more).env("AWS_REGION", "cn-north-1"));
-        assert_eq!(done.stdout.matches(&format!("arn:{partition}:s3:::backups")).count(), 4, "{done:?}");
+        assert_eq!(done.stdout.matches(&format!("arn:{partition}:s3:::backups")).count(), 5, "{done:?}");
     }
 }
 
