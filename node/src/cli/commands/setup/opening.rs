@@ -27,7 +27,7 @@ use super::{
     answers::check_address,
     cluster,
     state::{Stage, State},
-    systemd,
+    systemd, web,
 };
 
 /// The time that the running server may take to stop, and the pause between two checks.
@@ -97,6 +97,12 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
     state.is_opening = false;
     state.save(home)?;
     output.note("Note: Printed recovery sheets and kits have the former address. Their keys stay valid.");
+    if let Some(port) = web::loopback_port(state, home).filter(|_| !state.is_on_loopback()) {
+        let url = format!("https://{}", state.socket(port));
+        output.note(&format!(
+            "Note: The fleet page is still only on this machine. To open it, run `nuthatch web init {url}`."
+        ));
+    }
     if state.is_on_loopback() {
         output.note(&format!("Note: Each client on this machine needs `nuthatch reconnect {address}`."));
     }
