@@ -86,7 +86,10 @@ async function update() {
     if (!response.ok) throw new Error(response.statusText);
     for (const fresh of parse(await response.text()).querySelectorAll("[data-live]")) {
       const old = document.getElementById(fresh.id);
-      for (const fold of fresh.querySelectorAll("details[id]")) fold.open = document.getElementById(fold.id)?.open ?? fold.open;
+      // A fold stays open. One without an id is recognized by its text.
+      const key = (fold) => fold.id || fold.textContent;
+      const opened = new Set([...(old?.querySelectorAll("details[open]") ?? [])].map(key));
+      for (const fold of fresh.querySelectorAll("details")) fold.open = opened.has(key(fold));
       if (!old || old.isEqualNode(fresh) || old.contains(document.activeElement)) continue;
       if (getSelection().isCollapsed || !getSelection().containsNode(old, true)) old.replaceWith(fresh);
     }
