@@ -1,4 +1,4 @@
-# One machine's part of a cluster. Three orchestrators are this file on three machines.
+# One machine's part of a cluster. Three orchestrators are this file on three machines. For a home server, see ../nas.
 #
 #   docker compose up -d && docker compose logs     an orchestrator, and its code
 #   docker compose run --rm you cluster init ...    any command of the operator; `you` keeps the root key
@@ -32,6 +32,7 @@ services:
     working_dir: /files
     user: "0"
     cap_add: [DAC_OVERRIDE]
+    security_opt: &host-files [no-new-privileges, label=disable]
     environment: { NUTHATCH_HOME: /operator }
     volumes: [operator:/operator, .:/files]
 
@@ -43,6 +44,8 @@ services:
     # It reads everybody's files, and gives them back to their owners when it restores.
     user: "0"
     cap_add: [DAC_OVERRIDE, DAC_READ_SEARCH, CHOWN, FOWNER, FSETID]
+    # SELinux keeps a confined container from the machine's files.
+    security_opt: *host-files
     volumes: [client:/var/lib/nuthatch, /etc/localtime:/etc/localtime:ro, "${SOURCE:-/}:/host:ro"]
 
   # The only service that can write to this machine's files.

@@ -48,8 +48,10 @@ pub fn follow_parent() -> Result<(), CliError> {
 #[cfg(target_os = "linux")]
 pub fn end_with_parent() -> Result<(), CliError> {
     follow_parent()?;
-    // It may have ended before the request.
-    if rustix::process::getppid().is_none_or(rustix::process::Pid::is_init) {
+    // It may have ended before the request, and left this process to init. In a container, `setup` itself is init.
+    let program = |process: &str| std::fs::read_link(format!("/proc/{process}/exe")).ok();
+    let is_own_init = || program("1").is_some_and(|init| Some(init) == program("self"));
+    if rustix::process::getppid().is_none_or(|parent| parent.is_init() && !is_own_init()) {
         return Err(CliError::cancelled("the parent process has exited"));
     }
     Ok(())

@@ -19,12 +19,13 @@ use toml::{Table, Value as Toml};
 type Settings = BTreeMap<String, Setting>;
 
 /// The ready-made policies.
-pub const PRESETS: [(&str, &str); 6] = [
+pub const PRESETS: [(&str, &str); 7] = [
     ("retention", include_str!("../../../../deploy/policies/retention.toml")),
     ("laptop", include_str!("../../../../deploy/policies/laptop.toml")),
     ("server", include_str!("../../../../deploy/policies/server.toml")),
     ("database", include_str!("../../../../deploy/policies/database.toml")),
     ("containers", include_str!("../../../../deploy/policies/containers.toml")),
+    ("nas", include_str!("../../../../deploy/policies/nas.toml")),
     ("system", include_str!("../../../../deploy/policies/system.toml")),
 ];
 

@@ -48,7 +48,8 @@ fn data_dir() -> Result<PathBuf, CliError> {
 
 /// Asks for this machine's folders. `None` leaves the machine out, and an empty list follows the cluster's policy.
 pub async fn ask(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliError> {
-    if data_dir()?.join(env::client_files::KEYS).exists() {
+    // The container that runs a setup has neither the machine's folders nor a lasting agent.
+    if node_host::is_in_own_image() || data_dir()?.join(env::client_files::KEYS).exists() {
         return Ok(None);
     }
     let inherited = if cluster_sources.is_empty() { default_sources() } else { cluster_sources.to_vec() }.join(", ");
