@@ -20,6 +20,7 @@ use axum::{
 };
 use node_session::error::CliError;
 use protocol::ids::ClientId;
+use tokio::time::Instant;
 
 use super::{command::CommandLine, error::PageError, fleet::policy_preview::Effects};
 
@@ -51,6 +52,8 @@ pub(super) struct Site {
     pub(super) access: Mutex<Access>,
     /// Whether the cluster is known to have a single orchestrator, and so no quorum to watch.
     pub(super) has_one_orchestrator: AtomicBool,
+    /// Whether the service is known to have an admin key that a passphrase unlocks.
+    pub(super) has_admin_key: Arc<AtomicBool>,
     /// The operator's directory, if commands need `--home`.
     pub(super) home: Option<PathBuf>,
     /// The data directory, if commands need `--data-dir`.
@@ -63,6 +66,14 @@ pub(super) struct Site {
 #[derive(Default)]
 pub(super) struct Session {
     notice: Mutex<Option<Notice>>,
+    /// The time at which the service locks again, if this browser has unlocked it.
+    locks_at: Option<Instant>,
+}
+
+impl Session {
+    pub(super) fn unlocked_until(locks_at: Instant) -> Self {
+        Self { notice: Mutex::default(), locks_at: Some(locks_at) }
+    }
 }
 
 /// The result of an action, which the next page shows once.
@@ -155,6 +166,16 @@ impl Page {
         self.site.is_service
     }
 
+    /// Whether the passphrase would give this browser an admin's pages.
+    pub(super) fn can_unlock(&self) -> bool {
+        self.site.has_admin_key.load(Relaxed) && self.session.locks_at.is_none()
+    }
+
+    /// The seconds until the service locks again, if this browser has unlocked it.
+    pub(super) fn unlocked_secs(&self) -> Option<u64> {
+        self.session.locks_at.map(|locks_at| locks_at.saturating_duration_since(Instant::now()).as_secs())
+    }
+
     fn access(&self) -> Access {
         *self.site.access.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -188,7 +209,7 @@ impl Page {
             ("policies", "Policies", self.sees_cluster()),
             ("tokens", "Tokens", self.sees_cluster()),
             ("orchestrators", "Orchestrators", self.sees_cluster() && !self.site.has_one_orchestrator.load(Relaxed)),
-            ("audit", "Audit log", self.is_admin()),
+            ("audit", "Audit log", self.is_admin() || self.session.locks_at.is_some()),
             ("my-backups", "My backups", self.site.has_my_backups),
             ("restore", "Restore", self.site.has_restore),
         ];
