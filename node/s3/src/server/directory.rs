@@ -126,7 +126,8 @@ pub struct Page {
 #[derive(Debug)]
 pub struct Directory {
     buckets: PathBuf,
-    drafts: PathBuf,
+    /// The directories that temporary files take in turn.
+    drafts: Vec<PathBuf>,
     drafts_made: AtomicU64,
     /// Whether it is on a mount of sshfs or rclone.
     is_remote: bool,
@@ -148,19 +149,10 @@ impl Directory {
         let drafts = path.join("drafts");
         private_dir(&buckets)?;
         private_dir(&drafts)?;
-        let mut next = 0;
-        for draft in fs::read_dir(&drafts)? {
-            let path = draft?.path();
-            // A leftover that cannot be removed must not prevent startup. New temporary files skip its number.
-            if let Err(error) = fs::remove_file(&path) {
-                tracing::warn!(target: "node::s3_server::directory", path = %path.display(), %error, "an unfinished object cannot be removed");
-                let number = path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok());
-                next = next.max(number.map_or(0, |number| number.saturating_add(1)));
-            }
-        }
-        let disk = ServedDisk::of(path);
-        let drafts_made = AtomicU64::new(next);
         let is_remote = remote_fs::is_remote(path);
+        let drafts_made = AtomicU64::new(remove_drafts(&drafts)?);
+        let drafts = if is_remote { remote::draft_directories(&drafts)? } else { vec![drafts] };
+        let disk = ServedDisk::of(path);
         Ok(Self { buckets, drafts, drafts_made, is_remote, reserve: Reserve::of(path), disk, _lock: lock })
     }
 
@@ -182,7 +174,8 @@ impl Directory {
     /// Creates the temporary file for an upload.
     pub fn draft(&self) -> io::Result<TempFile> {
         let number = self.drafts_made.fetch_add(1, Relaxed);
-        TempFile::create(self.drafts.join(number.to_string()))
+        let directory = &self.drafts[(number % self.drafts.len() as u64) as usize];
+        TempFile::create(directory.join(number.to_string()))
     }
 
     /// Whether an object exists. If so, syncs its directory: the caller will treat it as durable, but its uploader may
@@ -260,6 +253,23 @@ impl Directory {
     fn object(&self, bucket: &str, key: &Key) -> io::Result<PathBuf> {
         Ok(key.file_in(&self.bucket(bucket)?))
     }
+}
+
+/// Removes the temporary files below a directory. Returns a number above those of all that stay.
+fn remove_drafts(directory: &Path) -> io::Result<u64> {
+    let mut next = 0;
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        if name.starts_with(remote::DRAFT_DIRECTORY_PREFIX) && path.is_dir() {
+            next = next.max(remove_drafts(&path)?);
+        } else if let Err(error) = fs::remove_file(&path) {
+            // A leftover must not prevent startup.
+            tracing::warn!(target: "node::s3_server::directory", path = %path.display(), %error, "an unfinished object cannot be removed");
+            next = next.max(name.parse::<u64>().map_or(0, |number| number.saturating_add(1)));
+        }
+    }
+    Ok(next)
 }
 
 /// The directory of a file.
@@ -378,9 +388,18 @@ mod tests {
         let directory = Directory::open(root.path()).unwrap();
         directory.create_bucket("bucket").unwrap();
         let draft = directory.draft().unwrap();
-        fs::remove_file(directory.drafts.join("0")).unwrap();
+        fs::remove_file(directory.drafts[0].join("0")).unwrap();
         let error = directory.publish(draft, "bucket", &Key::parse("a").unwrap()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Other, "{error}");
+    }
+
+    #[test]
+    fn a_start_removes_the_temporary_files_of_a_remote_too() {
+        let root = tempfile::TempDir::new().unwrap();
+        let leftover = remote::draft_directories(&root.path().join("drafts")).unwrap()[1].join("5");
+        fs::write(&leftover, "half an object").unwrap();
+        Directory::open(root.path()).unwrap();
+        assert!(!leftover.exists());
     }
 
     #[test]

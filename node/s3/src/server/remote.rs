@@ -1,7 +1,7 @@
 //! Saves round trips where the storage's directory is a mount of sshfs or rclone.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
     thread,
@@ -9,13 +9,17 @@ use std::{
 };
 
 use ::env::Clock as _;
-use node_host::SystemClock;
+use node_host::{SystemClock, private_dir};
 
 /// The directories that are read at once ahead of a listing. It is more than the threads of sshfs.
 pub const READ_AHEAD_DIRECTORIES: usize = 32;
 /// A directory with at most this many entries is only a step to the objects, so it is read ahead in depth.
 const FEW_ENTRIES: usize = 4;
 const READ_AHEAD_DEPTH_MAX: usize = 2;
+/// The directories for temporary files. The kernel locks one for five round trips of each upload.
+const DRAFT_DIRECTORIES: usize = 4;
+/// The start of their names.
+pub const DRAFT_DIRECTORY_PREFIX: &str = "part-";
 /// The time for which an answer of the remote is reused.
 const REUSE: Duration = Duration::from_secs(5);
 
@@ -45,6 +49,19 @@ impl<T: Clone> Recent<T> {
         *lock() = Some((now, answer.clone()));
         answer
     }
+}
+
+/// Creates the directories for temporary files below `drafts`, so that uploads do not wait for each other.
+pub fn draft_directories(drafts: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut directories = Vec::new();
+    for number in 0..DRAFT_DIRECTORIES {
+        let directory = drafts.join(format!("{DRAFT_DIRECTORY_PREFIX}{number}"));
+        if !directory.is_dir() {
+            private_dir(&directory)?;
+        }
+        directories.push(directory);
+    }
+    Ok(directories)
 }
 
 /// Reads these directories concurrently into the mount's cache. The listing that follows reports any error.

@@ -30,8 +30,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// Waits until its input is closed, and then unmounts `$1`. sshfs and rclone end by themselves after that.
 const UNMOUNT_AT_EOF: &str = r#"trap '' HUP INT TERM; read -r _; fusermount3 -uzq -- "$1"; rmdir -- "$1""#;
 /// The server resolves links, so that none leads to a file of this machine. The kernel keeps names for long, because it
-/// looks them up one at a time; sshfs asks the server again after 20 seconds.
-const SSHFS_OPTIONS: &str = "reconnect,follow_symlinks,fsname=nuthatch-remote,entry_timeout=600";
+/// looks them up one at a time; sshfs asks the server again after 20 seconds. An upload asks twice for a missing name.
+const SSHFS_OPTIONS: &str = "reconnect,follow_symlinks,fsname=nuthatch-remote,entry_timeout=600,negative_timeout=5";
 /// SSH keeps 2 MB in flight on each connection, which is 66 MB/s at a round trip of 30 ms.
 const SSHFS_CONNECTIONS: &str = "max_conns=4";
 const RCLONE_OPTIONS: [&str; 5] =
