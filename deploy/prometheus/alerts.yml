@@ -1,7 +1,8 @@
 # Alert rules for the orchestrators' metrics (metrics_listen). Scrape every orchestrator. Each evaluates all clients
 # independently, so these rules fire even if the leader, which sends Nuthatch's own alerts, fails to report a problem.
-# An orchestrator that is cut off from a working quorum sees no new backups, so its health issues do not count.
-# NuthatchOrchestratorDown reports it instead.
+# An orchestrator that is cut off from a working quorum sees no new backups, so its health issues do not count,
+# except for the finding of its integrity check.
+# NuthatchOrchestratorDown reports it instead. Give each cluster a scrape job of its own.
 groups:
   - name: nuthatch
     rules:
@@ -11,7 +12,7 @@ groups:
           max by (client, name, kind) (
             (nuthatch_client_concern{severity="critical"} unless on (client) nuthatch_client_concern{kind="silenced"}
             or nuthatch_client_concern{severity="critical", kind=~"damaged|unfounded|forgotten|held|copied"})
-            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on (job) max by (job) (nuthatch_orchestrator_has_quorum) == 1))
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -22,7 +23,7 @@ groups:
           max by (client, name, kind) (
             (nuthatch_client_concern{severity="warning"} unless on (client) nuthatch_client_concern{kind="silenced"}
             or nuthatch_client_concern{severity="warning", kind=~"damaged|unfounded|forgotten|held|copied"})
-            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on (job) max by (job) (nuthatch_orchestrator_has_quorum) == 1))
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -32,7 +33,8 @@ groups:
         expr: >-
           max by (about, kind) (
             nuthatch_cluster_concern{severity="critical"}
-            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on (job) max by (job) (nuthatch_orchestrator_has_quorum) == 1)
+            or nuthatch_cluster_concern{severity="critical", kind="audit"})
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -42,7 +44,8 @@ groups:
         expr: >-
           max by (about, kind) (
             nuthatch_cluster_concern{severity="warning"}
-            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on () max(nuthatch_orchestrator_has_quorum) == 1))
+            unless on (instance) (nuthatch_orchestrator_has_quorum == 0 and on (job) max by (job) (nuthatch_orchestrator_has_quorum) == 1)
+            or nuthatch_cluster_concern{severity="warning", kind="audit"})
         for: 15m
         labels: { severity: warning }
         annotations:
