@@ -81,8 +81,10 @@ fn paragraph(alert: &Alert) -> String {
     let reference = format!("{}, {}, alert {}", issue.severity.name(), issue.kind, alert.id());
     let problem = Problem::from(issue);
     let summary = problem.summary();
+    let next_step = &problem.next_step;
+    let more = if problem.details().is_empty() { "" } else { " For more, run: nuthatch status --verbose" };
     match alert.over {
-        None => format!("{headline}\n{summary}\n{}\nStarted at {since} ({reference}).", problem.next_step),
+        None => format!("{headline}\n{summary}\n{next_step}\nStarted at {since} ({reference}).{more}"),
         Some(over) => {
             format!("{headline}\nIt reported: {summary}\nStarted at {since}, resolved at {over} ({reference}).")
         }

@@ -2,7 +2,7 @@
 //!
 //! No orchestrator knows the directory of a built-in storage, but the server's configuration does.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use control::{
     advice::sentences::{Outage, outage},
@@ -27,10 +27,26 @@ pub(super) fn explain_outages(issues: &mut ClusterIssues, storages: &[Storage], 
         }
         let configs = [PathBuf::from(session.home.location()).join(HOME_CONFIG), SERVICE_CONFIG.into()];
         let mut directories = configs.iter().filter_map(|config| directory_of(storage, Settings::load(config).ok()?));
-        if let Some(missing) = directories.find(|it| matches!(it.join("buckets").try_exists(), Ok(false))) {
+        if let Some(missing) = directories.find(|directory| looks_unmounted(directory)) {
             issues.blame_missing_disk(&storage.name, &missing.to_string_lossy());
         }
     }
+}
+
+/// Whether a storage's objects are missing, and no disk is mounted in their place. Such a disk has lost them instead.
+fn looks_unmounted(directory: &Path) -> bool {
+    let is_missing = matches!(directory.join("buckets").try_exists(), Ok(false));
+    is_missing && !directory.ancestors().find(|path| path.exists()).is_some_and(is_mount_point)
+}
+
+#[cfg(target_os = "linux")]
+fn is_mount_point(path: &Path) -> bool {
+    path.parent().is_some() && path.canonicalize().is_ok_and(|path| node_host::remote_fs::is_mounted(&path))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_mount_point(_: &Path) -> bool {
+    false
 }
 
 /// The directory of a configuration's built-in storage, if that answers at the storage's address.

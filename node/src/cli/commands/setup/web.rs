@@ -64,7 +64,7 @@ pub async fn ask(
     if args.web_unlock_passphrase_file.is_some() && !is_admin {
         return Err(CliError::usage("--web-unlock-passphrase-file needs --web admin"));
     }
-    let directory = if state.is_service { SYSTEM_DIRECTORY.into() } else { home.join("web") };
+    let directory = directory(state, home);
     let present = Settings::load(&directory).ok();
     let can_ask = input::can_ask(output);
     let file = args.web_password_file.as_deref();
@@ -111,6 +111,16 @@ pub async fn ask(
         new.admin = Some(ask_unlock_passphrase(args, root, new.password.as_ref(), output).await?);
     }
     Ok(Some(new))
+}
+
+fn directory(state: &State, home: &Path) -> PathBuf {
+    if state.is_service { SYSTEM_DIRECTORY.into() } else { home.join("web") }
+}
+
+/// The port of this server's page, if it has one that other machines cannot reach.
+pub fn loopback_port(state: &State, home: &Path) -> Option<u16> {
+    let settings = Settings::load(&directory(state, home)).ok()?;
+    (settings.socket().ip().is_loopback() && !settings.behind_proxy).then(|| settings.socket().port())
 }
 
 fn rejected(error: CliError) -> Rejected {
