@@ -76,10 +76,12 @@ impl<'a> Machine<'a> {
             Moment::or(None, now, &activity::next_backup(self.client, now))
         };
         let running = self.health.running();
+        let restoring = self.health.restoring();
+        let is_at_work = self.client.lease.is_some() || restoring.is_some();
         let current = activity::of_client(self.client, now).map(|text| CurrentBackup {
             text: label(&text),
-            is_running: running.map_or(self.client.lease.is_some(), |running| running.waits.is_none()),
-            percent: running.and_then(|running| running.percent()),
+            is_running: running.map_or(is_at_work, |running| running.waits.is_none()),
+            percent: activity::percent(running, restoring),
         });
         let activity = self.client.activity();
         let last_check = self.client.last_passed_check();
