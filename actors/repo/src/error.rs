@@ -44,12 +44,13 @@ pub struct RepoError {
     pub message: String,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
     is_intended_archive: bool,
+    is_missing_source: bool,
 }
 
 impl RepoError {
     /// An error of this kind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None, is_intended_archive: false }
+        Self { kind, message: message.into(), source: None, is_intended_archive: false, is_missing_source: false }
     }
 
     /// With the error that caused it; its text is not repeated in `message`.
@@ -61,6 +62,16 @@ impl RepoError {
     /// Whether an object cannot be read because an admin has it archived on purpose.
     pub fn is_intended_archive(&self) -> bool {
         self.is_intended_archive
+    }
+
+    /// A path to back up does not exist.
+    pub(crate) fn missing_source(message: String) -> Self {
+        Self { is_missing_source: true, ..Self::new(Kind::NotFound, message) }
+    }
+
+    /// Whether the missing thing is a path to back up, and not stored data.
+    pub fn is_missing_source(&self) -> bool {
+        self.is_missing_source
     }
 
     /// The request is invalid.

@@ -58,6 +58,10 @@ fn failures_stay_after_a_good_run(fleet: &mut Fleet) {
     let log = || fs::read_to_string(fleet.path("orchestrator.log")).unwrap();
     let log = eventually(log, |log| log.contains("backup failed") && log.contains("run=2"));
     assert!(!log.contains("diary") && !json!(runs).to_string().contains("diary"));
+
+    fleet.client("old-name", &["backup", &fleet.file("mistyped")]).fails(1, "not_found", &["mistyped"]);
+    let mistyped = &self::runs(fleet, "old-name")[0];
+    assert!(mistyped["why"].as_str().unwrap().contains("a source is not there"), "{mistyped}");
 }
 
 fn errors_come_from_the_machine(fleet: &Fleet, web: &Web) {

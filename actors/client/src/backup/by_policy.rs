@@ -55,6 +55,7 @@ pub(crate) fn cause(error: &RepoError) -> Cause {
     match error.kind {
         Kind::Retry | Kind::Fenced => Cause::UNREACHABLE,
         Kind::Denied => Cause::REFUSED,
+        Kind::NotFound if error.is_missing_source() => Cause::SOURCE_MISSING,
         Kind::Corrupt | Kind::Poisoned | Kind::NotFound => Cause::DAMAGED,
         Kind::Cancelled => Cause::INTERRUPTED,
         // A clone has started a backup. With immediate retries, the two would supersede each other forever.

@@ -6,10 +6,7 @@ use env::{Files, files};
 use protocol::{limits, path::PathBuf};
 
 use super::{matcher::Matcher, protected::Identities, review, rules::Rules, scan::describe};
-use crate::{
-    error::{Kind, RepoError},
-    progress::Progress,
-};
+use crate::{error::RepoError, progress::Progress};
 
 /// The manifest lists the sources. The rest of its space is for exclusions, problems, volumes and owners.
 const SOURCES_BYTES_MAX: usize = limits::MANIFEST_BYTES_MAX / 2;
@@ -55,7 +52,7 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
         });
         access.err().map(|error| match error.kind() {
             io::ErrorKind::NotFound => {
-                RepoError::new(Kind::NotFound, format!("none of the paths to back up exists: {path}"))
+                RepoError::missing_source(format!("none of the paths to back up exists: {path}"))
             }
             _ => {
                 RepoError::invalid(format!("none of the paths to back up is accessible: {path}: {}", describe(&error)))

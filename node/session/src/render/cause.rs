@@ -23,7 +23,7 @@ impl Serialize for CauseText {
             Cause::UNREACHABLE => "the storage, or a majority of the orchestrators, did not answer",
             Cause::REFUSED => "it was refused",
             Cause::DAMAGED => "something that is stored is damaged or missing",
-            Cause::SOURCE_MISSING => "a source that the policy names is not there",
+            Cause::SOURCE_MISSING => "a source is not there",
             Cause::FILE_ERRORS => "files could not be read",
             Cause::BEFORE => "an action before it failed",
             Cause::AFTER => "an action after it failed",
