@@ -26,6 +26,8 @@ use crate::{
 const PRUNES_MAX: usize = 8;
 /// The time after which a failing copy raises an alert. It outlasts a short outage.
 const COPY_FAILURE_GRACE_SECS: u64 = 3600;
+/// The same for a remote. Without systemd, its storage may run only during a daily `storage copy run`.
+const REMOTE_FAILURE_GRACE_SECS: u64 = 26 * 3600;
 
 /// The state of every storage, the most troubled first.
 pub fn describe_storages(
@@ -134,7 +136,9 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
         }
         // A disk is expected to be offline.
         if let Some(error) = error.filter(|_| !copy.settings.is_disk()) {
-            let is_lasting = error.since.plus_secs(COPY_FAILURE_GRACE_SECS) <= now;
+            let is_remote = copy.settings.remote().is_some();
+            let grace = if is_remote { REMOTE_FAILURE_GRACE_SECS } else { COPY_FAILURE_GRACE_SECS };
+            let is_lasting = error.since.plus_secs(grace) <= now;
             let severity = if is_lasting { Severity::Warning } else { Severity::Info };
             let location = record.and_then(|record| record.location(copy.slot));
             add(problem::copies::failing(&copy.name, location.as_ref(), error.since, &error.message, severity));
@@ -197,6 +201,7 @@ mod tests {
         assert_eq!(issues(LocationSettings::default(), 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
         assert_eq!(issues(LocationSettings::removable(), 3600), []);
         let remote = LocationSettings::removable().with_remote(Some("sftp://box/backups".into()));
-        assert_eq!(issues(remote, 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
+        assert_eq!(issues(remote.clone(), 86_400), [(IssueKind::CopyFailing, Severity::Info)]);
+        assert_eq!(issues(remote, 26 * 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
     }
 }
