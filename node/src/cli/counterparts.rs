@@ -88,7 +88,11 @@ fn retention(words: &[&str]) -> Option<String> {
         }
     }
     (!settings.is_empty()).then(|| {
-        format!("Retention is a policy, which applies by itself: `nuthatch policy set cluster {}`.", settings.join(" "))
+        format!(
+            "Retention is a policy, which applies by itself. For all machines, run `nuthatch policy set cluster {}`. \
+             Its other rules stay.",
+            settings.join(" ")
+        )
     })
 }
 

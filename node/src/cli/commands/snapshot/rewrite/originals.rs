@@ -20,6 +20,8 @@ use protocol::{
 pub struct ForgottenOriginals {
     /// The number of snapshots that were forgotten.
     pub count: u64,
+    /// The number of expired snapshots that were forgotten with them.
+    pub expired: u64,
     /// Whether an admin must still accept the replacements for retention.
     pub needs_acceptance: bool,
 }
@@ -85,7 +87,7 @@ pub fn commands(plan: &RewritePlan, expired: &[SnapshotRecord]) -> Vec<String> {
 
 /// Forgets the snapshots that have a checked replacement or need none.
 pub async fn forget(admin: &OperatorSession, plan: &RewritePlan) -> Result<ForgottenOriginals, CliError> {
-    let nothing = ForgottenOriginals { count: 0, needs_acceptance: false };
+    let nothing = ForgottenOriginals { count: 0, expired: 0, needs_acceptance: false };
     let Some(client) = plan.forgettable().last().map(|original| original.client) else { return Ok(nothing) };
     let operator = &admin.operator;
     let before = operator.review_snapshots(client, Some(Vec::new())).await?;
@@ -100,6 +102,7 @@ pub async fn forget(admin: &OperatorSession, plan: &RewritePlan) -> Result<Forgo
     let acceptance = acceptance(&before, &forget, &replacements);
 
     let count = forget.len() as u64;
+    let expired_count = expired.len() as u64;
     let forget = [expired, forget].concat();
     let steps = [(DispositionAction::Pin, pin), (DispositionAction::Unpin, unpin), (DispositionAction::Forget, forget)];
     for (action, ids) in steps.iter().filter(|(_, ids)| !ids.is_empty()) {
@@ -117,7 +120,7 @@ pub async fn forget(admin: &OperatorSession, plan: &RewritePlan) -> Result<Forgo
             Err(failure) => return Err(failure.into()),
         },
     };
-    Ok(ForgottenOriginals { count, needs_acceptance })
+    Ok(ForgottenOriginals { count, expired: expired_count, needs_acceptance })
 }
 
 /// Refuses to forget a snapshot that is held or being read. The plan knows neither the shares if it was made with a kit,

@@ -41,7 +41,8 @@ impl Remains {
     pub fn places(&self, has_listed_originals: bool) -> Vec<String> {
         let mut places = vec![self.in_snapshots(has_listed_originals)];
         places.push(
-            "Among the storage's deleted objects, in its trash or as old versions, for 14 days after that prune."
+            "Among the storage's deleted objects, in its trash or as old versions, for 14 days after that prune.\n    \
+             `nuthatch node empty-trash --help` says how to empty a built-in storage's trash sooner."
                 .into(),
         );
         places.extend(self.storage.copies().iter().map(in_copy));

@@ -266,6 +266,10 @@ impl Outcome {
         if let Some(forgotten) = self.forgotten.as_ref().filter(|forgotten| forgotten.count > 0) {
             let originals = human::counted(forgotten.count, "original");
             sentences.push(format!("Forgot {originals}, which can be undeleted for seven days."));
+            if forgotten.expired > 0 {
+                let expired = human::counted(forgotten.expired, "expired snapshot");
+                sentences.push(format!("Also forgot {expired}, which retention would have brought back."));
+            }
         }
         sentences.join(" ")
     }
