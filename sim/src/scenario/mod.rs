@@ -88,6 +88,7 @@ pub const ALL: &[&Scenario] = &[
     &copies::disks::SCENARIO,
     &drops::SCENARIO,
     &quorum::SCENARIO,
+    &directed::rewrites::SCENARIO,
 ];
 
 /// Negative controls, which must fail to show that the checks work.

@@ -58,6 +58,11 @@ fn every_episode_of_prune_races_passes() {
 }
 
 #[test]
+fn every_episode_of_rewrite_races_passes() {
+    assert!(play_every_episode("rewrite-races") >= 5);
+}
+
+#[test]
 fn every_episode_of_repack_passes() {
     assert!(play_every_episode("repack") >= 4);
 }

@@ -93,9 +93,7 @@ impl Director<'_> {
             files.directory(tree::SOURCE.as_ref())?.remove(Name::new(&format!("f{number}"))?)?;
         }
         for number in wanted.difference(&had) {
-            let mut content = vec![0; content_len(*number) as usize];
-            Stream::new(*number, "content", 0).fill(&mut content);
-            files.write(format!("{}/f{number}", tree::SOURCE), &content)?;
+            files.write(format!("{}/f{number}", tree::SOURCE), &content(*number))?;
         }
         Ok(())
     }
@@ -196,6 +194,13 @@ impl Director<'_> {
     }
 }
 
+/// The bytes of the file with this number.
+pub(super) fn content(number: u64) -> Vec<u8> {
+    let mut content = vec![0; content_len(number) as usize];
+    Stream::new(number, "content", 0).fill(&mut content);
+    content
+}
+
 fn content_len(number: u64) -> u64 {
     match number & (LARGE | SMALL) {
         LARGE => LARGE_BYTES,
@@ -221,7 +226,7 @@ async fn back_up(me: &Player<Script>, repository: RepositoryId, part_bytes: u64)
 }
 
 /// Closes each lease that the director names. Returns only with an error.
-async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallible> {
+pub(super) async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallible> {
     loop {
         let lease = me.wait_for_value(|script| script.close).await;
         let client = Client::open(&me.env, Pace::Busy)?;
@@ -231,7 +236,7 @@ async fn close_leases(me: &Player<Script>) -> anyhow::Result<Infallible> {
     }
 }
 
-fn open_without_cache(me: &Player<Script>) -> anyhow::Result<Client> {
+pub(super) fn open_without_cache(me: &Player<Script>) -> anyhow::Result<Client> {
     Ok(Client::open(&Env { cache: Arc::<MemoryCache>::default(), ..me.env.clone() }, Pace::Busy)?)
 }
 

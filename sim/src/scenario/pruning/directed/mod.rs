@@ -12,6 +12,7 @@ pub mod races;
 pub mod rebuilds;
 pub mod repack;
 pub mod retention;
+pub mod rewrites;
 
 use crate::{
     kernel::{
