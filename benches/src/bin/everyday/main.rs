@@ -14,6 +14,7 @@ mod admin;
 mod find;
 mod folder;
 mod mount;
+mod rewrite;
 mod site;
 mod tree;
 
@@ -24,7 +25,7 @@ use clap::Parser;
 /// Measure the commands that read snapshots, and those of an admin.
 ///
 /// Three orchestrators and the built-in storage run on 127.0.0.1, with their data in a temporary directory.
-/// `admin` and `find` use MinIO instead, which must be on the PATH.
+/// `admin`, `find` and `rewrite` use MinIO instead, which must be on the PATH.
 #[derive(Debug, Parser)]
 #[command(name = "everyday")]
 enum Command {
@@ -32,6 +33,7 @@ enum Command {
     Find(find::Arguments),
     Folder(folder::Arguments),
     Mount(mount::Arguments),
+    Rewrite(rewrite::Arguments),
 }
 
 fn main() -> ExitCode {
@@ -40,5 +42,6 @@ fn main() -> ExitCode {
         Command::Find(arguments) => find::run(&arguments),
         Command::Folder(arguments) => folder::run(&arguments),
         Command::Mount(arguments) => mount::run(&arguments),
+        Command::Rewrite(arguments) => rewrite::run(&arguments),
     }
 }
