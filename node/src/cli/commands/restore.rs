@@ -43,7 +43,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::running_system;
-use crate::allocator;
 
 /// The most snapshots of other source paths that a restore of `latest` mentions.
 const OTHERS_LISTED_MAX: usize = 5;
@@ -206,7 +205,6 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let start = args.source.path.clone().unwrap_or_else(|| "/".into());
     args.include = patterns::expand(&args.include, &[&target, &start])?;
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
-    allocator::reuse_restore_buffers();
     let mut session = args.read.open(output).await?;
     session.cautions.next_step = NextStep::RepeatElsewhere;
     let done = match args.source.path.as_deref().filter(|_| is_device) {
