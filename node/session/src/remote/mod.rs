@@ -12,7 +12,6 @@ mod programs;
 
 use std::path::PathBuf;
 
-
 pub use self::address::RemoteAddress;
 #[cfg(target_os = "linux")]
 pub use self::{
