@@ -71,7 +71,7 @@ pub use restore::{
     Limitations, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome,
     Selection, StaleJournal, Superseded, Withdrawal,
     hard_links::{Links as HardLinks, Relation as LinkRelation},
-    is_device_path, plan_deletion, restore, restore_size, withdraw,
+    is_device_path, plan_deletion, restore, restore_size, restore_with_total, withdraw,
 };
 pub use rewrite::{Removal, Replacement, Rewriter};
 pub use sizes::{Largest, Size, Sizes};

@@ -121,7 +121,7 @@ async fn size_of_a_restore_counts_only_what_it_selects() {
         let mut job = world.restore_job(path, "/out");
         job.options.selection.include = include.iter().map(|pattern: &&str| pattern.to_string()).collect();
         job.options.selection.exclude = exclude.iter().map(|pattern: &&str| pattern.to_string()).collect();
-        let size = repo::restore_size(world.context.clone(), job).await.unwrap();
+        let size = repo::restore_size(repo::View::new(world.context.clone(), job.segments.clone()), job).await.unwrap();
         assert_eq!(size, bytes, "{path:?} {include:?} {exclude:?}");
     }
 }

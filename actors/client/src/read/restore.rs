@@ -12,9 +12,6 @@ use repo::{CancellationToken, Context, Kind, Objects, Progress, RepoError, Resto
 use super::{Reader, RestoreRequest, running::RestorePublisher};
 use crate::Client;
 
-/// The delay before the total size is measured. Shorter restores need no total.
-const MEASURE_AFTER: Duration = Duration::from_secs(2);
-
 /// A restore job with its keys and index segments.
 pub(crate) struct PreparedRestore {
     context: Context,
@@ -48,7 +45,6 @@ impl PreparedRestore {
     /// Returns the outcome, and the objects that were found missing or damaged.
     pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
         let Self { mut context, job, rescue, mut publisher } = self;
-        let measured = Box::pin(measure(context.clone(), job.clone(), &progress));
         let objects = context.objects.clone();
         let clock = context.clock.clone();
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
@@ -58,9 +54,8 @@ impl PreparedRestore {
         let is_waiting = || progress.waiting().is_some();
         let done = tokio::select! {
             never = host.keep_awake("A restore is running", &is_waiting) => match never {},
-            never = measured => match never {},
             never = Box::pin(publish(publisher.as_mut(), &progress)) => match never {},
-            done = repo::restore(context, job, progress.clone()) => done,
+            done = repo::restore_with_total(context, job, progress.clone()) => done,
             () = cancel.cancelled() => Err(RepoError::cancelled()),
         };
         if let Some(publisher) = publisher {
@@ -92,22 +87,6 @@ impl Client {
             done
         })
     }
-}
-
-/// Finds the total size of a long restore. The restore itself reports any error.
-async fn measure(context: Context, job: RestoreJob, progress: &Progress) -> Infallible {
-    let clock = context.clock.clone();
-    loop {
-        clock.sleep(MEASURE_AFTER).await;
-        match repo::restore_size(context.clone(), job.clone()).await {
-            Err(error) if error.kind == Kind::Retry => clock.sleep(PAUSE).await,
-            size => {
-                progress.expect(size.unwrap_or(0));
-                break;
-            }
-        }
-    }
-    std::future::pending().await
 }
 
 async fn publish(publisher: Option<&mut RestorePublisher>, progress: &Progress) -> Infallible {

@@ -67,7 +67,7 @@ pub use self::{
     superseded::{Superseded, Withdrawal, withdraw},
     survey::Continuation,
 };
-use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress};
+use crate::{context::Context, error::RepoError, index::Segments, problems::Problems, progress::Progress, view::View};
 
 /// The policy for entries that already exist in the target.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -335,13 +335,32 @@ impl RestoreOutcome {
 
 /// Runs a restore. Failures of single files are listed in the outcome; an error means that the job was aborted.
 pub async fn restore(context: Context, job: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
+    restore_from(View::new(context, job.segments.clone()), job, progress).await
+}
+
+/// The same, for a restore that somebody may watch. If it takes long, `progress` gets its total size.
+pub async fn restore_with_total(
+    context: Context,
+    job: RestoreJob,
+    progress: Arc<Progress>,
+) -> Result<RestoreOutcome, RepoError> {
+    let view = View::new(context, job.segments.clone());
+    let measuring = Box::pin(size_estimate::report(view.sibling(), job.clone(), progress.clone()));
+    tokio::select! {
+        biased;
+        result = restore_from(view, job, progress) => result,
+        never = measuring => match never {},
+    }
+}
+
+async fn restore_from(view: View, job: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
     let cancel = job.cancel.clone();
-    let ignores_case = context.files.system().ignores_case();
+    let ignores_case = view.context.files.system().ignores_case();
     let chooser = select::Chooser::new(&job.options.selection, job.path.as_deref(), &job.target, ignores_case)?;
     let mut outcome = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = Box::pin(plan::run(context, job, chooser.clone(), progress.clone())) => result,
+        result = Box::pin(plan::run(view, job, chooser.clone(), progress.clone())) => result,
     }?;
     outcome.problems.merge(outcome.limitations.problems.clone());
     // A damaged directory may be the reason why a pattern matched nothing.

@@ -43,7 +43,7 @@ use crate::{
 
 /// Runs the job.
 pub async fn run(
-    context: Context,
+    view: View,
     mut job: RestoreJob,
     mut chooser: Chooser,
     progress: Arc<Progress>,
@@ -51,7 +51,7 @@ pub async fn run(
     if !job.target.is_absolute() {
         return Err(RepoError::invalid(format!("{} is not an absolute path", job.target.display())));
     }
-    let view = View::new(context.clone(), job.segments.clone());
+    let context = view.context.clone();
     let snapshot = view.snapshot(job.snapshot).await?;
     Box::pin(respell(&view, &snapshot, &mut job)).await?;
     chooser.select_paths(&job.options.selection);

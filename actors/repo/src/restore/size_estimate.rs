@@ -2,6 +2,8 @@
 //!
 //! Invariant: nothing depends on the result. It reads only tree nodes that the restore reads too.
 
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
 use protocol::{
     format::tree::What,
     path::{Path, PathBuf},
@@ -12,18 +14,29 @@ use super::{
     select::{Chooser, Selection, Verdict},
 };
 use crate::{
-    context::Context,
     error::RepoError,
+    progress::Progress,
     view::{
         View,
         walk::{Event, Walk},
     },
 };
 
+/// The delay before the total size is measured. Shorter restores need no total.
+const MEASURE_AFTER: Duration = Duration::from_secs(2);
+
+/// Gives `progress` the total of a long restore. The restore itself reports any error.
+pub(super) async fn report(view: View, job: RestoreJob, progress: Arc<Progress>) -> Infallible {
+    view.context.clock.sleep(MEASURE_AFTER).await;
+    if let Ok(size) = restore_size(view, job).await {
+        progress.expect(size);
+    }
+    std::future::pending().await
+}
+
 /// The total length of the files that the job restores. Hard links may count once for each name.
-pub async fn restore_size(context: Context, mut job: RestoreJob) -> Result<u64, RepoError> {
-    let ignores_case = context.files.system().ignores_case();
-    let view = View::new(context, job.segments.clone());
+pub async fn restore_size(view: View, mut job: RestoreJob) -> Result<u64, RepoError> {
+    let ignores_case = view.context.files.system().ignores_case();
     let snapshot = view.snapshot(job.snapshot).await?;
     if job.path.is_none() && job.options.selection == Selection::default() {
         return Ok(snapshot.manifest.stats.bytes_source);

@@ -63,6 +63,15 @@ impl View {
     /// Creates a view without reading anything.
     pub fn new(context: Context, segments: Segments) -> Self {
         let index = Arc::new(Index::new(context.clone(), segments));
+        Self::with_index(context, index)
+    }
+
+    /// A view for a second walk at the same time. The two share the index and its spool, so nothing is downloaded twice.
+    pub(crate) fn sibling(&self) -> Self {
+        Self::with_index(self.context.clone(), self.index.clone())
+    }
+
+    fn with_index(context: Context, index: Arc<Index>) -> Self {
         let cache_fetcher =
             Fetcher::new(context.clone(), index.clone(), READS_IN_FLIGHT).without_buffer_pool().with_read_ahead();
         Self { trees: TreeReader::new(context.clone(), index.clone()), context, index, cache_fetcher }
