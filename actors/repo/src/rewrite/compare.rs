@@ -12,7 +12,7 @@ use protocol::{
 
 use super::{
     Removal, manifest_without,
-    trees::{Fate, Paths, omit},
+    trees::{Effect, Paths, omit},
 };
 use crate::{
     diff::sides::{Pair, Sides},
@@ -38,10 +38,10 @@ pub(super) async fn is_replacement(
         while let Some(Pair { before, after }) = sides.next(trees).await? {
             let Some(before) = before else { return Ok(false) };
             unmet.remove(&before.name);
-            match (Fate::of(&before.name, &paths), after) {
-                (Fate::Removed, None) => {}
-                (Fate::Kept, Some(after)) if before == after => {}
-                (Fate::Edited(below), Some(after)) => waiting.push((before, after, below)),
+            match (Effect::of(&before.name, &paths), after) {
+                (Effect::Removed, None) => {}
+                (Effect::Kept, Some(after)) if before == after => {}
+                (Effect::Edited(below), Some(after)) => waiting.push((before, after, below)),
                 _ => return Ok(false),
             }
         }

@@ -29,14 +29,14 @@ use crate::{encrypt::ChunkEncryptor, error::RepoError, keys::Keys, view::trees::
 pub(super) type Paths = Vec<Vec<Blob>>;
 
 /// The effect of removed paths on one name of their directory.
-pub(super) enum Fate {
+pub(super) enum Effect {
     Kept,
     Removed,
     /// These paths are removed below it.
     Edited(Paths),
 }
 
-impl Fate {
+impl Effect {
     pub fn of(name: &Blob, paths: &[Vec<Blob>]) -> Self {
         let below: Paths = paths.iter().filter(|path| path[0] == *name).map(|path| path[1..].to_vec()).collect();
         if below.is_empty() {
@@ -171,10 +171,10 @@ impl NewTrees {
         let mut builder = NodeBuilder::default();
         let mut nodes = Vec::new();
         for entry in entries {
-            let entry = match Fate::of(&entry.name, &paths) {
-                Fate::Kept => entry,
-                Fate::Removed => continue,
-                Fate::Edited(below) => self.without(trees, entry, below).await?,
+            let entry = match Effect::of(&entry.name, &paths) {
+                Effect::Kept => entry,
+                Effect::Removed => continue,
+                Effect::Edited(below) => self.without(trees, entry, below).await?,
             };
             nodes.extend(builder.push(entry));
         }
