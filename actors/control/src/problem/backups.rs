@@ -261,7 +261,13 @@ pub fn cloud_only(items: u64, severity: Severity) -> HealthIssue {
 
 pub fn check_failed(client: &str, cause: Cause) -> HealthIssue {
     let (why, advise) = words(cause);
-    let mut problem = Problem::new(format!("The last check failed: {why}.")).step(advise(client));
+    let failed = Problem::new(format!("The last check failed: {why}."));
+    // An outage that still lasts has an issue of its own, and one that has ended leaves nothing to check.
+    let mut problem = if cause == Cause::UNREACHABLE {
+        failed.step(format!("Repeat it with {}.", Cure::Check(client))).otherwise(advise(client))
+    } else {
+        failed.step(advise(client))
+    };
     if cause == Cause::DAMAGED {
         problem = problem.otherwise(format!(
             "If the check still fails, only older snapshots may have that data: {verify_data} on the machine lists the \
