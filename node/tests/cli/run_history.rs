@@ -71,7 +71,7 @@ fn errors_come_from_the_machine(fleet: &Fleet, web: &Web) {
     assert!(!diagnose("2").stdout.contains("diary"));
     diagnose("99").fails(1, "not_found", &["desk has no run 99"]);
 
-    web.get("/fleet/desk").is(200, &["Duration of the last 3 runs", "2 times since", "Show errors"]);
+    web.get("/fleet/desk").is(200, &["Duration of the last 4 runs", "2 times since", "Show errors"]);
     assert_eq!(web.post("/fleet/desk/errors", &[("run", "1")]).status, 303);
     let page = eventually(|| web.get("/fleet/desk").body, |page| page.contains("diary"));
     assert!(!page.contains(PRIVATE));

@@ -113,7 +113,7 @@ fn find_the_late_machine(browser: &mut Browser) {
     );
     assert_eq!(browser.evaluate("document.querySelectorAll('#machines rect.day-good').length > 60"), true);
     browser.follow("#machines a", "grace-laptop");
-    browser.wait_for_text("the age limit is");
+    browser.wait_for_text("Backups are late.");
 }
 
 fn order_a_backup(browser: &mut Browser, demo: &Demo) {
