@@ -397,7 +397,7 @@ mod tests {
     fn a_start_removes_the_temporary_files_of_a_remote_too() {
         let root = tempfile::TempDir::new().unwrap();
         let leftover = remote::draft_directories(&root.path().join("drafts")).unwrap()[1].join("5");
-        fs::write(&leftover, "half an object").unwrap();
+        std::mem::forget(TempFile::create(leftover.clone()).unwrap());
         Directory::open(root.path()).unwrap();
         assert!(!leftover.exists());
     }
