@@ -301,7 +301,7 @@ async fn slow_down_is_left_to_the_callers_pause_and_changes_no_address() {
 }
 
 #[tokio::test]
-async fn an_unknown_key_is_believed_only_if_every_address_says_so() {
+async fn an_unknown_key_is_reported_only_if_every_address_says_so() {
     let site = Site::new(false, [State::Blank, State::Blank, State::Healthy]).await;
     site.put().await.unwrap();
     assert_eq!(site.server_in_use().await, 2);
