@@ -8,9 +8,11 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use super::advice::Issue;
 use crate::{
-    agent::eventually,
-    fleet::{Fleet, put},
-    providers::proxy::{Proxy, Quirk, SESSION_TOKEN},
+    storage::providers::proxy::{Proxy, Quirk, SESSION_TOKEN},
+    support::{
+        agent::eventually,
+        fleet::{Fleet, put},
+    },
 };
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -6,9 +6,11 @@ use control::advice::{Cure, sentences::unfold};
 use serde_json::Value;
 
 use crate::{
-    agent::eventually,
-    fleet::{Fleet, nuthatch, run},
     manual::advice::commands::{commands, is_placeholder},
+    support::{
+        agent::eventually,
+        fleet::{Fleet, nuthatch, run},
+    },
 };
 
 /// A health issue that the program has reported.

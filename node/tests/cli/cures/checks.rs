@@ -7,11 +7,13 @@ use super::{
     cluster, enroll,
 };
 use crate::{
-    agent::eventually,
-    fleet::{Fleet, put, run},
-    metrics::{scrape, serve_metrics},
-    shared::{number, objects, plant},
-    trees::{noise, put_noise},
+    backup::deduplication::{number, objects, plant},
+    operations::metrics::{scrape, serve_metrics},
+    support::{
+        agent::eventually,
+        fleet::{Fleet, put, run},
+        trees::{noise, put_noise},
+    },
 };
 
 #[test]

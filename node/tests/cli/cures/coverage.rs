@@ -53,7 +53,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::Lifecycle | IssueKind::Configuration => {
             Followed(locations::advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once)
         }
-        IssueKind::Lock => Followed(crate::locks::renewed_locks_outlast_an_attack_by_the_buckets_owner),
+        IssueKind::Lock => Followed(crate::storage::object_lock::renewed_locks_outlast_an_attack_by_the_buckets_owner),
         IssueKind::CopyFailing => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
         IssueKind::NoCopy | IssueKind::CopyLate => Followed(locations::advice_cures_a_missing_and_a_late_copy),
         IssueKind::Limit => Followed(limits::advice_cures_too_many_policies),
@@ -83,7 +83,7 @@ fn test_of_issue(kind: &IssueKind) -> Test {
         IssueKind::Integrity => {
             StepsOnly(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
         }
-        IssueKind::Unfounded => Typed(crate::alerts::forged_ledger_alert_lasts_until_it_is_cleared),
+        IssueKind::Unfounded => Typed(crate::operations::alerts::forged_ledger_alert_lasts_until_it_is_cleared),
         IssueKind::Other(name) => panic!("this release does not detect {name}"),
     }
 }
@@ -121,10 +121,12 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
             Followed(upkeep::advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs)
         }
         Cure::SweepCopy(..) => Followed(locations::advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once),
-        Cure::RenewLocks(..) => Followed(crate::locks::renewed_locks_outlast_an_attack_by_the_buckets_owner),
+        Cure::RenewLocks(..) => {
+            Followed(crate::storage::object_lock::renewed_locks_outlast_an_attack_by_the_buckets_owner)
+        }
         Cure::RestoreTrash | Cure::AdoptCopy(..) => Followed(locations::advice_cures_an_emptied_and_a_stopped_copy),
         Cure::AdoptRemote(..) => {
-            Typed(crate::remotes::sftp::copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key)
+            Typed(crate::safety::remotes::sftp::copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key)
         }
         Cure::AddDisk(..) => Followed(locations::advice_cures_a_missing_and_a_late_copy),
         Cure::FreeCopy(..) => Followed(disks::advice_cures_a_formatted_a_full_and_a_small_disk),
@@ -155,17 +157,19 @@ fn test_of_cure(cure: Cure<'_>) -> Test {
         | Cure::RevokeClient(..) => {
             StepsOnly(fleet::the_commands_that_show_a_cause_or_replace_a_machine_run_as_advised)
         }
-        Cure::RecoveryToken | Cure::RecoverByToken => {
-            Typed(crate::recovery_tokens::escrow_and_a_token_replace_a_machine_without_a_storage_credential)
+        Cure::RecoveryToken | Cure::RecoverByToken => Typed(
+            crate::emergencies::recovery_tokens::escrow_and_a_token_replace_a_machine_without_a_storage_credential,
+        ),
+        Cure::Consent => Typed(crate::safety::escrow::personal_machine_uses_an_escrow_key_only_with_consent),
+        Cure::StartOver(..) => {
+            Typed(crate::storage::outages::a_storage_that_is_lost_for_good_starts_over_with_all_clients)
         }
-        Cure::Consent => Typed(crate::escrow::personal_machine_uses_an_escrow_key_only_with_consent),
-        Cure::StartOver(..) => Typed(crate::outages::a_storage_that_is_lost_for_good_starts_over_with_all_clients),
-        Cure::UndeleteObjects(..) => Typed(crate::undelete::deleted_snapshot_restores_after_undelete),
+        Cure::UndeleteObjects(..) => Typed(crate::storage::undelete::deleted_snapshot_restores_after_undelete),
         Cure::PromoteCopy(..) => Followed(locations::advised_promotion_replaces_a_primary_that_stays_down),
         Cure::Vouch => Followed(orchestrators::advice_cures_an_orchestrator_whose_disk_no_peer_can_confirm),
-        Cure::Reconnect => Typed(crate::moves::all_move_at_once_and_one_new_address_is_enough),
-        Cure::Rebuild => Typed(crate::rebuild::cluster_is_rebuilt_after_losing_all_orchestrators),
-        Cure::SetTime => Typed(crate::clocks::a_clock_that_was_wrong_for_a_moment_is_undone),
+        Cure::Reconnect => Typed(crate::operations::address_changes::all_move_at_once_and_one_new_address_is_enough),
+        Cure::Rebuild => Typed(crate::emergencies::rebuild::cluster_is_rebuilt_after_losing_all_orchestrators),
+        Cure::SetTime => Typed(crate::operations::clocks::a_clock_that_was_wrong_for_a_moment_is_undone),
     }
 }
 

@@ -7,11 +7,13 @@ use std::{
 
 use super::{advice::Issue, cluster, enroll};
 use crate::{
-    agent::eventually,
-    fleet::{Fleet, Node, put},
-    retention::admin,
-    shared::{number, objects, plant, published},
-    trees::files_below,
+    backup::deduplication::{number, objects, plant, published},
+    safety::retention::admin,
+    support::{
+        agent::eventually,
+        fleet::{Fleet, Node, put},
+        trees::files_below,
+    },
 };
 
 #[test]

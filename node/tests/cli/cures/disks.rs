@@ -4,10 +4,14 @@ use std::fs;
 
 use super::{advice::Advice, cluster, enroll};
 use crate::{
-    fleet::{Fleet, run},
-    host::reserve_port,
-    hostile::SmallDisk,
-    shared::{plant, published},
+    backup::{
+        deduplication::{plant, published},
+        local_disk_faults::SmallDisk,
+    },
+    support::{
+        fleet::{Fleet, run},
+        host::reserve_port,
+    },
 };
 
 /// A cluster with the machine `laptop`, whose recovery kit is the file `kit`.

@@ -7,11 +7,12 @@ use super::{
     cluster, enroll,
 };
 use crate::{
-    alerts::Receiver,
-    fleet::{Fleet, put},
-    people::key_of,
-    retention::admin,
-    trees::copy_tree,
+    operations::{alerts::Receiver, roles::key_of},
+    safety::retention::admin,
+    support::{
+        fleet::{Fleet, put},
+        trees::copy_tree,
+    },
 };
 
 #[test]
@@ -96,7 +97,7 @@ fn unreached_target(fleet: &Fleet) {
         let url = format!("http://{}/{path}", receiver.address);
         fleet.operator(&["alert", "add", "chat", "--webhook", &url, "--kind", "late"]).well()
     };
-    add(crate::alerts::REFUSED);
+    add(crate::operations::alerts::REFUSED);
     enroll(fleet, "idle", &["overdue=1s"]);
     let unreached = Issue::of_cluster(fleet, "unreached");
 
@@ -130,7 +131,7 @@ pub fn the_commands_that_show_a_cause_or_replace_a_machine_run_as_advised() {
     }
 
     // A terminal asks for the kit and for confirmation.
-    let kit = crate::kits::keep(&fleet, "laptop", "kit");
+    let kit = crate::emergencies::recovery_kits::keep(&fleet, "laptop", "kit");
     for (cure, machine) in [(Cure::Recover, "second"), (Cure::RecoverWithNewKit, "third")] {
         let answers = ["--kit-file", "-", "--yes", "--orchestrator", &fleet.orchestrator.said[0]];
         step(cure).on(machine).adding(&answers).typing(&kit).run();

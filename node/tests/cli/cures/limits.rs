@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{advice::Issue, cluster};
-use crate::fleet::put;
+use crate::support::fleet::put;
 
 #[test]
 pub fn advice_cures_too_many_policies() {

@@ -9,12 +9,18 @@ use super::{
     cluster, enroll,
 };
 use crate::{
-    agent::eventually,
-    fleet::{Fleet, Node, put},
-    hostile::SmallDisk,
-    providers::proxy::{Proxy, Quirk},
-    shared::{plant, published},
-    trash::open_store,
+    backup::{
+        deduplication::{plant, published},
+        local_disk_faults::SmallDisk,
+    },
+    storage::{
+        providers::proxy::{Proxy, Quirk},
+        trash::open_store,
+    },
+    support::{
+        agent::eventually,
+        fleet::{Fleet, Node, put},
+    },
 };
 
 /// The options with which a test serves a disk.

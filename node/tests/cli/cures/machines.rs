@@ -4,10 +4,12 @@ use std::fs;
 
 use super::{advice::Issue, cluster, enroll};
 use crate::{
-    fleet::{Fleet, put},
-    recovery::{at_work, recover},
-    shared::{objects, plant},
-    trees::restored_path,
+    backup::deduplication::{objects, plant},
+    emergencies::lost_machine::{at_work, recover},
+    support::{
+        fleet::{Fleet, put},
+        trees::restored_path,
+    },
 };
 
 #[test]
@@ -94,15 +96,19 @@ pub fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
 pub fn advice_cures_a_kit_that_somebody_else_has_used() {
     let fleet = cluster();
     enroll(&fleet, "exposed", &[]);
-    let kit = crate::kits::keep(&fleet, "exposed", "kit");
-    crate::readers::elsewhere(&fleet, "kit", &["snapshots"]).well();
+    let kit = crate::emergencies::recovery_kits::keep(&fleet, "exposed", "kit");
+    crate::restore::other_machines::elsewhere(&fleet, "kit", &["snapshots"]).well();
     let read = Issue::of_machine(&fleet, "exposed", "read_by_kit");
 
     let advice = read.advice("with its recovery kit");
     // A terminal asks for the kit and for confirmation.
     advice.command("key rotate").on("exposed").adding(&["--kit-file", "-", "--yes"]).typing(&kit).run();
     read.assert_clears();
-    crate::readers::elsewhere(&fleet, "kit", &["snapshots"]).fails(1, "denied", &["newer recovery kit"]);
+    crate::restore::other_machines::elsewhere(&fleet, "kit", &["snapshots"]).fails(
+        1,
+        "denied",
+        &["newer recovery kit"],
+    );
 }
 
 fn no_kit(fleet: &Fleet) {
@@ -135,7 +141,11 @@ fn held_after_an_intended_deletion(fleet: &Fleet) {
 fn policy_that_excludes_nearly_everything(fleet: &Fleet) {
     enroll(fleet, "strict", &["keep_last=1"]);
     for number in 0..200_u32 {
-        crate::trees::put_noise(&fleet.path(&format!("strict-files/plan/{number}")), number.to_le_bytes(), 1500);
+        crate::support::trees::put_noise(
+            &fleet.path(&format!("strict-files/plan/{number}")),
+            number.to_le_bytes(),
+            1500,
+        );
     }
     fleet.client("strict", &["backup"]).well();
     fleet.set("client:strict", &["exclude+=plan"]);

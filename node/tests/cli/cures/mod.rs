@@ -19,7 +19,7 @@ mod space;
 mod storages;
 mod upkeep;
 
-use super::fleet::{Fleet, put};
+use crate::support::fleet::{Fleet, put};
 
 /// A cluster whose machines back up nothing outside the test's directory.
 fn cluster() -> Fleet {

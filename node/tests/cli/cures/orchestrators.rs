@@ -1,7 +1,7 @@
 //! The cures for orchestrators that are stopped or lost.
 
 use super::advice::{Advice, Issue};
-use crate::{cluster::Cluster, trees::copy_tree};
+use crate::{operations::cluster::Cluster, support::trees::copy_tree};
 
 #[test]
 pub fn advice_cures_a_lost_quorum_and_a_lost_orchestrator() {

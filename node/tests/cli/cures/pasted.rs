@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use super::cluster;
-use crate::fleet::{Done, Fleet, Node, put, run};
+use crate::support::fleet::{Done, Fleet, Node, put, run};
 
 /// Runs a command line in the fleet's directory, with default directories that hold nothing.
 fn shell(fleet: &Fleet, line: &str) -> Done {
@@ -62,5 +62,5 @@ pub fn advice_works_when_it_is_pasted_after_a_command_with_other_directories() {
         assert!(done.stdout.contains(&start) && !done.stdout.contains("systemctl"), "{done:?}");
     }
     let _agent = Node::start(&config, &["client "]);
-    crate::agent::eventually(status, |done| !done.stdout.contains(&start));
+    crate::support::agent::eventually(status, |done| !done.stdout.contains(&start));
 }

@@ -7,11 +7,15 @@ use super::{
     cluster, enroll,
 };
 use crate::{
-    agent::eventually,
-    fleet::{Fleet, Node, put},
-    hostile::SmallDisk,
-    shared::{number, objects, plant, published},
-    trash::fleet_on_small_disk,
+    backup::{
+        deduplication::{number, objects, plant, published},
+        local_disk_faults::SmallDisk,
+    },
+    storage::trash::fleet_on_small_disk,
+    support::{
+        agent::eventually,
+        fleet::{Fleet, Node, put},
+    },
 };
 
 /// Lets `storage free` find the storage's configuration, as it does after `setup`.

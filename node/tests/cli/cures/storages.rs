@@ -4,9 +4,9 @@ use std::{fs, os::unix::fs::symlink, process::Command};
 
 use super::{advice::Issue, cluster, enroll};
 use crate::{
-    fleet::{Fleet, Node, put, run},
-    shared::{plant, published},
-    trash::fleet_on_small_disk,
+    backup::deduplication::{plant, published},
+    storage::trash::fleet_on_small_disk,
+    support::fleet::{Fleet, Node, put, run},
 };
 
 #[test]

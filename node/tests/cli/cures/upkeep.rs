@@ -11,7 +11,10 @@ use super::{
     locations::start_far,
 };
 use crate::{
-    agent::eventually, fleet::Fleet, providers::proxy::Proxy, retention::admin, shared::objects, trees::files_below,
+    backup::deduplication::objects,
+    safety::retention::admin,
+    storage::providers::proxy::Proxy,
+    support::{agent::eventually, fleet::Fleet, trees::files_below},
 };
 
 #[test]

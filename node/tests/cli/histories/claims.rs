@@ -18,7 +18,7 @@ use super::{
     shell::{FRIEND, text},
     steps::Location,
 };
-use crate::{fleet::Done, trees::restored_path};
+use crate::support::{fleet::Done, trees::restored_path};
 
 /// The time that the leader's background jobs get to bring a claim up to date.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);

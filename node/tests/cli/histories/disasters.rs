@@ -10,8 +10,8 @@ use super::{
     steps::Location,
 };
 use crate::{
-    fleet::{Done, put},
     manual::advice::commands::{commands, is_placeholder},
+    support::fleet::{Done, put},
 };
 
 impl Household {

@@ -10,7 +10,7 @@ use super::{
     shell::{ADMIN, LARGE, output, text},
     steps::Location,
 };
-use crate::{fleet::Done, host::reserve_port, trees::files_below};
+use crate::support::{fleet::Done, host::reserve_port, trees::files_below};
 
 pub const DISKS: [Location; 2] = [Location::Even, Location::Odd];
 /// A day more than the default `--max-age` of a disk.

@@ -8,8 +8,8 @@ use std::{
 };
 
 use crate::{
-    last_state::model::Tree,
-    trees::{noise, paths_below},
+    emergencies::last_state::model::Tree,
+    support::trees::{noise, paths_below},
 };
 
 /// The directories with their numbers of files. Holds ignore a series of fewer than 20.

@@ -15,7 +15,7 @@ use super::{
     shell::{ADMIN, LARGE, Shell, json, text},
     steps::{Location, Sources},
 };
-use crate::{
+use crate::support::{
     fleet::{Node, put},
     host::reserve_port,
 };

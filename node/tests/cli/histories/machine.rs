@@ -16,7 +16,7 @@ use super::{
     shell::{ADMIN, json},
     steps::{Location, Sources},
 };
-use crate::{fleet::Done, last_state::model::Backup};
+use crate::{emergencies::last_state::model::Backup, support::fleet::Done};
 
 /// The manual promises no hold for fewer files.
 pub const ATTACKED_FILES_MIN: usize = 20;

@@ -67,7 +67,7 @@ fn the_short_histories_draw_their_steps() {
 pub fn fixed_cases_keep_every_rule() {
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/histories/cases");
     let files = env::var_os("NUTHATCH_HISTORY_CASE")
-        .map_or_else(|| crate::trees::files_below(&cases), |file| vec![cases.join(file)]);
+        .map_or_else(|| crate::support::trees::files_below(&cases), |file| vec![cases.join(file)]);
     assert!(!files.is_empty());
 
     for file in files {

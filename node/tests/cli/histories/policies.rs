@@ -14,7 +14,7 @@ use super::{
     rules::Checked,
     steps::{Sources, Who},
 };
-use crate::last_state::model::Tree;
+use crate::emergencies::last_state::model::Tree;
 
 /// The limit of `Exclusion::LargeFiles`, which lies between a document and a photo.
 const LARGEST_BYTES: u64 = 10_000;

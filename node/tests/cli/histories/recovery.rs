@@ -12,8 +12,8 @@ use super::{
     steps::Location,
 };
 use crate::{
-    last_state::model::{Model, Tree},
-    trees::restored_path,
+    emergencies::last_state::model::{Model, Tree},
+    support::trees::restored_path,
 };
 
 /// About two thirds of a machine's files fit on such a disk.

@@ -5,7 +5,7 @@ use super::{
     rules::{Checked, Rule},
     shell::{ADMIN, json, text},
 };
-use crate::{fleet::put, recovery_tokens::joined};
+use crate::{emergencies::recovery_tokens::joined, support::fleet::put};
 
 /// The host on which replaced secrets are tried.
 pub const THIEF: &str = "thief";

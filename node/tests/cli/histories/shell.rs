@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use testkit::Process;
 
 use super::rules::{Checked, Rule};
-use crate::{
+use crate::support::{
     fleet::{Done, FAKETIME, nuthatch, put, run},
     host::isolated,
 };

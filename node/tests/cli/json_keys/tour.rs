@@ -11,9 +11,11 @@ use serde_json::Value;
 
 use super::{Shape, add_value};
 use crate::{
-    agent::eventually,
-    fleet::{Done, Fleet, Node, nuthatch, put, run},
-    kits::by_kit,
+    emergencies::recovery_kits::by_kit,
+    support::{
+        agent::eventually,
+        fleet::{Done, Fleet, Node, nuthatch, put, run},
+    },
 };
 
 struct Tour {

@@ -11,9 +11,11 @@ use super::{
     transcripts::{Step, steps},
 };
 use crate::{
-    host::{reserve_port, setup_ports},
-    recovery_tokens::joined,
-    trees::{assert_same_content, restored_path},
+    emergencies::recovery_tokens::joined,
+    support::{
+        host::{reserve_port, setup_ports},
+        trees::{assert_same_content, restored_path},
+    },
 };
 
 pub const QUICK_START: &str = "docs/quick-start.md";

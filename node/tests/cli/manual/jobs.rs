@@ -14,7 +14,7 @@ use super::{
     read, root,
     transcripts::{Step, form, steps},
 };
-use crate::{
+use crate::support::{
     agent::eventually,
     fleet::{Done, FAKETIME, Node, nuthatch, put, run},
     host::isolated,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 use super::{markdown_files, read, root};
-use crate::fleet::put;
+use crate::support::fleet::put;
 
 /// The destinations of a page's links and images.
 fn links(page: &str) -> Vec<String> {

@@ -4,7 +4,7 @@ use super::{
     read, root,
     transcripts::{Step, Walk, steps},
 };
-use crate::fleet::{Node, put};
+use crate::support::fleet::{Node, put};
 
 pub const PAGE: &str = "docs/recipes.md";
 

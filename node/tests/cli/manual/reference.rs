@@ -5,7 +5,7 @@ use control::policy::FIELDS;
 use node::cli::Cli;
 
 use super::{read, root};
-use crate::fleet::put;
+use crate::support::fleet::put;
 
 const REGENERATE: &str = "NUTHATCH_UPDATE_DOCS=1 cargo test --workspace --test cli -- reference::";
 

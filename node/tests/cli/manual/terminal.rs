@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::transcripts::{Step, form};
-use crate::{agent::polls, host::isolated};
+use crate::support::{agent::polls, host::isolated};
 
 /// The machines of one transcript.
 pub(super) struct Terminals {

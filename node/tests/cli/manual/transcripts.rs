@@ -18,7 +18,7 @@ use super::{
     at_a_terminal::{DRILL, QUICK_START},
     markdown_files, read, root,
 };
-use crate::{
+use crate::support::{
     fleet::{Node, put},
     host::isolated,
     trees::{assert_same_content, restored_path},

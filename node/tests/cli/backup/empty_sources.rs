@@ -1,0 +1,49 @@
+//! A backup that stores no content is refused or reported, and does not make a client healthy.
+
+use std::{fs, os::unix::fs::symlink};
+
+use rustix::fs::{CWD, FileType, Mode};
+
+use crate::support::fleet::{Fleet, run};
+
+#[test]
+fn sources_without_content_make_no_snapshot() {
+    let fleet = Fleet::ready().with_source(&[]);
+    fleet.enroll("c", &fleet.token(&[])).well();
+    let source = fleet.file("source");
+    let pipe = fleet.file("pipe");
+    let link = fleet.file("link");
+    rustix::fs::mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR, 0).unwrap();
+    symlink(&source, &link).unwrap();
+    let create = |args: &[&str]| fleet.client("c", &[&["snapshot", "create"], args].concat());
+    for path in [&pipe, &link, "/dev/null"] {
+        create(&[path]).fails(1, "invalid", &[path, "--allow-empty"]);
+    }
+    create(&["--stdin"]).fails(1, "invalid", &["empty", "--allow-empty"]);
+    create(&["--stdin-from-command", "true"]).fails(1, "invalid", &["empty"]);
+    create(&["--stdin-filename", "db.sql"]).fails(2, "usage", &["Add --stdin"]);
+    assert_eq!(fleet.client("c", &["snapshot", "list"]).well()["snapshots"], serde_json::json!([]));
+
+    let mixed = run(&mut fleet.client_command("c", &["snapshot", "create", &source, &pipe]));
+    assert!(mixed.code == 0 && mixed.stderr.contains(&format!("{pipe} is a pipe")), "{mixed:?}");
+}
+
+#[test]
+fn empty_snapshot_does_not_make_a_client_healthy() {
+    let fleet = Fleet::ready().with_source(&[]);
+    fleet.enroll("c", &fleet.token(&[])).well();
+    let source = fleet.file("source");
+    let empty = fleet.file("empty");
+    fs::create_dir(&empty).unwrap();
+    for (args, health) in [
+        (&[&*empty][..], "empty"),
+        (&[&*source], "good"),
+        (&["--stdin", "--allow-empty"], "empty"),
+        (&[], "good"),
+        // The recent backup by policy protects the client.
+        (&[&*empty], "good"),
+    ] {
+        fleet.client("c", &[&["snapshot", "create"], args].concat()).well();
+        assert_eq!(fleet.operator(&["client", "show", "c"]).well()["health"], health, "{args:?}");
+    }
+}

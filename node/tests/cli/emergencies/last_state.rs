@@ -1,0 +1,278 @@
+//! Tests that `recover --to` restores a machine's last state from its snapshots.
+
+#[path = "../../../../actors/repo/tests/last_state/model.rs"]
+pub mod model;
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use self::model::{Machine, Model, Tree, histories};
+use crate::{
+    backup::deduplication::plant,
+    emergencies::{lost_machine::recover, recovery_kits::words},
+    support::{
+        fleet::{Fleet, put},
+        host::split_line,
+        trees::{files_below, paths_below, restored_path},
+    },
+};
+
+/// The client `a`, whose files are in `source`.
+struct Desk {
+    fleet: Fleet,
+    imports: u32,
+}
+
+impl Desk {
+    fn new() -> Self {
+        let fleet = Fleet::ready();
+        fleet.enroll("a", &fleet.token(&[])).well();
+        fs::create_dir(fleet.path("source")).unwrap();
+        Self { fleet, imports: 0 }
+    }
+
+    fn source(&self, path: impl AsRef<Path>) -> PathBuf {
+        self.fleet.path("source").join(path)
+    }
+
+    fn source_text(&self, path: &str) -> String {
+        self.source(path).to_str().unwrap().to_owned()
+    }
+
+    /// Runs `recover --to back` on the machine `new`.
+    fn recover(&self, kit: &str, more: &[&str]) -> Value {
+        recover(&self.fleet, "new", kit, &[&["--to", &self.fleet.file("back")], more].concat()).well()
+    }
+
+    fn recovered(&self) -> Tree {
+        let root = restored_path(&self.source(""), &self.fleet.path("back"));
+        let entry = |path: &PathBuf| (path.strip_prefix(&root).unwrap().into(), fs::read_to_string(path).ok());
+        paths_below(&root).iter().map(entry).collect()
+    }
+}
+
+impl Machine for Desk {
+    fn remove(&mut self, path: &Path) {
+        let path = self.source(path);
+        fs::remove_file(&path).or_else(|_| fs::remove_dir(&path)).unwrap();
+    }
+
+    fn put(&mut self, path: &Path, content: Option<&str>) {
+        match content {
+            Some(content) => put(&self.source(path), content),
+            None => fs::create_dir(self.source(path)).unwrap(),
+        }
+    }
+
+    fn back_up(&mut self, sources: &[&str]) {
+        // A new series inherits another's suspicion that an emptied source is a missing disk, until it is touched.
+        for directory in paths_below(&self.source("")).iter().filter(|path| path.is_dir()) {
+            fs::File::open(directory).unwrap().set_modified(std::time::SystemTime::now()).unwrap();
+        }
+        let paths: Vec<String> = sources.iter().map(|source| self.source_text(source)).collect();
+        let args: Vec<&str> = ["snapshot", "create"].into_iter().chain(paths.iter().map(String::as_str)).collect();
+        // A missing or emptied source is a file error.
+        let done = self.fleet.client("a", &args);
+        assert!(done.json()["snapshot"].is_string(), "{done:?}");
+    }
+
+    fn import(&mut self, sources: &[&str], entries: &Tree, is_old: bool) {
+        let file = self.fleet.file("archive.tar");
+        let mut archive = tar::Builder::new(fs::File::create(&file).unwrap());
+        for path in entries.keys().map(|path| self.source(path)) {
+            archive.append_path_with_name(&path, path.strip_prefix("/").unwrap()).unwrap();
+        }
+        archive.finish().unwrap();
+        self.imports += 1;
+        let time = if is_old { format!("{}-01-01", 1990 + self.imports) } else { "0s".into() };
+        let options: Vec<String> = sources.iter().map(|it| format!("--source={}", self.source_text(it))).collect();
+        let args = ["import", "tar", &file, "--time", &time].into_iter().chain(options.iter().map(String::as_str));
+        self.fleet.client("a", &args.collect::<Vec<_>>()).well();
+    }
+}
+
+proptest! {
+    // The tests of `repo` play hundreds of histories in memory.
+    #![proptest_config(ProptestConfig {
+        cases: 3, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default()
+    })]
+    #[test]
+    fn recover_restores_each_path_from_the_newest_backup_that_covered_it(history in histories(20)) {
+        let mut desk = Desk::new();
+        let model = Model::play(&history, &mut desk);
+        desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+        prop_assert_eq!(desk.recovered(), model.last_state());
+    }
+}
+
+#[test]
+fn preview_lists_the_snapshots_and_first_restores_no_deleted_file() {
+    let mut desk = Desk::new();
+    for path in ["home/deleted", "home/letter", "home/film.iso", "srv/page"] {
+        desk.put(path.as_ref(), Some("old"));
+    }
+    desk.back_up(&["home/letter"]);
+    desk.back_up(&["home", "srv"]);
+    desk.remove("home/deleted".as_ref());
+    desk.put("home/letter".as_ref(), Some("new"));
+    desk.back_up(&["home"]);
+    let listed = desk.fleet.client("a", &["snapshot", "list"]).well()["snapshots"].clone();
+    let kit = words(&desk.fleet, "a");
+    recover(&desk.fleet, "new", &kit, &["--yes"]).well();
+
+    let preview = desk.recover(&kit, &[]);
+    let planned = preview["planned"].as_array().unwrap().iter().map(|it| json!([it["snapshot"], it["paths"]]));
+    let expected = [(2, "home"), (1, "srv")].map(|(at, path)| json!([listed[at]["id"], [desk.source(path)]]));
+    assert_eq!(planned.collect::<Vec<_>>(), expected);
+    let short = |at: usize| &listed[at]["id"].as_str().unwrap()[..8];
+    assert!(preview["would"][1].as_str().unwrap().contains(&format!("srv from snapshot {} of 2", short(1))));
+    assert!(preview["notes"].to_string().contains(&format!("snapshot {} of", short(0))), "{preview}");
+    assert!(!desk.fleet.path("back").exists());
+
+    let deleted = desk.source_text("home/deleted");
+    let home = desk.source_text("home");
+    desk.recover(&kit, &["--first", &deleted, "--first", &home, "--exclude", "*.iso", "--numeric-owners", "--yes"]);
+    let expected = [("home", None), ("home/letter", Some("new")), ("srv", None), ("srv/page", Some("old"))];
+    assert_eq!(desk.recovered(), expected.map(|(path, content)| (path.into(), content.map(Into::into))).into());
+}
+
+#[test]
+fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files() {
+    let mut desk = Desk::new();
+    for path in ["home/letter", "home/videos/one", "srv/page"] {
+        desk.put(path.as_ref(), Some("old"));
+    }
+    desk.back_up(&["home", "srv"]);
+    for _ in 0..2 {
+        desk.fleet.client("a", &["snapshot", "create", &desk.source_text("home"), "--exclude", "videos"]).well();
+    }
+    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    assert!(!desk.recovered().contains_key(Path::new("home/videos")));
+    let mut notes = done["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
+    let advice = notes.find_map(|note| note.split_once("excludes less. To get its files, run `nuthatch ")).unwrap().1;
+    let advice = advice.split('`').next().unwrap();
+    let cautions = done["cautions"].as_array().unwrap();
+    assert_eq!(cautions.iter().filter(|caution| caution["kind"] == "excluded").count(), 1, "{done}");
+    let command = advice.replace('\'', "").replace("DIRECTORY", &desk.fleet.file("older"));
+    crate::support::fleet::run(crate::support::fleet::nuthatch().args(split_line(&command)).arg("--json")).well();
+    desk.fleet.assert_restored("source", "older");
+}
+
+#[test]
+fn backup_of_a_blank_replacement_does_not_silently_win() {
+    let mut desk = Desk::new();
+    plant(&desk.source("home/photos"), 2, 1);
+    desk.back_up(&["home"]);
+    fs::remove_dir_all(desk.source("home/photos")).unwrap();
+    desk.put("home/.bashrc".as_ref(), Some("fresh"));
+    desk.back_up(&["home"]);
+    let listed = desk.fleet.client("a", &["snapshot", "list"]).well();
+    let advice = format!("nuthatch restore {} DIRECTORY", &listed["snapshots"][0]["id"].as_str().unwrap()[..8]);
+    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    assert!(done["notes"].to_string().contains(&advice), "{done}");
+}
+
+#[test]
+fn missing_sources_of_the_policy_come_from_the_last_backup_that_had_them() {
+    let mut desk = Desk::new();
+    for path in ["home/letter", "photos/one", "disks/a/film"] {
+        desk.put(path.as_ref(), Some("old"));
+    }
+    plant(&desk.source("photos/large"), 2, 1);
+    let sources = ["home", "photos", "disks/*"].map(|name| format!("sources={}", desk.source_text(name)));
+    desk.fleet.operator(&["policy", "set", "cluster", &sources[0], &sources[1], &sources[2]]).well();
+    desk.fleet.client("a", &["backup"]).well();
+    desk.put("home/letter".as_ref(), Some("new"));
+    for lost in ["photos", "disks/a"] {
+        fs::remove_dir_all(desk.source(lost)).unwrap();
+        assert_ne!(desk.fleet.client("a", &["backup"]).code, 0);
+    }
+    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    assert!(!done["notes"].to_string().contains("Files may be missing"), "{done}");
+    let recovered = desk.recovered();
+    let contents = ["home/letter", "photos/one", "disks/a/film"].map(|path| recovered[Path::new(path)].as_deref());
+    assert_eq!(contents, [Some("new"), Some("old"), Some("old")]);
+}
+
+#[test]
+fn repeated_run_continues_and_spares_the_urgent_database_with_its_wal() {
+    let mut desk = Desk::new();
+    for path in ["home/app.db", "home/app.db-wal", "home/papers/letter"] {
+        desk.put(path.as_ref(), Some("old"));
+    }
+    desk.back_up(&["home"]);
+    let kit = words(&desk.fleet, "a");
+    let home = desk.fleet.path("back").join(desk.source("home").strip_prefix("/").unwrap());
+    let back = desk.fleet.file("back");
+    let database = desk.source_text("home/app.db");
+    let args = ["--to", &back, "--first", &database, "--overwrite", "if-changed", "--yes"];
+
+    // A link in place of a directory keeps the first run from finishing.
+    fs::create_dir_all(&home).unwrap();
+    std::os::unix::fs::symlink("elsewhere", home.join("papers")).unwrap();
+    assert_eq!(recover(&desk.fleet, "new", &kit, &args).code, 3);
+    assert!(home.join("app.db-wal").exists());
+    put(&home.join("app.db"), "edited");
+    fs::remove_file(home.join("app.db-wal")).unwrap();
+    fs::remove_file(home.join("papers")).unwrap();
+
+    recover(&desk.fleet, "new", &kit, &args).well();
+    assert_eq!(fs::read_to_string(home.join("app.db")).unwrap(), "edited");
+    assert!(!home.join("app.db-wal").exists() && home.join("papers/letter").exists());
+}
+
+#[test]
+fn lost_newest_snapshot_is_named_and_its_predecessor_restored() {
+    let mut desk = Desk::new();
+    for content in ["old", "new"] {
+        desk.put("home/letter".as_ref(), Some(content));
+        desk.back_up(&["home"]);
+    }
+    let listed = desk.fleet.client("a", &["snapshot", "list"]).well();
+    let newest = listed["snapshots"][1]["id"].as_str().unwrap();
+    let objects = files_below(&desk.fleet.path("storage")).into_iter();
+    objects.filter(|path| path.to_str().unwrap().contains(newest)).for_each(|path| fs::remove_file(path).unwrap());
+    let done = recover(&desk.fleet, "new", &words(&desk.fleet, "a"), &["--to", &desk.fleet.file("back"), "--yes"]);
+    let caution = &done.json()["cautions"][0];
+    assert!(
+        done.code == 3 && caution["kind"] == "unreadable" && caution.to_string().contains(&newest[..8]),
+        "{done:?}"
+    );
+    assert_eq!(desk.recovered()[Path::new("home/letter")].as_deref(), Some("old"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn owners_agree_with_the_restored_accounts_and_can_reach_their_files() {
+    let desk = Desk::new();
+    // On the old machine, the account `daemon` had another number. Its files and /etc are in separate snapshots.
+    for (name, source, uid) in [("srv/data", "/srv", 4321), ("etc/passwd", "/etc", 0)] {
+        let file = desk.fleet.file(&format!("{uid}.tar"));
+        let mut header = tar::Header::new_gnu();
+        header.set_uid(uid);
+        header.set_gid(0);
+        header.set_username(if uid == 0 { "root" } else { "daemon" }).unwrap();
+        header.set_mode(0o644);
+        header.set_mtime(1);
+        header.set_size(0);
+        let mut archive = tar::Builder::new(fs::File::create(&file).unwrap());
+        archive.append_data(&mut header, name, std::io::empty()).unwrap();
+        archive.finish().unwrap();
+        desk.fleet.client("a", &["import", "tar", &file, "--source", source]).well();
+    }
+    let kit = words(&desk.fleet, "a");
+    let owner = || desk.fleet.path("back/srv/data").metadata().unwrap().uid();
+    desk.recover(&kit, &["--first", "/srv", "--yes"]);
+    assert_eq!(owner(), 4321);
+    assert_eq!(desk.fleet.path("back").metadata().unwrap().mode() & 0o7777, 0o755);
+
+    fs::remove_dir_all(desk.fleet.path("back")).unwrap();
+    desk.recover(&kit, &["--exclude", "/etc/{passwd,group,shadow,gshadow}", "--yes"]);
+    assert_ne!(owner(), 4321);
+}

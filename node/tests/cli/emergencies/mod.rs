@@ -1,0 +1,14 @@
+//! Tests of the manual's chapter "Emergencies": lost machines, lost servers and lost objects.
+
+pub mod attestation;
+pub mod former_identities;
+pub mod last_state;
+pub mod lost_machine;
+pub mod rebuild;
+pub mod recovery_job;
+pub mod recovery_key;
+pub mod recovery_kits;
+pub mod recovery_tokens;
+pub mod stale_rebuild;
+pub mod without_orchestrators;
+pub mod without_quorum;

@@ -1,0 +1,16 @@
+//! Tests of the manual's chapter "Get files back": finding, restoring and mounting snapshots.
+
+pub mod attributes;
+pub mod cautions;
+pub mod data_directories;
+pub mod destinations;
+pub mod file_types;
+pub mod finding;
+pub mod job_snapshots;
+pub mod mount;
+pub mod my_backups;
+pub mod new_system;
+pub mod other_machines;
+pub mod own_files;
+pub mod targets;
+pub mod warnings;

@@ -1,0 +1,17 @@
+//! Tests of the manual's chapter "Keep backups safe": copies, retention, pruning, keys and the threat model.
+
+pub mod copies;
+pub mod credentials;
+pub mod dropped_records;
+pub mod encrypted_keys;
+pub mod escrow;
+pub mod holds;
+pub mod key_rotation;
+pub mod prune_accidents;
+pub mod prune_under_load;
+pub mod remotes;
+pub mod restic_retention;
+pub mod retention;
+pub mod rewrite;
+pub mod snapshot_sharing;
+pub mod threat_model;

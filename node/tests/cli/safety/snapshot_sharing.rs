@@ -1,0 +1,59 @@
+//! Tests of shares, which let somebody else read a part of a snapshot.
+
+use crate::{
+    emergencies::lost_machine::{at_work, recover},
+    support::fleet::{Done, Fleet, nuthatch, put, run},
+};
+
+/// A command of whoever has the file `share`, and nothing else.
+fn guest(fleet: &Fleet, share: &str, args: &[&str]) -> Done {
+    run(nuthatch().env("HOME", "/nowhere").args(args).args(["--json", "--share-file", &fleet.file(share)]))
+}
+
+fn share(fleet: &Fleet, path: &str, file: &str, more: &[&str]) -> String {
+    let create = ["share", "create", &format!("latest:{}", fleet.file(path)), "--output", &fleet.file(file)];
+    fleet.client("a", &[&create, more].concat()).well()["id"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn a_guest_reads_what_is_shared_and_nothing_beside_it() {
+    let (fleet, kit) = at_work();
+    share(&fleet, "source/films", "once", &[]);
+    let following = share(&fleet, "source/films", "following", &["--follow"]);
+    guest(&fleet, "once", &["restore", "latest", &fleet.file("first")]).well();
+    fleet.assert_restored("source/films", "first");
+    let listed = guest(&fleet, "once", &["snapshot", "ls", "latest", &fleet.file("source")]);
+    assert!(listed.stdout.contains("films") && !listed.stdout.contains("thesis"), "{listed:?}");
+    let beside = format!("latest:{}", fleet.file("source/thesis"));
+    guest(&fleet, "once", &["restore", &beside, &fleet.file("beside")]).fails(1, "not_found", &[]);
+
+    put(&fleet.path("source/films/new"), &"a later one\n".repeat(1000));
+    fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
+    fleet.back_up("a").well();
+    guest(&fleet, "following", &["restore", "latest", &fleet.file("second")]).well();
+    fleet.assert_restored("source/films", "second");
+    assert_eq!(guest(&fleet, "once", &["restore", "latest", &fleet.file("third")]).well()["files"], 4);
+
+    let ended = run(&mut fleet.client_command("a", &["share", "end", &following[..8]]));
+    assert!(ended.stdout.contains("no later snapshot") && ended.stderr.contains("cannot be taken back"), "{ended:?}");
+    guest(&fleet, "following", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
+    guest(&fleet, "once", &["snapshot", "show", "latest"]).well();
+    // A thief of the machine may have made it.
+    recover(&fleet, "new", &kit, &["--yes"]).well();
+    guest(&fleet, "once", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
+}
+
+#[test]
+fn invalid_shares_and_share_requests_are_refused() {
+    let (fleet, _) = at_work();
+    fleet.client("a", &["share", "create", "latest:/nowhere"]).fails(1, "not_found", &["nowhere"]);
+    assert_eq!(fleet.client("a", &["share", "list"]).well()["shares"], serde_json::json!([]));
+    put(&fleet.path("token"), &fleet.token(&[]));
+    guest(&fleet, "token", &["snapshot", "ls", "latest"]).fails(1, "invalid", &["not a valid share"]);
+    // One file, and all of a snapshot.
+    share(&fleet, "source/thesis/chapter", "file", &[]);
+    assert_eq!(guest(&fleet, "file", &["restore", "latest", &fleet.file("one")]).well()["files"], 1);
+    fleet.client("a", &["share", "create", "latest", "--output", &fleet.file("all")]).well();
+    guest(&fleet, "all", &["restore", "latest", &fleet.file("whole")]).well();
+    fleet.assert_restored("source", "whole");
+}

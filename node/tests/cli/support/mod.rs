@@ -1,0 +1,6 @@
+//! Fixtures and helpers that the tests of all chapters use.
+
+pub mod agent;
+pub mod fleet;
+pub mod host;
+pub mod trees;

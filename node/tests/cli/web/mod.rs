@@ -1,0 +1,8 @@
+//! Tests of the web page, over plain HTTP and in a browser.
+
+pub mod browser;
+pub mod fleet_page;
+pub mod forms;
+pub mod restore_pages;
+pub mod service;
+pub mod unlock;
