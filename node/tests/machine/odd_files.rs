@@ -180,7 +180,9 @@ fn use_long_paths(labels: &[Xattr]) {
             made.push(deep.clone());
         }
         everything_works_in(&files, &deep, labels);
-        made.iter().rev().for_each(|path| files.remove(path).unwrap());
+        for path in made.iter().rev() {
+            files.remove(path).unwrap();
+        }
         assert!(files.read_dir(&root).unwrap().is_empty());
     }
     let name = root.join("n".repeat(5000));
@@ -212,7 +214,9 @@ fn everything_works_in(files: &ByPath, deep: &Path, labels: &[Xattr]) {
     let mut names = files.read_dir(deep).unwrap();
     names.sort();
     assert_eq!(names.to_vec(), ["another", "file", "link", "pipe"]);
-    names.iter().for_each(|name| files.remove(&deep.join(name)).unwrap());
+    for name in names.iter() {
+        files.remove(&deep.join(name)).unwrap();
+    }
 }
 
 /// Holds a write lease on the file that it is given, as a file server does, and lets go a moment

@@ -73,8 +73,12 @@ struct Machine {
 impl Machine {
     fn new() -> Self {
         let world = World::new();
-        SOURCES.iter().for_each(|source| world.files.write(format!("{source}/file"), "live"));
-        ["Users", "Work"].iter().for_each(|name| world.files.write(format!("{COPY}/{name}/file"), "copied"));
+        for source in SOURCES {
+            world.files.write(format!("{source}/file"), "live");
+        }
+        for name in ["Users", "Work"] {
+            world.files.write(format!("{COPY}/{name}/file"), "copied");
+        }
         Self { world, directory: tempfile::tempdir().unwrap(), progress: Arc::default() }
     }
 

@@ -81,7 +81,9 @@ fn untrusting_domain_shares_verified_data_but_no_small_files() {
     fleet.add_storage("main", &[]).well();
     fleet.operator(&["domain", "create", "laptops", "--storage", "main", "--strangers"]).well();
     let token = fleet.token(&["--uses", "3"]);
-    ["a", "b", "c"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    for name in ["a", "b", "c"] {
+        fleet.enroll(name, &token).well();
+    }
     let source = fleet.path("source");
     plant(&source, 8, 1);
     put(&source.join("small"), &"a short file ".repeat(1000));

@@ -6,7 +6,9 @@ use crate::support::fleet::{Fleet, put};
 fn a_dry_run_exits_as_the_backup_does() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
-    ["source/disk/file", "source/other/file"].iter().for_each(|path| put(&fleet.path(path), "x"));
+    for path in ["source/disk/file", "source/other/file"] {
+        put(&fleet.path(path), "x");
+    }
     let disk = fleet.file("source/disk");
     let other = fleet.file("source/other");
     let set = |change: &str| fleet.operator(&["policy", "set", "cluster", change]).well();

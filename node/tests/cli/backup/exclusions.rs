@@ -9,7 +9,9 @@ use crate::support::fleet::{Done, Fleet, put, run};
 /// A cluster with the client `c`, whose policy backs up `source`, which has these files beside `note`.
 fn fleet_with(files: &[&str]) -> Fleet {
     let fleet = Fleet::ready().with_source(&[]);
-    files.iter().for_each(|name| put(&fleet.path(&format!("source/{name}")), "old"));
+    for name in files.iter() {
+        put(&fleet.path(&format!("source/{name}")), "old");
+    }
     fleet.enroll("c", &fleet.token(&[])).well();
     fleet
 }
@@ -160,7 +162,9 @@ fn named_paths_that_an_exclusion_matches_are_reported() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let names = ["d/id.key", "d/private/deep/file", "d/marked/file", "d/ignored", "d/plain", "d/marked/.skip"];
-    names.iter().for_each(|name| put(&fleet.path(name), "x"));
+    for name in names.iter() {
+        put(&fleet.path(name), "x");
+    }
     put(&fleet.path("d/.nuthatchignore"), "ignored");
     put(&fleet.path("list"), &names.map(|name| fleet.file(name)).join("\n"));
     fleet.operator(&["policy", "set", "cluster", &format!("exclude+={}", fleet.file("d/private"))]).well();

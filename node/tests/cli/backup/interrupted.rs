@@ -38,7 +38,9 @@ fn killed_backup_resumes() {
         let fleet = Fleet::ready();
         fleet.enroll("c", &fleet.token(&[])).well();
         let source = fleet.path("source");
-        (0..8).for_each(|number| put_noise(&source.join(format!("f{number}")), [number], 16 * MIB));
+        for number in 0..8 {
+            put_noise(&source.join(format!("f{number}")), [number], 16 * MIB);
+        }
         let mut child = start(&fleet, "c", &source, &[]);
         wait_for(|| packs(&fleet) >= 5 || ended(&mut child));
         child.kill().unwrap();
@@ -82,7 +84,9 @@ fn a_storage_that_is_killed_and_comes_back_only_delays() {
     let mut fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
-    (0..4).for_each(|number| put_noise(&source.join(format!("f{number}")), [number], 16 * MIB));
+    for number in 0..4 {
+        put_noise(&source.join(format!("f{number}")), [number], 16 * MIB);
+    }
     let mut child = start(&fleet, "c", &source, &[]);
     wait_for(|| packs(&fleet) >= 1 || ended(&mut child));
     fleet.restart_storage();
@@ -130,7 +134,9 @@ fn a_second_backup_is_refused_waits_or_takes_over() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
-    (0..2).for_each(|number| put_noise(&source.join(format!("f{number}")), [number], 16 * MIB));
+    for number in 0..2 {
+        put_noise(&source.join(format!("f{number}")), [number], 16 * MIB);
+    }
     let path = source.to_str().unwrap();
     // A storage that hangs makes a backup last.
     fleet.storage.signal(Signal::STOP);
@@ -171,7 +177,9 @@ fn a_damaged_journal_stops_no_backup() {
     let mut whole = Vec::new();
     fs::File::open(&journal).unwrap().read_to_end(&mut whole).unwrap();
     let mut flipped = whole.clone();
-    flipped.iter_mut().skip(64).step_by(97).for_each(|byte| *byte ^= 0x55);
+    for byte in flipped.iter_mut().skip(64).step_by(97) {
+        *byte ^= 0x55;
+    }
     for damaged in [b"nonsense".repeat(1000), whole[..whole.len() / 2].to_vec(), flipped, Vec::new()] {
         fs::File::create(&journal).unwrap().write_all(&damaged).unwrap();
         fleet.client("c", &["snapshot", "create", path]).well();
@@ -184,7 +192,9 @@ fn backup_in_parts_is_reported_as_one() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
-    (0..30).for_each(|number| put_noise(&source.join(format!("f{number:02}")), [number], MIB));
+    for number in 0..30 {
+        put_noise(&source.join(format!("f{number:02}")), [number], MIB);
+    }
     let path = source.to_str().unwrap();
     let made = fleet.client("c", &["snapshot", "create", path, "--part-size", "9MiB"]).well();
     assert_eq!((&made["files"], &made["files_unchanged"], &made["problems"]), (&30.into(), &0.into(), &0.into()));

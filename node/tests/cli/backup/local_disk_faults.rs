@@ -103,7 +103,11 @@ fn a_damaged_cache_costs_time_only() {
             let len = file.metadata().unwrap().len();
             match round {
                 // Junk over the first pages and the middle, where entries are.
-                0 => [0, 4096, len / 2].iter().for_each(|at| file.write_all_at(&[0xa5; 3000], *at).unwrap()),
+                0 => {
+                    for offset in [0, 4096, len / 2] {
+                        file.write_all_at(&[0xa5; 3000], offset).unwrap();
+                    }
+                }
                 _ => file.set_len(len / 3).unwrap(),
             }
         }

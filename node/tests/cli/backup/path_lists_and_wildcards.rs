@@ -14,7 +14,9 @@ fn fleet_with(files: &[&str]) -> Fleet {
 }
 
 fn write(fleet: &Fleet, files: &[&str]) {
-    files.iter().for_each(|name| put(&fleet.path(&format!("source/{name}")), "12345"));
+    for name in files.iter() {
+        put(&fleet.path(&format!("source/{name}")), "12345");
+    }
 }
 
 fn objects(done: &Done) -> Vec<Value> {

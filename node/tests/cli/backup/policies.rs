@@ -142,19 +142,21 @@ fn policies_survive_export_import_and_rollback() {
 fn a_change_without_a_majority_is_refused_with_the_command_to_repeat_it() {
     let mut cluster = Cluster::of_three();
     std::thread::scope(|scope| {
-        (0..3).for_each(|number| {
-            _ = scope.spawn({
-                let fleet = &cluster.fleet;
-                move || fleet.set("cluster", &[&format!("after+=a{number}")])
-            })
-        })
+        let fleet = &cluster.fleet;
+        for number in 0..3 {
+            scope.spawn(move || fleet.set("cluster", &[&format!("after+=a{number}")]));
+        }
     });
-    ["two", "three"].iter().for_each(|name| cluster.stop(name));
+    for name in ["two", "three"] {
+        cluster.stop(name);
+    }
     let refused = cluster.fleet.operator(&["policy", "set", "cluster", "after+=the minority's"]);
     refused.fails(1, "retry", &["nothing was changed", "nuthatch policy set cluster 'after+=the minority'"]);
     assert_eq!(cluster.fleet.operator(&["policy", "get", "cluster"]).well()["number"], 3, "one alone serves them");
     cluster.stop("one");
-    ["two", "three"].iter().for_each(|name| _ = cluster.again(name));
+    for name in ["two", "three"] {
+        cluster.again(name);
+    }
     eventually(|| cluster.fleet.operator(&["policy", "set", "cluster", "after+=b"]), |done| done.code == 0);
     cluster.stop("two");
     cluster.again("one");

@@ -20,7 +20,9 @@ fn status_once(fleet: &Fleet, is_so: impl Fn(&Value) -> bool) -> Value {
 #[test]
 fn agent_follows_its_schedule_defers_and_catches_up_once() {
     let fleet = Fleet::ready().with_source(&["before+=open", "after+=close"]);
-    ["open", "close"].iter().for_each(|name| fleet.install_hook(name, ""));
+    for name in ["open", "close"] {
+        fleet.install_hook(name, "");
+    }
     fleet.enroll("a", &fleet.token(&[])).well();
     assert_eq!(fleet.operator(&["client", "show", "a"]).well()["health"], "new");
     let _resident = fleet.start_agent("a");

@@ -33,7 +33,9 @@ fn files_work_in_other_encodings_and_as_mail_wraps_them() {
     enroll("a").well();
     fleet.enroll("b", &mail).well();
 
-    ["a.iso", "b.tmp", "kept"].iter().for_each(|name| put(&fleet.path("source").join(name), "x"));
+    for name in ["a.iso", "b.tmp", "kept"] {
+        put(&fleet.path("source").join(name), "x");
+    }
     put(&fleet.path("list"), "\u{feff}*.iso\r*.tmp\r");
     fleet.client("a", &["snapshot", "create", &fleet.file("source"), "--exclude-file", &fleet.file("list")]).well();
     assert_eq!(fleet.stored("a"), ["kept"]);

@@ -11,13 +11,17 @@ pub fn advice_cures_too_many_policies() {
     // Long names fill the index with fewer policies.
     let file = |directory: &str, number: usize| fleet.path(&format!("{directory}/tag/t{number:059}.toml"));
     fleet.operator(&["policy", "export", &fleet.file("many")]).well();
-    (0..540).for_each(|number| put(&file("many", number), "keep_last = 5\n"));
+    for number in 0..540 {
+        put(&file("many", number), "keep_last = 5\n");
+    }
     fleet.operator(&["policy", "apply", &fleet.file("many")]).well();
     let issue = Issue::of_cluster(&fleet, "limit");
 
     let advice = issue.advice("of the space in their index");
     advice.command("policy export").filling("policies", &fleet.file("policies")).run();
-    (1..540).for_each(|number| fs::remove_file(file("policies", number)).unwrap());
+    for number in 1..540 {
+        fs::remove_file(file("policies", number)).unwrap();
+    }
     advice.command("policy apply").filling("policies", &fleet.file("policies")).run();
     issue.assert_clears();
 }

@@ -97,7 +97,9 @@ fn disk_without_inodes_is_full() {
 
     full.advice("The storage main is full").says("may lack inodes");
     // The last inodes are reserved for pruning.
-    (0..10).for_each(|number| fs::remove_file(other.join(number.to_string())).unwrap());
+    for number in 0..10 {
+        fs::remove_file(other.join(number.to_string())).unwrap();
+    }
     assert_eq!(fleet.operator(&["status"]).json()["storages"][0]["full"], true);
     fs::remove_dir_all(&other).unwrap();
     full.assert_clears();

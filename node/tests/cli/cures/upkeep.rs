@@ -48,14 +48,18 @@ fn add_location(fleet: &Fleet, step: Step<'_>, name: &str, endpoint: &str) {
 fn stopped_prune(fleet: &Fleet) {
     let packs = objects(fleet, "/pack/");
     let contents: Vec<Vec<u8>> = packs.iter().map(|pack| fs::read(pack).unwrap()).collect();
-    packs.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    for pack in packs.iter() {
+        fs::remove_file(pack).unwrap();
+    }
     Step::of(fleet, Cure::EnablePrunes("main")).run();
     assert_eq!(admin(fleet, "storage prune").code, 1);
     let stopped = Issue::of_cluster(fleet, "prune");
 
     let advice = stopped.advice("has stopped");
     advice.says("Once that is fixed");
-    packs.iter().zip(contents).for_each(|(pack, bytes)| fs::write(pack, bytes).unwrap());
+    for (pack, bytes) in packs.iter().zip(contents) {
+        fs::write(pack, bytes).unwrap();
+    }
     advice.command("storage prune main").run();
     advice.command("storage prune main --now").run();
     stopped.assert_clears();

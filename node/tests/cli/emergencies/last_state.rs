@@ -237,7 +237,9 @@ fn lost_newest_snapshot_is_named_and_its_predecessor_restored() {
     let listed = desk.fleet.client("a", &["snapshot", "list"]).well();
     let newest = listed["snapshots"][1]["id"].as_str().unwrap();
     let objects = files_below(&desk.fleet.path("storage")).into_iter();
-    objects.filter(|path| path.to_str().unwrap().contains(newest)).for_each(|path| fs::remove_file(path).unwrap());
+    for path in objects.filter(|path| path.to_str().unwrap().contains(newest)) {
+        fs::remove_file(path).unwrap();
+    }
     let done = recover(&desk.fleet, "new", &words(&desk.fleet, "a"), &["--to", &desk.fleet.file("back"), "--yes"]);
     let caution = &done.json()["cautions"][0];
     assert!(

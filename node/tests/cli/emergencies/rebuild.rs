@@ -48,7 +48,9 @@ fn from_storage(cluster: &Cluster, prefix: &str, named: &[String], more: &[&str]
     command.args(["--endpoint", &cluster.fleet.storage.said[0]]);
     command.arg("--access-key-file").arg(at("access")).arg("--secret-key-file").arg(at("secret"));
     command.arg("--passphrase-file").arg(at("passphrase")).arg("--home").arg(at("home"));
-    named.iter().for_each(|name| _ = command.args(["--orchestrator", name]));
+    for name in named.iter() {
+        command.args(["--orchestrator", name]);
+    }
     command.args(more);
     command
 }
@@ -76,7 +78,9 @@ pub fn cluster_is_rebuilt_after_losing_all_orchestrators() {
 
     let at_work = rebuild(&cluster, &["x=127.0.0.1:1#k7qm-2xpa-nd4e-w6zt".into()], &["--yes"]);
     at_work.fails(1, "invalid", &["is still running", "not lost", "--replace"]);
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
 
     let shown = rebuild(&cluster, &named, &[]).well();
@@ -139,12 +143,16 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
         cluster.fleet.token(&[]);
         cluster.wait_status(|_| heads(&cluster).len() > before);
     }
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
     let all = heads(&cluster);
     let says = |shown: &Value, count: usize, words: &[&str]| {
         assert_eq!(shown["skipped"].as_array().map(Vec::len), Some(count), "{shown}");
-        words.iter().for_each(|word| assert!(shown["skipped"].to_string().contains(word), "{word:?}: {shown}"));
+        for word in words.iter() {
+            assert!(shown["skipped"].to_string().contains(word), "{word:?}: {shown}");
+        }
     };
     let shown = rebuild(&cluster, &named, &[]).well();
     assert_eq!((&shown["clients"], &shown["skipped"]), (&json!(2), &json!([])), "{shown}");
@@ -175,7 +183,9 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
 
     // None is left: what is there is named, and nothing is done.
     let volumes = files_below(&cluster.fleet.path("storage/objects")).into_iter();
-    volumes.filter(|path| is_in(path, "cluster/volume")).for_each(|path| damage(&path, |bytes| bytes[40] ^= 1));
+    for path in volumes.filter(|path| is_in(path, "cluster/volume")) {
+        damage(&path, |bytes| bytes[40] ^= 1);
+    }
     rebuild(&cluster, &named, &["--yes"]).fails(1, "not_found", &["no readable ledger backup", &name(1)]);
     // An unreachable storage must not lead to a rebuild from incomplete data.
     let fleet = &cluster.fleet;
@@ -190,7 +200,9 @@ fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     put(&cluster.fleet.path("source/file"), "second\n");
     back_up(&cluster, "c");
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
     // Killed as soon as the first of them is adopted, and that one dies as well.
     let mut child = command(&cluster, &named, &["--yes"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
@@ -229,9 +241,13 @@ fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
     let passphrase = cluster.passphrase();
     cluster.fleet.operator(&["admin", "add", "bob", key, "--passphrase-file", &passphrase]).well();
     back_up(&cluster, "c");
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
-    heads(&cluster).iter().filter(|head| !old.contains(head)).for_each(|head| std::fs::remove_file(head).unwrap());
+    for head in heads(&cluster).iter().filter(|head| !old.contains(head)) {
+        std::fs::remove_file(head).unwrap();
+    }
     let rebuilt = rebuild(&cluster, &named, &["--yes"]).well();
     assert_eq!(rebuilt["snapshots"], 2, "{rebuilt}");
     // The older keyset brings back removed members, so the operator must be warned.
@@ -265,7 +281,9 @@ fn rebuild_works_from_any_storage() {
     add_servers(&cluster);
     // Later than the backup, in the storage that the command is not told of.
     let late = back_up(&cluster, "s");
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
     for prefix in ["fleet", "other"] {
         let shown = run(&mut from_storage(&cluster, prefix, &named, &[])).well();
@@ -289,7 +307,9 @@ fn rebuild_works_from_any_storage() {
 
 /// Destroys all orchestrators, and rolls back one storage's ledger backups. Returns the empty replacement nodes.
 fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<String> {
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     std::fs::rename(now, cluster.fleet.path("later")).unwrap();
     std::fs::rename(then, now).unwrap();
     NAMES.iter().map(|name| cluster.again(name)).collect()
@@ -348,7 +368,9 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
 fn rebuild_works_with_one_storage_moved_and_another_lost() {
     let (mut cluster, first) = at_work();
     add_servers(&cluster);
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     // The records have the old address for both.
     cluster.fleet.relocate_storage();
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
@@ -370,5 +392,7 @@ pub fn ledger_backups(fleet: &Fleet) -> Vec<PathBuf> {
 /// Removes all ledger backups but these.
 pub fn keep_ledger_backups(fleet: &Fleet, kept: &[PathBuf]) {
     let others = ledger_backups(fleet).into_iter().filter(|head| !kept.contains(head));
-    others.for_each(|head| std::fs::remove_file(head).unwrap());
+    for head in others {
+        std::fs::remove_file(head).unwrap();
+    }
 }

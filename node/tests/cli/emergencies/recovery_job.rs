@@ -74,7 +74,9 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
     let (fleet, kit) = at_work();
     // Enough names give the directory nodes of its own.
     let edit_papers = |content: &str| {
-        (0..300).for_each(|number| put(&fleet.path(&format!("source/papers/{number}")), content));
+        for number in 0..300 {
+            put(&fleet.path(&format!("source/papers/{number}")), content);
+        }
         fleet.back_up("a").well();
     };
     put(&fleet.path("source/papers/deleted/draft"), "older");
@@ -85,7 +87,9 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
     let mut lost = objects(&fleet, "/pack/");
     lost.retain(|pack| !earlier.contains(pack));
     let contents: Vec<Vec<u8>> = lost.iter().map(|pack| fs::read(pack).unwrap()).collect();
-    lost.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    for pack in lost.iter() {
+        fs::remove_file(pack).unwrap();
+    }
 
     let recover_to = |target: &str| recover(&fleet, "new", &kit, &["--to", &fleet.file(target), "--yes"]);
     let filled = recover_to("back");
@@ -94,7 +98,9 @@ fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
     assert!(papers.len() >= 300);
     assert!(papers.iter().any(|paper| fs::read(paper).unwrap() == b"older"));
 
-    lost.iter().zip(contents).for_each(|(pack, bytes)| fs::write(pack, bytes).unwrap());
+    for (pack, bytes) in lost.iter().zip(contents) {
+        fs::write(pack, bytes).unwrap();
+    }
     let edited = restored_path(&fleet.path("source/papers/7"), &fleet.path("back"));
     put(&edited, "edited");
     let repeated = recover_to("back").well();

@@ -83,7 +83,9 @@ fn fifteen_words_bring_everything_back() {
     }
 
     fleet.orchestrator.kill();
-    ["orchestrator", "home", "a", "b"].iter().for_each(|name| fs::remove_dir_all(fleet.path(name)).unwrap());
+    for name in ["orchestrator", "home", "a", "b"] {
+        fs::remove_dir_all(fleet.path(name)).unwrap();
+    }
     let listed = by_kit(&fleet, &["snapshot", "list"]).well();
     assert_eq!(listed["snapshots"].as_array().map(Vec::len), Some(3), "{listed}");
     let target = fleet.path("target");

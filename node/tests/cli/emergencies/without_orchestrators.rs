@@ -70,7 +70,9 @@ fn without_any_orchestrator_everything_comes_back_from_the_storage() {
 
     copy_keys(&fleet, "b");
     fleet.orchestrator.kill();
-    ["orchestrator", "home", "a", "b"].iter().for_each(|name| fs::remove_dir_all(fleet.path(name)).unwrap());
+    for name in ["orchestrator", "home", "a", "b"] {
+        fs::remove_dir_all(fleet.path(name)).unwrap();
+    }
     let before = objects(&fleet, "");
 
     let listed = read(&fleet, "fleet", &["snapshot", "list"]).well();
@@ -88,7 +90,9 @@ fn without_any_orchestrator_everything_comes_back_from_the_storage() {
     // A restore does not need the index either.
     let (segments, others): (Vec<_>, Vec<_>) =
         before.into_iter().partition(|path| path.to_string_lossy().contains("/index/"));
-    segments.iter().for_each(|path| fs::remove_file(path).unwrap());
+    for path in segments.iter() {
+        fs::remove_file(path).unwrap();
+    }
     restores(&fleet, &source, "without-index");
     assert_eq!(read(&fleet, "fleet", &["verify", "--read-data"]).well()["damages"], 0);
 

@@ -125,7 +125,9 @@ fn latest_is_outdated_if_the_survivor_lacks_a_snapshot_of_this_machine() {
 
     back_up(&cluster.fleet, "second");
     let others = cluster.names();
-    others.iter().for_each(|name| cluster.stop(name));
+    for name in others.iter() {
+        cluster.stop(name);
+    }
     cluster.again(&leader);
     assert_restores(&cluster.fleet, "latest", "first", 3, &["newer_unreadable", "no_quorum"]);
     assert_restores(&cluster.fleet, &first, "first", 0, &["newer_unreadable", "no_quorum"]);

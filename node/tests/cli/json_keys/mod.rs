@@ -33,11 +33,15 @@ fn add_value(shape: &mut Shape, path: &str, value: &Value) {
         Value::Number(_) => "integer",
         Value::String(_) => "string",
         Value::Array(items) => {
-            items.iter().for_each(|item| add_value(shape, &format!("{path}[]"), item));
+            for item in items.iter() {
+                add_value(shape, &format!("{path}[]"), item);
+            }
             "array"
         }
         Value::Object(object) => {
-            object.iter().for_each(|(key, item)| add_value(shape, &format!("{path}.{key}"), item));
+            for (key, item) in object.iter() {
+                add_value(shape, &format!("{path}.{key}"), item);
+            }
             "object"
         }
     };

@@ -44,7 +44,9 @@ impl Tour {
         eprintln!("{label}: {done:?}");
         let shape = self.shapes.entry(label.into()).or_default();
         shape.entry("exit".into()).or_default().insert(done.code.to_string());
-        done.stdout.lines().for_each(|line| add_value(shape, "$", &serde_json::from_str(line).unwrap()));
+        for line in done.stdout.lines() {
+            add_value(shape, "$", &serde_json::from_str(line).unwrap());
+        }
         done.json()
     }
 
@@ -61,7 +63,9 @@ impl Tour {
     }
 
     fn run_each(&mut self, lines: &[&str]) {
-        lines.iter().for_each(|line| _ = self.run(line));
+        for line in lines.iter() {
+            _ = self.run(line);
+        }
     }
 
     /// Runs a command line, and keeps the string at `key` of its result as the placeholder `name`.

@@ -32,7 +32,9 @@ fn files(extension: &str) -> Vec<PathBuf> {
         for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
             let path = entry.path();
             if !entry.file_type().unwrap().is_dir() {
-                files.extend(path.extension().is_some_and(|found| found == extension).then_some(path));
+                if path.extension().is_some_and(|found| found == extension) {
+                    files.push(path);
+                }
             } else if !path.ends_with(".git") && !path.ends_with("target") && !path.join("CACHEDIR.TAG").exists() {
                 directories.push(path);
             }

@@ -43,9 +43,14 @@ fn argument_row(arg: &Arg) -> String {
                 None => format!("`{}`", value.get_name()),
             })
             .collect();
-        parts.extend((!values.is_empty()).then(|| format!("Values: {}.", values.join(", "))));
-        let defaults = arg.get_default_values().iter().filter(|_| !arg.is_hide_default_value_set());
-        parts.extend(defaults.map(|value| format!("Default: `{}`.", value.to_string_lossy())));
+        if !values.is_empty() {
+            parts.push(format!("Values: {}.", values.join(", ")));
+        }
+        if !arg.is_hide_default_value_set() {
+            for value in arg.get_default_values() {
+                parts.push(format!("Default: `{}`.", value.to_string_lossy()));
+            }
+        }
     }
     let short = arg.get_short().filter(|_| arg.get_long().is_some());
     let short = short.map(|short| format!("`-{short}`, ")).unwrap_or_default();
@@ -59,7 +64,9 @@ fn section(command: &Command, path: &str) -> String {
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
     text.extend(about.split("\n\n").map(|paragraph| format!("\n{}\n", sentence(paragraph))));
     let aliases: Vec<String> = command.get_visible_aliases().map(|alias| format!("`{alias}`")).collect();
-    text.extend((!aliases.is_empty()).then(|| format!("\nAliases: {}.\n", aliases.join(", "))));
+    if !aliases.is_empty() {
+        text += &format!("\nAliases: {}.\n", aliases.join(", "));
+    }
 
     let subcommands = || command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     if !command.is_subcommand_required_set() {
@@ -81,8 +88,12 @@ fn section(command: &Command, path: &str) -> String {
         !arg.is_hide_set() && (depth == 1 || !is_global)
     };
     let rows: String = command.get_arguments().filter(is_listed).map(argument_row).collect();
-    text.extend((!rows.is_empty()).then(|| format!("\n| Argument | Description |\n|---|---|\n{rows}")));
-    text.extend(command.get_after_long_help().map(|examples| format!("\n```text\n{examples}\n```\n")));
+    if !rows.is_empty() {
+        text += &format!("\n| Argument | Description |\n|---|---|\n{rows}");
+    }
+    if let Some(examples) = command.get_after_long_help() {
+        text += &format!("\n```text\n{examples}\n```\n");
+    }
     text.extend(subcommands().map(|subcommand| section(subcommand, &format!("{path} {}", subcommand.get_name()))));
     text
 }

@@ -32,7 +32,9 @@ fn wait_at(cluster: &Cluster, addresses: &[(&str, &str)]) {
 
 /// Stops all orchestrators, starts them at new addresses, and returns those.
 fn move_all(cluster: &mut Cluster) -> [String; 3] {
-    ALL.iter().for_each(|name| cluster.stop(name));
+    for name in ALL {
+        cluster.stop(name);
+    }
     ALL.map(|name| cluster.relocate(name))
 }
 

@@ -45,10 +45,14 @@ fn a_name_that_was_given_on_both_sides_of_a_partition_needs_an_id() {
         fleet.add_storage("twice", &["--prefix", prefix]).well();
         fleet.operator(&["domain", "create", "twice", "--storage", "main"]).well();
     };
-    ["two", "three"].iter().for_each(|name| cluster.stop(name));
+    for name in ["two", "three"] {
+        cluster.stop(name);
+    }
     create(&cluster.fleet, "left");
     cluster.stop("one");
-    ["two", "three"].iter().for_each(|name| drop(cluster.again(name)));
+    for name in ["two", "three"] {
+        cluster.again(name);
+    }
     cluster.wait_status(|status| status["problems"] == json!([]));
     create(&cluster.fleet, "right");
     cluster.fleet.operator(&["policy", "set", "cluster", "storage=twice"]).well();

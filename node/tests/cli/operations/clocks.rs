@@ -67,9 +67,13 @@ pub fn a_clock_that_was_wrong_for_a_moment_is_undone() {
     let listed = fleet.operator(&["client", "list"]).well();
     let clients = listed["clients"].as_array().unwrap();
     assert_eq!(clients.len(), 4);
-    clients.iter().for_each(|client| is_today(&client["enrolled_ms"]));
+    for client in clients.iter() {
+        is_today(&client["enrolled_ms"]);
+    }
     let listed = fleet.client("early", &["snapshot", "list"]).well();
-    listed["snapshots"].as_array().unwrap().iter().for_each(|snapshot| is_today(&snapshot["at_ms"]));
+    for snapshot in listed["snapshots"].as_array().unwrap() {
+        is_today(&snapshot["at_ms"]);
+    }
     let status = fleet.operator(&["cluster", "status"]).well();
     assert_eq!((&status["warnings"], &status["time"]["ahead"]), (&json!([]), &json!(false)));
     let trail = fleet.operator(&["audit"]).well().to_string();
@@ -117,7 +121,9 @@ fn one_wrong_clock_of_three_decides_nothing_even_where_it_leads() {
     let listed = fleet.client("c", &["snapshot", "list"]).well();
     let snapshots = listed["snapshots"].as_array().unwrap();
     assert_eq!(snapshots.len(), 3);
-    snapshots.iter().for_each(|snapshot| is_today(&snapshot["at_ms"]));
+    for snapshot in snapshots.iter() {
+        is_today(&snapshot["at_ms"]);
+    }
     // The exit code is 1 once this leader has tried a ledger backup, because the storage refuses its clock.
     let status = fleet.operator(&["cluster", "status"]).json();
     is_today(&status["time"]["at_ms"]);

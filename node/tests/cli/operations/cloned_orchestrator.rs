@@ -18,7 +18,9 @@ fn stopped_and_cloned() -> Cluster {
     let fleet = &cluster.fleet;
     fleet.enroll("c", &fleet.token(&[])).well();
     put(&fleet.path("source/file"), "content\n");
-    ALL.iter().for_each(|name| cluster.stop(name));
+    for name in ALL {
+        cluster.stop(name);
+    }
     let data = cluster.fleet.path("twin");
     let config = cluster.fleet.path("twin.toml");
     copy_tree(&cluster.fleet.path("one"), &data);
@@ -39,7 +41,9 @@ fn wait_until_named(cluster: &Cluster, copy: &str) {
 #[test]
 fn a_copy_is_shut_out_and_named_for_as_long_as_it_runs() {
     let mut cluster = stopped_and_cloned();
-    ALL.iter().for_each(|name| drop(cluster.again(name)));
+    for name in ALL {
+        cluster.again(name);
+    }
     cluster.wait_well();
     cluster.again("twin");
     wait_until_named(&cluster, "twin");
@@ -51,7 +55,9 @@ fn a_copy_is_shut_out_and_named_for_as_long_as_it_runs() {
 #[test]
 fn an_original_that_returns_after_its_copy_took_over_is_shut_out() {
     let mut cluster = stopped_and_cloned();
-    ["twin", "two", "three"].iter().for_each(|name| drop(cluster.again(name)));
+    for name in ["twin", "two", "three"] {
+        cluster.again(name);
+    }
     cluster.wait_well();
     cluster.fleet.back_up("c").well();
     cluster.again("one");

@@ -26,7 +26,9 @@ impl Cluster {
         let mut args = vec!["cluster", "init", "--name", "test", "--passphrase-file"];
         let passphrase = cluster.passphrase();
         args.push(&passphrase);
-        named.iter().for_each(|name| args.extend(["--orchestrator", name]));
+        for name in named.iter() {
+            args.extend(["--orchestrator", name]);
+        }
         cluster.fleet.operator(&args).well();
         cluster.fleet.add_storage("main", &[]).well();
         cluster.fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();

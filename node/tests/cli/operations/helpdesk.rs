@@ -101,7 +101,9 @@ fn directory_of_an_ordered_restore_belongs_to_the_owner_of_the_file() {
 fn silenced_client_raises_no_alert_until_the_silence_ends() {
     let fleet = Fleet::ready();
     let token = fleet.token(&["--uses", "2"]);
-    ["away", "here"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    for name in ["away", "here"] {
+        fleet.enroll(name, &token).well();
+    }
     fleet.operator(&["alert", "add", "ops", "--command", "page"]).well();
     fleet.operator(&["alert", "silence", "away", "--for", "2y"]).fails(2, "usage", &["one year"]);
     let silenced = fleet.operator(&["alert", "silence", "away", "--for", "2w", "--reason", "on holiday"]).well();

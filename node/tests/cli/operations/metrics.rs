@@ -50,7 +50,9 @@ fn scrape_and_check() -> Fleet {
     let mut fleet = Fleet::ready().with_source(&[]);
     serve_metrics(&mut fleet);
     let token = fleet.token(&["--uses", "2"]);
-    ["a", "ne\"ver"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    for name in ["a", "ne\"ver"] {
+        fleet.enroll(name, &token).well();
+    }
     fleet.set("client:ne\"ver", &["overdue=1s"]);
     fleet.operator(&["alert", "add", "ops", "--command", "absent"]).well();
     let resident = fleet.start_agent("a");

@@ -19,7 +19,9 @@ fn orders_are_carried_out_once_and_say_what_came_of_them() {
     let order = |args: &[&str]| fleet.operator(&[&["order"], args, &["--wait", "2m"]].concat());
     plant(&fleet.path("source/more"), 2, 1);
     let token = fleet.token(&["--uses", "3", "--tag", "web"]);
-    ["a", "away"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    for name in ["a", "away"] {
+        fleet.enroll(name, &token).well();
+    }
     let mut resident = fleet.start_agent("a");
     assert_eq!(order(&["verify", "client:a"]).json()["clients"][0]["why"], "there is no snapshot yet");
     order(&["back-up", "tag:wbe"]).fails(1, "not_found", &["no client matches"]);

@@ -62,8 +62,12 @@ fn weekly_report_is_not_sent_again_by_the_next_leader() {
     add(&cluster.fleet, "first", &["--weekly-report"]);
 
     let names = cluster.names();
-    names.iter().for_each(|name| cluster.stop(name));
-    names.iter().for_each(|name| cluster.again_at(name, "+7d"));
+    for name in names.iter() {
+        cluster.stop(name);
+    }
+    for name in names.iter() {
+        cluster.again_at(name, "+7d");
+    }
     web.wait_for(&[" /first ", "Weekly report: The machine is not protected", "doctype html", "laptop"], 1);
 
     // The leader records one round's deliveries before it starts the next round.

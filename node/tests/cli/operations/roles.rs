@@ -19,7 +19,9 @@ pub fn key_of(fleet: &Fleet, name: &str) -> String {
 fn each_role_has_only_its_permissions_and_sees_no_secret() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     let token = fleet.token(&["--uses", "2"]);
-    ["a", "b"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    for name in ["a", "b"] {
+        fleet.enroll(name, &token).well();
+    }
     let _resident = fleet.start_agent("a");
     fleet.operator(&["alert", "add", "chat", "--webhook", "http://127.0.0.1:9/secret"]).well();
     let add = |name: &str, key: &str, role: &[&str]| {

@@ -94,12 +94,16 @@ fn a_data_directory_that_was_only_moved_is_vouched_for() {
 fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting() {
     let mut cluster = Cluster::of_three();
     // As some systems do whenever they mount a volume: with all nodes at once.
-    ["one", "two", "three"].iter().for_each(|name| cluster.stop(name));
+    for name in ["one", "two", "three"] {
+        cluster.stop(name);
+    }
     for name in ["one", "two", "three"] {
         let identity = cluster.fleet.path(name).join("identity");
         std::fs::set_permissions(&identity, std::fs::metadata(&identity).unwrap().permissions()).unwrap();
     }
-    ["one", "two", "three"].iter().for_each(|name| drop(cluster.again(name)));
+    for name in ["one", "two", "three"] {
+        cluster.again(name);
+    }
     cluster.wait_well();
     let token = cluster.fleet.token(&[]);
     cluster.fleet.enroll("c", &token).well();

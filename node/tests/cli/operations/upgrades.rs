@@ -146,7 +146,9 @@ fn client_in_a_rollout_upgrades_and_downgrades_on_request() {
     let next = &rollout.next;
     rollout.serve_next();
     std::os::unix::fs::symlink(BUILT, rollout.served(OWN)).unwrap();
-    [OWN, next].iter().for_each(|version| rollout.sign(version, "key"));
+    for version in [OWN, next] {
+        rollout.sign(version, "key");
+    }
 
     fleet.set("cluster", &[&format!("upgrade={next} 0%")]);
     rollout.assert_works("before");

@@ -190,7 +190,9 @@ fn a_user_keeps_her_groups_and_no_other_group_gets_their_permissions() {
     tool("install", &[nuthatch().get_program().to_str().unwrap(), &fleet.file("nuthatch")]);
     put(&fleet.path("user/token"), &fleet.token(&[]));
     let files = [("hers", HERS, 0o2670), ("foreign", FOREIGN, 0o664)];
-    files.iter().for_each(|(name, ..)| put(&fleet.path("user/source").join(name), name));
+    for (name, ..) in files.iter() {
+        put(&fleet.path("user/source").join(name), name);
+    }
     tool("chown", &["-R", &format!("{USER}:{PRIMARY}"), &fleet.file("user")]);
     for (name, group, mode) in files {
         chown(fleet.path("user/source").join(name), None, Some(group)).unwrap();

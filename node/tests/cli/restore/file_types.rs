@@ -138,9 +138,13 @@ fn restore_flags(of_file: IFlags, of_directory: IFlags) {
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");
     let target = fleet.path("target");
-    ["plain", "kept", "dir/inside", "for-ever/record", "locked"].iter().for_each(|name| put(&source.join(name), name));
+    for name in ["plain", "kept", "dir/inside", "for-ever/record", "locked"] {
+        put(&source.join(name), name);
+    }
     fs::hard_link(source.join("locked"), source.join("also-locked")).unwrap();
-    ["kept", "dir"].iter().for_each(|name| set(&source.join(name), NOT_DUMPED).unwrap());
+    for name in ["kept", "dir"] {
+        set(&source.join(name), NOT_DUMPED).unwrap();
+    }
     set(&source.join("locked"), of_file | NOT_DUMPED).unwrap();
     set(&source.join("for-ever"), of_directory).unwrap();
     let saved = fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]);
@@ -151,10 +155,14 @@ fn restore_flags(of_file: IFlags, of_directory: IFlags) {
     let names = ["", "plain", "kept", "dir", "dir/inside", "for-ever", "for-ever/record", "locked", "also-locked"];
     let found = [&source, &target].map(|root| names.map(|name| has(&root.join(name))));
     for root in [&source, &target] {
-        ["locked", "for-ever"].iter().for_each(|name| _ = set(&root.join(name), IFlags::empty()));
+        for name in ["locked", "for-ever"] {
+            _ = set(&root.join(name), IFlags::empty());
+        }
     }
     saved.well();
-    restored.into_iter().for_each(|done| assert_eq!(done.well()["problems"], 0));
+    for done in restored {
+        assert_eq!(done.well()["problems"], 0);
+    }
     assert_eq!(found[0], found[1]);
     assert_eq!([found[1][2], found[1][5], found[1][7]], [NOT_DUMPED, of_directory, of_file | NOT_DUMPED]);
 }
@@ -301,7 +309,9 @@ fn unreadable_backup_data_is_a_failure() {
     let packs: Vec<_> =
         objects.iter().filter(|path| path.as_os_str().as_bytes().windows(6).any(|part| part == b"/pack/")).collect();
     assert_eq!(packs.len(), 2);
-    packs.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    for pack in packs.iter() {
+        fs::remove_file(pack).unwrap();
+    }
     let _ = fs::remove_dir_all(fleet.path("c/cache"));
     let done = fleet.client("c", &["restore", "latest", fleet.path("target").to_str().unwrap()]);
     done.fails(1, "corrupt", &["none of the requested files"]);

@@ -93,7 +93,9 @@ fn plant(source: &Path) {
     put(&source.join(OsStr::from_bytes(b"caf\xe9/th\xe9")), "not UTF-8");
     put(&at(&format!("{0}/{0}ü", "long".repeat(40))), "a long name");
     // More than one page of a listing.
-    (0..1100).for_each(|number| put(&at(&format!("many/{number}")), &format!("{number} ").repeat(number % 300)));
+    for number in 0..1100 {
+        put(&at(&format!("many/{number}")), &format!("{number} ").repeat(number % 300));
+    }
     fs::write(at("large"), noise("large", LARGE_BYTES)).unwrap();
     let sparse = fs::File::create(at("sparse")).unwrap();
     sparse.set_len((SPARSE_EXTENTS + 1) * MIB).unwrap();

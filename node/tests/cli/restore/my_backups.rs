@@ -194,13 +194,20 @@ fn flood_on_the_socket_does_not_disturb_a_backup() {
         stream.write_all(&frame(&Request::Hello)).is_ok() && stream.read_exact(&mut [0; 5]).is_ok()
     };
     let mut held: Vec<UnixStream> = Vec::new();
-    held.extend((0..250).map(|_| connect()).filter_map(|mut stream| is_answered(&mut stream).then_some(stream)));
+    for _ in 0..250 {
+        let mut stream = connect();
+        if is_answered(&mut stream) {
+            held.push(stream);
+        }
+    }
     assert_eq!(held.len(), limits::LOCAL_CONNECTIONS_PER_USER_MAX);
 
     // Half of the connections send requests and read no answer. The others make room for garbage.
     held.truncate(held.len() / 2);
     let requests = [Request::Status, Request::Pause { secs: 60 }, Request::Resume].map(|it| frame(&it)).concat();
-    held.iter_mut().for_each(|stream| stream.write_all(&requests.repeat(1000)).unwrap());
+    for stream in &mut held {
+        stream.write_all(&requests.repeat(1000)).unwrap();
+    }
     let garbage = [vec![0xff; 100], noise("", 1000), frame(&[0xff_u8; 20]), vec![0, 0, 0xff, 0xff, 1], Vec::new()];
     let is_over = AtomicBool::new(false);
     let sent = AtomicUsize::new(0);

@@ -380,7 +380,9 @@ fn my_backups_hides_dot_folders_and_searches_by_words() {
     for name in ["Taxes/2025.pdf", ".cache/taxes-2025.tmp"] {
         let file = ann.home.join(name);
         put(&file, "content");
-        file.ancestors().take(2).for_each(|path| ann.give(path));
+        for path in file.ancestors().take(2) {
+            ann.give(path);
+        }
     }
     machine.back_up();
     let web = Web::start_as(ann.command(&["web", "--json"]), false);

@@ -136,7 +136,9 @@ fn a_target_may_hold_other_files_but_none_that_collides() {
     chmod(&fleet.path("source"), 0o755);
     put(&fleet.path("out/mine"), "mine\n");
     put(&fleet.path("out/sub/mine"), "mine\n");
-    ["out", "out/sub"].iter().for_each(|path| chmod(&fleet.path(path), 0o710));
+    for path in ["out", "out/sub"] {
+        chmod(&fleet.path(path), 0o710);
+    }
     assert_eq!(restore(&fleet, "source", "out", &[]).well()["files"], 2);
     assert_eq!(
         ["mine", "top", "sub/mine", "sub/inner"].map(|name| read(&fleet.path("out").join(name))),
@@ -306,7 +308,9 @@ fn a_user_restores_a_read_only_file_with_an_acl_and_extended_attributes() {
 
     // The attributes of a read-only file that exists are corrected too.
     chmod(&restored, 0o644);
-    ["user.note", "user.extra"].iter().for_each(|name| set(&restored, name, b"changed").unwrap());
+    for name in ["user.note", "user.extra"] {
+        set(&restored, name, b"changed").unwrap();
+    }
     chmod(&restored, 0o444);
     user.run(&["restore", &from, "out", "--overwrite", "if-changed"]).well();
     assert_eq!(state(), expected);

@@ -106,7 +106,9 @@ fn advice_leads_past_files_that_were_encrypted_and_then_deleted() {
     let fleet = fleet();
     admin(&fleet, "policy set cluster keep_last=5").well();
     let back_up_noise = |seed: u8| {
-        (0..24).for_each(|number| put_noise(&fleet.path(&format!("source/f{number}")), [seed, number], 10_000));
+        for number in 0..24 {
+            put_noise(&fleet.path(&format!("source/f{number}")), [seed, number], 10_000);
+        }
         back_up(&fleet)
     };
     let [_, good, encrypted] = [1, 1, 2].map(back_up_noise);
@@ -165,7 +167,9 @@ fn latest_of_a_kit_is_the_backup_after_a_rollback_of_the_orchestrator() {
     }
     fleet.orchestrator.kill();
     // The files keep their inodes, as in the image of a virtual machine.
-    image.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+    for (bytes, path) in image.iter() {
+        fs::write(path, bytes).unwrap();
+    }
     fleet.orchestrator = Node::start(&config, &["listening on "]);
     put(&fleet.path("source/file"), "after the rollback");
     made.push(back_up(&fleet));

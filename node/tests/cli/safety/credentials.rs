@@ -118,18 +118,28 @@ impl Wanted {
         let keys = profile.present();
         let author = profile.present().author();
         // After the client's id: the secret halves of its three keys.
-        codec::encode(keys)[16..][..96].chunks(32).for_each(|seed| self.add("a private key", seed));
-        author.own.iter().for_each(|own| self.add("an own secret", &own.secret));
+        for seed in codec::encode(keys)[16..][..96].chunks(32) {
+            self.add("a private key", seed);
+        }
+        for own in &author.own {
+            self.add("an own secret", &own.secret);
+        }
         self.add("a ring key", &author.ring_key.0);
-        keys.kit().iter().for_each(|words| self.add("a recovery kit", &words.kit().0));
+        if let Some(words) = keys.kit() {
+            self.add("a recovery kit", &words.kit().0);
+        }
         let generations = profile.welcome.iter().flat_map(|welcome| &welcome.generations);
-        generations.for_each(|generation| self.add("a convergence secret", &generation.secret));
+        for generation in generations {
+            self.add("a convergence secret", &generation.secret);
+        }
     }
 
     fn found_in<'a>(&self, all: impl IntoIterator<Item = &'a Vec<u8>>) -> BTreeSet<&str> {
         let mut begins = vec![false; 1 << 16];
         let beginning = |bytes: &[u8]| usize::from(bytes[0]) << 8 | usize::from(bytes[1]);
-        self.0.keys().for_each(|piece| begins[beginning(piece)] = true);
+        for piece in self.0.keys() {
+            begins[beginning(piece)] = true;
+        }
         let pieces = all.into_iter().flat_map(|bytes| bytes.windows(PIECE)).filter(|piece| begins[beginning(piece)]);
         pieces.filter_map(|piece| self.0.get(piece)).map(String::as_str).collect()
     }
@@ -286,7 +296,9 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
     assert!(latest.code == 1 && latest.stdout.contains(&format!("that this kit opens is {id}")), "{latest:?}");
     restore(&id).well();
     recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
-    ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
+    for target in ["read", "back"] {
+        fleet.assert_restored("source", target);
+    }
 }
 
 #[tokio::test]

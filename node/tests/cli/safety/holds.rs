@@ -43,7 +43,9 @@ fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, true], false));
 
     put(&fleet.path("source/.nuthatchignore"), "photos\n");
-    (0..2).for_each(|_| _ = fleet.client("a", &["backup"]).well());
+    for _ in 0..2 {
+        fleet.client("a", &["backup"]).well();
+    }
     assert_eq!(kept(&fleet, "--release-holds"), [false, false, false, true]);
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, true, false, true], true));
     // The count includes the third snapshot until the leader's next round has expired it.
@@ -60,10 +62,14 @@ fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it()
     for number in 0..40 {
         put(&fleet.path(&format!("source/site/node_modules/{number}/index.js")), &number.to_string());
     }
-    (0..2).for_each(|_| _ = fleet.client("a", &["backup"]).well());
+    for _ in 0..2 {
+        fleet.client("a", &["backup"]).well();
+    }
 
     admin(&fleet, "policy set cluster exclude+=node_modules exclude+=videos").well();
-    (0..2).for_each(|_| _ = fleet.client("a", &["backup"]).well());
+    for _ in 0..2 {
+        fleet.client("a", &["backup"]).well();
+    }
     eventually(|| kept(&fleet, ""), |kept| *kept == [false, true, false, true]);
     assert!(!is_reported(&fleet));
     // The first snapshot without the files has expired, and the next one still accounts for them.
@@ -105,7 +111,9 @@ fn a_small_source_that_is_empty_is_held_until_it_is_back() {
     put(&fleet.path("disk/file"), "precious");
     let good = fleet.client("a", &["backup"]).well()["snapshot"].as_str().unwrap().to_owned();
     fs::remove_file(fleet.path("disk/file")).unwrap();
-    (0..2).for_each(|_| assert_eq!(fleet.client("a", &["backup"]).json()["problems"], 1));
+    for _ in 0..2 {
+        assert_eq!(fleet.client("a", &["backup"]).json()["problems"], 1);
+    }
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![true, false, true], true));
     assert!(admin(&fleet, &format!("snapshot forget --client a {good}")).well().to_string().contains("is held"));
     put(&fleet.path("disk/file"), "precious");
@@ -143,11 +151,14 @@ fn a_preset_adds_to_the_lists_of_a_policy() {
 #[test]
 fn a_broken_link_among_the_matches_of_a_wildcard_displaces_nothing() {
     let fleet = fleet(&["source/*"]);
-    ["source/large", "disk"].iter().zip([3, 1]).for_each(|(name, size)| plant(&fleet.path(name), size, size));
+    plant(&fleet.path("source/large"), 3, 3);
+    plant(&fleet.path("disk"), 1, 1);
     std::os::unix::fs::symlink("../disk", fleet.path("source/link")).unwrap();
     fleet.client("a", &["backup"]).well();
     fs::remove_dir_all(fleet.path("disk")).unwrap();
-    (0..2).for_each(|_| assert!(fleet.client("a", &["backup"]).json()["snapshot"].is_string()));
+    for _ in 0..2 {
+        assert!(fleet.client("a", &["backup"]).json()["snapshot"].is_string());
+    }
     assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![true, false, true], true));
 }
 
@@ -156,7 +167,9 @@ fn assert_held_while_lost(fleet: &Fleet, back_up: impl Fn(), lose: impl Fn(), re
     plant(&fleet.path("source"), 1, 1);
     back_up();
     lose();
-    (0..2).for_each(|_| back_up());
+    for _ in 0..2 {
+        back_up();
+    }
     assert_eq!((kept(fleet, ""), is_reported(fleet)), (vec![true, false, true], true));
     repair();
     back_up();
@@ -181,7 +194,9 @@ fn a_missing_source_is_held_until_it_is_back() {
 #[test]
 fn a_missing_source_that_returns_empty_stays_held() {
     let fleet = fleet(&["source", "disk"]);
-    ["source/file", "disk/file"].iter().for_each(|name| put(&fleet.path(name), "precious"));
+    for name in ["source/file", "disk/file"] {
+        put(&fleet.path(name), "precious");
+    }
     back_up(&fleet);
     fs::remove_dir_all(fleet.path("disk")).unwrap();
     back_up(&fleet);
@@ -207,7 +222,9 @@ fn an_unreadable_source_stays_in_the_snapshots_and_needs_no_hold() {
         plant(&fleet.path("source"), 1, 1);
         back_up();
         set_mode(0);
-        (0..2).for_each(|_| back_up());
+        for _ in 0..2 {
+            back_up();
+        }
         set_mode(0o700);
 
         assert_eq!((kept(&fleet, ""), is_reported(&fleet)), (vec![false, false, true], false));
@@ -239,7 +256,9 @@ fn an_unmounted_source_is_held_until_it_is_mounted() {
 #[test]
 fn the_preview_does_not_advise_forgetting_the_snapshots_of_former_sources() {
     let fleet = fleet(&["source", "disk"]);
-    ["source/file", "disk/file"].iter().for_each(|name| put(&fleet.path(name), "precious"));
+    for name in ["source/file", "disk/file"] {
+        put(&fleet.path(name), "precious");
+    }
     back_up(&fleet);
     admin(&fleet, &format!("policy set cluster sources={}", fleet.file("source"))).well();
     back_up(&fleet);
@@ -258,7 +277,9 @@ fn the_preview_does_not_advise_forgetting_the_snapshots_of_former_sources() {
 fn replaced_files_raise_an_issue_whose_command_restores_them() {
     let fleet = fleet(&["source"]);
     let write_files = |version: u8| {
-        (0..40).for_each(|number| put_noise(&fleet.path(&format!("source/{number}")), [version, number], 5000));
+        for number in 0..40 {
+            put_noise(&fleet.path(&format!("source/{number}")), [version, number], 5000);
+        }
     };
     write_files(0);
     let original = fs::read(fleet.path("source/7")).unwrap();
@@ -281,9 +302,15 @@ fn replaced_files_raise_an_issue_whose_command_restores_them() {
 fn a_snapshot_that_is_kept_for_a_loss_of_a_third_can_be_released() {
     let fleet = fleet(&["source"]);
     let file = |number: u8| fleet.path(&format!("source/{number}"));
-    (0..60).for_each(|number| put_noise(&file(number), [0, number], 5000));
-    (0..2).for_each(|_| back_up(&fleet));
-    (0..20).for_each(|number| fs::remove_file(file(number)).unwrap());
+    for number in 0..60 {
+        put_noise(&file(number), [0, number], 5000);
+    }
+    for _ in 0..2 {
+        back_up(&fleet);
+    }
+    for number in 0..20 {
+        fs::remove_file(file(number)).unwrap();
+    }
     back_up(&fleet);
 
     let reason = || admin(&fleet, "snapshot retention a").well()["snapshots"][1]["reasons"][0].clone();

@@ -26,7 +26,9 @@ fn generation(fleet: &Fleet, machine: &str) -> u32 {
 fn former_member_does_not_get_the_rotated_domain_secret() {
     let (fleet, kit) = at_work();
     let token = fleet.token(&["--uses", "3"]);
-    ["away", "left"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    for name in ["away", "left"] {
+        fleet.enroll(name, &token).well();
+    }
     fleet.operator(&["client", "revoke", "left", "--yes"]).well();
     let explained = || fleet.operator(&["domain", "explain", "laptops"]).well();
     assert_eq!((&explained()["exposed"], &explained()["no_kit"]), (&json!(["left"]), &json!(["away"])));
@@ -58,7 +60,9 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
     // The kit of the first day.
     by_kit(&fleet, &["restore", "latest", &fleet.file("read")]).well();
     recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
-    ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
+    for target in ["read", "back"] {
+        fleet.assert_restored("source", target);
+    }
 }
 
 #[test]
@@ -89,7 +93,9 @@ fn replaced_root_key_grants_no_access() {
     let late = fleet.admin("ada", &["token", "create", "--domain", "laptops"]).well();
     fleet.enroll("early", &early).well();
     fleet.enroll("late", late["token"].as_str().unwrap()).well();
-    ["a", "early", "late"].iter().for_each(|machine| _ = fleet.back_up(machine).well());
+    for machine in ["a", "early", "late"] {
+        fleet.back_up(machine).well();
+    }
     recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
     fleet.assert_restored("source", "back");
 }
@@ -102,14 +108,18 @@ pub fn burn_and_rebuild(cluster: &mut Cluster) {
 
 /// Does the same with these orchestrators, which may have stopped already.
 fn replace_and_rebuild(cluster: &mut Cluster, names: &[String]) {
-    names.iter().for_each(|name| cluster.lose(name));
+    for name in names.iter() {
+        cluster.lose(name);
+    }
     let named: Vec<String> = names.iter().map(|name| cluster.again(name)).collect();
     let fleet = &cluster.fleet;
     let access = fleet.file("access");
     let secret = fleet.file("secret");
     let mut args = vec!["cluster", "rebuild", "--yes", "--bucket", "bucket", "--prefix", "fleet"];
     args.extend(["--endpoint", &fleet.storage.said[0], "--access-key-file", &access, "--secret-key-file", &secret]);
-    named.iter().for_each(|name| args.extend(["--orchestrator", name]));
+    for name in named.iter() {
+        args.extend(["--orchestrator", name]);
+    }
     fleet.rooted(&args).well();
 }
 
@@ -138,7 +148,9 @@ fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     fleet.back_up("a").well();
     fleet.typing("new", &["recover", "--orchestrator", at, "--to", &fleet.file("back"), "--yes"], &kit).well();
     by_kit(fleet, &["restore", "latest", &fleet.file("read")]).well();
-    ["read", "back"].iter().for_each(|target| fleet.assert_restored("source", target));
+    for target in ["read", "back"] {
+        fleet.assert_restored("source", target);
+    }
 }
 
 #[test]
@@ -155,7 +167,9 @@ fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
     fleet.back_up("a").well();
     published(fleet);
     let names = cluster.names();
-    names.iter().for_each(|name| cluster.stop(name));
+    for name in names.iter() {
+        cluster.stop(name);
+    }
     keep_ledger_backups(&cluster.fleet, &early);
     replace_and_rebuild(&mut cluster, &names);
 

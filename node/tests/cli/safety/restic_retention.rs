@@ -54,7 +54,9 @@ fn policy(number: u8) -> (Keep, Vec<String>) {
     let hours = count(3000);
     let mut args = vec!["forget".into(), "--dry-run".into(), "--no-lock".into(), format!("--keep-last={last}")];
     args.extend(PERIODS.iter().zip(periods).map(|(period, count)| format!("--keep-{period}={count}")));
-    args.extend((hours > 0).then(|| format!("--keep-within={hours}h")));
+    if hours > 0 {
+        args.push(format!("--keep-within={hours}h"));
+    }
     let within = (hours > 0).then(|| Duration::from_secs(u64::from(hours) * HOUR));
     (Keep { last, periods, within, zone: TimeZone::UTC }, args)
 }

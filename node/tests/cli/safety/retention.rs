@@ -93,7 +93,9 @@ fn a_prune_frees_what_only_forgotten_snapshots_need() {
     // The client's caches still know the deleted chunks.
     let again = back_up(&fleet, "a", 1);
     assert_restores(&fleet, "a", &again, 1);
-    ["a", "b"].iter().for_each(|client| _ = fleet.client(client, &["verify", "--read-data"]).well());
+    for client in ["a", "b"] {
+        fleet.client(client, &["verify", "--read-data"]).well();
+    }
     assert_eq!(admin(&fleet, "cluster status").well()["orchestrators"][0]["objects_doubted"], 0);
 
     fleet.orchestrator.kill();
@@ -243,7 +245,9 @@ fn a_cluster_that_is_rebuilt_after_a_prune_reuses_nothing_that_was_deleted() {
     admin(&cluster.fleet, "storage prune --now --max-unused 0").well();
 
     // The rebuild starts from a ledger that knows nothing of the prune.
-    NAMES.iter().for_each(|name| cluster.lose(name));
+    for name in NAMES {
+        cluster.lose(name);
+    }
     keep_ledger_backups(&cluster.fleet, &early);
     let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
     rebuild(&cluster, &named, &["--yes"]).well();

@@ -118,7 +118,9 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
     let rewrite = format!("snapshot rewrite --remove {} --remove {}", secrets[0], secrets[1]);
     client(fleet, &format!("{rewrite} --yes")).fails(1, "invalid", &["still exists", "Delete it"]);
     client(fleet, &format!("{rewrite} --remove /no/such --yes")).fails(1, "not_found", &["/no/such"]);
-    secrets.iter().for_each(|secret| fs::remove_file(secret).unwrap());
+    for secret in secrets.iter() {
+        fs::remove_file(secret).unwrap();
+    }
     let preview = client(fleet, &rewrite).well();
     assert_eq!(
         (states(&preview), &preview["snapshots"][0]["bytes"]),

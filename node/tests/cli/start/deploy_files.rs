@@ -144,7 +144,9 @@ fn units_that_back_up_hide_no_files_or_attributes() {
 fn removing_the_package_disables_its_units_until_it_is_installed_again() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();
-    units().iter().for_each(|(name, unit)| put(&root.join("usr/lib/systemd/system").join(name), unit));
+    for (name, unit) in units().iter() {
+        put(&root.join("usr/lib/systemd/system").join(name), unit);
+    }
     std::fs::create_dir_all(root.join("var/lib")).unwrap();
     let succeeds = |verb, unit| run(Command::new("systemctl").arg("--root").arg(root).args([verb, unit])).code == 0;
     let names = ["nuthatch-client", r"nuthatch-backup@srv-a\x2db.timer", "nuthatch-storage"];

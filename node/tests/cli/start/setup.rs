@@ -291,7 +291,9 @@ fn an_off_site_copy_by_rclone_restores_with_only_the_kit() {
         assert_eq!(run(&mut rclone).code, 0);
     }
     drop(server);
-    ["disk", "home", "client"].iter().for_each(|lost| fs::remove_dir_all(site.path(lost)).unwrap());
+    for lost in ["disk", "home", "client"] {
+        fs::remove_dir_all(site.path(lost)).unwrap();
+    }
     site.assert_restores("back", "--kit-file kit --from-storage offsite");
 }
 
@@ -416,7 +418,9 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
 fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
     let site = Site::new();
     drop(site.before_the_loss());
-    ["disk", "home"].iter().for_each(|lost| fs::remove_dir_all(site.path(lost)).unwrap());
+    for lost in ["disk", "home"] {
+        fs::remove_dir_all(site.path(lost)).unwrap();
+    }
 
     let port = reserve_port();
     let options =

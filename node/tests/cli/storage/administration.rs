@@ -62,7 +62,9 @@ fn storage_with_a_private_ca_works_for_all_nodes() {
     add(&["--ca-file", text(&ca)]).well();
     // Renewing the credential keeps the CA.
     for renewal in [None, Some("--adopt")] {
-        renewal.iter().for_each(|adopt| _ = add(&[adopt]).well());
+        if let Some(adopt) = renewal {
+            add(&[adopt]).well();
+        }
         let listed = fleet.operator(&["storage", "list"]).well();
         assert_eq!(listed["storages"][0]["authorities"], 1, "{listed}");
     }

@@ -30,7 +30,9 @@ impl Outage {
     fn with(clients: &[&str]) -> Self {
         let fleet = Fleet::ready();
         let token = fleet.token(&["--uses", "2"]);
-        clients.iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+        for name in clients.iter() {
+            fleet.enroll(name, &token).well();
+        }
         let this = Self { fleet };
         for name in clients {
             for number in 0..40 {
@@ -133,7 +135,9 @@ impl Outage {
 #[ignore = "needs many seconds of processor time"]
 fn a_storage_that_is_empty_for_a_while_loses_nothing() {
     let outage = Outage::new();
-    CLIENTS.iter().for_each(|name| outage.settled(name));
+    for name in CLIENTS {
+        outage.settled(name);
+    }
     // Something waits to be published when the disk goes.
     outage.write("a", "own/new", "new");
     let before = CLIENTS.map(|name| outage.back_up(name)["snapshot"].as_str().unwrap().to_owned());
@@ -194,7 +198,9 @@ fn another_clusters_repository_in_the_bucket_is_left_alone() {
 #[test]
 fn a_storage_that_has_lost_nothing_but_its_marker_gets_it_again() {
     let outage = Outage::new();
-    CLIENTS.iter().for_each(|name| outage.settled(name));
+    for name in CLIENTS {
+        outage.settled(name);
+    }
     // The marker is the oldest object, so an expiry rule deletes it first.
     fs::remove_file(outage.prefix().join("nuthatch=")).unwrap();
     outage.try_to_back_up("a", &["--retry-for", "1s"]).fails(1, "retry", &["main", "marker"]);
@@ -280,13 +286,17 @@ fn loss_of_a_recent_pack_also_reveals_lost_old_packs() {
     lost.extend(packs().into_iter().filter(|pack| !before.contains(pack)));
     let aside = |pack: &Path| outage.fleet.path("aside").join(pack.file_name().unwrap());
     fs::create_dir(outage.fleet.path("aside")).unwrap();
-    lost.iter().for_each(|pack| fs::rename(pack, aside(pack)).unwrap());
+    for pack in lost.iter() {
+        fs::rename(pack, aside(pack)).unwrap();
+    }
     let after = outage.back_up("a");
     assert!(after["chunks_new"].as_u64() >= Some(2), "it is stored again: {after}");
     outage.restores("a", "latest");
 
     // Once the packs are back, they are no longer suspect.
-    lost.iter().for_each(|pack| fs::rename(aside(pack), pack).unwrap());
+    for pack in lost.iter() {
+        fs::rename(aside(pack), pack).unwrap();
+    }
     outage.back_up("a");
     until(&outage.fleet, "the end of doubt", |node| node["objects_doubted"] == 0);
 }

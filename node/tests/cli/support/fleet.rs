@@ -56,7 +56,9 @@ impl Done {
             "{self:?}"
         );
         let said = [&json["message"], &json["hint"]].map(|text| text.as_str().unwrap_or_default()).join(" ");
-        words.iter().for_each(|word| assert!(said.contains(word), "{word:?} is not said: {said}"));
+        for word in words.iter() {
+            assert!(said.contains(word), "{word:?} is not said: {said}");
+        }
     }
 }
 

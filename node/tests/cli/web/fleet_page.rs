@@ -176,7 +176,9 @@ fn only_the_browser_that_opened_the_link_is_served() {
 fn each_role_has_the_rights_of_its_commands() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     let token = fleet.token(&["--uses", "2"]);
-    ["a", "b"].iter().for_each(|name| _ = fleet.enroll(name, &token).well());
+    for name in ["a", "b"] {
+        fleet.enroll(name, &token).well();
+    }
     let people = [("viewer", &[][..]), ("operator", &[]), ("owner", &["--client", "a"])].map(|(role, more)| {
         fleet.operator(&[&["person", "add", role, &key_of(&fleet, role), "--role", role], more].concat()).well();
         Web::start(&fleet, role)

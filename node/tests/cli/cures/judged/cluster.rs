@@ -106,7 +106,9 @@ pub fn the_advised_steps_end_the_issues_of_orchestrators() {
     nodes[2].status.clock = NOW.plus_secs(3600);
     nodes.cure(IssueKind::Clocks, "Set its clock", |nodes| nodes[2].status.clock = NOW.plus_secs(1));
 
-    nodes.iter_mut().for_each(|node| node.status.leases_overdue = 1);
+    for node in nodes.iter_mut() {
+        node.status.leases_overdue = 1;
+    }
     nodes.cure(IssueKind::LeasesOverdue, "has a quorum", |nodes| nodes[0].status.leases_overdue = 0);
 
     let backup = |trouble| Some(BackupStatus { trouble, ..BackupStatus::default() });
@@ -117,6 +119,8 @@ pub fn the_advised_steps_end_the_issues_of_orchestrators() {
         node.inspection.agent = format!("nuthatch/{version}");
     }
     nodes.cure(IssueKind::Versions, "Upgrade orchestrator 21, orchestrator 22, one", |nodes| {
-        nodes[1..].iter_mut().for_each(|node| node.inspection.agent = "nuthatch/0.10.0".into());
+        for node in &mut nodes[1..] {
+            node.inspection.agent = "nuthatch/0.10.0".into();
+        }
     });
 }

@@ -81,7 +81,9 @@ impl Machine {
     }
 
     fn write_files(&self, seed: u8) {
-        (0..FILES).for_each(|number| put_noise(&self.file(number), [seed, number], 10_000 + usize::from(seed)));
+        for number in 0..FILES {
+            put_noise(&self.file(number), [seed, number], 10_000 + usize::from(seed));
+        }
     }
 
     fn back_up(&self) -> String {
@@ -189,7 +191,9 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
 
     // Most files are deleted, on a machine without holds.
     admin(machine.fleet(), "policy set cluster retention_holds=off").well();
-    (1..FILES).for_each(|number| fs::remove_file(machine.file(number)).unwrap());
+    for number in 1..FILES {
+        fs::remove_file(machine.file(number)).unwrap();
+    }
     put(&machine.file(0), "");
     machine.back_up_and_copy();
     machine.expect(&[Keys, Kit, Copy], &Expected::loss(&["shrank"], &encrypted));

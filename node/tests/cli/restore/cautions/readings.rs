@@ -73,9 +73,14 @@ impl<'a> Expected<'a> {
 
     /// Whether a reading has shown these kinds, and has named the other snapshot in its `text`.
     fn matches(&self, source: Source, reading: &str, shown: &[&str], text: &str) -> bool {
-        let mut kinds = Vec::from_iter((source == Source::Agent).then_some("own_files_only"));
+        let mut kinds: Vec<&str> = Vec::new();
+        if source == Source::Agent {
+            kinds.push("own_files_only");
+        }
         kinds.extend(self.kinds);
-        kinds.extend(self.withholds(reading).then_some("withheld"));
+        if self.withholds(reading) {
+            kinds.push("withheld");
+        }
         shown == kinds && self.is_named_in(text)
     }
 
@@ -118,7 +123,10 @@ fn command_fault(machine: &Machine, source: Source, expected: &Expected<'_>, lin
     let mut command = machine.command(source, &Vec::from_iter(words.iter().map(String::as_str)));
     // `ls` has no final JSON object, so it stands for the text output.
     let is_text = words[0] == "ls";
-    let done = run(command.args((!is_text).then_some("--json")));
+    if !is_text {
+        command.arg("--json");
+    }
+    let done = run(&mut command);
 
     let is_shown = if expected.exit_of_latest == 1 && line.contains("latest") {
         format!("{done:?}").contains("`latest` cannot be used")

@@ -73,7 +73,9 @@ impl Sites {
     fn assert_restores(&self, seed: u64, options: &str) -> Done {
         let fleet = &self.fleet;
         let target = self.fleet.file("target");
-        ["target", "a/cache"].iter().for_each(|stale| _ = fs::remove_dir_all(fleet.path(stale)));
+        for stale in ["target", "a/cache"] {
+            _ = fs::remove_dir_all(fleet.path(stale));
+        }
         let args: Vec<&str> = ["restore", "latest", &target].into_iter().chain(split_line(options)).collect();
         let done = fleet.client("a", &args);
         done.well();

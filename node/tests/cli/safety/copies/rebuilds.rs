@@ -97,7 +97,9 @@ fn a_rebuild_continues_the_history_that_followed_a_rollback() {
     sites.stop_orchestrator();
     copy_files(&data, &image);
     start(&mut sites);
-    (2..=4).for_each(|seed| _ = sites.back_up(seed));
+    for seed in 2..=4 {
+        sites.back_up(seed);
+    }
     sites.stop_orchestrator();
     start(&mut sites);
 

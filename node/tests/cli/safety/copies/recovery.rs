@@ -37,7 +37,9 @@ fn an_equally_damaged_copy_is_incomplete_until_the_advised_backup() {
     let twin = copied.iter().find(|path| path.file_name() == pack.file_name()).unwrap();
     let mut bytes = fs::read(&pack).unwrap();
     bytes[1000] ^= 1;
-    [&pack, twin].iter().for_each(|path| fs::write(path, &bytes).unwrap());
+    for path in [&pack, twin] {
+        fs::write(path, &bytes).unwrap();
+    }
 
     for line in ["run far --read", "run far"] {
         let round = sites.copy(line);
@@ -104,7 +106,9 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
     sites.assert_restores(2, "");
 
     // The second round's ledger backup has arrived, and its data has not.
-    data().iter().filter(|path| !old.contains(path)).for_each(|path| fs::remove_file(path).unwrap());
+    for path in data().iter().filter(|path| !old.contains(path)) {
+        fs::remove_file(path).unwrap();
+    }
     let older = sites.fleet.client("a", &["restore", "latest", &sites.fleet.file("older"), "--from-copy", "far"]);
     assert_eq!(older.code, 3, "{older:?}");
     super::plant(&sites.fleet.path("source"), 1, 1);

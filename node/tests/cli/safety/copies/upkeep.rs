@@ -102,7 +102,9 @@ fn a_restore_from_the_copy_finds_the_pruned_pack_that_a_sweep_has_kept() {
     sites.copy("run far").well();
     let mut lost = objects(&sites, "far", "pack");
     lost.retain(|copied| repacked.iter().any(|pack| pack.file_name() == copied.file_name()));
-    repacked.iter().chain(&lost).for_each(|pack| fs::remove_file(pack).unwrap());
+    for pack in repacked.iter().chain(&lost) {
+        fs::remove_file(pack).unwrap();
+    }
 
     let pruned = &packs("far") - &packs("storage");
     sites.copy("run far --prune").well();
@@ -123,7 +125,9 @@ fn check_of_a_copy_says_how_to_give_up_a_forgotten_snapshot_that_is_lost() {
     let packs = ["storage", "far"].map(|node| trees(node).unwrap());
     sites.back_up(2);
     admin(&sites.fleet, &format!("snapshot forget --client a {lost} --yes")).well();
-    packs.iter().for_each(|pack| fs::remove_file(pack).unwrap());
+    for pack in packs.iter() {
+        fs::remove_file(pack).unwrap();
+    }
 
     let advice = [&lost[..8], "snapshot forget --client NAME --now ID", "`nuthatch storage prune main"];
     sites.copy("run far --prune").fails(1, "retry", &advice);

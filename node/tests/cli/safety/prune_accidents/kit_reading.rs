@@ -34,7 +34,9 @@ fn readers_skip_the_commits_in_a_merged_prune_record_and_verify_reads_them() {
     let is_plain = |path: &PathBuf| PruneRecord::decode(&fs::read(path).unwrap()).unwrap().included.is_empty();
     let (plain, merged): (Vec<_>, Vec<_>) = prune_records(&server).into_iter().partition(is_plain);
     assert_eq!(merged.len(), 1);
-    plain.iter().for_each(|path| fs::remove_file(path).unwrap());
+    for path in plain.iter() {
+        fs::remove_file(path).unwrap();
+    }
 
     let readers = ["--from-storage disk", "--from-storage disk --kit-file kit"];
     for reader in readers {

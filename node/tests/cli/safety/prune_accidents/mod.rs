@@ -36,12 +36,16 @@ fn prune_without_each_kind(is_after_fence: bool) {
         let missing = server.objects().into_iter().filter(|object| kind_of(object) == Some(kind));
         let missing: Vec<_> = missing.map(|object| (fs::read(&object).unwrap(), object)).collect();
         assert!(!missing.is_empty(), "{kind}");
-        missing.iter().for_each(|(_, object)| fs::remove_file(object).unwrap());
+        for (_, object) in missing.iter() {
+            fs::remove_file(object).unwrap();
+        }
         let pruned = server.run(PRUNE);
         assert_eq!(pruned.code == 1, must_stop, "without any {kind}: {pruned:?}");
         assert!(kind != "pack" || pruned.code == 3, "a run that finishes still reports the damage: {pruned:?}");
         assert!(polls().any(|()| server.run("storage usage --cached").well()["domains"][0]["running"] == false));
-        missing.iter().for_each(|(bytes, object)| fs::write(object, bytes).unwrap());
+        for (bytes, object) in missing.iter() {
+            fs::write(object, bytes).unwrap();
+        }
         server.assert_restores(&kept);
         server.run(PRUNE).well();
         server.assert_restores(&kept);
@@ -94,7 +98,9 @@ fn pruning_works_after_a_rebuild_from_between_forgetting_and_purging() {
     server.stop();
     let heads = server.path(REPOSITORY).join(protocol::format::ledger::HEADS);
     let later = server.objects().into_iter().filter(|object| object.starts_with(&heads) && !earlier.contains(object));
-    later.for_each(|head| fs::remove_file(head).unwrap());
+    for head in later {
+        fs::remove_file(head).unwrap();
+    }
     server.rebuild();
     server.run(PRUNE).well();
     server.assert_restores(&kept);

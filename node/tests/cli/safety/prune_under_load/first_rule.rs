@@ -19,7 +19,10 @@ fn delay_pack_reads(request: &Request) -> bool {
 fn commands_wait_for_the_comparison_of_snapshots_or_warn() {
     let site = Site::start();
     let mut machine = Machine::enroll(&site, "a", None);
-    (0..8).map(|number| format!("lasting-{number}")).for_each(|file| machine.write(&file, &file));
+    for number in 0..8 {
+        let file = format!("lasting-{number}");
+        machine.write(&file, &file);
+    }
     for round in 0..SNAPSHOTS {
         machine.write("changing", &format!("round {round}"));
         machine.back_up();

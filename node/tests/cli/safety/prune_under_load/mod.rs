@@ -85,7 +85,10 @@ fn start_and_stop(site: &Site, name: &str, mut command: Command, rule: Rule) -> 
 /// Takes snapshots of files that never change, shared files that last four rounds, and one own file for each round.
 fn make_history(site: &Site, machines: &mut [Machine]) {
     for machine in machines.iter_mut() {
-        (0..24).map(|number| format!("lasting-{number}")).for_each(|file| machine.write(&file, &file));
+        for number in 0..24 {
+            let file = format!("lasting-{number}");
+            machine.write(&file, &file);
+        }
     }
     for round in 0..ROUNDS {
         for machine in machines.iter_mut() {
@@ -116,7 +119,9 @@ fn forget(site: &Site, machines: &mut [Machine]) -> u64 {
         let has_newest = machine.snapshots[ROUNDS - 2..].iter().all(|(id, _)| listed.contains(id));
         assert!(has_newest && listed.len() <= 3, "{listed:?}");
         machine.snapshots.retain(|(id, _)| listed.contains(id));
-        listed.iter().for_each(|id| pin(site, machine, id));
+        for id in listed.iter() {
+            pin(site, machine, id);
+        }
         forgotten += (ROUNDS - listed.len()) as u64;
     }
     forgotten
@@ -159,7 +164,9 @@ fn prune_under_load(kills_leader: bool, old_program: Option<OsString>) {
         pin(&site, busy, &id);
         let killed = kills_leader.then(|| site.kill_leader());
         site.proxy.hold(PHASES.get(position + 1).map(|next| next.rule));
-        killed.into_iter().for_each(|killed| site.restart_after_election(killed));
+        if let Some(killed) = killed {
+            site.restart_after_election(killed);
+        }
         if let Some((backup, restore)) = stopped.take_if(|_| phase.name == WAIT) {
             // With `--now`, only the open lease keeps the retired packs for the restore.
             restorer.assert_restored(&restore.finish(), files);
@@ -174,9 +181,13 @@ fn prune_under_load(kills_leader: bool, old_program: Option<OsString>) {
     let stored = site.stored_bytes();
     let live = live_bytes(&machines);
     eprintln!("{before} bytes before the prune, {stored} after it, and {live} live");
-    machines.iter().for_each(Machine::assert_intact);
+    for machine in &machines {
+        machine.assert_intact();
+    }
     site.kill_orchestrators();
-    machines.iter().for_each(|machine| machine.assert_intact_by_kit(&site));
+    for machine in &machines {
+        machine.assert_intact_by_kit(&site);
+    }
     assert!(stored * 100 <= live * 115, "{stored} bytes are stored for {live} live ones: {pruned}");
 }
 

@@ -145,7 +145,9 @@ fn slow_node_mounts_by_itself_and_serves_a_promoted_remote() {
     fs::rename(fleet.path("lost"), &copy).unwrap();
 
     let is_pack = |file: &PathBuf| file.to_str().unwrap().contains("/pack/");
-    files_below(&fleet.path("far")).into_iter().filter(is_pack).for_each(|pack| fs::remove_file(pack).unwrap());
+    for pack in files_below(&fleet.path("far")).into_iter().filter(is_pack) {
+        fs::remove_file(pack).unwrap();
+    }
     let mut node = Node::start(&config(&household), &["serving "]);
     household.update();
     household.copy(&["free", "box", "--yes"]).well();

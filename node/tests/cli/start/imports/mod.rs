@@ -128,7 +128,9 @@ fn archives_of_gnu_tar_restore_identically_and_deduplicate() {
     make_source(source.as_ref());
     // More runs of data than a GNU header and its first extension have room for.
     let sparse = File::create(fleet.path("source/sparse")).unwrap();
-    (1..=runs).for_each(|run| sparse.write_all_at(&noise(run.to_string(), 4096), run << 17).unwrap());
+    for run in 1..=runs {
+        sparse.write_all_at(&noise(run.to_string(), 4096), run << 17).unwrap();
+    }
     sparse.set_len((runs + 2) << 17).unwrap();
     for format in ["--sparse-version=1.0", "--sparse-version=0.1", "--sparse-version=0.0", "--format=gnu"] {
         let is_pax = format != "--format=gnu";
@@ -140,7 +142,9 @@ fn archives_of_gnu_tar_restore_identically_and_deduplicate() {
         let target = restored(&fleet, &imported["snapshot"], &source);
         let mut expected = tree(source.as_ref());
         if !is_pax {
-            expected.values_mut().for_each(|seen| (seen.mtime.1, seen.xattrs) = (0, [None, None]));
+            for seen in expected.values_mut() {
+                (seen.mtime.1, seen.xattrs) = (0, [None, None]);
+            }
         }
         assert_eq!(tree(&target), expected, "{format}");
         assert!(fs::metadata(target.join("sparse")).unwrap().blocks() <= 2 * sparse.metadata().unwrap().blocks());
@@ -174,7 +178,9 @@ fn append(builder: &mut tar::Builder<Vec<u8>>, name: &str, flag: u8, mode: u64, 
 
 fn archive(entries: &[(&str, u8, u64, &[u8])]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
-    entries.iter().for_each(|&(name, flag, mode, content)| append(&mut builder, name, flag, mode, content));
+    for &(name, flag, mode, content) in entries.iter() {
+        append(&mut builder, name, flag, mode, content);
+    }
     builder.into_inner().unwrap()
 }
 
@@ -287,7 +293,9 @@ fn a_history_of_restic_restores_as_restic_restores_it() {
     };
     let lose = |tree: &mut Tree| {
         tree.remove(Path::new("pipe"));
-        tree.values_mut().for_each(|seen| seen.mtime = (seen.mtime.0 + seen.mtime.1 / 500_000_000, 0));
+        for seen in tree.values_mut() {
+            seen.mtime = (seen.mtime.0 + seen.mtime.1 / 500_000_000, 0);
+        }
         for name in ["large", "sub/hard"] {
             tree.get_mut(Path::new(name)).unwrap().links = 1;
         }

@@ -185,7 +185,9 @@ impl Request {
         };
         let temporary = headers(Some(SESSION_TOKEN))?;
         let permanent = headers(None)?;
-        temporary.iter().all(|header| self.headers.contains(header)).then_some(())?;
+        if !temporary.iter().all(|header| self.headers.contains(header)) {
+            return None;
+        }
         self.headers.retain(|header| !temporary.contains(header));
         self.headers.extend(permanent);
         Some(())

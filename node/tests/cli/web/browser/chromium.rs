@@ -60,7 +60,10 @@ impl Browser {
         command.args(["-c", r#"exec "$@" 3<&0 4>&1 </dev/null >&2"#, "sh"]).arg(program).args(FLAGS);
         command.arg(format!("--user-data-dir={}", directory.join("profile").display()));
         // Chromium refuses to start as root with its sandbox.
-        command.args(geteuid().is_root().then_some("--no-sandbox")).arg("about:blank");
+        if geteuid().is_root() {
+            command.arg("--no-sandbox");
+        }
+        command.arg("about:blank");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(&log).unwrap());
         let mut child = command.process_group(0).spawn().unwrap();
         let (sender, messages) = sync_channel(MESSAGES_MAX);

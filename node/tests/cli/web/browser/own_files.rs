@@ -92,7 +92,9 @@ fn tick_what_changed(browser: &mut Browser, machine: &Machine, user: &Account, d
 fn see_what_makes_the_backup_large(browser: &mut Browser, machine: &Machine, user: &Account) {
     let film = user.home.join("videos/film");
     put(&film, &"x".repeat(300_000));
-    film.ancestors().take(2).for_each(|path| user.give(path));
+    for path in film.ancestors().take(2) {
+        user.give(path);
+    }
     put(&user.home.join("videos/of-root"), &"x".repeat(900_000));
     machine.back_up();
 
