@@ -111,8 +111,16 @@ fn world() -> World {
     world
 }
 
-/// One of everything, full of `mark`.
-fn plant(sub: &Path, mark: &str, owner: u32, mode: u32, large: bool) {
+struct Sample {
+    /// The content of every file, link and extended attribute.
+    mark: &'static str,
+    owner: u32,
+    mode: u32,
+    has_large_file: bool,
+}
+
+/// Makes one entry of each kind.
+fn make_tree(sub: &Path, Sample { mark, owner, mode, has_large_file }: Sample) {
     let make_dir = |path: &Path| {
         fs::create_dir_all(path).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(mode | 0o100)).unwrap();
@@ -120,15 +128,15 @@ fn plant(sub: &Path, mark: &str, owner: u32, mode: u32, large: bool) {
     make_dir(sub);
     for directory in ["a-dir", "d-dir"] {
         make_dir(&sub.join(directory));
-        plant_file(&sub.join(directory).join("inner"), mark.as_bytes(), mode);
+        put_file(&sub.join(directory).join("inner"), mark.as_bytes(), mode);
     }
-    let mark_often = mark.as_bytes().repeat(if large { LARGE_BYTES / 4 } else { 4 });
-    plant_file(&sub.join("b-large"), &mark_often, mode);
-    plant_file(&sub.join("c-file"), mark.as_bytes(), mode);
+    let mark_often = mark.as_bytes().repeat(if has_large_file { LARGE_BYTES / 4 } else { 4 });
+    put_file(&sub.join("b-large"), &mark_often, mode);
+    put_file(&sub.join("c-file"), mark.as_bytes(), mode);
     symlink(mark, sub.join("e-link")).unwrap();
     rustix::fs::mknodat(CWD, sub.join("f-pipe"), FileType::Fifo, Mode::from_raw_mode(mode), 0).unwrap();
     fs::hard_link(sub.join("c-file"), sub.join("g-other-name")).unwrap();
-    plant_file(&sub.join("h-file"), mark.as_bytes(), mode);
+    put_file(&sub.join("h-file"), mark.as_bytes(), mode);
     rustix::fs::setxattr(sub.join("h-file"), "user.note", mark.as_bytes(), XattrFlags::empty()).unwrap();
     for (path, _) in scan_tree(sub) {
         lchown(sub.join(&path), Some(owner), Some(owner)).unwrap();
@@ -138,7 +146,7 @@ fn plant(sub: &Path, mark: &str, owner: u32, mode: u32, large: bool) {
     }
 }
 
-fn plant_file(path: &Path, bytes: &[u8], mode: u32) {
+fn put_file(path: &Path, bytes: &[u8], mode: u32) {
     fs::write(path, bytes).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
@@ -192,7 +200,7 @@ fn differences(before: &BTreeMap<PathBuf, Seen>, after: &BTreeMap<PathBuf, Seen>
 /// Runs one restore for each possible swap point. Returns the number of swaps.
 async fn restore_at_each_moment(overwrite: Overwrite, prepare: impl Fn(&Path, &Path)) -> usize {
     let (_source, source) = ground();
-    plant(&source.join("sub"), "mine", ACCOMPLICE, 0o640, true);
+    make_tree(&source.join("sub"), Sample { mark: "mine", owner: ACCOMPLICE, mode: 0o640, has_large_file: true });
     // The attacker owns the restored directory, and so can swap entries until the end.
     chown(&source, Some(ACCOMPLICE), Some(ACCOMPLICE)).unwrap();
     let mut world = world();
@@ -257,9 +265,12 @@ async fn a_restore_writes_nothing_through_a_link_that_appears() {
 async fn a_restore_over_what_is_there_changes_nothing_behind_a_link_that_appears() {
     for overwrite in [Overwrite::IfChanged, Overwrite::Always] {
         let struck = restore_at_each_moment(overwrite, |target, victim| {
-            plant(&target.join("sub"), "older", ACCOMPLICE, 0o600, false);
+            make_tree(
+                &target.join("sub"),
+                Sample { mark: "older", owner: ACCOMPLICE, mode: 0o600, has_large_file: false },
+            );
             // As long and as old as what is restored: only attributes differ.
-            plant(victim, "root", SECRET, 0o600, true);
+            make_tree(victim, Sample { mark: "root", owner: SECRET, mode: 0o600, has_large_file: true });
         });
         assert!(struck.await > 0, "there was no moment to strike");
     }
@@ -273,10 +284,10 @@ async fn a_backup_reads_nothing_through_a_link_that_appears() {
         let (_ground, ground) = ground();
         let source = ground.join("source");
         let victim = ground.join("victim");
-        plant(&source.join("sub"), "mine", ACCOMPLICE, 0o640, false);
+        make_tree(&source.join("sub"), Sample { mark: "mine", owner: ACCOMPLICE, mode: 0o640, has_large_file: false });
         let planted = scan_tree(&source.join("sub"));
         chown(&source, Some(ACCOMPLICE), Some(ACCOMPLICE)).unwrap();
-        plant(&victim, "root", SECRET, 0o600, false);
+        make_tree(&victim, Sample { mark: "root", owner: SECRET, mode: 0o600, has_large_file: false });
         let mut world = world();
         let accomplice = Accomplice::new(source.clone(), strikes_at);
         let clock = world.context.clock.clone();

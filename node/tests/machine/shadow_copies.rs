@@ -64,6 +64,13 @@ impl Host for FakeWindows {
     }
 }
 
+/// Whether a backup may read the live files if it gets no shadow copy.
+#[derive(Clone, Copy, PartialEq)]
+enum Requirement {
+    Optional,
+    Required,
+}
+
 struct Machine {
     world: World,
     directory: tempfile::TempDir,
@@ -82,7 +89,7 @@ impl Machine {
         Self { world, directory: tempfile::tempdir().unwrap(), progress: Arc::default() }
     }
 
-    fn take(&self, script: &str, timeout: Duration, is_required: bool) -> SnapshotFiles {
+    fn take(&self, script: &str, timeout: Duration, requirement: Requirement) -> SnapshotFiles {
         let files = self.world.context.files.clone();
         let plan = SnapshotPlan::new(&*files, &SOURCES.map(PathBuf::from), &Rules::default(), &self.progress).unwrap();
         let host = FakeWindows {
@@ -92,7 +99,7 @@ impl Machine {
             files: files.clone(),
         };
         let env = Env { files, host: Arc::new(host), clock: self.world.clock.clone(), ..testkit::env(Arc::default()) };
-        plan.take(&env, is_required, &self.progress)
+        plan.take(&env, requirement == Requirement::Required, &self.progress)
     }
 
     async fn back_up(&mut self, files: SnapshotFiles) -> Result<Outcome, RepoError> {
@@ -133,7 +140,7 @@ async fn until(condition: impl Fn() -> bool) {
 async fn backup_reads_the_copy_under_the_live_paths_and_releases_it() {
     let mut machine = Machine::new();
     machine.world.files.deny("/C:/Users/file");
-    let outcome = machine.back_up(machine.take(SUCCEEDS, TIMEOUT, false)).await.unwrap();
+    let outcome = machine.back_up(machine.take(SUCCEEDS, TIMEOUT, Requirement::Optional)).await.unwrap();
     assert_eq!(machine.stored().await, ["copied", "copied", "live", "live"]);
     let readings: Vec<_> = outcome.readings.iter().map(|it| (&*it.path, &*it.method, &*it.reason)).collect();
     let expected = [
@@ -153,9 +160,9 @@ async fn file_in_a_copy_is_read_again_if_the_live_one_is_open() {
     let mut machine = Machine::new();
     machine.world.files.set_system(System::Windows);
     let _writer = machine.world.files.hold_open("/C:/Users/file");
-    machine.back_up(machine.take(SUCCEEDS, TIMEOUT, false)).await.unwrap();
+    machine.back_up(machine.take(SUCCEEDS, TIMEOUT, Requirement::Optional)).await.unwrap();
     machine.world.files.store(format!("{COPY}/Users/file"), 0, b"edited");
-    let outcome = machine.back_up(machine.take(SUCCEEDS, TIMEOUT, false)).await.unwrap();
+    let outcome = machine.back_up(machine.take(SUCCEEDS, TIMEOUT, Requirement::Optional)).await.unwrap();
     assert_eq!(outcome.stats.files_unchanged, 3);
     assert_eq!(machine.stored().await, ["edited", "copied", "live", "live"]);
 }
@@ -173,13 +180,14 @@ async fn requester_that_hangs_dies_or_fails_means_live_files_unless_a_copy_is_re
         (SUCCEEDS.replace("HarddiskVolumeShadowCopy7", "D").as_str(), TIMEOUT, "cannot be opened"),
     ] {
         let mut machine = Machine::new();
-        machine.back_up(machine.take(script, timeout, false)).await.unwrap();
+        machine.back_up(machine.take(script, timeout, Requirement::Optional)).await.unwrap();
         assert_eq!(machine.stored().await, ["live"; 4], "{script}");
         let warnings = machine.progress.warnings();
         assert!(warnings.iter().any(|warning| warning.contains(reason)), "{script}: {warnings:?}");
         machine.until_requester_is_gone().await;
 
-        let error = machine.back_up(machine.take(script, timeout, true)).await.unwrap_err().full_message();
+        let error =
+            machine.back_up(machine.take(script, timeout, Requirement::Required)).await.unwrap_err().full_message();
         assert!(error.contains("fs_snapshot is required") && error.contains(reason), "{script}: {error}");
         machine.until_requester_is_gone().await;
     }
@@ -188,7 +196,7 @@ async fn requester_that_hangs_dies_or_fails_means_live_files_unless_a_copy_is_re
 #[tokio::test]
 async fn backup_fails_if_the_requester_dies_while_its_copy_is_in_use() {
     let mut machine = Machine::new();
-    let files = machine.take(SUCCEEDS, TIMEOUT, false);
+    let files = machine.take(SUCCEEDS, TIMEOUT, Requirement::Optional);
     assert!(files.confirm_readings().is_ok());
     kill_process(machine.requester().unwrap(), Signal::KILL).unwrap();
     until(|| files.confirm_readings().is_err()).await;
@@ -199,7 +207,7 @@ async fn backup_fails_if_the_requester_dies_while_its_copy_is_in_use() {
 #[tokio::test]
 async fn backup_fails_if_windows_deletes_the_copy() {
     let mut machine = Machine::new();
-    let files = machine.take(SUCCEEDS, TIMEOUT, false);
+    let files = machine.take(SUCCEEDS, TIMEOUT, Requirement::Optional);
     for path in ["/Users/file", "/Users", "/Work/file", "/Work", ""] {
         machine.world.files.unlink(format!("{COPY}{path}"));
     }

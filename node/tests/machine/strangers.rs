@@ -106,8 +106,15 @@ impl Siege {
     }
 }
 
+/// The node that connects during the flood.
+#[derive(Clone, Copy, PartialEq)]
+enum Dialer {
+    UnknownAddress,
+    Orchestrator,
+}
+
 /// Counts the successes among ten connection attempts while `sources` flood the handshake slots.
-async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
+async fn dials_through(sources: Vec<Ipv4Addr>, dialer: Dialer) -> usize {
     let home = tempfile::tempdir().unwrap();
     let cache = CacheSettings { directory: None, memory_bytes: 1 << 20, disk_bytes: 0 };
     let real = RealEnv::open(&EnvSettings { data: home.path().join("data"), cache }).await.unwrap();
@@ -116,7 +123,8 @@ async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
     let bind = |identity: &Identity| Endpoint::bind(env, identity, "127.0.0.1:0".parse().unwrap(), true).unwrap();
     let here = bind(&identity);
     let there = bind(&Identity::of_operator([7; 32]));
-    let desk = Arc::new(Desk::with_peer(is_peer.then(|| there.address().unwrap())));
+    let peer_address = (dialer == Dialer::Orchestrator).then(|| there.address().unwrap());
+    let desk = Arc::new(Desk::with_peer(peer_address));
     let serving =
         tokio::spawn(server::serve(here.clone(), desk, Connections::default(), Handshakes::new(HANDSHAKE_SLOTS)));
 
@@ -139,11 +147,11 @@ async fn dials_through(sources: Vec<Ipv4Addr>, is_peer: bool) -> usize {
 
 #[tokio::test]
 async fn stalled_handshakes_do_not_block_other_addresses() {
-    assert_eq!(dials_through(vec![Ipv4Addr::new(127, 0, 0, 2)], false).await, 10);
+    assert_eq!(dials_through(vec![Ipv4Addr::new(127, 0, 0, 2)], Dialer::UnknownAddress).await, 10);
 }
 
 #[tokio::test]
 async fn stalled_handshakes_from_many_addresses_do_not_block_orchestrators() {
     let everywhere = (0..HALVES).map(|number| Ipv4Addr::new(127, 1, number as u8, 1));
-    assert_eq!(dials_through(everywhere.collect(), true).await, 10);
+    assert_eq!(dials_through(everywhere.collect(), Dialer::Orchestrator).await, 10);
 }

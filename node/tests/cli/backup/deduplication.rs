@@ -5,11 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use crate::support::trees::plant;
 use crate::support::{
     agent::polls,
     fleet::{Done, Fleet, put},
-    trees::{assert_same_content, files_below, restored_path},
+    trees::{Noise, assert_same_content, files_below, put_noise_files, restored_path},
 };
 
 /// Two clients of one domain.
@@ -53,7 +52,7 @@ fn a_second_client_stores_nearly_nothing_of_what_the_first_has() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");
-    plant(&source, 64, 1);
+    put_noise_files(&source, Noise { mebibytes: 64, seed: 1 });
     let path = source.to_str().unwrap();
     let first = fleet.client("a", &["snapshot", "create", path]).well();
     assert!(number(&first, "bytes_stored") > 64 << 20, "{first}");
@@ -64,7 +63,7 @@ fn a_second_client_stores_nearly_nothing_of_what_the_first_has() {
     assert!(stored < all / 100, "{stored} bytes of {all}: {second}");
     restored(&fleet, "b", &source, "target");
     // A file of its own comes to it, and the first has it next.
-    plant(&fleet.path("other"), 8, 2);
+    put_noise_files(&fleet.path("other"), Noise { mebibytes: 8, seed: 2 });
     let other = fleet.path("other");
     fleet.client("b", &["snapshot", "create", other.to_str().unwrap()]).well();
     published(&fleet);
@@ -85,7 +84,7 @@ fn untrusting_domain_shares_verified_data_but_no_small_files() {
         fleet.enroll(name, &token).well();
     }
     let source = fleet.path("source");
-    plant(&source, 8, 1);
+    put_noise_files(&source, Noise { mebibytes: 8, seed: 1 });
     put(&source.join("small"), &"a short file ".repeat(1000));
     let path = source.to_str().unwrap();
     let create = |name| fleet.client(name, &["snapshot", "create", path]).well();
@@ -108,7 +107,7 @@ fn lost_data_is_detected_reported_and_stored_again() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");
-    plant(&source, 20, 3);
+    put_noise_files(&source, Noise { mebibytes: 20, seed: 3 });
     let path = source.to_str().unwrap();
     // So old that the next backup takes them over unopened.
     for entry in fs::read_dir(&source).unwrap() {
@@ -152,7 +151,7 @@ fn lost_index_segments_are_made_again() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");
-    plant(&source, 8, 4);
+    put_noise_files(&source, Noise { mebibytes: 8, seed: 4 });
     let path = source.to_str().unwrap();
     fleet.client("a", &["snapshot", "create", path]).well();
     published(&fleet);

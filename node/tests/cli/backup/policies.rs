@@ -5,11 +5,11 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::{
-    backup::deduplication::plant,
     operations::cluster::Cluster,
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -176,7 +176,7 @@ fn a_machine_that_moves_to_another_storage_restores_from_both_also_after_a_rebui
     fleet.set("tag:abroad", &["storage=abroad"]);
     fleet.enroll("a", &fleet.token(&[])).well();
     fleet.enroll("b", &fleet.token(&["--tag", "abroad"])).well();
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     let [before, _] = ["a", "b"].map(|name| fleet.client(name, &["snapshot", "create"]).well());
     let clients = |of: &Fleet| fs::read_dir(of.path("storage/objects/buckets/bucket/fleet/client")).unwrap().count();
     assert_eq!([clients(fleet), clients(&other)], [1, 1]);

@@ -8,14 +8,11 @@ use std::{
 
 use serde_json::json;
 
-use crate::{
-    backup::deduplication::plant,
-    support::{
-        agent::eventually,
-        fleet::{Done, Node, nuthatch, put, run},
-        host::{setup_ports, split_line},
-        trees::assert_same_content,
-    },
+use crate::support::{
+    agent::eventually,
+    fleet::{Done, Node, nuthatch, put, run},
+    host::{setup_ports, split_line},
+    trees::{Noise, assert_same_content, put_noise_files},
 };
 
 /// Runs a command line in the directory of a server and its client.
@@ -34,7 +31,7 @@ fn prepare(site: &Path, line: &str) -> std::process::Command {
 fn server_and_client(site: &Path, host: &str) -> (Node, String) {
     put(&site.join("pass"), "correct horse battery staple\n");
     let source = site.join("source");
-    plant(&source, 1, 1);
+    put_noise_files(&source, Noise { mebibytes: 1, seed: 1 });
     let flags = format!("--no-service --address {host} {} --passphrase-file pass", setup_ports());
     let made = command(site, &format!("setup --dir disk {flags} --source {}", source.display())).well();
     let server = Node::start(&site.join("home/server.toml"), &["serving "]);
@@ -107,7 +104,7 @@ fn one_forwarded_tcp_port_serves_clients_and_obeys_admin_listen() {
     let source = dir.path().join("source");
     let command = |line: &str| command(site, line);
     put(&site.join("pass"), "correct horse battery staple\n");
-    plant(&source, 1, 1);
+    put_noise_files(&source, Noise { mebibytes: 1, seed: 1 });
     let flags = format!("--no-service --address 127.0.0.1 {} --passphrase-file pass", setup_ports());
     let made = command(&format!("setup --dir disk {flags} --source {}", source.display())).well();
     let local = made["address"].as_str().unwrap();

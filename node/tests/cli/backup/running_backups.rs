@@ -5,10 +5,11 @@ use std::fs;
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::{number, plant, published},
+    backup::deduplication::{number, published},
     support::{
         agent::eventually,
         fleet::{Fleet, put, run},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -35,8 +36,8 @@ fn lease_after(fleet: &Fleet, last: &Value) -> Value {
 #[test]
 fn running_backup_follows_new_sources_exclusions_and_limits() {
     let fleet = fleet_with_hooks(&["bandwidth=100kB"]);
-    plant(&fleet.path("source/photos"), 24, 1);
-    plant(&fleet.path("source/videos"), 1, 2);
+    put_noise_files(&fleet.path("source/photos"), Noise { mebibytes: 24, seed: 1 });
+    put_noise_files(&fleet.path("source/videos"), Noise { mebibytes: 1, seed: 2 });
     put(&fleet.path("more/file"), "added");
     let _agent = fleet.start_agent("a");
     let first = lease_after(&fleet, &Value::Null);

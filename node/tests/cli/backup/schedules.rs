@@ -6,10 +6,11 @@ use protocol::time::UnixMillis;
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::{number, plant},
+    backup::deduplication::number,
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -128,7 +129,7 @@ fn source_of_a_policy_is_not_followed_if_a_user_could_redirect_root_with_it() {
 fn a_machine_keeps_its_own_keys_out_and_its_uploads_to_the_bandwidth() {
     let fleet = Fleet::ready().with_source(&["bandwidth=500kB"]);
     fleet.enroll("source/own [data]", &fleet.token(&[])).well();
-    plant(&fleet.path("source/more"), 1, 1);
+    put_noise_files(&fleet.path("source/more"), Noise { mebibytes: 1, seed: 1 });
     let made = fleet.client("source/own [data]", &["snapshot", "create"]).well();
     assert!(made["seconds"].as_f64().unwrap() > number(&made, "bytes_stored") as f64 / 500_000.0 * 0.8, "{made}");
     assert!(number(&made, "bytes_stored") > 500_000);

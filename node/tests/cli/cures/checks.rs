@@ -7,12 +7,12 @@ use super::{
     cluster, enroll,
 };
 use crate::{
-    backup::deduplication::{number, objects, plant},
+    backup::deduplication::{number, objects},
     operations::metrics::{scrape, serve_metrics},
     support::{
         agent::eventually,
         fleet::{Fleet, put, run},
-        trees::{noise, put_noise},
+        trees::{Noise, noise, put_noise, put_noise_files},
     },
 };
 
@@ -21,7 +21,7 @@ pub fn scheduled_checks_state_what_they_read_and_find_a_flipped_bit() {
     let mut fleet = cluster();
     serve_metrics(&mut fleet);
     enroll(&fleet, "laptop", &["schedule=manual", "verify=every 1s", "verify_read=50%"]);
-    plant(&fleet.path("laptop-files"), 1, 1);
+    put_noise_files(&fleet.path("laptop-files"), Noise { mebibytes: 1, seed: 1 });
     fleet.client("laptop", &["backup"]).well();
     Advice::printed(&fleet, &["client", "list"], 0).says("CHECKED").says("never");
     let _agent = fleet.start_agent("laptop");

@@ -7,12 +7,12 @@ use std::{
 
 use super::{advice::Issue, cluster, enroll};
 use crate::{
-    backup::deduplication::{number, objects, plant, published},
+    backup::deduplication::{number, objects, published},
     safety::retention::admin,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, put},
-        trees::files_below,
+        trees::{Noise, files_below, put_noise_files},
     },
 };
 
@@ -106,7 +106,7 @@ fn snapshot_that_needs_only_the_intact_chunks_of_a_damaged_pack_is_whole() {
 
 /// Backs up files that depend on `seed`, and returns the snapshot's id.
 pub fn back_up(fleet: &Fleet, seed: u64) -> String {
-    plant(&fleet.path("laptop-files"), 1, seed);
+    put_noise_files(&fleet.path("laptop-files"), Noise { mebibytes: 1, seed });
     let made = fleet.client("laptop", &["backup"]).well();
     published(fleet);
     made["snapshot"].as_str().unwrap().to_owned()

@@ -4,13 +4,11 @@ use std::fs;
 
 use super::{advice::Advice, cluster, enroll};
 use crate::{
-    backup::{
-        deduplication::{plant, published},
-        local_disk_faults::SmallDisk,
-    },
+    backup::{deduplication::published, local_disk_faults::SmallDisk},
     support::{
         fleet::{Fleet, run},
         host::reserve_port,
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -104,8 +102,8 @@ fn advice_cures_the_wrong_disk_no_disk_and_a_lost_disk() {
 pub fn advice_cures_a_formatted_a_full_and_a_small_disk() {
     let fleet = cluster_with_laptop();
     let videos = fleet.path("laptop-files/videos");
-    plant(&fleet.path("laptop-files/lasting"), 2, 1);
-    plant(&videos, 12, 2);
+    put_noise_files(&fleet.path("laptop-files/lasting"), Noise { mebibytes: 2, seed: 1 });
+    put_noise_files(&videos, Noise { mebibytes: 12, seed: 2 });
     let old = back_up(&fleet);
     let disk = SmallDisk::mount(fleet.path("usb"), "24m");
     add_disk(&fleet, "usb", &[]);
@@ -116,7 +114,7 @@ pub fn advice_cures_a_formatted_a_full_and_a_small_disk() {
     assert_disk_is_current(&fleet);
 
     // The disk holds either snapshot, but not both. The prune moves the lasting files into a new pack.
-    plant(&videos, 12, 3);
+    put_noise_files(&videos, Noise { mebibytes: 12, seed: 3 });
     back_up(&fleet);
     fleet.operator(&["forget", "--client", "laptop", &old, "--now", "--yes"]).well();
     fleet.operator(&["storage", "prune", "--now", "--max-unused", "0"]).well();
@@ -128,18 +126,18 @@ pub fn advice_cures_a_formatted_a_full_and_a_small_disk() {
     // No waiver could help now, so the disk keeps its snapshot although the primary has purged it.
     let held = back_up(&fleet);
     fleet.operator(&["storage", "copy", "run", "usb"]).well();
-    plant(&videos, 26, 4);
+    put_noise_files(&videos, Noise { mebibytes: 26, seed: 4 });
     back_up(&fleet);
     fleet.operator(&["forget", "--client", "laptop", &held, "--now", "--yes"]).well();
     fleet.operator(&["storage", "prune", "--now"]).well();
     let small = Advice::printed(&fleet, &["storage", "copy", "free", "usb", "--yes"], 1);
-    plant(&videos, 12, 3);
+    put_noise_files(&videos, Noise { mebibytes: 12, seed: 3 });
     assert_disk_is_current(&fleet);
 
     small.says("is too small").says("mount a larger disk");
     drop(disk);
     let _disk = SmallDisk::mount(fleet.path("usb"), "64m");
     small.command("storage copy add usb").run();
-    plant(&videos, 26, 4);
+    put_noise_files(&videos, Noise { mebibytes: 26, seed: 4 });
     assert_disk_is_current(&fleet);
 }

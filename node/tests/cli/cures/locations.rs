@@ -9,10 +9,7 @@ use super::{
     cluster, enroll,
 };
 use crate::{
-    backup::{
-        deduplication::{plant, published},
-        local_disk_faults::SmallDisk,
-    },
+    backup::{deduplication::published, local_disk_faults::SmallDisk},
     storage::{
         providers::proxy::{Proxy, Quirk},
         trash::open_store,
@@ -20,6 +17,7 @@ use crate::{
     support::{
         agent::eventually,
         fleet::{Fleet, Node, put},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -35,7 +33,7 @@ fn with_snapshot() -> Fleet {
 }
 
 fn back_up(fleet: &Fleet, seed: u64) {
-    plant(&fleet.path("laptop-files"), 1, seed);
+    put_noise_files(&fleet.path("laptop-files"), Noise { mebibytes: 1, seed });
     fleet.client("laptop", &["backup"]).well();
     published(fleet);
 }
@@ -164,7 +162,7 @@ pub fn advice_cures_a_missing_and_a_late_copy() {
 fn advice_cures_an_unplugged_disk_that_is_short_of_space_or_full() {
     let fleet = with_snapshot();
     let _disk = SmallDisk::mount(fleet.path("usb"), "40m");
-    plant(&fleet.path("usb/videos"), 34, 7);
+    put_noise_files(&fleet.path("usb/videos"), Noise { mebibytes: 34, seed: 7 });
     add_usb(&fleet);
     let low = Issue::of_cluster(&fleet, "storage_low");
     let full = Issue::of_cluster(&fleet, "storage_full");
@@ -175,8 +173,8 @@ fn advice_cures_an_unplugged_disk_that_is_short_of_space_or_full() {
     advice.command("storage copy run").run();
     low.assert_clears();
 
-    plant(&fleet.path("usb/videos"), 36, 7);
-    plant(&fleet.path("laptop-files/more"), 2, 8);
+    put_noise_files(&fleet.path("usb/videos"), Noise { mebibytes: 36, seed: 7 });
+    put_noise_files(&fleet.path("laptop-files/more"), Noise { mebibytes: 2, seed: 8 });
     back_up(&fleet, 2);
     assert_eq!(fleet.operator(&["storage", "copy", "run", "usb"]).code, 1);
     let advice = full.advice("The copy usb is full");

@@ -4,11 +4,11 @@ use std::fs;
 
 use super::{advice::Issue, cluster, enroll};
 use crate::{
-    backup::deduplication::{objects, plant},
+    backup::deduplication::objects,
     emergencies::lost_machine::{at_work, recover},
     support::{
         fleet::{Fleet, put},
-        trees::restored_path,
+        trees::{Noise, put_noise_files, restored_path},
     },
 };
 
@@ -124,7 +124,7 @@ fn no_kit(fleet: &Fleet) {
 
 fn held_after_an_intended_deletion(fleet: &Fleet) {
     enroll(fleet, "tidy", &["keep_last=1"]);
-    plant(&fleet.path("tidy-files/videos"), 1, 1);
+    put_noise_files(&fleet.path("tidy-files/videos"), Noise { mebibytes: 1, seed: 1 });
     fleet.client("tidy", &["backup"]).well();
     fs::remove_dir_all(fleet.path("tidy-files/videos")).unwrap();
     fleet.client("tidy", &["backup"]).well();
@@ -159,7 +159,7 @@ fn policy_that_excludes_nearly_everything(fleet: &Fleet) {
 
 fn quota_that_is_too_low(fleet: &Fleet) {
     enroll(fleet, "large", &[]);
-    plant(&fleet.path("large-files"), 1, 2);
+    put_noise_files(&fleet.path("large-files"), Noise { mebibytes: 1, seed: 2 });
     let first = fleet.client("large", &["backup"]).well()["snapshot"].clone();
     fleet.set("client:large", &["quota=500kB"]);
     let quota = Issue::of_machine(fleet, "large", "quota");
@@ -198,7 +198,7 @@ pub fn damaged_snapshot_is_repaired_by_the_advised_backup() {
     let fleet = cluster();
     enroll(&fleet, "laptop", &["schedule=manual"]);
     enroll(&fleet, "other", &[]);
-    plant(&fleet.path("laptop-files"), 1, 1);
+    put_noise_files(&fleet.path("laptop-files"), Noise { mebibytes: 1, seed: 1 });
     fleet.client("laptop", &["backup"]).well();
     fleet.shown_once("laptop", |shown| shown["sure"] == "present");
     let largest = objects(&fleet, "/pack/").into_iter().max_by_key(|pack| fs::metadata(pack).unwrap().len());

@@ -8,13 +8,14 @@ use super::{
 };
 use crate::{
     backup::{
-        deduplication::{number, objects, plant, published},
+        deduplication::{number, objects, published},
         local_disk_faults::SmallDisk,
     },
     storage::trash::fleet_on_small_disk,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, put},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -31,7 +32,7 @@ fn cluster_with_waiting_backup() -> (Node, Fleet, SmallDisk) {
     imitate_setup(&fleet);
     enroll(&fleet, "laptop", &[]);
     fleet.client("laptop", &["backup"]).well();
-    plant(&fleet.path("source/videos"), 52, 1);
+    put_noise_files(&fleet.path("source/videos"), Noise { mebibytes: 52, seed: 1 });
     let agent = fleet.start_agent("c");
     fleet.shown_once("c", |shown| shown["running"]["waits"] == "the storage is full");
     (agent, fleet, disk)
@@ -85,7 +86,7 @@ fn services_keep_running_while_the_storage_is_full() {
     imitate_setup(&fleet);
     fleet.install_hook("stop", "");
     fleet.install_hook("start", "");
-    plant(&fleet.path("source/videos"), 52, 1);
+    put_noise_files(&fleet.path("source/videos"), Noise { mebibytes: 52, seed: 1 });
     let _agent = fleet.start_agent("c");
     let status = || fleet.client("c", &["schedule", "status"]).well();
     eventually(status, |status| status["backup"]["failed"] == "the storage is full");
@@ -107,7 +108,7 @@ fn advice_frees_the_partial_snapshots_of_a_backup_that_did_not_fit() {
     let fleet = fleet.with_source(&[]);
     imitate_setup(&fleet);
     let kept = fleet.client("c", &["backup"]).well()["snapshot"].clone();
-    plant(&fleet.path("source/videos"), 52, 1);
+    put_noise_files(&fleet.path("source/videos"), Noise { mebibytes: 52, seed: 1 });
     assert_eq!(fleet.client("c", &["backup", "--part-size", "12MB", "--retry-for", "1s"]).code, 1);
     published(&fleet);
 

@@ -4,16 +4,19 @@ use std::{fs, os::unix::fs::symlink, process::Command};
 
 use super::{advice::Issue, cluster, enroll};
 use crate::{
-    backup::deduplication::{plant, published},
+    backup::deduplication::published,
     storage::trash::fleet_on_small_disk,
-    support::fleet::{Fleet, Node, put, run},
+    support::{
+        fleet::{Fleet, Node, put, run},
+        trees::{Noise, put_noise_files},
+    },
 };
 
 #[test]
 pub fn advice_cures_a_full_and_an_unreachable_storage() {
     let mut fleet = cluster();
     enroll(&fleet, "laptop", &[]);
-    plant(&fleet.path("laptop-files"), 1, 1);
+    put_noise_files(&fleet.path("laptop-files"), Noise { mebibytes: 1, seed: 1 });
     fleet.client("laptop", &["backup"]).well();
     published(&fleet);
     // With several storages, a command must name the one that it means.
@@ -103,6 +106,6 @@ fn disk_without_inodes_is_full() {
     assert_eq!(fleet.operator(&["status"]).json()["storages"][0]["full"], true);
     fs::remove_dir_all(&other).unwrap();
     full.assert_clears();
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     fleet.back_up("c").well();
 }

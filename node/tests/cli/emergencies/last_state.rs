@@ -14,12 +14,11 @@ use serde_json::{Value, json};
 
 use self::model::{Machine, Model, Tree, histories};
 use crate::{
-    backup::deduplication::plant,
     emergencies::{lost_machine::recover, recovery_kits::words},
     support::{
         fleet::{Fleet, put},
         host::split_line,
-        trees::{files_below, paths_below, restored_path},
+        trees::{Noise, files_below, paths_below, put_noise_files, restored_path},
     },
 };
 
@@ -167,7 +166,7 @@ fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files() {
 #[test]
 fn backup_of_a_blank_replacement_does_not_silently_win() {
     let mut desk = Desk::new();
-    plant(&desk.source("home/photos"), 2, 1);
+    put_noise_files(&desk.source("home/photos"), Noise { mebibytes: 2, seed: 1 });
     desk.back_up(&["home"]);
     fs::remove_dir_all(desk.source("home/photos")).unwrap();
     desk.put("home/.bashrc".as_ref(), Some("fresh"));
@@ -184,7 +183,7 @@ fn missing_sources_of_the_policy_come_from_the_last_backup_that_had_them() {
     for path in ["home/letter", "photos/one", "disks/a/film"] {
         desk.put(path.as_ref(), Some("old"));
     }
-    plant(&desk.source("photos/large"), 2, 1);
+    put_noise_files(&desk.source("photos/large"), Noise { mebibytes: 2, seed: 1 });
     let sources = ["home", "photos", "disks/*"].map(|name| format!("sources={}", desk.source_text(name)));
     desk.fleet.operator(&["policy", "set", "cluster", &sources[0], &sources[1], &sources[2]]).well();
     desk.fleet.client("a", &["backup"]).well();

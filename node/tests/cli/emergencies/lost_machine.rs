@@ -5,11 +5,11 @@ use std::fs;
 use serde_json::json;
 
 use crate::{
-    backup::deduplication::{number, objects, plant},
+    backup::deduplication::{number, objects},
     emergencies::recovery_kits::{by_kit, keep, words},
     support::{
         fleet::{Done, Fleet, put},
-        trees::restored_path,
+        trees::{Noise, put_noise_files, restored_path},
     },
 };
 
@@ -17,7 +17,7 @@ use crate::{
 pub fn at_work() -> (Fleet, String) {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&["--tag", "desk"])).well();
-    plant(&fleet.path("source/films"), 2, 1);
+    put_noise_files(&fleet.path("source/films"), Noise { mebibytes: 2, seed: 1 });
     put(&fleet.path("source/thesis/chapter"), "first\n");
     fleet.back_up("a").well();
     let kit = keep(&fleet, "a", "kit");

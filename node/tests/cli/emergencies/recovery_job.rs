@@ -190,7 +190,8 @@ fn recover_through_shutdowns(rounds: usize) {
         if child.try_wait().unwrap().is_none() {
             kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
         }
-        volume.shut_down(round % 3 != 2);
+        let commits_journal = round % 3 != 2;
+        volume.shut_down(commits_journal);
         let _ = child.kill();
         let has_finished = child.wait().unwrap().success();
         volume.mount_again();

@@ -5,8 +5,11 @@ use std::{fs, os::unix::fs::MetadataExt as _};
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::{plant, two_clients},
-    support::fleet::{Done, Fleet, nuthatch, put, run},
+    backup::deduplication::two_clients,
+    support::{
+        fleet::{Done, Fleet, nuthatch, put, run},
+        trees::{Noise, put_noise_files},
+    },
 };
 
 /// The words of a client's kit, in a line.
@@ -46,7 +49,7 @@ fn fifteen_words_bring_everything_back() {
     let source = fleet.path("source");
     let path = source.to_str().unwrap().to_owned();
     let backup = |client: &str| fleet.client(client, &["snapshot", "create", &path]).well();
-    plant(&source, 8, 3);
+    put_noise_files(&source, Noise { mebibytes: 8, seed: 3 });
     backup("b");
     assert_eq!(backup("a")["has_kit"], false);
 

@@ -6,10 +6,10 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::{
-    backup::deduplication::{number, objects, plant, published, two_clients},
+    backup::deduplication::{number, objects, published, two_clients},
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
-        trees::{assert_same_content, restored_path},
+        trees::{Noise, assert_same_content, put_noise_files, restored_path},
     },
 };
 
@@ -54,7 +54,7 @@ fn without_any_orchestrator_everything_comes_back_from_the_storage() {
     two_clients(&fleet);
     let source = fleet.path("source");
     let path = source.to_str().unwrap().to_owned();
-    plant(&source, 20, 5);
+    put_noise_files(&source, Noise { mebibytes: 20, seed: 5 });
     fleet.client("a", &["snapshot", "create", &path]).well();
     published(&fleet);
     // Nearly all that it needs lies in packs of the other.

@@ -6,12 +6,13 @@ use protocol::replicated::IssueKind;
 use serde_json::{Value, json};
 
 use crate::{
-    backup::deduplication::{number, plant, published},
+    backup::deduplication::{number, published},
     operations::metrics::{scrape, serve_metrics},
     storage::trash::fleet_on_small_disk,
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -36,14 +37,14 @@ fn filling_disk_is_warned_of_and_alerted_and_one_command_lets_the_backup_finish(
     serve_metrics(&mut fleet);
     let fleet = fleet.with_source(&[]);
     fleet.operator(&["alert", "add", "ops", "--command", "absent"]).well();
-    plant(&fleet.path("source/data"), 33, 1);
+    put_noise_files(&fleet.path("source/data"), Noise { mebibytes: 33, seed: 1 });
     let old = fleet.back_up("c").well()["snapshot"].as_str().unwrap().to_owned();
     fs::remove_dir_all(fleet.path("source/data")).unwrap();
     fleet.back_up("c").well();
     published(&fleet);
     assert_everywhere(&fleet, "storage_low");
 
-    plant(&fleet.path("source/data"), 10, 2);
+    put_noise_files(&fleet.path("source/data"), Noise { mebibytes: 10, seed: 2 });
     let _agent = fleet.start_agent("c");
     assert_everywhere(&fleet, "storage_full");
     let shown = fleet.shown_once("c", |shown| shown["running"]["waits"] == "the storage is full");
@@ -69,7 +70,7 @@ fn filling_disk_is_warned_of_and_alerted_and_one_command_lets_the_backup_finish(
 fn stated_capacity_concerns_the_storage_and_a_quota_only_its_machine() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("c", &fleet.token(&[])).well();
-    plant(&fleet.path("source/data"), 1, 1);
+    put_noise_files(&fleet.path("source/data"), Noise { mebibytes: 1, seed: 1 });
     fleet.back_up("c").well();
     let state = |capacity: &str| fleet.operator(&["storage", "usage", "--capacity", capacity]);
     assert_eq!(state("0").code, 2);

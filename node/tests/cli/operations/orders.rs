@@ -5,8 +5,12 @@ use std::{fs, io::Write as _};
 use serde_json::{Value, json};
 
 use crate::{
-    backup::deduplication::{number, plant},
-    support::{agent::eventually, fleet::Fleet},
+    backup::deduplication::number,
+    support::{
+        agent::eventually,
+        fleet::Fleet,
+        trees::{Noise, put_noise_files},
+    },
 };
 
 fn counts(order: &Value) -> [u64; 3] {
@@ -17,7 +21,7 @@ fn counts(order: &Value) -> [u64; 3] {
 fn orders_are_carried_out_once_and_say_what_came_of_them() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     let order = |args: &[&str]| fleet.operator(&[&["order"], args, &["--wait", "2m"]].concat());
-    plant(&fleet.path("source/more"), 2, 1);
+    put_noise_files(&fleet.path("source/more"), Noise { mebibytes: 2, seed: 1 });
     let token = fleet.token(&["--uses", "3", "--tag", "web"]);
     for name in ["a", "away"] {
         fleet.enroll(name, &token).well();

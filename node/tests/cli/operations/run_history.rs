@@ -5,11 +5,12 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::{
-    backup::deduplication::{number, plant},
+    backup::deduplication::number,
     operations::roles::key_of,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, run},
+        trees::{Noise, put_noise_files},
     },
     web::fleet_page::Web,
 };
@@ -97,7 +98,7 @@ fn pause_names_its_author(fleet: &Fleet, web: &Web) {
 
 /// The previous snapshot is tiny, so the total must come from the estimate.
 fn ordered_backup_runs_with_a_total(fleet: &Fleet, web: &Web) {
-    plant(&fleet.path("source/photos"), 32, 1);
+    put_noise_files(&fleet.path("source/photos"), Noise { mebibytes: 32, seed: 1 });
     fleet.set("cluster", &["bandwidth=300kB"]);
     let order = fleet.operator(&["order", "back-up", "client:desk", "--wait", "0s"]).well();
 

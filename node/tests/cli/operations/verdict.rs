@@ -127,7 +127,7 @@ impl Screens {
         fleet.enroll("c", &fleet.token(&[])).well();
         fleet.install_hook("notify-send", &format!("echo \"$@\" >{:?}", fleet.path("notified")));
         let agent = start_agent(&fleet, SOCKET);
-        let my_backups = Web::start_as(user_command(&fleet, &["web", "--json"]), false);
+        let my_backups = Web::start_my_backups(user_command(&fleet, &["web", "--json"]));
         Self { admins_pages: Web::start(&fleet, "home"), my_backups, agent, fleet }
     }
 

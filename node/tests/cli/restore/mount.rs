@@ -86,7 +86,7 @@ fn enrolled() -> Fleet {
 }
 
 /// Creates one of everything that needs no privilege.
-fn plant(source: &Path) {
+fn make_sample_tree(source: &Path) {
     let at = |name: &str| source.join(name);
     put(&at("docs/note"), "a note\n");
     fs::File::create(at("empty")).unwrap().set_modified(UNIX_EPOCH - Duration::from_millis(1250)).unwrap();
@@ -111,7 +111,7 @@ fn plant(source: &Path) {
 
 /// The same, with a device, a setuid file of another owner, and ACLs.
 fn plant_as_root(source: &Path) {
-    plant(source);
+    make_sample_tree(source);
     let at = |name: &str| source.join(name);
     let device = rustix::fs::makedev(1, 3);
     rustix::fs::mknodat(CWD, at("null"), FileType::CharacterDevice, Mode::from_raw_mode(0o666), device).unwrap();
@@ -197,7 +197,7 @@ fn tar_archive_of_a_dump_has_every_attribute() {
 fn dump_writes_files_and_archives() {
     let fleet = enrolled();
     let source = fleet.path("source");
-    plant(&source);
+    make_sample_tree(&source);
     fleet.back_up("a").well();
     let large = dump(&fleet, "source/large", &[]).output().unwrap();
     assert!(large.status.success() && large.stdout == noise("large", LARGE_BYTES));

@@ -385,7 +385,7 @@ fn my_backups_hides_dot_folders_and_searches_by_words() {
         }
     }
     machine.back_up();
-    let web = Web::start_as(ann.command(&["web", "--json"]), false);
+    let web = Web::start_my_backups(ann.command(&["web", "--json"]));
 
     let first = web.get("/restore").is(200, &["Taxes", " autofocus", "Show 1 hidden item<"]);
     assert!(!first.body.contains(".cache"));

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 use testkit::Process;
 
 use crate::{
-    backup::deduplication::{plant, published, two_clients},
+    backup::deduplication::{published, two_clients},
     emergencies::recovery_kits::{by_kit, keep},
     safety::retention::admin,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, put, run},
-        trees::put_noise,
+        trees::{Noise, put_noise, put_noise_files},
     },
     web::fleet_page::send,
 };
@@ -35,7 +35,7 @@ fn back_up(fleet: &Fleet) -> String {
 
 /// Backs up four files, and then only a new one. Returns the id of the first snapshot.
 fn lose_files(fleet: &Fleet) -> String {
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     let full = back_up(fleet);
     fs::remove_dir_all(fleet.path("source")).unwrap();
     put(&fleet.path("source/fresh"), "fresh");
@@ -184,13 +184,13 @@ fn latest_of_a_kit_is_the_backup_after_a_rollback_of_the_orchestrator() {
 #[test]
 fn kit_does_not_warn_of_index_segments_from_after_a_rotation() {
     let fleet = fleet();
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     fleet.back_up("b").well();
     published(&fleet);
     // The chunks are in the other client's segments, so the restore has to search those.
     back_up(&fleet);
     admin(&fleet, "domain rotate laptops --yes").well();
-    plant(&fleet.path("other"), 1, 2);
+    put_noise_files(&fleet.path("other"), Noise { mebibytes: 1, seed: 2 });
     fleet.client("b", &["snapshot", "create", &fleet.file("other")]).well();
     published(&fleet);
 

@@ -3,12 +3,11 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use crate::{
-    backup::deduplication::plant,
     safety::retention::admin,
     support::{
         agent::eventually,
         fleet::{Fleet, put, run},
-        trees::put_noise,
+        trees::{Noise, put_noise, put_noise_files},
     },
 };
 
@@ -34,8 +33,8 @@ fn is_reported(fleet: &Fleet) -> bool {
 #[test]
 fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
     let fleet = fleet(&["source"]);
-    plant(&fleet.path("source/first"), 3, 1);
-    plant(&fleet.path("source/other"), 1, 2);
+    put_noise_files(&fleet.path("source/first"), Noise { mebibytes: 3, seed: 1 });
+    put_noise_files(&fleet.path("source/other"), Noise { mebibytes: 1, seed: 2 });
     fleet.client("a", &["backup"]).well();
     // Moving the data to another depth changes no size.
     fs::rename(fleet.path("source/first"), fleet.path("source/other/photos")).unwrap();
@@ -57,8 +56,8 @@ fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
 #[test]
 fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it() {
     let fleet = fleet(&["source/*"]);
-    plant(&fleet.path("source/videos"), 3, 1);
-    plant(&fleet.path("source/site"), 1, 2);
+    put_noise_files(&fleet.path("source/videos"), Noise { mebibytes: 3, seed: 1 });
+    put_noise_files(&fleet.path("source/site"), Noise { mebibytes: 1, seed: 2 });
     for number in 0..40 {
         put(&fleet.path(&format!("source/site/node_modules/{number}/index.js")), &number.to_string());
     }
@@ -81,7 +80,7 @@ fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it()
 #[test]
 fn a_loss_is_held_if_it_halves_only_the_chunks_or_only_the_bytes() {
     let fleet = fleet(&["source"]);
-    plant(&fleet.path("source/large"), 8, 1);
+    put_noise_files(&fleet.path("source/large"), Noise { mebibytes: 8, seed: 1 });
     for number in 0..400_u32 {
         // The file is too long to be stored inline, so it has a chunk of its own.
         put_noise(&fleet.path(&format!("source/small/{number}")), number.to_le_bytes(), 1500);
@@ -106,7 +105,7 @@ fn a_loss_is_held_if_it_halves_only_the_chunks_or_only_the_bytes() {
 #[test]
 fn a_small_source_that_is_empty_is_held_until_it_is_back() {
     let fleet = fleet(&["source", "disk"]);
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     fs::create_dir(fleet.path("disk")).unwrap();
     put(&fleet.path("disk/file"), "precious");
     let good = fleet.client("a", &["backup"]).well()["snapshot"].as_str().unwrap().to_owned();
@@ -127,7 +126,7 @@ fn a_link_that_moves_is_one_series_and_a_policy_change_counts_the_expiring() {
     admin(&fleet, "policy set cluster keep_last=3").well();
     let by_hand = fleet.file("current") + "/";
     for (day, command) in [("1", &["backup"][..]), ("2", &["backup"]), ("3", &["backup", &by_hand])] {
-        plant(&fleet.path(day), 1, 1);
+        put_noise_files(&fleet.path(day), Noise { mebibytes: 1, seed: 1 });
         let _ = fs::remove_file(fleet.path("current"));
         std::os::unix::fs::symlink(day, fleet.path("current")).unwrap();
         fleet.client("a", command).well();
@@ -151,8 +150,8 @@ fn a_preset_adds_to_the_lists_of_a_policy() {
 #[test]
 fn a_broken_link_among_the_matches_of_a_wildcard_displaces_nothing() {
     let fleet = fleet(&["source/*"]);
-    plant(&fleet.path("source/large"), 3, 3);
-    plant(&fleet.path("disk"), 1, 1);
+    put_noise_files(&fleet.path("source/large"), Noise { mebibytes: 3, seed: 3 });
+    put_noise_files(&fleet.path("disk"), Noise { mebibytes: 1, seed: 1 });
     std::os::unix::fs::symlink("../disk", fleet.path("source/link")).unwrap();
     fleet.client("a", &["backup"]).well();
     fs::remove_dir_all(fleet.path("disk")).unwrap();
@@ -164,7 +163,7 @@ fn a_broken_link_among_the_matches_of_a_wildcard_displaces_nothing() {
 
 /// Backs up `source` and the tiny source `disk`, makes the second one fail, and then repairs it.
 fn assert_held_while_lost(fleet: &Fleet, back_up: impl Fn(), lose: impl Fn(), repair: impl Fn()) {
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     back_up();
     lose();
     for _ in 0..2 {
@@ -219,7 +218,7 @@ fn an_unreadable_source_stays_in_the_snapshots_and_needs_no_hold() {
             assert!(run(command.arg(backup.get_program()).args(backup.get_args())).json()["snapshot"].is_string());
         };
         let set_mode = |mode| fs::set_permissions(fleet.path(source), fs::Permissions::from_mode(mode)).unwrap();
-        plant(&fleet.path("source"), 1, 1);
+        put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
         back_up();
         set_mode(0);
         for _ in 0..2 {

@@ -7,14 +7,17 @@ use node_host::DataDir;
 use serde_json::json;
 
 use crate::{
-    backup::deduplication::{number, plant, published},
+    backup::deduplication::{number, published},
     emergencies::{
         lost_machine::{at_work, recover},
         rebuild::{keep_ledger_backups, ledger_backups},
         recovery_kits::{by_kit, keep},
     },
     operations::cluster::Cluster,
-    support::fleet::{Fleet, put},
+    support::{
+        fleet::{Fleet, put},
+        trees::{Noise, put_noise_files},
+    },
 };
 
 /// The newest generation of which a machine has the secret.
@@ -38,7 +41,7 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
     fleet.back_up("a").well();
     for round in 1..=2_u8 {
         assert_eq!(fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well()["members"], 2);
-        plant(&fleet.path(&format!("source/{round}")), 1, 10 + u64::from(round));
+        put_noise_files(&fleet.path(&format!("source/{round}")), Noise { mebibytes: 1, seed: 10 + u64::from(round) });
         assert!(
             number(&fleet.back_up("a").well(), "bytes_new") < u64::from(round) * 1_200_000,
             "what has not changed is stored again"
@@ -131,7 +134,7 @@ fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     fleet.enroll("a", &fleet.token(&[])).well();
     let kit = keep(fleet, "a", "kit");
     let made = fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well()["generation"].as_u64().unwrap();
-    plant(&fleet.path("source/first"), 1, 1);
+    put_noise_files(&fleet.path("source/first"), Noise { mebibytes: 1, seed: 1 });
     fleet.back_up("a").well();
     burn_and_rebuild(&mut cluster);
 
@@ -139,7 +142,7 @@ fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     let next = fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     assert!(next["generation"].as_u64() > Some(made + 1) && next["members"] == 1, "{next}");
     fleet.rooted(&["cluster", "rotate-root", "--new-passphrase-file", &fleet.file("passphrase"), "--yes"]).well();
-    plant(&fleet.path("source/second"), 1, 2);
+    put_noise_files(&fleet.path("source/second"), Noise { mebibytes: 1, seed: 2 });
     fleet.back_up("a").well();
     burn_and_rebuild(&mut cluster);
 
@@ -163,7 +166,7 @@ fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     // The next backup comes five seconds after the one that the command has waited for.
     let early = ledger_backups(fleet);
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     fleet.back_up("a").well();
     published(fleet);
     let names = cluster.names();

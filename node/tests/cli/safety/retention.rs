@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::{number, objects, plant, published, two_clients},
+    backup::deduplication::{number, objects, published, two_clients},
     emergencies::{
         rebuild::{NAMES, keep_ledger_backups, ledger_backups, rebuild},
         recovery_kits::{by_kit, keep},
@@ -15,6 +15,7 @@ use crate::{
         agent::{eventually, polls},
         fleet::{Done, Fleet, put},
         host::split_line,
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -27,8 +28,8 @@ pub fn admin(fleet: &Fleet, line: &str) -> Done {
 
 /// Backs up 1 MiB that never changes and 2 MiB that depend on `seed`. Returns the snapshot's id.
 fn back_up(fleet: &Fleet, client: &str, seed: u64) -> String {
-    plant(&fleet.path("source/changing"), 2, seed);
-    plant(&fleet.path("source/lasting"), 1, 200);
+    put_noise_files(&fleet.path("source/changing"), Noise { mebibytes: 2, seed });
+    put_noise_files(&fleet.path("source/lasting"), Noise { mebibytes: 1, seed: 200 });
     fleet.back_up(client).well()["snapshot"].as_str().unwrap().to_owned()
 }
 
@@ -53,7 +54,7 @@ fn stored(fleet: &Fleet) -> u64 {
 #[track_caller]
 fn assert_restores(fleet: &Fleet, client: &str, snapshot: &str, seed: u64) {
     let target = format!("restored-{client}-{snapshot}");
-    plant(&fleet.path("source/changing"), 2, seed);
+    put_noise_files(&fleet.path("source/changing"), Noise { mebibytes: 2, seed });
     fleet.client(client, &["restore", snapshot, &fleet.file(&target)]).well();
     fleet.assert_restored("source", &target);
 }

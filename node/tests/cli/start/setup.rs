@@ -15,12 +15,12 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    backup::deduplication::{number, plant},
+    backup::deduplication::number,
     support::{
         agent::{eventually, polls},
         fleet::{Done, Node, nuthatch, put, run},
         host::{reserve_port, setup_ports, split_line},
-        trees::assert_same_content,
+        trees::{Noise, assert_same_content, put_noise_files},
     },
 };
 
@@ -47,7 +47,7 @@ impl Site {
     fn new() -> Self {
         let site = Self { dir: tempfile::tempdir().unwrap(), ports: setup_ports() };
         put(&site.path("passphrase"), PASSPHRASE);
-        plant(&site.path("source"), 1, 1);
+        put_noise_files(&site.path("source"), Noise { mebibytes: 1, seed: 1 });
         site
     }
 
@@ -95,7 +95,7 @@ impl Site {
     /// Backs up twice, prunes the first snapshot, and restores with the orchestrator and with the kit.
     fn use_storage(&self, prune: &str, from_storage: &str) {
         let old = self.run("snapshot create").well()["snapshot"].as_str().unwrap().to_owned();
-        plant(&self.path("source"), 1, 2);
+        put_noise_files(&self.path("source"), Noise { mebibytes: 1, seed: 2 });
         self.run("snapshot create").well();
         assert!(polls().any(|()| self.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
         self.run(&format!("snapshot forget --client a {old} --now --yes")).well();
@@ -437,7 +437,7 @@ fn an_interrupted_rebuild_from_a_copy_continues_at_a_new_address() {
     let _server = site.start_rebuilt();
     site.run(&format!("reconnect 127.0.0.1:{port}")).well();
     site.assert_restores("back", "");
-    plant(&site.path("source"), 1, 2);
+    put_noise_files(&site.path("source"), Noise { mebibytes: 1, seed: 2 });
     site.run("snapshot create").well();
     site.run("storage copy run usb --home new").well();
     site.assert_restores("from-usb", "--kit-file kit --from-storage usb");
@@ -472,7 +472,7 @@ fn a_bucket_fills_the_new_primary_and_stays_a_copy_and_its_damage_is_reported() 
     let is_read = || site.run("storage copy list --home new").well()["primaries"][0]["read_ms"].is_u64();
     assert!(polls().any(|()| is_read()), "the leader looks for the damage");
     site.assert_restores("back", "");
-    plant(&site.path("source"), 1, 2);
+    put_noise_files(&site.path("source"), Noise { mebibytes: 1, seed: 2 });
     site.run("snapshot create").well();
     site.run("storage copy run far --home new").well();
     site.assert_restores("from-far", &format!("--kit-file kit --from-storage {bucket}"));

@@ -1,6 +1,12 @@
 //! Tests of `storage remove` and `domain remove`.
 
-use crate::{backup::deduplication::plant, operations::cluster::Cluster, support::fleet::Fleet};
+use crate::{
+    operations::cluster::Cluster,
+    support::{
+        fleet::Fleet,
+        trees::{Noise, put_noise_files},
+    },
+};
 
 #[test]
 fn a_storage_and_a_domain_are_removed_only_when_nothing_needs_them() {
@@ -8,7 +14,7 @@ fn a_storage_and_a_domain_are_removed_only_when_nothing_needs_them() {
     let admin = |line: &str| fleet.operator(&line.split(' ').collect::<Vec<_>>());
     let token = fleet.token(&["--uses", "2"]);
     fleet.enroll("a", &token).well();
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     fleet.back_up("a").well();
     admin("storage remove main --yes").fails(1, "invalid", &["1 snapshot", "snapshot forget"]);
     admin("domain remove laptops --yes").fails(1, "invalid", &["1 snapshot", "snapshot forget"]);

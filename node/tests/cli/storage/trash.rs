@@ -24,11 +24,11 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::{
-    backup::{
-        deduplication::{plant, published},
-        local_disk_faults::SmallDisk,
+    backup::{deduplication::published, local_disk_faults::SmallDisk},
+    support::{
+        fleet::{Done, Fleet, Node, nuthatch, put, run},
+        trees::{Noise, put_noise_files},
     },
-    support::fleet::{Done, Fleet, Node, nuthatch, put, run},
 };
 
 /// Opens the repository `fleet` in a bucket, with the credential in the fleet's files `access` and `secret`.
@@ -201,14 +201,14 @@ pub fn fleet_on_small_disk() -> (Fleet, SmallDisk) {
 #[ignore = "needs root"]
 fn prune_does_not_wait_for_a_backup_that_waits_for_space() {
     let (fleet, _disk) = fleet_on_small_disk();
-    plant(&fleet.path("source/data"), 20, 1);
+    put_noise_files(&fleet.path("source/data"), Noise { mebibytes: 20, seed: 1 });
     let old = fleet.back_up("c").well()["snapshot"].as_str().unwrap().to_owned();
     fs::remove_dir_all(fleet.path("source")).unwrap();
     put(&fleet.path("source/file"), "content\n");
     fleet.back_up("c").well();
     published(&fleet);
 
-    plant(&fleet.path("source/data"), 24, 2);
+    put_noise_files(&fleet.path("source/data"), Noise { mebibytes: 24, seed: 2 });
     let mut backup = fleet.client_command("c", &["snapshot", "create", "--json", "--retry-for", "3m"]);
     let mut backup = backup.arg(fleet.path("source")).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(backup.stderr.take().unwrap()).lines().map(Result::unwrap);

@@ -20,8 +20,15 @@ pub fn put_noise(path: &Path, seed: impl AsRef<[u8]>, len: usize) {
     fs::write(path, noise(seed, len)).unwrap();
 }
 
-/// Writes the files `f0` to `f3`, which hold `mebibytes` of noise in all.
-pub fn plant(root: &Path, mebibytes: u64, seed: u64) {
+/// An amount of incompressible data. The same seed gives the same bytes.
+#[derive(Clone, Copy)]
+pub struct Noise {
+    pub mebibytes: u64,
+    pub seed: u64,
+}
+
+/// Divides the noise among the files `f0` to `f3`.
+pub fn put_noise_files(root: &Path, Noise { mebibytes, seed }: Noise) {
     for number in 0..4 {
         put_noise(&root.join(format!("f{number}")), [seed as u8, number], (mebibytes << 20) as usize / 4);
     }

@@ -14,6 +14,7 @@ use crate::{
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -58,6 +59,12 @@ pub fn send(socket: &str, request: &str, headers: &[(&str, &str)], body: &str) -
     Reply { status: head.split(' ').nth(1).unwrap().parse().unwrap(), head: head.into(), body: body.into() }
 }
 
+#[derive(PartialEq)]
+enum Pages {
+    Fleet,
+    MyBackups,
+}
+
 /// A running `nuthatch web` for an operator's directory, with one session.
 pub struct Web {
     child: Process,
@@ -72,11 +79,20 @@ impl Web {
     pub fn start(fleet: &Fleet, home: &str) -> Self {
         let mut command = nuthatch();
         command.args(["web", "--json", "--home", &fleet.file(home), "--data-dir", &fleet.file("not-enrolled")]);
-        Self::start_as(command, true)
+        Self::start_fleet_page(command)
     }
 
-    /// Runs a `web --json` command, which serves the fleet pages or else My backups.
-    pub fn start_as(mut command: Command, has_fleet: bool) -> Self {
+    /// Runs a `web --json` command that must serve the fleet pages.
+    pub fn start_fleet_page(command: Command) -> Self {
+        Self::start_as(command, Pages::Fleet)
+    }
+
+    /// Runs a `web --json` command that must serve only My backups.
+    pub fn start_my_backups(command: Command) -> Self {
+        Self::start_as(command, Pages::MyBackups)
+    }
+
+    fn start_as(mut command: Command, pages: Pages) -> Self {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut web = Self {
@@ -85,7 +101,7 @@ impl Web {
             host: String::new(),
             base: String::new(),
             cookie: String::new(),
-            has_fleet,
+            has_fleet: pages == Pages::Fleet,
         };
         let link = web.read_link();
         let opened = web.send(&format!("GET {link}"), &[("host", &web.host)], "").is(303, &[]);
@@ -303,7 +319,7 @@ fn an_admin_previews_and_saves_a_policy_and_manages_tokens() {
 #[ignore = "needs root"]
 fn the_storage_page_shows_the_share_of_unfinished_backups() {
     let (fleet, _disk) = crate::storage::trash::fleet_on_small_disk();
-    crate::backup::deduplication::plant(&fleet.path("source"), 52, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 52, seed: 1 });
     assert_eq!(fleet.client("c", &["backup", "--retry-for", "1s", &fleet.file("source")]).code, 1);
     fleet.operator(&["storage", "usage"]).well();
     Web::start(&fleet, "home").get("/storage").is(200, &["Unfinished backups"]);

@@ -115,7 +115,7 @@ fn a_mistake_changes_nothing_and_no_secret_is_shown_or_logged() {
     let mut command = nuthatch();
     command.args(["web", "--json", "--home", &fleet.file("home"), "--data-dir", &fleet.file("not-enrolled")]);
     command.env("NUTHATCH_LOG", "debug").stderr(File::create(fleet.path("web.log")).unwrap());
-    let web = Web::start_as(command, true);
+    let web = Web::start_fleet_page(command);
     let mut seen = String::new();
 
     let save = |folders, when| web.post("/fleet/a/settings", &settings(folders, when, "save"));

@@ -32,7 +32,7 @@ fn changes_are_listed_and_only_ticked_entries_are_restored_or_downloaded() {
     fleet.back_up("a").well();
     let mut command = nuthatch();
     command.args(["web", "--json", "--home", &fleet.file("none"), "--data-dir", &fleet.file("a")]);
-    let web = Web::start_as(command, false);
+    let web = Web::start_my_backups(command);
     let first = web.get("/restore/changes").is(200, &["nothing to compare with"]);
     let old = first.between("<option value=\"", "\"").to_owned();
 

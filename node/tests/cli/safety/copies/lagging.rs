@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::{Sites, admin, files};
+use crate::support::trees::{Noise, put_noise_files};
 
 #[test]
 fn a_snapshot_that_was_pruned_by_mistake_is_restored_from_the_copy() {
@@ -26,7 +27,7 @@ fn a_snapshot_that_was_pruned_by_mistake_is_restored_from_the_copy() {
     fs::remove_dir_all(fleet.path("a/cache")).unwrap();
     let args: Vec<&str> = command.split(' ').map(|word| if word == "TARGET" { &target } else { word }).collect();
     fleet.client("a", &args).well();
-    super::plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     fleet.assert_restored("source", "target");
 }
 

@@ -15,12 +15,12 @@ use std::fs;
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::{plant, published},
+    backup::deduplication::published,
     safety::retention::admin,
     support::{
         fleet::{Done, Fleet, Node, put},
         host::split_line,
-        trees::files_below as files,
+        trees::{Noise, files_below as files, put_noise_files},
     },
 };
 
@@ -62,7 +62,7 @@ impl Sites {
 
     /// Backs up files that depend on `seed`, and returns the snapshot's id.
     fn back_up(&self, seed: u64) -> Value {
-        plant(&self.fleet.path("source"), 1, seed);
+        put_noise_files(&self.fleet.path("source"), Noise { mebibytes: 1, seed });
         let id = self.fleet.back_up("a").well()["snapshot"].clone();
         published(&self.fleet);
         id
@@ -79,7 +79,7 @@ impl Sites {
         let args: Vec<&str> = ["restore", "latest", &target].into_iter().chain(split_line(options)).collect();
         let done = fleet.client("a", &args);
         done.well();
-        plant(&fleet.path("source"), 1, seed);
+        put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed });
         fleet.assert_restored("source", "target");
         done
     }

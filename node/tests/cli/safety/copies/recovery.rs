@@ -12,6 +12,7 @@ use crate::{
         agent::eventually,
         fleet::{Node, nuthatch, put, run},
         host::split_line,
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -111,7 +112,7 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
     }
     let older = sites.fleet.client("a", &["restore", "latest", &sites.fleet.file("older"), "--from-copy", "far"]);
     assert_eq!(older.code, 3, "{older:?}");
-    super::plant(&sites.fleet.path("source"), 1, 1);
+    put_noise_files(&sites.fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     sites.fleet.assert_restored("source", "older");
     sites.fleet.client("a", &["snapshot", "list", "--from-copy", "near"]).fails(1, "not_found", &["far"]);
     sites.fleet.orchestrator.kill();

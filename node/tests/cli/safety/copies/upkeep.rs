@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use super::{Sites, admin, files, plant};
+use super::{Sites, admin, files};
+use crate::support::trees::{Noise, put_noise_files};
 
 /// The live objects of one kind in the data directory of a built-in storage, in the same order for both storages.
 fn objects(sites: &Sites, node: &str, kind: &str) -> Vec<PathBuf> {
@@ -84,7 +85,7 @@ fn a_restore_from_the_copy_finds_the_pruned_pack_that_a_sweep_has_kept() {
         objects(&sites, node, "pack").iter().map(|path| path.file_name().unwrap().into()).collect()
     };
     let unneeded = sites.back_up(1);
-    plant(&sites.fleet.path("source/lasting"), 1, 200);
+    put_noise_files(&sites.fleet.path("source/lasting"), Noise { mebibytes: 1, seed: 200 });
     let partly_needed = sites.back_up(2);
     sites.back_up(3);
     sites.copy(&format!("add far --delay 0 --endpoint {}", sites.far_location())).well();

@@ -10,8 +10,11 @@ use protocol::format::deleted::DeletionRecord;
 
 use self::server::{REPOSITORY, Server};
 use crate::{
-    backup::deduplication::{number, plant},
-    support::{agent::polls, trees::copy_tree},
+    backup::deduplication::number,
+    support::{
+        agent::polls,
+        trees::{Noise, copy_tree, put_noise_files},
+    },
 };
 
 const PRUNE: &str = "storage prune --now --max-unused 0";
@@ -25,12 +28,19 @@ fn kind_of(object: &Path) -> Option<&'static str> {
     }
 }
 
+/// The mark of a prune during which objects are missing. The second one follows the fence.
+#[derive(Clone, Copy, PartialEq)]
+enum Mark {
+    First,
+    Second,
+}
+
 /// Takes away all objects of one kind after the other, prunes, and puts them back.
-fn prune_without_each_kind(is_after_fence: bool) {
+fn prune_without_each_kind(mark: Mark) {
     for (kind, must_stop) in [("snapshot", true), ("tree pack", true), ("pack", false), ("index", false)] {
         let server = Server::new();
         let kept = server.make_half_used_pack(1);
-        if is_after_fence {
+        if mark == Mark::Second {
             assert!(server.run("storage prune --max-unused 0").well()["waiting_until_ms"].is_u64());
         }
         let missing = server.objects().into_iter().filter(|object| kind_of(object) == Some(kind));
@@ -55,13 +65,13 @@ fn prune_without_each_kind(is_after_fence: bool) {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn objects_that_are_missing_during_the_first_mark_cost_no_data() {
-    prune_without_each_kind(false);
+    prune_without_each_kind(Mark::First);
 }
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn objects_that_are_missing_during_the_second_mark_cost_no_data() {
-    prune_without_each_kind(true);
+    prune_without_each_kind(Mark::Second);
 }
 
 #[test]
@@ -143,7 +153,7 @@ fn repack_uses_half_of_the_reserve_and_reports_when_that_is_taken() {
 fn prune_ends_the_warning_about_a_damaged_pack_that_has_vanished() {
     let server = Server::new();
     let warns = || server.run("status").stdout.contains("objects_damaged");
-    plant(&server.path("source"), 1, 1);
+    put_noise_files(&server.path("source"), Noise { mebibytes: 1, seed: 1 });
     let snapshot = server.back_up();
     let pack = server.objects().into_iter().find(|object| kind_of(object) == Some("pack")).unwrap();
     let mut bytes = fs::read(&pack).unwrap();

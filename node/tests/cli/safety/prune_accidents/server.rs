@@ -5,12 +5,12 @@ use std::{fs, path::PathBuf, process::Command};
 use tempfile::TempDir;
 
 use crate::{
-    backup::{deduplication::plant, local_disk_faults::SmallDisk},
+    backup::local_disk_faults::SmallDisk,
     support::{
         agent::polls,
         fleet::{Done, Node, nuthatch, put, run},
         host::{setup_ports, split_line},
-        trees::{assert_same_content, files_below},
+        trees::{Noise, assert_same_content, files_below, put_noise_files},
     },
 };
 
@@ -97,7 +97,7 @@ impl Server {
 
     /// Stores a pack of 1 MiB, half of which only a forgotten snapshot needs. Returns the snapshot that needs the rest.
     pub fn make_half_used_pack(&self, seed: u64) -> String {
-        plant(&self.path("source"), 1, seed);
+        put_noise_files(&self.path("source"), Noise { mebibytes: 1, seed });
         let old = self.back_up();
         self.tool("rm", "source/f0 source/f2");
         let kept = self.back_up();

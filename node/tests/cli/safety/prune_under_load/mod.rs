@@ -134,7 +134,14 @@ fn live_bytes(machines: &[Machine]) -> u64 {
     (seeds.len() * FILE_BYTES) as u64
 }
 
-fn prune_under_load(kills_leader: bool, old_program: Option<OsString>) {
+struct Conditions {
+    /// Whether the leader is killed in each phase.
+    kills_leader: bool,
+    /// An earlier release, for the machine whose backup is stopped during the prune.
+    old_program: Option<OsString>,
+}
+
+fn prune_under_load(Conditions { kills_leader, old_program }: Conditions) {
     let mut site = Site::start();
     let mut machines = [("sleeper", old_program), ("restorer", None), ("busy", None)]
         .map(|(name, program)| Machine::enroll(&site, name, program));
@@ -194,18 +201,18 @@ fn prune_under_load(kills_leader: bool, old_program: Option<OsString>) {
 #[test]
 #[ignore = "needs minutes"]
 fn kept_snapshots_survive_a_prune_during_backups_and_a_restore() {
-    prune_under_load(false, None);
+    prune_under_load(Conditions { kills_leader: false, old_program: None });
 }
 
 #[test]
 #[ignore = "needs minutes"]
 fn kept_snapshots_survive_a_killed_leader_in_each_phase() {
-    prune_under_load(true, None);
+    prune_under_load(Conditions { kills_leader: true, old_program: None });
 }
 
 #[test]
 #[ignore = "needs minutes and an earlier release"]
 fn an_old_client_keeps_working_while_the_cluster_prunes() {
     let program = std::env::var_os("NUTHATCH_TEST_OLD_CLIENT").expect("NUTHATCH_TEST_OLD_CLIENT is set");
-    prune_under_load(true, Some(program));
+    prune_under_load(Conditions { kills_leader: true, old_program: Some(program) });
 }

@@ -35,8 +35,8 @@ impl Line {
         let shared = state.clone();
         let address = testkit::proxy::relay(server, move |client, server| {
             thread::scope(|scope| {
-                scope.spawn(|| forward(client, server, &shared, true));
-                forward(server, client, &shared, false);
+                scope.spawn(|| forward(client, server, &shared, Direction::Upload));
+                forward(server, client, &shared, Direction::Download);
             });
         });
         Self { address: address.unwrap(), state }
@@ -56,11 +56,17 @@ impl Line {
     }
 }
 
-fn forward(mut from: &TcpStream, mut to: &TcpStream, state: &Mutex<State>, is_upload: bool) {
+#[derive(Clone, Copy, PartialEq)]
+enum Direction {
+    Upload,
+    Download,
+}
+
+fn forward(mut from: &TcpStream, mut to: &TcpStream, state: &Mutex<State>, direction: Direction) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(len @ 1..) = from.read(&mut buffer) {
         let mut state = state.lock().unwrap();
-        if let Some((fault, bytes)) = state.planned.filter(|_| is_upload) {
+        if let Some((fault, bytes)) = state.planned.filter(|_| direction == Direction::Upload) {
             state.planned = bytes.checked_sub(len).map(|rest| (fault, rest));
             match (state.planned, fault) {
                 (None, Fault::Cut) => break,

@@ -11,10 +11,11 @@ use std::{env, fs, process::Command};
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::{plant, published},
+    backup::deduplication::published,
     support::{
         fleet::{Done, Fleet, nuthatch, run},
         host::reserve_port,
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -32,9 +33,9 @@ impl Household {
         Self { fleet }
     }
 
-    /// Replaces the files by so many mebibytes that depend on `seed`, and backs them up.
-    fn back_up(&self, mebibytes: u64, seed: u64) {
-        plant(&self.fleet.path("source"), mebibytes, seed);
+    /// Replaces the files by this noise, and backs them up.
+    fn back_up(&self, noise: Noise) {
+        put_noise_files(&self.fleet.path("source"), noise);
         self.fleet.back_up("a").well();
         published(&self.fleet);
     }

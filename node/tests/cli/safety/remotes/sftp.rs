@@ -14,7 +14,7 @@ use crate::{
         agent::polls,
         fleet::{Done, Node, put},
         host::reserve_port,
-        trees::{files_below, restored_path},
+        trees::{Noise, files_below, restored_path},
     },
 };
 
@@ -59,7 +59,7 @@ pub fn copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key() {
     let household = Household::new();
     let fleet = &household.fleet;
     let Account { server, line, address } = Account::of(&household);
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
 
     let closed = format!("sftp://root@127.0.0.1:{}/backups", reserve_port());
     household.add(&["--remote", &closed]).fails(1, "retry", &["Connection refused", "Nothing was changed"]);
@@ -80,13 +80,13 @@ pub fn copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key() {
     assert!(listed["max_age_seconds"] == 2 * 86_400 && listed["read_every_seconds"].is_null(), "{listed}");
     household.copy(&["add", "twin", "--no-service", "--remote", &address]).fails(1, "invalid", &["in use as \"box\""]);
 
-    household.back_up(3, 2);
+    household.back_up(Noise { mebibytes: 3, seed: 2 });
     line.fail_after(Fault::Cut, 1 << 20);
     household.update();
     assert!(line.has_failed());
 
     server.replace_host_key().unwrap();
-    household.back_up(1, 3);
+    household.back_up(Noise { mebibytes: 1, seed: 3 });
     household.copy(&["run", "box"]).fails(1, "denied", &["host key", "has changed", "--adopt"]);
     let adopt = ["add", "box", "--remote", &address, "--adopt"];
     let fingerprint = server.fingerprint().unwrap();
@@ -115,17 +115,17 @@ fn full_remote_keeps_its_snapshots_and_stops_no_backup() {
     let household = Household::new();
     let _disk = SmallDisk::mount(household.fleet.path("far"), "4m");
     let account = Account::of(&household);
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
     account.add_to(&household);
 
-    household.back_up(5, 2);
+    household.back_up(Noise { mebibytes: 5, seed: 2 });
     let full = household.copy(&["run", "box"]);
     assert!(full.code == 1 && full.stdout.contains("box is full"), "{full:?}");
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
     household.assert_remote_is_current();
 
     household.enlarge_remote();
-    household.back_up(1, 3);
+    household.back_up(Noise { mebibytes: 1, seed: 3 });
     household.update();
 }
 
@@ -135,7 +135,7 @@ fn slow_node_mounts_by_itself_and_serves_a_promoted_remote() {
     let household = Household::new();
     let fleet = &household.fleet;
     let account = Account::of(&household);
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
     account.add_to(&household);
 
     let copy =
@@ -153,7 +153,7 @@ fn slow_node_mounts_by_itself_and_serves_a_promoted_remote() {
     household.copy(&["free", "box", "--yes"]).well();
 
     household.copy(&["promote", "box", "--yes"]).well();
-    household.back_up(1, 2);
+    household.back_up(Noise { mebibytes: 1, seed: 2 });
     household.assert_remote_is_current();
     node.kill();
     assert!(polls().any(|()| !household.has_mount()), "the mount outlives its node");
@@ -164,10 +164,10 @@ fn slow_node_mounts_by_itself_and_serves_a_promoted_remote() {
 fn slow_hung_remote_fails_its_round_and_stops_no_backup() {
     let household = Household::new();
     let account = Account::of(&household);
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
     account.add_to(&household);
     household.copy(&["set", "box", "--max-age", "1s"]).well();
-    household.back_up(3, 2);
+    household.back_up(Noise { mebibytes: 3, seed: 2 });
 
     account.line.fail_after(Fault::Stall, 1 << 20);
     thread::scope(|scope| {

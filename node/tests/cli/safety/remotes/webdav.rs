@@ -18,6 +18,7 @@ use crate::{
         agent::polls,
         fleet::{Done, nuthatch, put, run},
         host::{isolated, reserve_port, setup_ports},
+        trees::Noise,
     },
 };
 
@@ -82,7 +83,7 @@ fn add(household: &Household, address: &str, config: &str) -> Done {
 fn copy_survives_a_cut_and_restores_through_rclone() {
     let household = Household::new();
     let server = Server::of(&household);
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
 
     add(&household, ADDRESS, "wrong.conf").fails(1, "retry", &["401", "Nothing was changed"]);
     add(&household, "rclone:other:backups", "rclone.conf").fails(1, "retry", &["Nothing was changed"]);
@@ -98,7 +99,7 @@ fn copy_survives_a_cut_and_restores_through_rclone() {
     let adopted = household.add(&["--adopt", "--remote", ADDRESS, "--rclone-config", &fleet.file("other.conf")]);
     assert!(adopted.stdout.contains("nuthatch-copy"), "{}", adopted.stdout);
 
-    household.back_up(3, 2);
+    household.back_up(Noise { mebibytes: 3, seed: 2 });
     server.line.fail_after(Fault::Cut, 1 << 20);
     household.update();
     assert!(server.line.has_failed());
@@ -113,16 +114,16 @@ fn slow_full_remote_is_never_called_up_to_date() {
     let household = Household::new();
     let _disk = SmallDisk::mount(household.fleet.path("far"), "4m");
     let _server = Server::of(&household);
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
     add(&household, ADDRESS, "rclone.conf").well();
 
-    household.back_up(5, 2);
+    household.back_up(Noise { mebibytes: 5, seed: 2 });
     household.copy(&["run", "box"]).fails(1, "retry", &["is not full"]);
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
     household.assert_remote_is_current();
 
     household.enlarge_remote();
-    household.back_up(1, 3);
+    household.back_up(Noise { mebibytes: 1, seed: 3 });
     household.update();
 }
 
@@ -133,14 +134,14 @@ fn write_cache_of_an_own_mount_is_a_warning_for_as_long_as_it_exists() {
     let fleet = &household.fleet;
     let _server = Server::of(&household);
     let warns = |done: Done| done.stdout.contains("with a write cache");
-    household.back_up(1, 1);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
     let mount = OwnMount::start(&household, "off");
     assert!(!warns(household.add(&["--dir", &fleet.file("mounted")])));
     household.assert_remote_is_current();
     drop(mount);
 
     let mount = OwnMount::start(&household, "writes");
-    household.back_up(1, 2);
+    household.back_up(Noise { mebibytes: 1, seed: 2 });
     assert!(warns(household.copy(&["run", "box"])));
     assert!(household.listed()["write_cache"] == true && warns(fleet.operator(&["status"])));
     assert!(warns(household.copy(&["add", "box", "--dir", &fleet.file("mounted"), "--adopt"])));

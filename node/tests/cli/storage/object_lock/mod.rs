@@ -41,15 +41,22 @@ fn write_credential(fleet: &Fleet, file: &str, variables: [&str; 2]) {
     put(&fleet.path(file), &format!("aws_access_key_id = {access}\naws_secret_access_key = {secret}\n"));
 }
 
+/// The second addition adopts the storage, with a key that may renew locks.
+#[derive(Clone, Copy, PartialEq)]
+enum Addition {
+    First,
+    Second,
+}
+
 /// Adds the storage `vault` with a restricted key. On MinIO, that may renew locks if the bucket has a default retention.
-async fn add_vault(fleet: &Fleet, owner: &Owner, gate: &Gate, is_again: bool) {
+async fn add_vault(fleet: &Fleet, owner: &Owner, gate: &Gate, addition: Addition) {
     let address = format!("{}/{}/fleet", gate.endpoint, owner.bucket);
     let mut add = vec!["storage", "add", "vault", "--endpoint", &address];
     let [owner_file, user_file] = ["owner", "user"].map(|name| fleet.file(name));
     if let Ok(user) = var("S3_MINTER_ID") {
         let principal = format!("arn:aws:iam:::user/{user}");
         let mut print = vec!["storage", "policy", "--bucket", &owner.bucket, "--principal", &principal];
-        if is_again {
+        if addition == Addition::Second {
             print.extend(["--lock-days", "21"]);
         }
         owner.set_policy(&fleet.operator(&print).well()["policy"].to_string()).await;
@@ -58,7 +65,9 @@ async fn add_vault(fleet: &Fleet, owner: &Owner, gate: &Gate, is_again: bool) {
     } else {
         add.extend(["--admin-credentials-file", &owner_file]);
     }
-    add.extend(is_again.then_some("--adopt"));
+    if addition == Addition::Second {
+        add.push("--adopt");
+    }
     fleet.operator(&add).well();
 }
 
@@ -110,7 +119,7 @@ pub async fn renewed_locks_outlast_an_attack_by_the_buckets_owner() {
     let endpoint = var("S3_ENDPOINT").unwrap();
     let gate = Gate::before(&endpoint);
     write_credential(fleet, "owner", ["S3_ACCESS_KEY", "S3_SECRET_KEY"]);
-    add_vault(fleet, &owner, &gate, false).await;
+    add_vault(fleet, &owner, &gate, Addition::First).await;
     let mistake = back_up(fleet);
 
     owner.overwrite(FOREIGN).await;
@@ -130,7 +139,7 @@ pub async fn renewed_locks_outlast_an_attack_by_the_buckets_owner() {
     owner.set_default_retention(DAYS).await;
     let cure = format!("storage policy --bucket {} --prefix fleet --lock-days 21", owner.bucket);
     fleet.operator(&RENEW).fails(1, "invalid", &["lacks s3:", &cure]);
-    add_vault(fleet, &owner, &gate, true).await;
+    add_vault(fleet, &owner, &gate, Addition::Second).await;
 
     let preview = fleet.operator(&RENEW).well();
     let terms = &preview["locks"];

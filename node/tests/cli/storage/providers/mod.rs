@@ -12,11 +12,12 @@ use serde_json::{Value, json};
 
 use self::proxy::{Proxy, Quirk};
 use crate::{
-    backup::deduplication::{number, plant, published},
+    backup::deduplication::{number, published},
     emergencies::recovery_kits::keep,
     support::{
         agent::{eventually, polls},
         fleet::{Done, Fleet, nuthatch, put, run},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -35,7 +36,7 @@ fn add(fleet: &Fleet, proxy: &Proxy, more: &[&str]) -> Done {
 fn join(fleet: &Fleet) {
     fleet.operator(&["domain", "create", "laptops"]).well();
     fleet.enroll("a", &fleet.token(&[])).well();
-    plant(&fleet.path("source"), 1, 1);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
 }
 
 fn listed(fleet: &Fleet) -> Value {
@@ -67,7 +68,7 @@ fn backup_prune_and_restore_work_with_all_quirks_at_once() {
     );
     join(&fleet);
     let old = fleet.back_up("a").well()["snapshot"].as_str().unwrap().to_owned();
-    plant(&fleet.path("source"), 1, 2);
+    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 2 });
     fleet.back_up("a").well();
     keep(&fleet, "a", "kit");
     published(&fleet);

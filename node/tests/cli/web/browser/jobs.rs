@@ -14,11 +14,11 @@ use super::{
     open_tab,
 };
 use crate::{
-    backup::deduplication::plant,
     operations::alerts::Receiver,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, put},
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -63,7 +63,7 @@ fn assert_remaining_items(browser: &mut Browser) {
 pub(super) fn fleet_with_holds() -> Fleet {
     let fleet = Fleet::ready().with_source(&["schedule=manual", "keep_last=1"]);
     let token = fleet.token(&["--uses", "2"]);
-    plant(&fleet.path("source/photos"), 3, 1);
+    put_noise_files(&fleet.path("source/photos"), Noise { mebibytes: 3, seed: 1 });
     put(&fleet.path("source/photos/list.txt"), "holiday");
     for name in [OWN, OTHER] {
         fleet.enroll(name, &token).well();
