@@ -7,6 +7,8 @@ use super::{
 use crate::support::fleet::{Node, put};
 
 pub const PAGE: &str = "docs/recipes.md";
+/// The subsections of this page continue the recipes with two rebuilds.
+pub const REBUILDS: &str = "docs/rebuild-reference.md";
 
 /// The state that the page assumes: two machines with a backup, a saved kit, escrow, and an off-site copy.
 const CLUSTER: &str = "\
@@ -63,7 +65,9 @@ fn recipes_work_as_printed() {
     let mut walk = Walk::new();
     let offsite = offsite_storage(&walk);
     let page = read(&root().join(PAGE));
-    let sections: Vec<&str> = page.split("\n## ").skip(1).collect();
+    let rebuilds = read(&root().join(REBUILDS));
+    let mut sections: Vec<&str> = page.split("\n## ").skip(1).collect();
+    sections.extend(rebuilds.split("\n### ").skip(1));
     assert_eq!(sections.len(), RECIPES.len(), "RECIPES must list every recipe");
 
     for (section, (title, before)) in sections.into_iter().zip(RECIPES) {

@@ -25,7 +25,8 @@ use crate::support::{
 };
 
 /// The pages with transcripts. Each continues with the cluster that the previous one leaves.
-const PAGES: [&str; 13] = [
+const PAGES: [&str; 15] = [
+    "docs/install-reference.md",
     "docs/getting-started.md",
     "docs/backup.md",
     "docs/restore.md",
@@ -33,6 +34,7 @@ const PAGES: [&str; 13] = [
     "docs/storage.md",
     "docs/retention.md",
     "docs/monitoring.md",
+    "docs/orders.md",
     "docs/cluster.md",
     "docs/keys.md",
     "docs/lost-machine.md",
@@ -248,7 +250,7 @@ fn every_page_with_a_transcript_is_run() {
     for file in markdown_files() {
         let is_listed = PAGES
             .iter()
-            .chain(&[super::recipes::PAGE, super::jobs::PAGE, QUICK_START, DRILL])
+            .chain(&[super::recipes::PAGE, super::recipes::REBUILDS, super::jobs::PAGE, QUICK_START, DRILL])
             .any(|page| root().join(page) == file);
         let has_transcript = read(&file).lines().any(is_prompt);
         assert_eq!(is_listed, has_transcript, "PAGES must list {} exactly if it has a transcript", file.display());
