@@ -1,7 +1,6 @@
 //! Generates `docs/commands.md` from the clap definitions, and checks that the manual's tables are complete.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
-use control::policy::FIELDS;
 use node::cli::Cli;
 
 use super::{read, root};
@@ -24,7 +23,7 @@ fn prose(text: &str) -> String {
 }
 
 /// Restores the full stop that clap removes from a one-sentence description.
-fn sentence(text: &str) -> String {
+pub(super) fn sentence(text: &str) -> String {
     let text = prose(text);
     if text.is_empty() || text.ends_with('.') { text } else { text + "." }
 }
@@ -110,22 +109,26 @@ fn reference() -> String {
     )
 }
 
-#[test]
-fn the_command_reference_is_current() {
-    let path = root().join("docs/commands.md");
-    let expected = reference();
+/// Compares a generated page with the text that it should have. `NUTHATCH_UPDATE_DOCS=1` writes the page first.
+pub(super) fn assert_current(page: &str, expected: &str) {
+    let path = root().join(page);
     if std::env::var_os("NUTHATCH_UPDATE_DOCS").is_some_and(|value| value == "1") {
-        put(&path, &expected);
+        put(&path, expected);
     }
     let actual = read(&path);
     let difference = actual.lines().zip(expected.lines()).find(|(actual, expected)| actual != expected);
-    assert!(actual == expected, "docs/commands.md is out of date. Run `{REGENERATE}`.\n{difference:#?}");
+    assert!(actual == expected, "{page} is out of date. Run `{REGENERATE}`.\n{difference:#?}");
 }
 
 #[test]
-fn the_manual_lists_every_policy_field_and_health_issue() {
-    let fields = FIELDS.iter().map(|field| ("docs/policies.md", field.name));
-    for (page, name) in fields.chain(protocol::replicated::IssueKind::NAMES.map(|kind| ("docs/monitoring.md", kind))) {
-        assert!(read(&root().join(page)).contains(&format!("`{name}`")), "{page} does not describe `{name}`");
+fn the_command_reference_is_current() {
+    assert_current("docs/commands.md", &reference());
+}
+
+#[test]
+fn the_manual_lists_every_health_issue() {
+    let page = read(&root().join("docs/health-issues.md"));
+    for name in protocol::replicated::IssueKind::NAMES {
+        assert!(page.contains(&format!("`{name}`")), "docs/health-issues.md does not describe `{name}`");
     }
 }
