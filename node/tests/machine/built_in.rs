@@ -94,7 +94,7 @@ async fn conforms() {
 }
 
 #[tokio::test]
-async fn keeps_its_objects_and_forgets_unfinished_ones() {
+async fn restart_keeps_objects_and_removes_temporary_files() {
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let store = storages().store(&running.storage, &credential()).unwrap();
@@ -163,7 +163,7 @@ async fn listens_on_loopback_only() {
 }
 
 #[tokio::test]
-async fn refuses_what_it_does_not_know() {
+async fn refuses_unsupported_and_unsigned_requests() {
     let directory = TempDir::new().unwrap();
     let running = start(directory.path()).await;
     let store = storages().store(&running.storage, &credential()).unwrap();

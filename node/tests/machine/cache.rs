@@ -33,7 +33,7 @@ async fn pages_outlive_the_process_and_the_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_that_cannot_be_used_leaves_the_memory() {
+async fn unusable_directory_falls_back_to_memory() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("file");
     std::fs::write(&file, "").unwrap();

@@ -95,7 +95,7 @@ fn lock_is_exclusive() {
 }
 
 #[test]
-fn a_database_has_one_user_and_keeps_what_was_committed() {
+fn database_is_exclusive_and_keeps_committed_writes() {
     let (_directory, disk) = open();
     let create = || Database::builder().create_with_backend(Backend(disk.file("db").unwrap())).unwrap();
     let database = create();

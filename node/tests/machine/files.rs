@@ -64,7 +64,7 @@ fn assert_has(files: &ByPath, path: &Path, expected: &Attributes) {
 }
 
 #[test]
-fn everything_comes_back_with_its_attributes() {
+fn every_file_type_keeps_its_attributes() {
     let (_directory, root, files) = tree();
     let file = root.join("file");
     let directory = root.join("dir");
@@ -100,9 +100,9 @@ fn everything_comes_back_with_its_attributes() {
 
 #[test]
 #[ignore = "needs root"]
-fn everything_comes_back_with_another_owner() {
+fn every_file_type_keeps_another_owner() {
     assert!(ByPath::new().may_set_owner());
-    everything_comes_back_with_its_attributes();
+    every_file_type_keeps_its_attributes();
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn nothing_that_exists_is_overwritten() {
 }
 
 #[test]
-fn files_have_holes_and_the_length_that_was_said() {
+fn files_get_holes_and_the_requested_length() {
     let (_directory, root, files) = tree();
     let of_file = attributes(Kind::File, 0o600, &files);
     for (name, len, expected) in

@@ -6,27 +6,27 @@
     reason = "helpers of tests fail by panic, and tests look at the machine from outside the seams"
 )]
 
-mod accomplice;
 mod built_in;
 mod by_path;
 mod cache;
+mod caller_identity;
 mod data_dir;
 mod default_exclusions;
 mod deletion;
 mod dumps;
+mod faulty_storages;
 mod files;
+mod handshake_floods;
 mod large_files;
 mod net;
 mod odd_files;
 mod pool;
 mod probing;
-mod ranks;
 mod raw;
 mod run_log;
 mod shadow_copies;
-mod strangers;
 mod suite;
 #[path = "../../../actors/repo/tests/support/mod.rs"]
 mod support;
+mod symlink_swaps;
 mod tls;
-mod unwell;

@@ -52,7 +52,7 @@ fn acl() -> Vec<u8> {
 
 #[test]
 #[ignore = "needs extended attributes and ACLs"]
-fn extended_attributes_and_acls_replace_those_that_are_there() {
+fn extended_attributes_and_acls_replace_existing_ones() {
     let (_directory, root, files) = tree();
     let file = root.join("file");
     let directory = root.join("directory");
@@ -90,7 +90,7 @@ fn extended_attributes_and_acls_replace_those_that_are_there() {
 
 #[test]
 #[ignore = "needs the tmpfs of Linux 6.6 or later"]
-fn more_extended_attributes_than_anyone_needs_are_an_error() {
+fn too_many_extended_attributes_are_an_error() {
     // Most file systems allow 4 KiB; this one does not count.
     let directory = TempDir::new_in("/dev/shm").unwrap();
     let file = directory.path().join("file");
@@ -235,7 +235,7 @@ sys.stdin.read()
 
 #[test]
 #[ignore = "needs python3"]
-fn a_file_that_a_server_has_leased_is_read_when_it_lets_go() {
+fn leased_file_is_read_once_its_lease_is_released() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("leased");
     std::fs::write(&path, "content").unwrap();

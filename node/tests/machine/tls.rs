@@ -118,7 +118,7 @@ async fn only_the_configured_ca_is_trusted() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_for_a_name_and_a_time() {
+async fn certificate_is_valid_only_for_its_name_and_period() {
     let ca = new_ca();
     let expired = |params: &mut CertificateParams| {
         params.not_before = date_time_ymd(2001, 1, 1);
@@ -157,7 +157,7 @@ async fn ca_certificate_is_refused_as_a_server_certificate() {
 }
 
 #[tokio::test]
-async fn a_self_signed_certificate_is_its_own_authority() {
+async fn self_signed_certificate_is_its_own_ca() {
     let directory = TempDir::new().unwrap();
     let key = KeyPair::generate().unwrap();
     let certificate = params("127.0.0.1").self_signed(&key).unwrap();

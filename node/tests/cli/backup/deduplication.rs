@@ -48,7 +48,7 @@ fn restored(fleet: &Fleet, client: &str, source: &Path, target: &str) {
 }
 
 #[test]
-fn a_second_client_stores_nearly_nothing_of_what_the_first_has() {
+fn second_client_deduplicates_against_the_first() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");
@@ -126,7 +126,7 @@ fn lost_data_is_detected_reported_and_stored_again() {
     fs::remove_file(largest).unwrap();
     let damaged: Done = fleet.client("a", &["verify"]);
     assert_eq!(damaged.code, 1, "{damaged:?}");
-    until(&fleet, "doubt", |node| node["objects_doubted"] == 1);
+    until(&fleet, "a suspect object", |node| node["objects_doubted"] == 1);
     let health = fleet.operator(&["cluster", "status"]);
     assert!(health.stdout.contains("or damaged in the storage"), "{health:?}");
 

@@ -119,7 +119,7 @@ fn a_damaged_cache_costs_time_only() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_target_without_room_keeps_what_fits_and_says_so() {
+fn restore_to_a_full_disk_keeps_the_files_that_fit_and_reports_the_others() {
     let (fleet, _) = backed_up();
     let target = fleet.path("target");
     let _disk = SmallDisk::mount(target.clone(), "1m");

@@ -203,7 +203,7 @@ fn a_machine_that_moves_to_another_storage_restores_from_both_also_after_a_rebui
 }
 
 #[test]
-fn a_program_below_the_least_version_backs_up_nothing_and_both_sides_say_so() {
+fn client_below_min_version_is_refused_and_both_sides_report_it() {
     let fleet = Fleet::ready().with_source(&["least_version=0.0.1"]);
     fleet.enroll("a", &fleet.token(&[])).well();
     fleet.back_up("a").well();
@@ -229,7 +229,7 @@ fn removing_a_compromised_admin_can_revert_its_policy_changes() {
 }
 
 #[test]
-fn apply_tells_a_script_of_differences_and_skips_machines_that_have_not_enrolled() {
+fn apply_reports_differences_to_a_script_and_skips_machines_that_have_not_enrolled() {
     let fleet = Fleet::ready();
     let dir = fleet.file("git");
     let apply = |flags: &[&str]| fleet.operator(&[&["policy", "apply", &dir], flags].concat());

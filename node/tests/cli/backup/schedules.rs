@@ -126,7 +126,7 @@ fn source_of_a_policy_is_not_followed_if_a_user_could_redirect_root_with_it() {
 }
 
 #[test]
-fn a_machine_keeps_its_own_keys_out_and_its_uploads_to_the_bandwidth() {
+fn backup_excludes_the_machines_keys_and_obeys_the_bandwidth_limit() {
     let fleet = Fleet::ready().with_source(&["bandwidth=500kB"]);
     fleet.enroll("source/own [data]", &fleet.token(&[])).well();
     put_noise_files(&fleet.path("source/more"), Noise { mebibytes: 1, seed: 1 });

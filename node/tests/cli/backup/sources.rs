@@ -85,7 +85,7 @@ fn excluded_paths_are_not_backed_up() {
 }
 
 #[test]
-fn links_as_sources_and_holes() {
+fn symlink_sources_and_sparse_files_are_backed_up() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let real = fleet.path("real");
@@ -112,7 +112,7 @@ fn links_as_sources_and_holes() {
 }
 
 #[test]
-fn streams_are_backed_up_if_they_end_well() {
+fn streams_are_backed_up_only_if_they_end_without_an_error() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let input: Vec<u8> =

@@ -37,7 +37,7 @@ fn a_configuration_with_an_unknown_key_is_refused_by_name() {
 }
 
 #[test]
-fn a_client_that_is_not_enrolled_says_what_to_do() {
+fn unenrolled_client_names_the_next_step() {
     let dir = tempfile::tempdir().unwrap();
     let done = run(nuthatch().args(["snapshot", "list", "--json", "--data-dir"]).arg(dir.path()));
     done.fails(1, "invalid", &["not enrolled", "nuthatch enroll"]);

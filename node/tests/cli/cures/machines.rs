@@ -5,7 +5,7 @@ use std::fs;
 use super::{advice::Issue, cluster, enroll};
 use crate::{
     backup::deduplication::objects,
-    emergencies::lost_machine::{at_work, recover},
+    emergencies::lost_machine::{fleet_with_kit, recover},
     support::{
         fleet::{Fleet, put},
         trees::{Noise, put_noise_files, restored_path},
@@ -216,7 +216,7 @@ pub fn damaged_snapshot_is_repaired_by_the_advised_backup() {
 
 #[test]
 pub fn unfinished_recovery_ends_when_it_is_repeated_or_abandoned() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let recovering = Issue::of_machine(&fleet, "a", "recovering");
     let recover_to = |target: &str| recover(&fleet, "new", &kit, &["--to", &fleet.file(target), "--yes"]);
     let films = objects(&fleet, "/pack/").into_iter().max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap();

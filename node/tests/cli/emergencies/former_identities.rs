@@ -15,7 +15,7 @@ use protocol::{
 
 use crate::{
     emergencies::{
-        lost_machine::{at_work, recover},
+        lost_machine::{fleet_with_kit, recover},
         recovery_kits::{by_kit, keep},
         recovery_tokens::{escrow, joined, replace, token},
     },
@@ -42,7 +42,7 @@ fn assert_has_first_snapshot(fleet: &Fleet, machine: &str, count: usize) {
 
 #[test]
 fn the_new_kit_reads_the_snapshots_from_before_a_separation() {
-    let (fleet, _) = at_work();
+    let (fleet, _) = fleet_with_kit();
     fleet.client("a", &["separate", "--name", "a-2", "--yes"]).well();
     let kit = keep(&fleet, "a", "kit");
     back_up_other_files(&fleet, "a");
@@ -94,7 +94,7 @@ async fn separate_with(fleet: &Fleet, old_kit: &str, former: fn(&KeyCertificate)
 
 #[test]
 fn one_backup_brings_the_keys_to_a_machine_that_separated_under_an_earlier_release() {
-    let (fleet, old_kit) = at_work();
+    let (fleet, old_kit) = fleet_with_kit();
     tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, |_| Vec::new())));
     let kit = keep(&fleet, "a", "kit");
     let without_keys = elsewhere(&fleet, "kit", &["snapshots"]);
@@ -108,7 +108,7 @@ fn one_backup_brings_the_keys_to_a_machine_that_separated_under_an_earlier_relea
 
 #[test]
 fn a_ring_cannot_hide_its_clients_snapshots_by_naming_it_as_a_former_identity() {
-    let (fleet, old_kit) = at_work();
+    let (fleet, old_kit) = fleet_with_kit();
     let itself = |certificate: &KeyCertificate| {
         vec![FormerIdentity {
             client: certificate.client,
@@ -126,7 +126,7 @@ fn a_ring_cannot_hide_its_clients_snapshots_by_naming_it_as_a_former_identity() 
 
 #[test]
 fn a_recovery_key_finds_the_keys_of_a_separation_under_an_earlier_release() {
-    let (fleet, old_kit) = at_work();
+    let (fleet, old_kit) = fleet_with_kit();
     tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, |_| Vec::new())));
     let created = escrow(&fleet, &["create", "--words"]);
     fleet.rooted(&["escrow", "set", "laptops", created["key"].as_str().unwrap(), "--yes"]).well();
@@ -143,7 +143,7 @@ fn a_recovery_key_finds_the_keys_of_a_separation_under_an_earlier_release() {
 
 #[test]
 fn a_former_identity_without_secrets_does_not_stop_a_restore_from_the_storage() {
-    let (fleet, old_kit) = at_work();
+    let (fleet, old_kit) = fleet_with_kit();
     let invalid = |_: &KeyCertificate| {
         let until = LeaseId { incarnation: u32::MAX, index: 0 };
         vec![FormerIdentity { client: ClientId([9; 16]), until, commit_keys: Vec::new(), own: Vec::new() }]

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A client `a` with a tag, a snapshot, and a kit in the file `kit`.
-pub fn at_work() -> (Fleet, String) {
+pub fn fleet_with_kit() -> (Fleet, String) {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&["--tag", "desk"])).well();
     put_noise_files(&fleet.path("source/films"), Noise { mebibytes: 2, seed: 1 });
@@ -31,7 +31,7 @@ pub fn recover(fleet: &Fleet, machine: &str, kit: &str, more: &[&str]) -> Done {
 
 #[test]
 fn recovery_by_kit_locks_out_the_stolen_machine() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let before = fleet.operator(&["client", "show", "a"]).well();
     // The thief has all that is on the disk, and that gives him no new keys.
     fleet.client("a", &["key", "rotate", "--yes"]).fails(1, "invalid", &["not on its disk"]);
@@ -70,7 +70,7 @@ fn recovery_by_kit_locks_out_the_stolen_machine() {
 
 #[test]
 fn recovery_to_a_second_destination_starts_afresh() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let chapter = fleet.file("source/thesis/chapter");
     let recover_to = |destination: &str, more: &[&str]| {
         recover(
@@ -98,7 +98,7 @@ fn recovery_to_a_second_destination_starts_afresh() {
 
 #[test]
 fn a_kit_that_is_not_the_right_one_changes_nothing_and_says_why() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     recover(&fleet, "new", &kit.replacen(' ', " abandno ", 1), &["--yes"]).fails(1, "invalid", &["word 2", "abandon"]);
     let elsewhere = Fleet::ready();
     recover(&elsewhere, "new", &kit, &["--yes"]).fails(1, "not_found", &["another cluster"]);
@@ -110,7 +110,7 @@ fn a_kit_that_is_not_the_right_one_changes_nothing_and_says_why() {
 
 #[test]
 fn a_kit_that_was_found_by_somebody_is_replaced() {
-    let (fleet, old) = at_work();
+    let (fleet, old) = fleet_with_kit();
     // The finder of the kit takes over the client. The owner recovers it and replaces the kit.
     recover(&fleet, "finder", &old, &["--yes"]).well();
     assert_eq!(recover(&fleet, "a", &old, &["--new-kit", "--yes"]).well()["has_kit"], false);
@@ -175,8 +175,8 @@ fn admin_recover_does_not_pass_an_existing_key_off_as_a_new_one() {
 }
 
 #[test]
-fn the_root_key_alone_goes_on_when_the_operators_machine_is_gone() {
-    let (fleet, _) = at_work();
+fn root_key_recovers_admin_access_after_the_operators_machine_is_lost() {
+    let (fleet, _) = fleet_with_kit();
     let lost = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
     fs::copy(fleet.path("home/root.json"), fleet.path("root.json")).unwrap();
     fs::rename(fleet.path("home"), fleet.path("thief")).unwrap();

@@ -21,7 +21,7 @@ pub const NAMES: [&str; 3] = ["one", "two", "three"];
 const KEPT_LINES: u64 = 100_000;
 
 /// A cluster with a client that has a snapshot, and the snapshot.
-fn at_work() -> (Cluster, Value) {
+fn cluster_with_snapshot() -> (Cluster, Value) {
     let cluster = Cluster::of_three();
     let token = cluster.fleet.token(&[]);
     cluster.fleet.enroll("c", &token).well();
@@ -69,15 +69,15 @@ fn restore(cluster: &Cluster, snapshot: &Value, target: &str) -> String {
 
 #[test]
 pub fn cluster_is_rebuilt_after_losing_all_orchestrators() {
-    let (mut cluster, first) = at_work();
+    let (mut cluster, first) = cluster_with_snapshot();
     let unused = cluster.fleet.token(&["--name", "unused"]);
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     // This snapshot is newer than the ledger backup, which is not urgent for data that the storage already has.
     put(&cluster.fleet.path("source/file"), "second\n");
     let second = back_up(&cluster, "c");
 
-    let at_work = rebuild(&cluster, &["x=127.0.0.1:1#k7qm-2xpa-nd4e-w6zt".into()], &["--yes"]);
-    at_work.fails(1, "invalid", &["is still running", "not lost", "--replace"]);
+    let refused = rebuild(&cluster, &["x=127.0.0.1:1#k7qm-2xpa-nd4e-w6zt".into()], &["--yes"]);
+    refused.fails(1, "invalid", &["is still running", "not lost", "--replace"]);
     for name in NAMES {
         cluster.lose(name);
     }
@@ -133,7 +133,7 @@ fn damage(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 
 #[test]
 fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
-    let (mut cluster, _) = at_work();
+    let (mut cluster, _) = cluster_with_snapshot();
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
     cluster.wait_status(|status| status["backup"]["clients"] == 2);
@@ -196,7 +196,7 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
-    let (mut cluster, first) = at_work();
+    let (mut cluster, first) = cluster_with_snapshot();
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     put(&cluster.fleet.path("source/file"), "second\n");
     back_up(&cluster, "c");
@@ -231,7 +231,7 @@ fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
-    let (mut cluster, first) = at_work();
+    let (mut cluster, first) = cluster_with_snapshot();
     cluster.wait_status(|status| status["backup"]["clients"] == 1);
     let old = heads(&cluster);
     for _ in 0..2 {
@@ -277,7 +277,7 @@ fn add_servers(cluster: &Cluster) {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn rebuild_works_from_any_storage() {
-    let (mut cluster, _) = at_work();
+    let (mut cluster, _) = cluster_with_snapshot();
     add_servers(&cluster);
     // Later than the backup, in the storage that the command is not told of.
     let late = back_up(&cluster, "s");
@@ -319,7 +319,7 @@ fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
-    let (mut cluster, _) = at_work();
+    let (mut cluster, _) = cluster_with_snapshot();
     add_servers(&cluster);
     let directory = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
     let now = directory("fleet");
@@ -336,7 +336,7 @@ fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
-    let (mut cluster, _) = at_work();
+    let (mut cluster, _) = cluster_with_snapshot();
     let buckets = cluster.fleet.path("storage/objects/buckets");
     std::fs::create_dir(buckets.join("attic")).unwrap();
     let access = cluster.fleet.path("access");
@@ -366,7 +366,7 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn rebuild_works_with_one_storage_moved_and_another_lost() {
-    let (mut cluster, first) = at_work();
+    let (mut cluster, first) = cluster_with_snapshot();
     add_servers(&cluster);
     for name in NAMES {
         cluster.lose(name);

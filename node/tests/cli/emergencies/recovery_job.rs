@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::{
     backup::deduplication::objects,
-    emergencies::lost_machine::{at_work, recover},
+    emergencies::lost_machine::{fleet_with_kit, recover},
     support::{
         fleet::{Fleet, put, run},
         trees::{assert_identical, assert_same_content, files_below, paths_below, put_noise, restored_path},
@@ -40,7 +40,7 @@ fn kill_after_takeover(fleet: &Fleet, args: &[&str]) {
 
 #[test]
 fn repeated_recovery_keeps_its_snapshots_and_the_users_edits() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let restored = restored_path(&fleet.path("source"), &fleet.path("back"));
     let args = ["--to", &fleet.file("back"), "--overwrite", "if-changed", "--yes"];
     let is_kept_for_it = || {
@@ -71,7 +71,7 @@ fn repeated_recovery_keeps_its_snapshots_and_the_users_edits() {
 
 #[test]
 fn damaged_directories_come_from_an_older_snapshot_until_they_are_repaired() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     // Enough names give the directory nodes of its own.
     let edit_papers = |content: &str| {
         for number in 0..300 {
@@ -149,7 +149,7 @@ impl Drop for Volume {
 }
 
 /// Small files, files that span waves, and links.
-fn plant_home(home: &Path) {
+fn make_home(home: &Path) {
     for number in 0..120_u8 {
         let len = if number % 40 == 20 { 5_000_000 } else { 700 * usize::from(number) };
         put_noise(&home.join(format!("{}/{number}", number / 10)), [number], len);
@@ -158,11 +158,12 @@ fn plant_home(home: &Path) {
     symlink("../0/5", home.join("1/symlink")).unwrap();
 }
 
-/// The client's data directory is on the failing file system too.
+/// Recovers onto ext4 in a loop device, which also holds the client's data directory. Each round shuts the file system
+/// down at a later point, mounts it again and repeats the command. The result must equal the source.
 fn recover_through_shutdowns(rounds: usize) {
-    let (fleet, _) = at_work();
+    let (fleet, _) = fleet_with_kit();
     let source = fleet.path("source");
-    plant_home(&source.join("home"));
+    make_home(&source.join("home"));
     fleet.back_up("a").well();
     let entries = paths_below(&source).len();
     let volume = Volume::new(&fleet);

@@ -43,7 +43,7 @@ pub fn by_kit(fleet: &Fleet, args: &[&str]) -> Done {
 }
 
 #[test]
-fn fifteen_words_bring_everything_back() {
+fn kit_and_storage_restore_a_lost_machine() {
     let mut fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");

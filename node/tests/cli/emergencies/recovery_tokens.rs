@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     emergencies::{
-        lost_machine::{at_work, recover},
+        lost_machine::{fleet_with_kit, recover},
         recovery_kits::{by_kit, keep, words},
     },
     support::fleet::{Done, Fleet, nuthatch, put, run},
@@ -44,7 +44,7 @@ pub fn joined(words: &Value) -> String {
 
 #[test]
 fn a_lost_kit_is_replaced_and_the_client_keeps_its_name_policy_and_history() {
-    let (fleet, lost) = at_work();
+    let (fleet, lost) = fleet_with_kit();
     let first = fleet.client("a", &["snapshot", "list"]).well()["snapshots"][0]["id"].as_str().unwrap().to_owned();
     put(&fleet.path("photos/cat"), "a cat\n");
     fleet.operator(&["policy", "set", "client:a", &format!("sources={}", fleet.file("photos"))]).well();
@@ -90,7 +90,7 @@ fn a_lost_kit_is_replaced_and_the_client_keeps_its_name_policy_and_history() {
 
 #[test]
 fn wrong_tokens_are_refused_with_their_cause_and_change_nothing() {
-    let (fleet, _) = at_work();
+    let (fleet, _) = fleet_with_kit();
     fleet.enroll("b", &fleet.token(&[])).well();
     let keys = fs::read(fleet.path("a/client")).unwrap();
     let refused = |file: &str, code: &str, words: &[&str]| {
@@ -139,7 +139,7 @@ fn wrong_tokens_are_refused_with_their_cause_and_change_nothing() {
 
 #[tokio::test]
 async fn an_interrupted_replacement_resumes_with_the_same_kit_although_its_token_is_spent() {
-    let (fleet, _) = at_work();
+    let (fleet, _) = fleet_with_kit();
     token(&fleet, "a", "token", &[]);
     let token = fs::read_to_string(fleet.path("token")).unwrap().parse().unwrap();
 

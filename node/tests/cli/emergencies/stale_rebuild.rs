@@ -45,7 +45,7 @@ fn rebuild_from_disk(fleet: &mut Fleet) {
 }
 
 #[test]
-fn each_machine_that_is_newer_than_the_disk_is_told_the_cause_and_continues() {
+fn each_machine_that_is_newer_than_the_disk_reports_the_cause_and_continues() {
     let mut fleet = Fleet::ready();
     put(&fleet.path("source/letter"), &"dear\n".repeat(1000));
     for name in ["steady", "rekeyed", "rooted"] {

@@ -49,7 +49,7 @@ fn restores(fleet: &Fleet, source: &Path, target: &str) {
 }
 
 #[test]
-fn without_any_orchestrator_everything_comes_back_from_the_storage() {
+fn restore_from_the_storage_needs_no_orchestrator() {
     let mut fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");

@@ -15,10 +15,10 @@ impl Household {
         }
         let disks: Vec<_> = self.disks.iter().map(|(location, disk)| (*location, disk.name.clone())).collect();
         for (location, name) in disks {
-            let lacking = self.shell.list(&format!("storage copy promote {name} --force"), "not_copied")?;
+            let not_copied = self.shell.list(&format!("storage copy promote {name} --force"), "not_copied")?;
             for index in 0..self.machines.len() {
                 for snapshot in self.standing(index)?.snapshots {
-                    let is_claimed = lacking.iter().all(|row| row["snapshot"] != *snapshot.id);
+                    let is_claimed = not_copied.iter().all(|row| row["snapshot"] != *snapshot.id);
                     // Restores are slow, so each claim is tested once until something rots.
                     if !self.tested_holdings.insert((name.clone(), snapshot.id.clone(), is_claimed)) {
                         continue;

@@ -99,7 +99,7 @@ pub fn all_move_at_once_and_one_new_address_is_enough() {
 }
 
 #[test]
-fn all_move_while_the_storage_is_away_and_all_new_addresses_are_enough() {
+fn all_move_while_the_storage_is_offline_and_all_new_addresses_are_enough() {
     let mut cluster = Cluster::of_three();
     cluster.fleet.storage.kill();
     // After the first move, each orchestrator has an address record that is out of date.

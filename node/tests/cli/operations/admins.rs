@@ -8,7 +8,7 @@ use crate::support::{
 };
 
 #[test]
-fn an_admin_leaves_and_what_it_signed_stays() {
+fn signed_changes_stay_in_force_after_their_admin_is_removed() {
     let fleet = Fleet::ready();
     let passphrase = fleet.path("passphrase");
     let listed = fleet.operator(&["admin", "list"]).well();

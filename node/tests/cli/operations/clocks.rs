@@ -88,7 +88,7 @@ fn set_time(fleet: &Fleet, more: &[&str]) -> crate::support::fleet::Done {
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn one_wrong_clock_of_three_decides_nothing_even_where_it_leads() {
+fn one_wrong_clock_of_three_has_no_effect_even_on_the_leader() {
     let mut cluster = Cluster::of_three();
     cluster.stop("one");
     cluster.again_at("one", AHEAD);

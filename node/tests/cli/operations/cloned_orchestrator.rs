@@ -39,7 +39,7 @@ fn wait_until_named(cluster: &Cluster, copy: &str) {
 }
 
 #[test]
-fn a_copy_is_shut_out_and_named_for_as_long_as_it_runs() {
+fn clone_is_refused_and_reported_for_as_long_as_it_runs() {
     let mut cluster = stopped_and_cloned();
     for name in ALL {
         cluster.again(name);
@@ -53,7 +53,7 @@ fn a_copy_is_shut_out_and_named_for_as_long_as_it_runs() {
 }
 
 #[test]
-fn an_original_that_returns_after_its_copy_took_over_is_shut_out() {
+fn original_that_returns_after_its_clone_took_over_is_refused() {
     let mut cluster = stopped_and_cloned();
     for name in ["twin", "two", "three"] {
         cluster.again(name);

@@ -152,7 +152,7 @@ impl Cluster {
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
-fn orchestrators_come_and_go_and_nothing_is_lost() {
+fn adding_and_removing_orchestrators_loses_no_data() {
     let mut cluster = Cluster::of_three();
     let early = cluster.fleet.token(&["--uses", "2"]);
     cluster.fleet.enroll("c", &early).well();
@@ -219,7 +219,7 @@ fn orchestrators_come_and_go_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_status_says_what_is_wrong_and_what_to_do() {
+fn status_names_each_problem_and_its_next_step() {
     let mut cluster = Cluster::of_three();
     // Wait for the cluster version to rise, because a lost node would block that too.
     let well = cluster

@@ -67,7 +67,7 @@ fn filling_disk_is_warned_of_and_alerted_and_one_command_lets_the_backup_finish(
 }
 
 #[test]
-fn stated_capacity_concerns_the_storage_and_a_quota_only_its_machine() {
+fn capacity_is_an_issue_of_the_storage_and_a_quota_only_of_its_machine() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("c", &fleet.token(&[])).well();
     put_noise_files(&fleet.path("source/data"), Noise { mebibytes: 1, seed: 1 });

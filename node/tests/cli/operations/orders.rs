@@ -18,7 +18,7 @@ fn counts(order: &Value) -> [u64; 3] {
 }
 
 #[test]
-fn orders_are_carried_out_once_and_say_what_came_of_them() {
+fn orders_run_once_and_report_their_outcome() {
     let fleet = Fleet::ready().with_source(&["schedule=manual"]);
     let order = |args: &[&str]| fleet.operator(&[&["order"], args, &["--wait", "2m"]].concat());
     put_noise_files(&fleet.path("source/more"), Noise { mebibytes: 2, seed: 1 });
@@ -70,4 +70,29 @@ fn orders_are_carried_out_once_and_say_what_came_of_them() {
         (1, &json!("something that is stored is damaged or missing"))
     );
     assert!(fleet.operator(&["client", "show", "a"]).well()["concerns"].to_string().contains("check_failed"));
+}
+
+#[test]
+fn agent_that_cannot_save_its_runs_obeys_orders_once_it_can() {
+    // With the first schedule, the agent fails to schedule its first check. With the second, it fails to record a
+    // backup.
+    for (schedule, scheduled_backups) in [("schedule=manual", 0), ("schedule=daily", 1)] {
+        let fleet = Fleet::ready().with_source(&[schedule, "after+=done"]);
+        fleet.set("cluster", &["verify=every 30d"]);
+        fleet.install_hook("done", "");
+        fleet.enroll("c", &fleet.token(&[])).well();
+        // A directory in the place of the temporary file fails each write, as a full disk does.
+        let obstacle = fleet.path("c/runs.new");
+        fs::create_dir(&obstacle).unwrap();
+        let _agent = fleet.start_agent("c");
+        // The first status report, which names the system, follows the first attempt to record something.
+        fleet.shown_once("c", |shown| shown["system"].is_string());
+        eventually(|| fleet.hooks_run().len(), |count| *count == scheduled_backups);
+        // This backup gets the lock only after the agent's run has ended.
+        eventually(|| fleet.client("c", &["snapshot", "create", &fleet.file("source")]).code, |code| *code == 0);
+
+        fs::remove_dir(&obstacle).unwrap();
+        fleet.operator(&["order", "back-up", "client:c"]).well();
+        eventually(|| fleet.hooks_run().len(), |count| *count > scheduled_backups);
+    }
 }

@@ -60,7 +60,7 @@ fn each_role_has_only_its_permissions_and_sees_no_secret() {
 
 #[test]
 #[ignore = "needs IPv6 on loopback"]
-fn people_are_served_at_an_address_of_their_own_and_clients_where_they_were() {
+fn admin_listen_serves_people_and_leaves_the_address_of_clients_unchanged() {
     let mut fleet = Fleet::waiting();
     let config = fleet.path("orchestrator.toml");
     let public = std::fs::read_to_string(&config).unwrap();

@@ -20,7 +20,7 @@ fn in_step(cluster: &Cluster) {
 }
 
 #[test]
-fn a_restored_data_directory_is_not_voted_with() {
+fn orchestrator_with_a_restored_data_directory_does_not_vote() {
     let mut cluster = Cluster::of_three();
     let one = cluster.fleet.path("one");
     let aside = cluster.fleet.path("aside");

@@ -14,7 +14,7 @@ fn find<'a>(list: &'a Value, name: &str) -> &'a Value {
 }
 
 #[test]
-fn tokens_are_listed_with_what_became_of_them_and_can_be_ended() {
+fn tokens_are_listed_with_their_state_and_can_be_revoked() {
     let fleet = Fleet::ready();
     let twice = fleet.token(&["--name", "twice", "--uses", "2"]);
     let other = fleet.token(&["--name", "other's"]);
@@ -64,7 +64,7 @@ fn revoked_client_cannot_enroll_again_with_the_same_token() {
 }
 
 #[test]
-fn a_revoked_client_is_cut_off_and_hears_why() {
+fn revoked_client_is_disconnected_and_reports_the_reason() {
     let fleet = Fleet::ready();
     for name in ["keeps", "lost"] {
         fleet.enroll(name, &fleet.token(&[])).well();

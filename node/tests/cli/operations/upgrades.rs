@@ -167,7 +167,7 @@ fn client_in_a_rollout_upgrades_and_downgrades_on_request() {
 }
 
 #[test]
-fn an_upgrade_that_fails_is_taken_back() {
+fn failed_upgrade_is_rolled_back() {
     let mut rollout = Rollout::new("company");
     for (seconds, script, details) in [
         (60, "echo no such instruction >&2; kill -ILL $$", "no such instruction"),
@@ -197,7 +197,7 @@ fn an_upgrade_that_fails_is_taken_back() {
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
-fn a_program_that_was_installed_and_keeps_dying_is_taken_back() {
+fn upgrade_that_keeps_crashing_is_rolled_back() {
     let mut rollout = Rollout::new("company");
     rollout.fleet.shown_once("a", |shown| number(shown, "snapshots") > 0);
     rollout.serve_next();

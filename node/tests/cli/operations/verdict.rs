@@ -264,7 +264,7 @@ fn every_screen_shows_the_same_verdict_in_every_state() {
 }
 
 #[test]
-fn each_machine_is_told_its_own_verdict() {
+fn each_machine_receives_its_own_verdict() {
     let fleet = Fleet::ready().with_source(&[]);
     let token = fleet.token(&["--uses", "2"]);
     for name in ["a", "b"] {

@@ -129,7 +129,7 @@ fn text_restore(fleet: &Fleet, target: &Path, more: &[&str]) -> Done {
 
 #[test]
 #[ignore = "needs root, loop devices, exfat-fuse and bindfs"]
-fn each_thing_that_a_destination_cannot_store_gets_one_sentence() {
+fn each_feature_that_a_destination_lacks_is_reported_once() {
     let fleet = enrolled();
     let source = fleet.path("source");
     for number in 0..4 {

@@ -26,7 +26,7 @@ fn new_file(path: &Path) -> fs::File {
 }
 
 #[test]
-fn every_kind_of_file_comes_back() {
+fn every_file_type_is_restored() {
     restore_every_kind(&Fleet::ready(), |_, _| {});
 }
 
@@ -168,7 +168,7 @@ fn restore_flags(of_file: IFlags, of_directory: IFlags) {
 }
 
 #[test]
-fn a_path_of_four_thousand_bytes_comes_back() {
+fn path_of_four_thousand_bytes_is_restored() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let source = fleet.path("source");

@@ -3,13 +3,13 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use crate::emergencies::{
-    lost_machine::{at_work, recover},
+    lost_machine::{fleet_with_kit, recover},
     recovery_kits::words,
 };
 
 #[test]
 fn new_system_gets_the_keys_and_continues_as_the_old_client() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let root = fleet.file("root");
     let restore =
         || recover(&fleet, "rescue", &kit, &["--to", &root, "--new-system", "--overwrite=if-changed", "--yes"]);
@@ -49,7 +49,7 @@ fn new_system_gets_the_keys_and_continues_as_the_old_client() {
 
 #[test]
 fn a_new_kit_reaches_the_new_system_although_the_restore_stops() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let options = ["--to", &fleet.file("root"), "--new-system", "--overwrite=if-changed", "--new-kit", "--yes"];
     recover(&fleet, "rescue", &kit, &options).fails(1, "invalid", &["needs Linux and a backup of /"]);
     fs::remove_dir_all(fleet.path("rescue")).unwrap();

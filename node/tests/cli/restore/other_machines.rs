@@ -11,7 +11,7 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    emergencies::{lost_machine::at_work, recovery_kits::keep, recovery_tokens::joined},
+    emergencies::{lost_machine::fleet_with_kit, recovery_kits::keep, recovery_tokens::joined},
     support::fleet::{Done, Fleet, nuthatch, put, run},
     web::fleet_page::send,
 };
@@ -51,7 +51,7 @@ fn contents(directory: PathBuf) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 
 #[test]
 fn an_enrolled_machine_reads_another_while_that_keeps_backing_up() {
-    let (fleet, _) = at_work();
+    let (fleet, _) = fleet_with_kit();
     fleet.enroll("b", &fleet.token(&[])).well();
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     let own_files = contents(fleet.path("b"));
@@ -91,7 +91,7 @@ fn an_enrolled_machine_reads_another_while_that_keeps_backing_up() {
 
 #[test]
 fn a_kit_reads_until_it_is_replaced_or_its_client_is_revoked() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let list = |keys| elsewhere(&fleet, keys, &["snapshots"]);
     fleet.client("nobody", &["snapshots", "--kit-file", &fleet.file("kit")]).fails(2, "usage", &["--orchestrator"]);
 
@@ -121,7 +121,7 @@ fn a_kit_reads_until_it_is_replaced_or_its_client_is_revoked() {
 
 #[test]
 fn a_recovery_key_and_a_token_read_escrowed_snapshots() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let created = run(nuthatch().env("HOME", "/nowhere").args(["escrow", "create", "--words", "--json"])).well();
     put(&fleet.path("words"), &joined(&created["words"]));
     fleet.rooted(&["escrow", "set", "laptops", created["key"].as_str().unwrap(), "--yes"]).well();
@@ -156,7 +156,7 @@ impl Drop for Running {
 
 #[test]
 fn the_web_page_shows_the_kits_machine_until_it_is_revoked() {
-    let (fleet, _) = at_work();
+    let (fleet, _) = fleet_with_kit();
     put(&fleet.path("source/letter"), "Dear Bob\n");
     fleet.back_up("a").well();
     let web = ["web", "--json", "--kit-file", &fleet.file("kit"), "--orchestrator", &fleet.orchestrator.said[0]];

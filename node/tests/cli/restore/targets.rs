@@ -164,7 +164,7 @@ fn a_target_may_hold_other_files_but_none_that_collides() {
 }
 
 #[test]
-fn a_file_that_is_restored_to_its_own_path_returns_to_its_place() {
+fn file_can_be_restored_to_its_own_path() {
     let fleet = backed_up();
     let file = fleet.path("source/top");
     fs::remove_file(&file).unwrap();

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     backup::deduplication::{number, published},
     emergencies::{
-        lost_machine::{at_work, recover},
+        lost_machine::{fleet_with_kit, recover},
         rebuild::{keep_ledger_backups, ledger_backups},
         recovery_kits::{by_kit, keep},
     },
@@ -27,7 +27,7 @@ fn generation(fleet: &Fleet, machine: &str) -> u32 {
 
 #[test]
 fn former_member_does_not_get_the_rotated_domain_secret() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let token = fleet.token(&["--uses", "3"]);
     for name in ["away", "left"] {
         fleet.enroll(name, &token).well();
@@ -70,7 +70,7 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
 
 #[test]
 fn replaced_root_key_grants_no_access() {
-    let (fleet, kit) = at_work();
+    let (fleet, kit) = fleet_with_kit();
     let early = fleet.token(&[]);
     let at = fleet.orchestrator.said[0].clone();
     fs::copy(fleet.path("home/root.json"), fleet.path("old.json")).unwrap();

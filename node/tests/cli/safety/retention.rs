@@ -60,7 +60,7 @@ fn assert_restores(fleet: &Fleet, client: &str, snapshot: &str, seed: u64) {
 }
 
 #[test]
-fn a_prune_frees_what_only_forgotten_snapshots_need() {
+fn prune_frees_the_data_that_only_forgotten_snapshots_need() {
     let mut fleet = Fleet::ready();
     two_clients(&fleet);
     let of_a: Vec<String> = (1..=4).map(|seed| back_up(&fleet, "a", seed)).collect();

@@ -1,7 +1,7 @@
 //! Tests of shares, which let somebody else read a part of a snapshot.
 
 use crate::{
-    emergencies::lost_machine::{at_work, recover},
+    emergencies::lost_machine::{fleet_with_kit, recover},
     support::fleet::{Done, Fleet, nuthatch, put, run},
 };
 
@@ -16,8 +16,8 @@ fn share(fleet: &Fleet, path: &str, file: &str, more: &[&str]) -> String {
 }
 
 #[test]
-fn a_guest_reads_what_is_shared_and_nothing_beside_it() {
-    let (fleet, kit) = at_work();
+fn guest_reads_only_the_shared_path() {
+    let (fleet, kit) = fleet_with_kit();
     share(&fleet, "source/films", "once", &[]);
     let following = share(&fleet, "source/films", "following", &["--follow"]);
     guest(&fleet, "once", &["restore", "latest", &fleet.file("first")]).well();
@@ -45,7 +45,7 @@ fn a_guest_reads_what_is_shared_and_nothing_beside_it() {
 
 #[test]
 fn invalid_shares_and_share_requests_are_refused() {
-    let (fleet, _) = at_work();
+    let (fleet, _) = fleet_with_kit();
     fleet.client("a", &["share", "create", "latest:/nowhere"]).fails(1, "not_found", &["nowhere"]);
     assert_eq!(fleet.client("a", &["share", "list"]).well()["shares"], serde_json::json!([]));
     put(&fleet.path("token"), &fleet.token(&[]));

@@ -108,7 +108,7 @@ fn a_backup_that_is_interrupted_says_so_and_the_next_one_works() {
 }
 
 #[test]
-fn nodes_stop_cleanly_and_an_agent_is_seen() {
+fn nodes_stop_cleanly_and_an_agent_is_listed() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
     let config = fleet.path("client.toml");

@@ -8,7 +8,7 @@ use crate::support::{
 };
 
 #[test]
-fn the_demo_of_a_small_tree_does_all_that_it_says_and_leaves_nothing() {
+fn demo_of_a_small_tree_runs_every_step_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().join("source");
     let scratch = dir.path().join("scratch");
@@ -40,7 +40,7 @@ fn the_demo_refuses_to_back_itself_up() {
 }
 
 #[test]
-fn the_demo_uses_an_s3_that_is_there_and_leaves_it_as_it_was() {
+fn demo_uses_an_existing_s3_server_and_leaves_it_unchanged() {
     let fleet = Fleet::waiting();
     let source = fleet.path("source");
     let scratch = fleet.path("scratch");

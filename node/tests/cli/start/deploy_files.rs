@@ -65,7 +65,7 @@ fn menu_entry_and_notification_use_existing_commands() {
 
 #[test]
 #[ignore = "needs systemd"]
-fn systemd_takes_the_units() {
+fn systemd_accepts_the_units() {
     let dir = tempfile::tempdir().unwrap();
     for (name, unit) in units() {
         // It looks for the program, which is not installed here.

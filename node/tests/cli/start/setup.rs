@@ -214,7 +214,7 @@ fn setup_join_grows_the_cluster_to_three_by_the_printed_commands() {
 }
 
 #[test]
-fn setup_continues_after_a_failure_and_refuses_what_it_did_not_begin() {
+fn setup_resumes_after_a_failure_and_refuses_state_that_it_did_not_create() {
     let site = Site::new();
     let setup = |storage: &str| run(site.setup(storage).arg("--json"));
     put(&site.path("used/nuthatch/file"), "somebody's\n");

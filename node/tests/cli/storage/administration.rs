@@ -125,7 +125,7 @@ fn storage_check_reports_enforcement_and_its_consequences() {
 }
 
 #[test]
-fn a_storage_that_orchestrators_do_not_reach_stands_in_the_status() {
+fn status_reports_a_storage_that_orchestrators_cannot_reach() {
     let mut fleet = Fleet::ready();
     let unreachable = |fleet: &Fleet| {
         let done = fleet.operator(&["cluster", "status"]);

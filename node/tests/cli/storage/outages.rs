@@ -253,7 +253,7 @@ fn next_backup_repairs_a_temporary_storage_rollback() {
 }
 
 #[test]
-fn a_machine_that_is_alone_stores_everything_again_after_a_loss() {
+fn only_client_uploads_everything_again_after_the_storage_is_lost() {
     let outage = Outage::with(&CLIENTS[..1]);
     for day in 0..5 {
         outage.write("a", &format!("own/day-{day}"), &format!("day {day}"));
@@ -298,7 +298,7 @@ fn loss_of_a_recent_pack_also_reveals_lost_old_packs() {
         fs::rename(aside(pack), pack).unwrap();
     }
     outage.back_up("a");
-    until(&outage.fleet, "the end of doubt", |node| node["objects_doubted"] == 0);
+    until(&outage.fleet, "no suspect objects", |node| node["objects_doubted"] == 0);
 }
 
 #[test]
@@ -350,7 +350,7 @@ fn clients_follow_a_storage_to_its_new_address() {
 }
 
 #[test]
-fn the_built_in_storage_does_not_begin_where_its_disk_is_not_mounted() {
+fn built_in_storage_does_not_start_while_its_disk_is_unmounted() {
     let mut fleet = Fleet::ready();
     let objects = fleet.path("storage/objects");
     let disk = fleet.path("disk");

@@ -1,5 +1,4 @@
-//! Test helpers that run agents, install their hooks, and wait for their background work, and a test of the agent on a
-//! data directory that refuses writes.
+//! Test helpers that run agents, install their hooks, and wait for their background work.
 
 use std::{
     fs,
@@ -111,30 +110,5 @@ impl Fleet {
         let paths =
             entries.filter(|entry| entry["kind"] == "file").map(|entry| entry["path"].as_str().unwrap().to_owned());
         paths.filter_map(|path| path.strip_prefix(&self.file("source/")).map(str::to_owned)).collect()
-    }
-}
-
-#[test]
-fn agent_that_cannot_save_its_runs_obeys_orders_once_it_can() {
-    // With the first schedule, the agent fails to schedule its first check. With the second, it fails to record a
-    // backup.
-    for (schedule, scheduled_backups) in [("schedule=manual", 0), ("schedule=daily", 1)] {
-        let fleet = Fleet::ready().with_source(&[schedule, "after+=done"]);
-        fleet.set("cluster", &["verify=every 30d"]);
-        fleet.install_hook("done", "");
-        fleet.enroll("c", &fleet.token(&[])).well();
-        // A directory in the place of the temporary file fails each write, as a full disk does.
-        let obstacle = fleet.path("c/runs.new");
-        fs::create_dir(&obstacle).unwrap();
-        let _agent = fleet.start_agent("c");
-        // The first status report, which names the system, follows the first attempt to record something.
-        fleet.shown_once("c", |shown| shown["system"].is_string());
-        eventually(|| fleet.hooks_run().len(), |count| *count == scheduled_backups);
-        // This backup gets the lock only after the agent's run has ended.
-        eventually(|| fleet.client("c", &["snapshot", "create", &fleet.file("source")]).code, |code| *code == 0);
-
-        fs::remove_dir(&obstacle).unwrap();
-        fleet.operator(&["order", "back-up", "client:c"]).well();
-        eventually(|| fleet.hooks_run().len(), |count| *count > scheduled_backups);
     }
 }

@@ -24,8 +24,11 @@ fn a_copy_knows_which_snapshots_it_cannot_restore() {
     restart(&mut sites);
     sites.copy("run far").fails(1, "corrupt", &["1 damaged object, which 1 snapshot needs"]);
     assert!(first_ms.is_u64() && copied_ms(&sites) == first_ms, "the earlier snapshot is whole in the copy");
-    let lacking = sites.copy("promote far --force").well()["not_copied"].clone();
-    assert!(lacking[0]["snapshot"] == damaged && lacking[0]["incomplete"] == true && lacking[1].is_null(), "{lacking}");
+    let not_copied = sites.copy("promote far --force").well()["not_copied"].clone();
+    assert!(
+        not_copied[0]["snapshot"] == damaged && not_copied[0]["incomplete"] == true && not_copied[1].is_null(),
+        "{not_copied}"
+    );
     let status = |sites: &Sites| admin(&sites.fleet, "cluster status").json()["issues"].clone();
     let has = |issues: &Value, kind: &str| issues.as_array().unwrap().iter().any(|issue| issue["kind"] == kind);
     let issues = eventually(|| status(&sites), |issues| has(issues, "copy_damaged"));

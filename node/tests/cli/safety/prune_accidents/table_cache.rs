@@ -50,7 +50,7 @@ fn a_prune_deletes_the_same_packs_whatever_happened_to_the_cache() {
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
-fn no_pack_is_deleted_on_the_word_of_a_cached_table() {
+fn cached_table_alone_never_causes_a_pack_to_be_deleted() {
     for damages_copy in [false, true] {
         let server = Server::new();
         server.make_half_used_pack(1);

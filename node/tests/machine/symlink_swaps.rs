@@ -262,7 +262,7 @@ async fn a_restore_writes_nothing_through_a_link_that_appears() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_restore_over_what_is_there_changes_nothing_behind_a_link_that_appears() {
+async fn restore_over_existing_files_changes_nothing_behind_a_link_that_appears() {
     for overwrite in [Overwrite::IfChanged, Overwrite::Always] {
         let struck = restore_at_each_moment(overwrite, |target, victim| {
             make_tree(

@@ -136,7 +136,7 @@ fn error(status: u16, code: &str) -> &'static str {
 }
 
 #[tokio::test]
-async fn each_answer_means_the_same_to_everyone() {
+async fn each_http_error_has_the_same_meaning_for_every_request() {
     type Expected = fn(&StoreError) -> bool;
     let refused: Expected = |error| matches!(error, StoreError::Refused { .. });
     let unclear: Expected = |error| matches!(error, StoreError::Unclear { .. });
@@ -183,7 +183,7 @@ async fn each_answer_means_the_same_to_everyone() {
 }
 
 #[tokio::test]
-async fn half_a_body_is_none() {
+async fn truncated_body_is_an_error() {
     let half = saying("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n0123").await;
     let part = saying("HTTP/1.1 206 Part\r\ncontent-range: bytes 2-4/10\r\ncontent-length: 3\r\n\r\n2").await;
     for error in [
@@ -199,7 +199,7 @@ async fn half_a_body_is_none() {
 }
 
 #[tokio::test]
-async fn a_body_that_does_not_go_on_is_given_up() {
+async fn stalled_body_times_out() {
     let late = || Arc::new(Late { clock: SystemClock::new(), waits: AtomicUsize::new(0) });
     let says = Says::Part("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n0123");
     for error in [
@@ -250,7 +250,7 @@ async fn truncated_oversized_and_wrong_range_responses_fail() {
 }
 
 #[tokio::test]
-async fn a_listing_that_does_not_go_on_is_not_followed_for_ever() {
+async fn listing_that_makes_no_progress_is_not_followed_for_ever() {
     // Always the same first page, with ever more to come.
     let page = "<ListBucketResult><Name>bucket</Name><Prefix></Prefix><KeyCount>1</KeyCount><MaxKeys>1000</MaxKeys>\
         <IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>\
@@ -261,7 +261,7 @@ async fn a_listing_that_does_not_go_on_is_not_followed_for_ever() {
 }
 
 #[tokio::test]
-async fn a_listing_goes_on_behind_an_empty_page() {
+async fn listing_continues_after_an_empty_page() {
     // After many deletions, a storage may return an empty page that is not the last.
     let pages = [
         ("true", "<NextContinuationToken>t</NextContinuationToken>"),
@@ -289,7 +289,7 @@ async fn only_a_read_is_repeated_once_when_its_connection_closes() {
 }
 
 #[tokio::test]
-async fn a_storage_that_says_nothing_is_given_up() {
+async fn silent_storage_times_out() {
     let silent = server(Says::Nothing, Arc::new(testkit::FakeClock::at(now().0))).await;
     for (what, error) in silent.all().await {
         assert!(
@@ -300,7 +300,7 @@ async fn a_storage_that_says_nothing_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_storage_that_is_not_there_is_unclear() {
+async fn refused_connection_is_an_unclear_error() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);

@@ -16,7 +16,7 @@ use node_host::CacheSettings;
 use node_session::real_env::{EnvSettings, RealEnv};
 use tokio::{net::UdpSocket, sync::watch, task::JoinSet};
 
-use super::ranks::Desk;
+use super::caller_identity::Desk;
 
 /// The number of handshake slots.
 const HANDSHAKE_SLOTS: usize = 8;
