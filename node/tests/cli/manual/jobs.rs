@@ -183,7 +183,7 @@ fn page_on_jobs_works_for_forty_days() {
         story.succeed(machine, line);
     }
 
-    story.follow("Define the jobs");
+    story.follow("A server with three jobs");
     // libfaketime fails in a process that changes its user, as the hook does.
     story.succeed("nas", "sed -i '1a unset LD_PRELOAD' actions/dump-databases");
     let agent = Node::start_as(story.on("nas", nuthatch()), &story.dir.join("nas/client.toml"), &["client "]);

@@ -4,6 +4,7 @@ pub mod advice;
 mod at_a_terminal;
 mod jobs;
 mod links;
+mod policy_reference;
 mod recipes;
 mod reference;
 mod terminal;
