@@ -61,7 +61,7 @@ pub struct Clones {
     pub others: Vec<Machine>,
     /// Whether they are known to run alongside the caller. If not, the caller's disk may have been rolled back, and the
     /// other machine may be the caller itself before the rollback.
-    pub at_work: bool,
+    pub are_concurrent: bool,
 }
 
 /// A clone's request to become a separate client, signed by its new TLS key.

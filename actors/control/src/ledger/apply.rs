@@ -22,11 +22,11 @@ impl Ledger {
         self.advance_time(entry.at);
         self.note_changed(index, entry);
 
-        let log_positions = (0..).map(|position| LogPosition { index, position });
-        log_positions
-            .zip(&entry.commands)
-            .map(|(log_position, command)| self.check_and_execute(log_position, command))
-            .collect()
+        let mut outcomes = Vec::with_capacity(entry.commands.len());
+        for (position, command) in entry.commands.iter().enumerate() {
+            outcomes.push(self.check_and_execute(LogPosition { index, position }, command));
+        }
+        outcomes
     }
 
     fn check_and_execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
@@ -46,9 +46,13 @@ impl Ledger {
 
         match command {
             Command::UseKeyCertificate { certificate_number, command } => {
-                self.execute(log_position, &self.unwrap_command(*certificate_number, command)?)
+                let command = self.unwrap_command(*certificate_number, command)?;
+                self.execute(log_position, &command)
             }
-            _ => self.check_first_keys(command).and_then(|()| self.execute(log_position, command)),
+            _ => {
+                self.check_first_keys(command)?;
+                self.execute(log_position, command)
+            }
         }
     }
 
@@ -104,7 +108,7 @@ impl Ledger {
                 self.store_keeper_key(client, keeper).map(|()| Applied::KeeperKeyStored)
             }
             Command::RecordAttest { client, repository, attest } => {
-                self.attest(client, repository, attest).map(|()| Applied::Attested)
+                self.record_attestation(client, repository, attest).map(|()| Applied::Attested)
             }
             Command::DepositKeyRing { deposition } => self.deposit(deposition).map(|()| Applied::Deposited),
             Command::ReplaceKeys { succession } => self.replace_keys(succession, None).map(Applied::KeysReplaced),
@@ -118,9 +122,11 @@ impl Ledger {
             Command::UpdateShare { offer } => self.update_share(offer).map(|()| Applied::ShareUpdated),
             Command::AmendPolicies { after, index } => self.amend(*after, index).map(|()| Applied::Noted),
             Command::RecordRuns { client, report } => self.record_runs(client, report).map(|()| Applied::Noted),
-            Command::AddOrder { order, person } => self.order(order, person.as_ref()).map(|()| Applied::Noted),
+            Command::AddOrder { order, person } => self.add_order(order, person.as_ref()).map(|()| Applied::Noted),
             Command::UpdateAlerts { changes } => {
-                changes.iter().for_each(|change| self.alert(log_position.index, change));
+                for change in changes.iter() {
+                    self.update_alert(log_position.index, change);
+                }
                 Ok(Applied::Noted)
             }
             Command::MarkSnapshots { statement, person } => {

@@ -12,11 +12,10 @@ use std::{
 use protocol::{
     failure::Failure,
     format::keys::KeeperKey,
-    ids::{ClientId, DomainId, RepositoryId, SeriesId, SnapshotId},
+    ids::{ClientId, DomainId, RepositoryId, SnapshotId},
     limits,
     names::ObjectPrefix,
     replicated::{Attest, ClientAttest, IncompleteSnapshot, SnapshotRecord, Suspect, cluster_version},
-    time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,13 +26,13 @@ const AT_ONCE: usize = 16;
 
 /// A client's keeper keys and attestation results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Keeping {
+pub(super) struct Attestation {
     /// One key for each of the client's own secrets, oldest first.
     keepers: Vec<KeeperKey>,
     attests: BTreeMap<RepositoryId, Attest>,
 }
 
-impl Keeping {
+impl Attestation {
     pub fn new(keepers: Vec<KeeperKey>) -> Self {
         Self { keepers, ..Self::default() }
     }
@@ -46,25 +45,35 @@ impl Keeping {
         *self == Self::default()
     }
 
+    /// The last result in a repository.
+    pub fn result(&self, repository: &RepositoryId) -> Option<&Attest> {
+        self.attests.get(repository)
+    }
+
     /// The sequence number up to which snapshots were attested, in whichever suspect epoch.
     pub fn attested_through(&self, repository: &RepositoryId) -> u64 {
         self.attests.get(repository).map_or(0, |attest| attest.through)
     }
 
-    /// Stops reporting that a forgotten snapshot lacks data.
+    /// Stops reporting a forgotten snapshot as incomplete.
     pub fn forget(&mut self, repository: &RepositoryId, snapshot: &SnapshotId) {
-        self.attests.get_mut(repository).into_iter().for_each(|it| it.lacking.retain(|it| it.snapshot != *snapshot));
+        if let Some(attest) = self.attests.get_mut(repository) {
+            attest.lacking.retain(|incomplete| incomplete.snapshot != *snapshot);
+        }
     }
 
-    /// Has the snapshots from this sequence number on attested again.
+    /// Schedules a new attestation of the snapshots from this sequence number on.
     pub fn attest_again(&mut self, repository: &RepositoryId, sequence: u64) {
-        self.attests.get_mut(repository).into_iter().for_each(|it| it.through = it.through.min(sequence - 1));
+        if let Some(attest) = self.attests.get_mut(repository) {
+            attest.through = attest.through.min(sequence - 1);
+        }
     }
 
     /// The snapshots that refer to chunks that were never stored.
     pub fn never_stored(&self, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
-        let lacking = self.attests.get(repository).into_iter().flat_map(|attest| &attest.lacking);
-        lacking.filter(|lacking| lacking.never_stored).map(|lacking| lacking.snapshot).collect()
+        let Some(attest) = self.attests.get(repository) else { return BTreeSet::new() };
+        let never_stored = attest.lacking.iter().filter(|incomplete| incomplete.never_stored);
+        never_stored.map(|incomplete| incomplete.snapshot).collect()
     }
 }
 
@@ -85,40 +94,30 @@ pub struct Unattested {
     pub again: Vec<SnapshotRecord>,
 }
 
-/// A summary of the snapshots that a client could restore.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Protection {
-    /// The corrected time of the newest complete snapshot with no known missing chunks. An import counts with its
-    /// original time.
-    pub newest: Option<UnixMillis>,
-    /// The same without imports.
-    pub newest_own: Option<UnixMillis>,
-    /// Whether attestation has found all chunks of that snapshot.
-    pub is_present: bool,
-    /// The number of snapshots with missing chunks.
-    pub lacking: u64,
-    /// Whether a snapshot later than `newest` has missing chunks.
-    pub is_behind: bool,
-}
-
 /// The snapshots that attestation covers: the newest `INCOMPLETE_SNAPSHOTS_MAX` visible ones, oldest first.
 fn attestable(chain: &Chain) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
     let newest_first: Vec<&SnapshotRecord> = chain.visible().rev().take(limits::INCOMPLETE_SNAPSHOTS_MAX).collect();
     newest_first.into_iter().rev()
 }
 
+/// The ids of incomplete snapshots.
+fn ids_of(incomplete: &[IncompleteSnapshot]) -> BTreeSet<SnapshotId> {
+    incomplete.iter().map(|incomplete| incomplete.snapshot).collect()
+}
+
 impl Ledger {
     /// Stores a client's keeper key.
     pub(super) fn store_keeper_key(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
-        let is_counted = self.cluster_version() >= cluster_version::KEYS_CHANGE;
-        let holder = self.holder(client)?;
+        let can_replace_keys = self.cluster_version() >= cluster_version::KEYS_CHANGE;
+        let holder = self.enrolled_mut(client)?;
         // One per key certificate, so that a thief cannot use up the slots that a replacement machine needs.
-        let most = if is_counted { holder.enrollment.certificate_number as usize } else { limits::KEEPERS_MAX };
-        let keepers = &mut holder.keeping.keepers;
+        let keepers_max =
+            if can_replace_keys { holder.enrollment.certificate_number as usize } else { limits::KEEPERS_MAX };
+        let keepers = &mut holder.attestation.keepers;
         if keepers.contains(keeper) {
             return Ok(());
         }
-        if keepers.len() >= most {
+        if keepers.len() >= keepers_max {
             return Err(Failure::invalid(format!(
                 "this client has registered {} keeper keys, which is the limit",
                 keepers.len()
@@ -126,113 +125,122 @@ impl Ledger {
         }
         keepers.push(*keeper);
         // Back the key up soon: the only machine that could send it again may be lost next.
-        self.key_changes += u64::from(is_counted);
+        self.key_changes += u64::from(can_replace_keys);
         Ok(())
     }
 
     /// Records an attestation result, unless a newer one is already recorded.
-    pub(super) fn attest(
+    pub(super) fn record_attestation(
         &mut self,
         client: &ClientId,
         repository: &RepositoryId,
         result: &Attest,
     ) -> Result<(), Failure> {
-        let epoch =
-            self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository).map(|(_, reuse)| reuse.epoch).max();
-        let holder = self.holder(client)?;
+        let reuses = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        let newest_epoch = reuses.map(|(_, reuse)| reuse.epoch).max().unwrap_or(0);
+        let holder = self.enrolled_mut(client)?;
         let chain = holder.chains.get(repository);
-        let newest = chain.and_then(Chain::newest).map_or(0, |newest| newest.commit.sequence);
+        let newest_sequence = chain.and_then(Chain::newest).map_or(0, |newest| newest.commit.sequence);
 
-        let lacking: BTreeSet<SnapshotId> = result.lacking.iter().map(|lacking| lacking.snapshot).collect();
+        let incomplete = ids_of(&result.lacking);
         let snapshots = chain.into_iter().flat_map(|chain| chain.snapshots.values());
-        let known_count = snapshots.filter(|snapshot| lacking.contains(&snapshot.id)).take(lacking.len()).count();
-        if known_count < result.lacking.len() || result.through > newest || result.epoch > epoch.unwrap_or(0) {
+        let known = snapshots.filter(|snapshot| incomplete.contains(&snapshot.id)).take(incomplete.len());
+        let has_unknown_snapshot = known.count() < result.lacking.len();
+        if has_unknown_snapshot || result.through > newest_sequence || result.epoch > newest_epoch {
             return Err(Failure::invalid("the attestation result refers to snapshots that this client does not have"));
         }
 
+        // A snapshot may have been forgotten while it was attested.
         let visible = chain.into_iter().flat_map(Chain::visible).map(|snapshot| snapshot.id);
-        let visible: BTreeSet<SnapshotId> = visible.filter(|id| lacking.contains(id)).take(lacking.len()).collect();
-        let recorded = holder.keeping.attests.entry(*repository).or_default();
+        let visible: BTreeSet<SnapshotId> =
+            visible.filter(|id| incomplete.contains(id)).take(incomplete.len()).collect();
+        let recorded = holder.attestation.attests.entry(*repository).or_default();
         if (result.epoch, result.through) >= (recorded.epoch, recorded.through) {
             recorded.clone_from(result);
-            recorded.lacking.retain(|lacking| visible.contains(&lacking.snapshot));
+            recorded.lacking.retain(|incomplete| visible.contains(&incomplete.snapshot));
         }
         Ok(())
     }
 
     /// Schedules another check of a domain's incomplete snapshots, because more chunks have become available.
-    pub(super) fn review(&mut self, repository: &RepositoryId, domain: &DomainId) {
-        let lacks = |client: &Client| {
-            let attest = client.keeping.attests.get(repository);
-            client.enrollment.domain == *domain
-                && attest.is_some_and(|attest| !attest.lacking.is_empty() && !attest.again)
-        };
-        for member in self.clients.values_mut().filter(|client| lacks(client)) {
-            let attest = Arc::make_mut(member).keeping.attests.get_mut(repository);
-            attest.into_iter().for_each(|attest| attest.again = true);
+    pub(super) fn recheck_incomplete(&mut self, repository: &RepositoryId, domain: &DomainId) {
+        for member in self.clients.values_mut().filter(|client| client.enrollment.domain == *domain) {
+            let attest = member.attestation.attests.get(repository);
+            let needs_recheck = attest.is_some_and(|attest| !attest.lacking.is_empty() && !attest.again);
+            if needs_recheck && let Some(attest) = Arc::make_mut(member).attestation.attests.get_mut(repository) {
+                attest.again = true;
+            }
         }
     }
 
     /// The keys that reveal which chunks a client's snapshots need.
     pub fn keepers(&self, client: &ClientId) -> &[KeeperKey] {
-        self.clients.get(client).map_or(&[], |client| &client.keeping.keepers)
+        self.clients.get(client).map_or(&[], |client| &client.attestation.keepers)
     }
 
     /// The results of one client or of all, starting after `after`. An outdated result has `through` set to 0.
     pub fn attests(
         &self,
-        of: Option<ClientId>,
+        only: Option<ClientId>,
         after: Option<(ClientId, RepositoryId)>,
     ) -> impl Iterator<Item = ClientAttest> {
-        let start = of.or(after.map(|(client, _)| client)).map_or(Bound::Unbounded, Bound::Included);
-        let end = of.map_or(Bound::Unbounded, Bound::Included);
-        // The oldest epoch whose results are valid. `None` if the suspect set is too full to record every loss.
-        let newest = |reuse: &Reuse| reuse.has_room().then(|| reuse.suspects.newest_shared());
-        let epochs: BTreeMap<_, _> =
-            self.reuse.iter().map(|(domain_key, reuse)| (*domain_key, newest(reuse))).collect();
+        let first_client = only.or(after.map(|(client, _)| client));
+        let start = first_client.map_or(Bound::Unbounded, Bound::Included);
+        let end = only.map_or(Bound::Unbounded, Bound::Included);
+        let oldest_valid_epochs: BTreeMap<_, _> =
+            self.reuse.iter().map(|(domain_key, reuse)| (*domain_key, reuse.oldest_valid_epoch())).collect();
+
         self.clients.range((start, end)).flat_map(move |(client, holder)| {
-            let attests = holder.keeping.attests.iter();
-            let attests = attests.filter(|(repository, _)| after.is_none_or(|after| (*client, **repository) > after));
-            let attests = attests.map(|(repository, attest)| {
-                let epoch = epochs.get(&(*repository, holder.enrollment.domain));
-                let counts = epoch.is_none_or(|epoch| epoch.is_some_and(|epoch| attest.epoch >= epoch));
-                let through = if counts { attest.through } else { 0 };
-                let attest = Attest { through, lacking: self.lacking(holder, repository), ..*attest };
-                ClientAttest { client: *client, repository: *repository, attest }
-            });
-            attests.collect::<Vec<_>>()
+            let mut results = Vec::new();
+            for (repository, attest) in &holder.attestation.attests {
+                if after.is_some_and(|after| (*client, *repository) <= after) {
+                    continue;
+                }
+                let is_valid = match oldest_valid_epochs.get(&(*repository, holder.enrollment.domain)) {
+                    Some(oldest) => oldest.is_some_and(|oldest| attest.epoch >= oldest),
+                    None => true,
+                };
+                let through = if is_valid { attest.through } else { 0 };
+                let attest = Attest { through, lacking: self.incomplete_in(holder, repository), ..*attest };
+                results.push(ClientAttest { client: *client, repository: *repository, attest });
+            }
+            results
         })
     }
 
-    /// The snapshots that attestation found lacking, and those whose commit object is suspect: the loss of a commit
-    /// starts no new attestation.
-    fn lacking(&self, holder: &Client, repository: &RepositoryId) -> Vec<IncompleteSnapshot> {
-        let mut lacking = holder.keeping.attests.get(repository).map(|found| found.lacking.clone()).unwrap_or_default();
-        let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
-        let commits = reuse.into_iter().flat_map(|reuse| reuse.suspects.commits_of(&holder.enrollment.client));
-        let mut lost: BTreeSet<SnapshotId> = commits.map(|name| SnapshotId(name.hash.0)).collect();
-        lacking.iter().for_each(|known| _ = lost.remove(&known.snapshot));
-        if let Some(chain) = holder.chains.get(repository).filter(|_| !lost.is_empty()) {
-            let lost = attestable(chain).filter(|snapshot| lost.contains(&snapshot.id));
-            lacking.extend(lost.map(|snapshot| IncompleteSnapshot {
-                snapshot: snapshot.id,
-                chunks: 1,
-                never_stored: false,
-            }));
-            super::lease::keep_newest(&mut lacking, limits::INCOMPLETE_SNAPSHOTS_MAX);
+    /// The snapshots in which attestation found missing chunks, and those whose commit object is suspect. The latter are
+    /// added here because the loss of a commit starts no new attestation.
+    pub(super) fn incomplete_in(&self, holder: &Client, repository: &RepositoryId) -> Vec<IncompleteSnapshot> {
+        let attest = holder.attestation.attests.get(repository);
+        let mut incomplete = attest.map(|attest| attest.lacking.clone()).unwrap_or_default();
+        let Some(reuse) = self.reuse(repository, &holder.enrollment.domain) else { return incomplete };
+        let Some(chain) = holder.chains.get(repository) else { return incomplete };
+
+        let suspect_commits = reuse.suspects.commits_of(&holder.enrollment.client);
+        let mut lost: BTreeSet<SnapshotId> = suspect_commits.map(|name| SnapshotId(name.hash.0)).collect();
+        for listed in &incomplete {
+            lost.remove(&listed.snapshot);
         }
-        lacking
+        if lost.is_empty() {
+            return incomplete;
+        }
+
+        for snapshot in attestable(chain).filter(|snapshot| lost.contains(&snapshot.id)) {
+            incomplete.push(IncompleteSnapshot { snapshot: snapshot.id, chunks: 1, never_stored: false });
+        }
+        super::lease::keep_newest(&mut incomplete, limits::INCOMPLETE_SNAPSHOTS_MAX);
+        incomplete
     }
 
-    /// The snapshots of a client that are known to lack data.
-    pub fn lacking_snapshots(&self, client: &ClientId) -> BTreeSet<SnapshotId> {
+    /// The snapshots of a client that are known to have missing chunks or a lost commit.
+    pub fn incomplete_snapshots(&self, client: &ClientId) -> BTreeSet<SnapshotId> {
         let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
-        holder.chains.keys().flat_map(|repository| self.lacking(holder, repository)).map(|it| it.snapshot).collect()
+        holder.chains.keys().flat_map(|repository| ids_of(&self.incomplete_in(holder, repository))).collect()
     }
 
-    /// Those of them that refer to chunks which no index segment has.
+    /// The incomplete snapshots that refer to chunks which no index segment has.
     pub fn never_stored_snapshots(&self, client: &ClientId, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
-        self.clients.get(client).map(|holder| holder.keeping.never_stored(repository)).unwrap_or_default()
+        self.clients.get(client).map(|holder| holder.attestation.never_stored(repository)).unwrap_or_default()
     }
 
     /// The number of a domain's suspect objects that need attention.
@@ -240,11 +248,13 @@ impl Ledger {
     /// An object that is gone for good stays suspect, so that no backup relies on it. It stops counting once every
     /// snapshot is known to be whole or was given up. A damaged pack counts until a prune has deleted it.
     pub fn unresolved_suspects(&self, repository: &RepositoryId, domain: &DomainId) -> u64 {
-        let Some(reuse) = self.reuse(repository, domain).filter(|reuse| reuse.suspects().next().is_some()) else {
+        let Some(reuse) = self.reuse(repository, domain) else { return 0 };
+        if reuse.suspects().next().is_none() {
             return 0;
-        };
+        }
         let is_resolved = self.is_damage_resolved(repository, domain);
-        let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.prefix, ObjectPrefix::Pack(_));
+        let is_damaged_pack =
+            |suspect: &Suspect| !suspect.is_missing && matches!(suspect.key.prefix, ObjectPrefix::Pack(_));
         reuse.suspects().filter(|suspect| !is_resolved || is_damaged_pack(suspect)).count() as u64
     }
 
@@ -253,7 +263,7 @@ impl Ledger {
         let Some(reuse) = self.reuse(repository, domain) else { return true };
         let epoch = reuse.suspects.newest_shared();
         let mut members = self.clients.values().filter(|client| client.enrollment.domain == *domain);
-        reuse.has_room()
+        reuse.can_record_losses()
             && reuse.lost.is_empty()
             && !reuse.needs_reindex()
             && members.all(|member| self.is_whole(member, repository, epoch))
@@ -262,56 +272,11 @@ impl Ledger {
     /// Whether a client's snapshots are known to need no object that was suspect in this epoch.
     fn is_whole(&self, holder: &Client, repository: &RepositoryId, epoch: u64) -> bool {
         let Some(chain) = holder.chains.get(repository) else { return true };
-        let attest = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
+        let attest = holder.attestation.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let first = attestable(chain).next().map_or(0, |snapshot| snapshot.commit.sequence);
         let attested = first..=attest.map_or(0, |attest| attest.through);
-        self.lacking(holder, repository).is_empty()
+        self.incomplete_in(holder, repository).is_empty()
             && chain.visible().all(|snapshot| snapshot.epoch >= epoch || attested.contains(&snapshot.commit.sequence))
-    }
-
-    /// Summarizes the snapshots that a client could restore.
-    pub fn protection(&self, client: &ClientId) -> Protection {
-        self.protection_by(client, |_| true)
-    }
-
-    /// The same for some of its series. `lacking` still counts all snapshots.
-    pub fn protection_by(&self, client: &ClientId, counts: impl Fn(&SeriesId) -> bool) -> Protection {
-        let mut protection = Protection::default();
-        let mut newest_lacking = None;
-        let Some(holder) = self.clients.get(client) else { return protection };
-        for (repository, chain) in &holder.chains {
-            let attest = holder.keeping.attests.get(repository);
-            let lacking = self.lacking(holder, repository);
-            protection.lacking += lacking.len() as u64;
-            let last_backups = std::cell::LazyCell::new(|| chain.last_backup_times());
-
-            for snapshot in chain.visible().rev().filter(|it| it.commit.complete && counts(&it.commit.series)) {
-                let at = Some(self.time.corrected(snapshot.at).min(snapshot.taken_at()));
-                if lacking.iter().any(|lacking| lacking.snapshot == snapshot.id) {
-                    newest_lacking = newest_lacking.max(at);
-                    continue;
-                }
-
-                let reuse = self.reuse.get(&(*repository, holder.enrollment.domain));
-                let is_current = |attest: &Attest| {
-                    reuse.is_none_or(|it| it.has_room() && attest.epoch >= it.suspects.newest_shared())
-                };
-                if at > protection.newest {
-                    protection.newest = at;
-                    protection.is_present =
-                        attest.is_some_and(|it| is_current(it) && it.through >= snapshot.commit.sequence);
-                }
-                // Whatever was committed before the newest backup was also taken before it.
-                if snapshot.imported().is_none() {
-                    protection.newest_own = protection.newest_own.max(at);
-                    break;
-                }
-                // A rewritten snapshot stands for its forgotten original, but cannot claim a later time than any backup.
-                let backup_at = last_backups.get(&snapshot.commit.series).map(|at| self.time.corrected(*at));
-                protection.newest_own = protection.newest_own.max(at.min(backup_at));
-            }
-        }
-        Protection { is_behind: newest_lacking > protection.newest, ..protection }
     }
 
     /// The clients, starting at `from`, that are due for attestation. Skips those with unpublished segments.
@@ -322,22 +287,26 @@ impl Ledger {
         self.clients.range((from, Bound::Unbounded)).flat_map(move |(id, client)| {
             let is_due = |repository: &&RepositoryId| {
                 let epoch = epochs.get(&(**repository, client.enrollment.domain));
-                epoch.is_some_and(|epoch| self.is_due(id, client, repository, *epoch))
+                epoch.is_some_and(|epoch| self.is_attestation_due(id, client, repository, *epoch))
             };
             client.chains.keys().filter(is_due).map(|repository| (*id, *repository)).collect::<Vec<_>>()
         })
     }
 
-    fn is_due(&self, id: &ClientId, client: &Client, repository: &RepositoryId, epoch: u64) -> bool {
-        let newest = client.chains.get(repository).and_then(|chain| chain.visible().next_back());
-        let Some(newest) = newest else { return false };
-        let Some(reuse) = self.reuse.get(&(*repository, client.enrollment.domain)) else { return false };
-        let is_behind = client.keeping.attests.get(repository).is_none_or(|attest| {
-            attest.through < newest.commit.sequence
-                || attest.epoch < epoch
-                || attest.again && !attest.lacking.is_empty()
+    /// Whether a client's snapshots in a repository need attestation and can be attested. `epoch` is the suspect epoch of
+    /// the domain's newest loss.
+    fn is_attestation_due(&self, id: &ClientId, client: &Client, repository: &RepositoryId, epoch: u64) -> bool {
+        let Some(chain) = client.chains.get(repository) else { return false };
+        let Some(newest) = chain.visible().next_back() else { return false };
+        let Some(reuse) = self.reuse(repository, &client.enrollment.domain) else { return false };
+
+        let is_behind = client.attestation.attests.get(repository).is_none_or(|attest| {
+            let has_new_snapshot = attest.through < newest.commit.sequence;
+            let has_new_loss = attest.epoch < epoch;
+            let awaits_recheck = attest.again && !attest.lacking.is_empty();
+            has_new_snapshot || has_new_loss || awaits_recheck
         });
-        !client.keeping.keepers.is_empty() && is_behind && reuse.is_indexed(id)
+        !client.attestation.keepers.is_empty() && is_behind && reuse.is_indexed(id)
     }
 
     /// The next attestation work for a client, if any is due.
@@ -347,37 +316,45 @@ impl Ledger {
         let domain = holder.enrollment.domain;
         let reuse = self.reuse.get(&(*repository, domain))?;
         let epoch = reuse.suspects.newest_shared();
-        if !self.is_due(client, holder, repository, epoch) {
+        if !self.is_attestation_due(client, holder, repository, epoch) {
             return None;
         }
 
-        let recorded = holder.keeping.attests.get(repository).filter(|attest| attest.epoch >= epoch);
+        let recorded = holder.attestation.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let mut found = recorded.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
-        let covered: Vec<&SnapshotRecord> = attestable(chain).collect();
-        let covered = || covered.iter().copied();
+
+        let (attested, unattested): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
+            attestable(chain).partition(|snapshot| snapshot.commit.sequence <= found.through);
+        let fresh: Vec<SnapshotRecord> = unattested.into_iter().take(AT_ONCE).cloned().collect();
+
         // Snapshots after `through` are attested again: an undelete may have lowered it.
-        let attested = covered().filter(|snapshot| snapshot.commit.sequence <= found.through);
-        let attested_ids: BTreeSet<SnapshotId> = attested.map(|snapshot| snapshot.id).collect();
-        found.lacking.retain(|lacking| attested_ids.contains(&lacking.snapshot));
-        let lacking: BTreeSet<SnapshotId> = found.lacking.iter().map(|lacking| lacking.snapshot).collect();
+        let attested_ids: BTreeSet<SnapshotId> = attested.iter().map(|snapshot| snapshot.id).collect();
+        found.lacking.retain(|incomplete| attested_ids.contains(&incomplete.snapshot));
+        let incomplete_ids = ids_of(&found.lacking);
+        let (incomplete, intact): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
+            attested.into_iter().partition(|snapshot| incomplete_ids.contains(&snapshot.id));
 
-        let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > found.through;
-        let fresh: Vec<SnapshotRecord> = covered().filter(is_new).take(AT_ONCE).cloned().collect();
+        let base = intact.last().copied().cloned();
+        let again =
+            if found.again && fresh.is_empty() { self.choose_rechecks(client, reuse, &incomplete) } else { Vec::new() };
+        Some(Unattested { domain, keepers: holder.attestation.keepers.clone(), base, fresh, again, found })
+    }
 
-        let again = covered().rev().filter(|snapshot| lacking.contains(&snapshot.id));
-        let mut again: Vec<SnapshotRecord> =
-            if found.again && fresh.is_empty() { again.cloned().collect() } else { Vec::new() };
+    /// Chooses the incomplete snapshots to check again in one turn. `incomplete` has the oldest first.
+    fn choose_rechecks(&self, client: &ClientId, reuse: &Reuse, incomplete: &[&SnapshotRecord]) -> Vec<SnapshotRecord> {
+        let mut rechecks: Vec<SnapshotRecord> = incomplete.iter().rev().copied().cloned().collect();
         // Always check the newest, and rotate through the older ones.
-        if let Some((_, older)) = again.split_first_mut().filter(|(_, older)| !older.is_empty()) {
-            older.rotate_left((self.applied.unwrap_or_default() % older.len() as u64) as usize);
+        if let [_newest, older @ ..] = rechecks.as_mut_slice()
+            && !older.is_empty()
+        {
+            let turn = self.applied.unwrap_or_default() % older.len() as u64;
+            older.rotate_left(turn as usize);
         }
-        // No returned data completes a snapshot without its commit, so those must not use up the checks.
-        again.sort_by_key(|snapshot| reuse.is_suspect(&ObjectPrefix::Snapshot(*client).object(snapshot.commit.object)));
-        again.truncate(AT_ONCE);
-
-        let mut intact = covered().rev().filter(|snapshot| !is_new(snapshot) && !lacking.contains(&snapshot.id));
-        let base = intact.next().cloned();
-        Some(Unattested { domain, keepers: holder.keeping.keepers.clone(), base, fresh, again, found })
+        // Snapshots whose commit is lost go last, because no returned data can complete them.
+        rechecks
+            .sort_by_key(|snapshot| reuse.is_suspect(&ObjectPrefix::Snapshot(*client).object(snapshot.commit.object)));
+        rechecks.truncate(AT_ONCE);
+        rechecks
     }
 }
 
@@ -394,8 +371,13 @@ impl Reuse {
         self.own.is_empty() && self.lost.is_empty() && !self.needs_reindex()
     }
 
+    /// The oldest suspect epoch whose attestation results are valid. None if some losses may be unrecorded.
+    pub(super) fn oldest_valid_epoch(&self) -> Option<u64> {
+        self.can_record_losses().then(|| self.suspects.newest_shared())
+    }
+
     /// Whether the suspect set can take another batch. If not, some losses may be unrecorded.
-    fn has_room(&self) -> bool {
+    fn can_record_losses(&self) -> bool {
         self.suspects.shared() + limits::SUSPECTS_AT_ONCE <= limits::SUSPECT_OBJECTS_MAX
     }
 }

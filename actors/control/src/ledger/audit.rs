@@ -30,7 +30,7 @@ pub(super) struct Audit {
 
 impl Audit {
     /// Adds entries from a serialized ledger, in any order.
-    pub fn take(&mut self, entries: Vec<AuditEntry>) {
+    pub fn load(&mut self, entries: Vec<AuditEntry>) {
         self.entries.extend(entries);
         self.entries.make_contiguous().sort_unstable_by_key(|entry| entry.number);
     }
@@ -44,9 +44,9 @@ impl Ledger {
         let name = if record.keyset_under(&self.root()).is_some() {
             "root".to_owned()
         } else {
-            let admins = self.keyset.iter().flat_map(|admitted| &admitted.keyset.admins);
-            let admin = admins.into_iter().find(|admin| admin.key == *record.author() && !is_keyset);
-            admin.ok_or_else(|| Failure::denied("this record is not signed by an authorized key"))?.name.clone()
+            // Only the root may sign a keyset.
+            let admin = if is_keyset { None } else { self.admin_name(record.author()) };
+            admin.ok_or_else(|| Failure::denied("this record is not signed by an authorized key"))?
         };
         if !self.is_recent(record.hash()) {
             self.record_signed_act(&record, name);
@@ -64,14 +64,14 @@ impl Ledger {
         } else {
             limits::AUDIT_RECORD_BYTES_MAX
         };
-        let short = signed.head.body.len() + signed.body.0.len() <= limit;
+        let fits = signed.head.body.len() + signed.body.0.len() <= limit;
         self.record_act(Act::Signed {
             author: *record.author(),
             name,
             subject: record.subject(),
             version: record.version(),
             hash: *record.hash(),
-            record: short.then(|| signed.clone()),
+            record: fits.then(|| signed.clone()),
         });
     }
 
@@ -102,7 +102,7 @@ impl Ledger {
     }
 
     fn is_recent(&self, wanted: &Hash) -> bool {
-        let recent = self.audit.entries.iter().rev().take(RECENT);
-        recent.into_iter().any(|entry| matches!(&entry.act, Act::Signed { hash, .. } if hash == wanted))
+        let mut recent = self.audit.entries.iter().rev().take(RECENT);
+        recent.any(|entry| matches!(&entry.act, Act::Signed { hash, .. } if hash == wanted))
     }
 }

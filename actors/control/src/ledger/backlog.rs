@@ -18,10 +18,12 @@ impl Ledger {
         for ((repository, _), reuse) in &self.reuse {
             // The segments are sorted by client, and each client's oldest comes first.
             let mut previous = None;
-            let oldest = reuse.own().iter().filter(|(client, _)| previous.replace(*client) != Some(*client));
-            for (client, segment) in oldest {
-                let chain = self.clients.get(client).and_then(|client| client.chains.get(repository));
-                let snapshot = chain.and_then(|chain| chain.committed_under(segment.lease));
+            for (client, segment) in reuse.own() {
+                if previous == Some(client) {
+                    continue;
+                }
+                previous = Some(client);
+                let snapshot = self.chain(client, repository).and_then(|chain| chain.committed_under(segment.lease));
                 if snapshot.is_some_and(|snapshot| self.corrected(snapshot.at) < time) {
                     chains.insert((*client, *repository));
                 }
@@ -34,7 +36,7 @@ impl Ledger {
     pub fn unattested_before(&self, time: UnixMillis) -> BTreeSet<(ClientId, RepositoryId)> {
         let is_overdue = |(client, repository): &(ClientId, RepositoryId)| {
             let Some(holder) = self.clients.get(client) else { return false };
-            let through = holder.keeping.attested_through(repository);
+            let through = holder.attestation.attested_through(repository);
             let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > through;
             let mut unattested = self.history_in(client, repository).take_while(is_new);
             unattested.any(|snapshot| self.corrected(snapshot.at) < time && !self.is_forgotten(snapshot))

@@ -58,16 +58,19 @@ pub fn is_behind(last: Option<&Last>, now: &Fingerprint) -> bool {
     last.is_none_or(|last| last.of.unrecoverable() != now.unrecoverable())
 }
 
-/// Whether another backup is due. A status request (`asks`) shortens the wait, so that a storage which has filled up,
+/// Whether another backup is due. A status request (`is_requested`) shortens the wait, so that a storage which has filled up,
 /// and therefore refuses clients' backups too, is noticed.
-pub fn is_due(last: Option<&Last>, now: &Fingerprint, asks: bool) -> bool {
-    let Some(Last { of, age, bytes }) = last else { return true };
-    let pause = SOON.max(time_for(*bytes));
-    match (of.unrecoverable() == now.unrecoverable(), of.applied == now.applied) {
-        (true, true) => *age >= FULL_BACKUP_INTERVAL,
-        (true, false) => *age >= pause.max(if asks { ASKED } else { LATER }),
-        (false, _) => *age >= pause,
-    }
+pub fn is_due(last: Option<&Last>, now: &Fingerprint, is_requested: bool) -> bool {
+    let Some(last) = last else { return true };
+    let pause = SOON.max(time_for(last.bytes));
+    let interval = if last.of.unrecoverable() != now.unrecoverable() {
+        pause
+    } else if last.of.applied != now.applied {
+        pause.max(if is_requested { ASKED } else { LATER })
+    } else {
+        FULL_BACKUP_INTERVAL
+    };
+    last.age >= interval
 }
 
 /// The time that `bytes` take at the allowed bandwidth.
@@ -101,14 +104,14 @@ impl Series {
 /// Selects the backups to keep: the last `newest`, and the latest backup of each of the last `newest / 4` series. Each
 /// backup is given as its list of volumes, oldest backup first.
 pub fn kept(backups: &[Vec<ObjectName>], newest: usize) -> Vec<bool> {
-    let mut wholes = BTreeSet::new();
-    let newest_first = backups.iter().rev().enumerate();
-    let mut kept: Vec<bool> = newest_first
-        .map(|(index, volumes)| {
-            let is_other = wholes.insert(volumes.first());
-            index < newest || (is_other && wholes.len() <= newest / 4)
-        })
-        .collect();
+    let mut full_backups = BTreeSet::new();
+    let mut kept = Vec::new();
+    for (age, volumes) in backups.iter().rev().enumerate() {
+        // The first volume is the full backup that begins the series.
+        let is_latest_of_series = full_backups.insert(volumes.first());
+        let is_series_recent = full_backups.len() <= newest / 4;
+        kept.push(age < newest || (is_latest_of_series && is_series_recent));
+    }
     kept.reverse();
     kept
 }

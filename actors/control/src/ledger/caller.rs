@@ -41,14 +41,12 @@ impl Ledger {
 
     /// Refuses an unwrapped command if its client's keys have been replaced.
     pub(super) fn check_first_keys(&self, command: &Command) -> Result<(), Failure> {
-        match command.caller().and_then(|client| self.enrollment(&client)) {
-            Some(enrollment)
-                if enrollment.certificate_number != FIRST && self.cluster_version() >= cluster_version::FLEET =>
-            {
-                Err(replaced())
-            }
-            _ => Ok(()),
+        let enrollment = command.caller().and_then(|client| self.enrollment(&client));
+        let has_later_keys = enrollment.is_some_and(|enrollment| enrollment.certificate_number != FIRST);
+        if has_later_keys && self.cluster_version() >= cluster_version::FLEET {
+            return Err(replaced());
         }
+        Ok(())
     }
 }
 

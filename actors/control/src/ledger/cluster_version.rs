@@ -1,4 +1,4 @@
-//! Cluster versions (levels) of the log, and the state that a ledger keeps from level 2 on.
+//! Cluster versions (levels) of the log, and the state that a ledger keeps from version 2 on.
 //!
 //! Invariant: the version never falls, and rises by one once every orchestrator in the current keyset has signed that
 //! it supports the next. A ledger holds no state of a later version, so older programs can read all its parts.
@@ -24,9 +24,9 @@ use super::{Ledger, refused};
 pub(super) struct Later {
     /// The cluster version.
     level: u8,
-    /// The last backup. Level 2.
+    /// The last backup. Cluster version 2.
     backup: Option<LedgerBackup>,
-    /// Index of the last entry that calls for a new ledger backup. Level 2.
+    /// Index of the last entry that calls for a new ledger backup. Cluster version 2.
     changed: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ impl Ledger {
         self.later.level
     }
 
-    /// The last backup of this ledger, as far as it was noted: from level 2 on.
+    /// The last backup of this ledger, as far as it was noted: from version 2 on.
     pub fn backup(&self) -> Option<&LedgerBackup> {
         self.later.backup.as_ref()
     }
@@ -72,10 +72,8 @@ impl Ledger {
             }
         }
 
-        let roster = self.keyset.iter().flat_map(|admitted| &admitted.keyset.orchestrators);
-        let mut count = 0;
+        let roster = self.keyset().map_or(&[][..], |(_, keyset)| &keyset.orchestrators[..]);
         for orchestrator in roster {
-            count += 1;
             if !supporters.contains(&orchestrator.key) {
                 return Err(Failure::invalid(format!(
                     "{} has not reported that it supports cluster version {level}: upgrade it first",
@@ -83,7 +81,7 @@ impl Ledger {
                 )));
             }
         }
-        if count == 0 {
+        if roster.is_empty() {
             return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
 
@@ -99,7 +97,7 @@ impl Ledger {
 
     /// Updates `changed`, unless the entry contains only bookkeeping commands.
     pub(super) fn note_changed(&mut self, index: u64, entry: &Entry) {
-        let quiet = |command: &Command| {
+        let is_bookkeeping = |command: &Command| {
             matches!(
                 command,
                 Command::NoteBackup { .. }
@@ -116,7 +114,7 @@ impl Ledger {
                     | Command::Prune { step: PruneStep::Progress(_), .. }
             )
         };
-        if self.cluster_version() >= cluster_version::BACKUPS_NOTED && !entry.commands.iter().all(quiet) {
+        if self.cluster_version() >= cluster_version::BACKUPS_NOTED && !entry.commands.iter().all(is_bookkeeping) {
             self.later.changed = Some(index);
         }
     }

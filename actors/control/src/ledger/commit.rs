@@ -70,10 +70,10 @@ impl Ledger {
         };
         chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
 
-        let is_counted = self.cluster_version() >= cluster_version::RETENTION;
+        let tracks_usage = self.cluster_version() >= cluster_version::RETENTION;
         let reuse = self.reuse.entry((repository, domain)).or_default();
         reuse.queue_segments(client, &commit.segments);
-        if is_counted {
+        if tracks_usage {
             reuse.measured.committed = reuse.measured.committed.saturating_add(commit.bytes_stored);
         }
         self.sample_usage(repository, domain);

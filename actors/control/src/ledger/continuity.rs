@@ -8,7 +8,7 @@
 
 use protocol::{
     format::kit::KeyCertificate,
-    ids::{Hash, PublicKey},
+    ids::{ClientId, Hash, PublicKey},
     replicated::{Enrollment, Findings, SnapshotRecord, Tenure, cluster_version},
 };
 
@@ -23,6 +23,16 @@ fn is_later_state(now: &SnapshotRecord, then: &SnapshotRecord) -> bool {
     *now == expected
 }
 
+/// Whether a tenure has the same keys as before, and the same key ring if it had one.
+fn is_same_tenure(now: &Tenure, then: &Tenure) -> bool {
+    let ring_hashes = |tenure: &Tenure| {
+        let wrapped = tenure.ring.as_ref()?;
+        Some((wrapped.key_certificate.hash(), Hash::of(&wrapped.ring.0)))
+    };
+    let has_same_keys = now.number == then.number && now.keys == then.keys && now.kit == then.kit;
+    has_same_keys && (then.ring.is_none() || ring_hashes(now) == ring_hashes(then))
+}
+
 impl Ledger {
     /// Describes the differences from `earlier` that no log entries could have caused.
     pub fn contradictions(&self, earlier: &Self) -> Vec<String> {
@@ -30,19 +40,35 @@ impl Ledger {
         if earlier.is_importing() || earlier.clients.is_empty() {
             return Vec::new();
         }
-        let whole = [
-            (self.cluster_version() < earlier.cluster_version(), "the cluster version has decreased"),
-            (self.incarnation != earlier.incarnation || self.is_importing(), "the ledger has restarted as if rebuilt"),
-        ];
-        let whole = whole.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| what.to_owned());
-        let of_clients = earlier.clients.iter().filter_map(|(id, was)| {
-            let what = self.clients.get(id).map_or(Some("is missing"), |now| {
-                now.contradiction(was, earlier.cluster_version(), &|next| self.has_approved(earlier, next))
-                    .or_else(|| self.disposition_contradiction(earlier, now, was))
-            })?;
-            Some(format!("the client {:?} {what}", was.enrollment.name))
-        });
-        whole.chain(of_clients).collect()
+
+        let mut contradictions = Vec::new();
+        if self.cluster_version() < earlier.cluster_version() {
+            contradictions.push("the cluster version has decreased".to_owned());
+        }
+        if self.incarnation != earlier.incarnation || self.is_importing() {
+            contradictions.push("the ledger has restarted as if rebuilt".to_owned());
+        }
+        for (id, was) in &earlier.clients {
+            if let Some(contradiction) = self.client_contradiction(earlier, id, was) {
+                contradictions.push(format!("the client {:?} {contradiction}", was.enrollment.name));
+            }
+        }
+        contradictions
+    }
+
+    /// The reason why a client's state cannot have come from `was`, which is its state in the `earlier` ledger.
+    fn client_contradiction(&self, earlier: &Self, id: &ClientId, was: &Client) -> Option<&'static str> {
+        let Some(now) = self.clients.get(id) else { return Some("is missing") };
+        let is_approved = |certificate: &KeyCertificate| self.has_approved(earlier, certificate);
+        now.contradiction(was, earlier.cluster_version(), &is_approved)
+            .or_else(|| self.disposition_contradiction(earlier, now, was))
+    }
+
+    /// Whether a key may have been an admin's at some time since the `earlier` ledger. If a keyset lies between the two,
+    /// its admins are unknown, so any key may have been.
+    pub(super) fn may_have_been_admin(&self, earlier: &Self, key: &PublicKey) -> bool {
+        let keyset_number = |ledger: &Self| ledger.keyset().map_or(0, |(number, _)| number);
+        self.is_admin(key) || earlier.is_admin(key) || keyset_number(self) > keyset_number(earlier) + 1
     }
 }
 
@@ -72,6 +98,7 @@ impl Client {
         }
     }
 
+    /// Whether every snapshot of `was` is unchanged, or lies below the floor of dropped records.
     fn has_snapshots_of(&self, was: &Self) -> bool {
         let is_there = |then: &SnapshotRecord| {
             let Some(chain) = self.chains.get(&then.repository) else { return false };
@@ -89,37 +116,35 @@ impl Client {
         self.chains.iter().all(|(repository, chain)| chain.has_floor_after(earlier(repository)))
     }
 
-    /// Ignores the escrow boxes, which may be added and evicted.
+    /// Whether the key history and the approvals of `was` are unchanged. Escrow boxes may be added and evicted.
     fn has_tenures_of(&self, was: &Self) -> bool {
-        let keys = |it: &Tenure| (it.number, it.keys, it.kit);
-        let ring =
-            |it: &Tenure| it.ring.as_ref().map(|sealed| (sealed.key_certificate.hash(), Hash::of(&sealed.ring.0)));
-        let is_same = |now, then| keys(now) == keys(then) && (then.ring.is_none() || ring(now) == ring(then));
         let has_approvals = was.approvals.iter().all(|(number, terms)| self.approvals.get(number) == Some(terms));
-        has_approvals && was.tenures.iter().all(|then| self.tenures.iter().any(|now| is_same(now, then)))
+        let has_tenure = |then: &Tenure| self.tenures.iter().any(|now| is_same_tenure(now, then));
+        has_approvals && was.tenures.iter().all(has_tenure)
     }
 
     /// Whether every key replacement since `was` is certified by the recovery kit that was current before it, or
     /// approved by an admin.
     fn has_keys_after(&self, was: &Self, is_approved: IsApproved<'_>) -> bool {
         let Enrollment { client, certificate_number: mut number, mut keys, mut kit, .. } = was.enrollment;
-        let mut signed: Vec<PublicKey> = was.commit_keys().collect();
+        let mut certified_keys: Vec<PublicKey> = was.commit_keys().collect();
         for tenure in self.tenures.iter().filter(|tenure| tenure.number > was.enrollment.certificate_number) {
-            let key_certificate =
-                tenure.ring.as_ref().and_then(|ring| KeyCertificate::open(&ring.key_certificate).ok());
-            let is_next =
-                |it: &KeyCertificate| (it.client, it.number, it.commit) == (client, number + 1, tenure.keys.commit);
-            let is_certified = |it: &KeyCertificate| it.follows(&kit) || is_approved(it);
-            let Some(key_certificate) = key_certificate.filter(|it| is_next(it) && is_certified(it)) else {
+            let Some(ring) = &tenure.ring else { return false };
+            let Ok(certificate) = KeyCertificate::open(&ring.key_certificate) else { return false };
+            let is_next = certificate.client == client
+                && certificate.number == number + 1
+                && certificate.commit == tenure.keys.commit;
+            if !is_next || !(certificate.follows(&kit) || is_approved(&certificate)) {
                 return false;
-            };
-            number = key_certificate.number;
+            }
+
+            number = certificate.number;
             keys = tenure.keys;
-            kit = key_certificate.kit;
-            signed.push(keys.commit);
+            kit = certificate.kit;
+            certified_keys.push(keys.commit);
         }
         let now = &self.enrollment;
         (now.certificate_number, now.keys, now.kit) == (number, keys, kit)
-            && self.commit_keys().all(|key| signed.contains(&key))
+            && self.commit_keys().all(|key| certified_keys.contains(&key))
     }
 }

@@ -67,18 +67,27 @@ impl Ledger {
         self.parts().map(|(key, part)| PartHash::of(&key, &part))
     }
 
-    /// The changes for a replica with the fingerprints `there`. Yields `None` for each part that it already has.
-    pub fn changes_for(&self, mut there: BTreeSet<PartHash>) -> impl Iterator<Item = Option<Change>> {
+    /// The changes for a replica with the fingerprints `replica`. Yields `None` for each part that it already has.
+    pub fn changes_for(&self, mut replica: BTreeSet<PartHash>) -> impl Iterator<Item = Option<Change>> {
         let mut parts = self.parts();
-        let mut hasher = Some(blake3::Hasher::new());
+        let mut hasher = blake3::Hasher::new();
+        let mut is_finished = false;
         std::iter::from_fn(move || {
             if let Some((key, part)) = parts.next() {
                 let fingerprint = PartHash::of(&key, &part);
-                hasher.iter_mut().for_each(|hasher| _ = hasher.update(&fingerprint.0));
-                return Some((!there.remove(&fingerprint)).then_some(Change::Part(key, Blob(part))));
+                hasher.update(&fingerprint.0);
+                let is_in_replica = replica.remove(&fingerprint);
+                return Some(if is_in_replica { None } else { Some(Change::Part(key, Blob(part))) });
             }
-            let gone = there.pop_first().map(Change::Gone);
-            gone.or_else(|| Some(Change::Whole(Hash(*hasher.take()?.finalize().as_bytes())))).map(Some)
+            // The fingerprints that remain belong to parts that this ledger does not have.
+            if let Some(fingerprint) = replica.pop_first() {
+                return Some(Some(Change::Gone(fingerprint)));
+            }
+            if is_finished {
+                return None;
+            }
+            is_finished = true;
+            Some(Some(Change::Whole(Hash(*hasher.finalize().as_bytes()))))
         })
     }
 
@@ -112,15 +121,17 @@ mod tests {
         let all: Vec<Change> = from.changes_for(to.fingerprints().collect()).flatten().collect();
         let take = |some: &[Change]| {
             let mut changes = Changes::default();
-            some.iter().cloned().for_each(|change| changes.take(change));
+            for change in some.iter().cloned() {
+                changes.take(change);
+            }
             changes
         };
         let (last, others) = all.split_last().unwrap();
         assert!(take(&all).are_complete() && !take(others).are_complete());
         assert!(to.changed_by(take(others), empty()).is_err());
         if let [_, rest @ ..] = others {
-            let lacking = [rest, std::slice::from_ref(last)].concat();
-            assert!(to.changed_by(take(&lacking), empty()).is_err(), "one change was lost");
+            let without_first = [rest, std::slice::from_ref(last)].concat();
+            assert!(to.changed_by(take(&without_first), empty()).is_err(), "one change was lost");
         }
         (others.len(), to.changed_by(take(&all), empty()).unwrap())
     }

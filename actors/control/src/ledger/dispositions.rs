@@ -26,9 +26,9 @@ pub(super) type Statement = (Signed, Option<SignedRecord>);
 
 /// A series, and whether its imports or its ordinary snapshots are meant. A client chooses its series, so it could
 /// put both into one; neither kind may then displace the other.
-type Series = (SeriesId, bool);
+pub(super) type Series = (SeriesId, bool);
 
-fn series_of(snapshot: &SnapshotRecord) -> Series {
+pub(super) fn series_of(snapshot: &SnapshotRecord) -> Series {
     (snapshot.commit.series, snapshot.imported().is_some())
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Holds {
 }
 
 impl Chain {
-    /// The details, if the snapshot with this sequence number is forgotten.
+    /// When and by whom the snapshot with this sequence number was forgotten. None if it is visible.
     pub fn forgotten(&self, sequence: u64) -> Option<&Forgotten> {
         self.dispositions.get(&sequence)?.forgotten()
     }
@@ -58,37 +58,8 @@ impl Chain {
         complete.map(|snapshot| (series_of(snapshot), snapshot.commit.sequence)).collect()
     }
 
-    /// The same with the forgotten ones.
-    fn newest_committed(&self) -> BTreeMap<Series, u64> {
-        let complete = self.snapshots.values().filter(|snapshot| snapshot.commit.complete);
-        complete.map(|snapshot| (series_of(snapshot), snapshot.commit.sequence)).collect()
-    }
-
-    /// Whether each record that only an earlier state has can have been purged and then dropped.
-    fn may_have_dropped(&self, before: &Self, actions: &BTreeMap<SnapshotId, Vec<DispositionAction>>) -> bool {
-        let is_gone = |snapshot: &&SnapshotRecord| !self.snapshots.contains_key(&snapshot.commit.sequence);
-        let mut gone = before.snapshots.values().filter(is_gone).peekable();
-        if gone.peek().is_none() {
-            return true;
-        }
-        let newest = self.newest_committed();
-        let last = self.newest().map_or(0, |last| last.commit.sequence);
-        let is_explained = gone.all(|snapshot| {
-            let sequence = snapshot.commit.sequence;
-            let is_followed = newest.get(&series_of(snapshot)).is_some_and(|newest| *newest > sequence);
-            let is_newest = sequence > last || snapshot.commit.complete && !is_followed;
-            let actions = actions.get(&snapshot.id).map_or(&[][..], Vec::as_slice);
-            let was_purged = may_be_purged(before.dispositions.get(&sequence), actions, is_followed);
-            was_purged && !is_newest && snapshot.imported().is_none()
-        });
-        if is_explained {
-            probe::sometimes("a voter accepts that records were dropped");
-        }
-        is_explained
-    }
-
     /// Whether a later complete snapshot of the same series follows this one.
-    fn is_followed(&self, sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
+    pub(super) fn is_followed(&self, sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
         let series = self.snapshots.get(&sequence).map(series_of);
         series.and_then(|series| newest.get(&series)).is_some_and(|newest| *newest > sequence)
     }
@@ -106,8 +77,8 @@ impl Client {
         let is_forgotten =
             |disposition: Option<Disposition>| disposition.is_some_and(|disposition| disposition.forgotten().is_some());
         match (is_forgotten(was), is_forgotten(disposition)) {
-            (false, true) => self.keeping.forget(repository, &id),
-            (true, false) => self.keeping.attest_again(repository, sequence),
+            (false, true) => self.attestation.forget(repository, &id),
+            (true, false) => self.attestation.attest_again(repository, sequence),
             _ => {}
         }
     }
@@ -125,16 +96,18 @@ impl Client {
         let newest = chain.newest_complete();
         let is_due = |snapshot: &&SnapshotRecord| {
             let sequence = snapshot.commit.sequence;
-            chain.forgotten(sequence).filter(|it| it.purged.is_none()).is_some_and(|it| {
-                let is_over = Forgotten { at: time.corrected(it.at), ..*it }.grace_ends() <= now;
-                match it.by {
-                    ForgottenBy::AdminNow => true,
-                    ForgottenBy::Policy(_) => {
-                        is_over && chain.is_followed(sequence, &newest) && !self.may_share(&snapshot.id, now)
-                    }
-                    ForgottenBy::Admin | ForgottenBy::Owner | ForgottenBy::Rebuild => is_over,
+            let Some(forgotten) = chain.forgotten(sequence) else { return false };
+            if forgotten.purged.is_some() {
+                return false;
+            }
+            let is_grace_over = Forgotten { at: time.corrected(forgotten.at), ..*forgotten }.grace_ends() <= now;
+            match forgotten.by {
+                ForgottenBy::AdminNow => true,
+                ForgottenBy::Policy(_) => {
+                    is_grace_over && chain.is_followed(sequence, &newest) && !self.may_share(&snapshot.id, now)
                 }
-            })
+                ForgottenBy::Admin | ForgottenBy::Owner | ForgottenBy::Rebuild => is_grace_over,
+            }
         };
         chain.snapshots.values().filter(is_due).map(|snapshot| snapshot.commit.sequence).collect()
     }
@@ -144,7 +117,8 @@ impl Client {
 fn disposition_after(
     id: &SnapshotId,
     disposition: Option<Disposition>,
-    (action, is_admin): (DispositionAction, bool),
+    action: DispositionAction,
+    is_admin: bool,
     at: UnixMillis,
 ) -> Result<Option<Disposition>, Failure> {
     let forgotten = |by| Ok(Some(Disposition::Forgotten(Forgotten { at, by, purged: None })));
@@ -197,7 +171,7 @@ impl Ledger {
         }
 
         let at = self.cluster_time();
-        let holder = self.holder(&client)?;
+        let holder = self.enrolled_mut(&client)?;
         if holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
             return Ok(());
         }
@@ -210,9 +184,12 @@ impl Ledger {
         let mut wanted: BTreeSet<SnapshotId> = snapshots.into_iter().collect();
         let mut changes = Vec::new();
         for (repository, chain) in &holder.chains {
-            for (sequence, snapshot) in chain.snapshots.iter().filter(|(_, snapshot)| wanted.remove(&snapshot.id)) {
-                let disposition =
-                    disposition_after(&snapshot.id, chain.dispositions.get(sequence).copied(), (action, is_admin), at)?;
+            for (sequence, snapshot) in &chain.snapshots {
+                if !wanted.remove(&snapshot.id) {
+                    continue;
+                }
+                let current = chain.dispositions.get(sequence).copied();
+                let disposition = disposition_after(&snapshot.id, current, action, is_admin, at)?;
                 changes.push((*repository, *sequence, disposition));
             }
         }
@@ -220,10 +197,11 @@ impl Ledger {
             return Err(Failure::not_found(format!("this client has no snapshot {}", unknown.short())));
         }
 
-        changes.iter().for_each(|(repository, sequence, disposition)| {
-            holder.set_disposition(repository, *sequence, *disposition)
-        });
-        holder.statements.insert(number, (signed.clone(), person.filter(|_| !is_admin).cloned()));
+        for (repository, sequence, disposition) in &changes {
+            holder.set_disposition(repository, *sequence, *disposition);
+        }
+        let owner_record = if is_admin { None } else { person.cloned() };
+        holder.statements.insert(number, (signed.clone(), owner_record));
         let name = holder.enrollment.name.clone();
         // A pin exists nowhere else, so the ledger is backed up soon.
         self.key_changes += 1;
@@ -238,7 +216,8 @@ impl Ledger {
 
     /// The person's name, if an admin's record makes this key the client's owner at present.
     fn owner_name(&self, signed: &SignedRecord, key: &PublicKey, client: &ClientId) -> Option<String> {
-        let record = Record::open(signed.clone(), &self.cluster).ok().filter(|it| self.is_admin(it.author()))?;
+        let record =
+            Record::open(signed.clone(), &self.cluster).ok().filter(|record| self.is_admin(record.author()))?;
         let Payload::Person(person) = record.payload() else { return None };
         let is_owner = person.key == *key && person.role == Some(Role::Owner(*client));
         (is_owner && self.time.clock() < person.expires).then(|| person.name.clone())
@@ -253,18 +232,26 @@ impl Ledger {
             by: ForgottenBy::Policy(*policy),
             purged: None,
         });
-        let holder = self.holder(client)?;
+        let holder = self.enrolled_mut(client)?;
         let Some(chain) = holder.chains.get(repository) else { return Ok(()) };
         let newest = chain.newest_complete();
-        let is_expired = |it: &Forgotten| matches!(it.by, ForgottenBy::Policy(_)) && it.purged.is_none();
-        let restored = restore.iter().filter(|sequence| chain.forgotten(**sequence).is_some_and(is_expired));
-        let expired =
-            expire.iter().filter(|it| !chain.dispositions.contains_key(it) && chain.is_followed(**it, &newest));
-        let changes: Vec<_> =
-            restored.map(|it| (*it, None)).chain(expired.map(|it| (*it, Some(disposition)))).collect();
-        changes
-            .into_iter()
-            .for_each(|(sequence, disposition)| holder.set_disposition(repository, sequence, disposition));
+        let is_expired =
+            |forgotten: &Forgotten| matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none();
+
+        let mut changes = Vec::new();
+        for &sequence in restore {
+            if chain.forgotten(sequence).is_some_and(is_expired) {
+                changes.push((sequence, None));
+            }
+        }
+        for &sequence in expire {
+            if !chain.dispositions.contains_key(&sequence) && chain.is_followed(sequence, &newest) {
+                changes.push((sequence, Some(disposition)));
+            }
+        }
+        for (sequence, disposition) in changes {
+            holder.set_disposition(repository, sequence, disposition);
+        }
         Ok(())
     }
 
@@ -279,12 +266,18 @@ impl Ledger {
         self.check_policy(policy)?;
         let at = self.cluster_time();
         let mut due = self.purgeable(client, repository, self.time.clock());
-        let Some(chain) = self.holder(client)?.chains.get_mut(repository) else { return Ok(0) };
+        let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository) else { return Ok(0) };
         let mut count = 0;
-        for sequence in snapshots.iter().filter(|sequence| due.remove(sequence)) {
-            if let Some(Disposition::Forgotten(it)) = chain.dispositions.get_mut(sequence) {
-                let by = if let ForgottenBy::Policy(_) = it.by { ForgottenBy::Policy(policy) } else { it.by };
-                *it = Forgotten { at, by, purged: Some(position) };
+        for sequence in snapshots {
+            if !due.remove(sequence) {
+                continue;
+            }
+            if let Some(Disposition::Forgotten(forgotten)) = chain.dispositions.get_mut(sequence) {
+                let by = match forgotten.by {
+                    ForgottenBy::Policy(_) => ForgottenBy::Policy(policy),
+                    other => other,
+                };
+                *forgotten = Forgotten { at, by, purged: Some(position) };
                 count += 1;
             }
         }
@@ -339,99 +332,5 @@ impl Ledger {
     /// The time at which a client's recovery kit last gave it new keys.
     pub fn recovered(&self, client: &ClientId) -> Option<UnixMillis> {
         self.clients.get(client)?.holds.recovered.map(|at| self.corrected(at))
-    }
-
-    /// The reason why the dispositions of a client cannot have come from those in an `earlier` ledger.
-    pub(super) fn disposition_contradiction(&self, earlier: &Self, now: &Client, was: &Client) -> Option<&'static str> {
-        if was.statements.iter().any(|(number, statement)| now.statements.get(number) != Some(statement)) {
-            return Some("has different statements about its snapshots");
-        }
-
-        let mut actions: BTreeMap<SnapshotId, Vec<DispositionAction>> = BTreeMap::new();
-        for (number, (signed, person)) in now.statements.range(was.statements.len() as u64 + 1..) {
-            let expected = (self.cluster, self.incarnation, now.enrollment.client, *number);
-            let is_valid = |it: &DispositionStatement| (it.cluster, it.incarnation, it.client, it.number) == expected;
-            let statement = DispositionStatement::open(signed).ok().filter(is_valid);
-            let Some(statement) = statement.filter(|it| self.may_have_signed(earlier, it, signed, person)) else {
-                return Some("has a statement about its snapshots that no admin or owner has signed");
-            };
-            statement.snapshots.iter().for_each(|id| actions.entry(*id).or_default().push(statement.action));
-        }
-
-        let is_explained = |(repository, chain): (&RepositoryId, &Chain)| {
-            let before = was.chains.get(repository).map(|chain| &chain.dispositions);
-            if before == Some(&chain.dispositions) {
-                return true;
-            }
-            let newest = chain.newest_committed();
-            chain.snapshots.iter().all(|(sequence, snapshot)| {
-                let dispositions =
-                    (before.and_then(|dispositions| dispositions.get(sequence)), chain.dispositions.get(sequence));
-                let actions = actions.get(&snapshot.id).map_or(&[][..], Vec::as_slice);
-                may_follow(dispositions, actions, chain.is_followed(*sequence, &newest))
-            })
-        };
-        let has_dropped_rightly = |(repository, chain): (&RepositoryId, &Chain)| {
-            was.chains.get(repository).is_none_or(|before| chain.may_have_dropped(before, &actions))
-        };
-
-        if !now.chains.iter().all(is_explained) {
-            Some("has a snapshot that was forgotten without a signed statement")
-        } else if !now.chains.iter().all(has_dropped_rightly) {
-            Some("lacks the record of a snapshot that cannot have been purged and dropped")
-        } else {
-            None
-        }
-    }
-
-    /// Whether the author of a statement had the role for it in this ledger, in the `earlier` one, or possibly between.
-    fn may_have_signed(
-        &self,
-        earlier: &Self,
-        statement: &DispositionStatement,
-        signed: &Signed,
-        person: &Option<SignedRecord>,
-    ) -> bool {
-        let number = |ledger: &Self| ledger.keyset().map_or(0, |(number, _)| number);
-        let is_admin = |key| self.is_admin(key) || earlier.is_admin(key) || number(self) > number(earlier) + 1;
-        let Some(person) = person else { return is_admin(&signed.author) };
-        let Ok(record) = Record::open(person.clone(), &self.cluster) else { return false };
-        let role = Some(Role::Owner(statement.client));
-        matches!(record.payload(), Payload::Person(it) if it.key == signed.author && it.role == role)
-            && !matches!(statement.action, DispositionAction::ForgetNow | DispositionAction::Unpin)
-            && (self.is_admin(record.author())
-                || earlier.is_admin(record.author())
-                || number(self) > number(earlier) + 1)
-    }
-}
-
-/// Whether these signed actions, expiry and purging can lead from a mark to a purge, whoever forgot the snapshot.
-fn may_be_purged(was: Option<&Disposition>, actions: &[DispositionAction], is_followed: bool) -> bool {
-    let earlier = was.and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
-    let mut causes = [ForgottenBy::Policy(0), ForgottenBy::Admin, ForgottenBy::AdminNow].into_iter().chain(earlier);
-    causes.any(|by| {
-        let now = Disposition::Forgotten(Forgotten { at: UnixMillis(0), by, purged: None });
-        may_follow((was, Some(&now)), actions, is_followed)
-    })
-}
-
-/// Whether these signed actions, expiry and purging can turn one mark into another.
-fn may_follow(
-    (was, now): (Option<&Disposition>, Option<&Disposition>),
-    actions: &[DispositionAction],
-    is_followed: bool,
-) -> bool {
-    if was == Some(&Disposition::Pinned) && now != was && !actions.contains(&DispositionAction::Unpin) {
-        return false;
-    }
-    let was_by = was.and_then(Disposition::forgotten).map(|it| it.by);
-    match now.and_then(Disposition::forgotten).map(|it| it.by) {
-        // Bringing a snapshot back destroys nothing.
-        None => !was.is_some_and(Disposition::is_purged),
-        Some(ForgottenBy::Policy(_)) => is_followed,
-        Some(by) if Some(by) == was_by => true,
-        Some(ForgottenBy::AdminNow) => actions.contains(&DispositionAction::ForgetNow),
-        Some(ForgottenBy::Admin | ForgottenBy::Owner) => actions.contains(&DispositionAction::Forget),
-        Some(ForgottenBy::Rebuild) => false,
     }
 }

@@ -1,4 +1,4 @@
-//! The extents (level 7), comparisons (level 9) and findings (level 10) from which retention derives its holds.
+//! The extents (cluster version 7), comparisons (cluster version 9) and findings (cluster version 10) from which retention derives its holds.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,7 @@ use protocol::{
     replicated::{Comparison, Disposition, Extent, Findings, SnapshotRecord},
 };
 
-use super::{Ledger, lease::Chain};
+use super::{Ledger, is_complete_backup, lease::Chain};
 
 /// The extension in which the record of a forgotten snapshot carries its extent through a rebuild. The extent stays in
 /// the record, so that orchestrators which do not know the extension have the same ledger.
@@ -25,7 +25,7 @@ impl Chain {
         let mut record = snapshot.clone();
         let comparison = self.comparisons.get(&sequence);
         let is_carried = comparison.is_some() || self.forgotten(sequence).is_some();
-        if let Some(extent) = self.extents.get(&sequence).filter(|_| is_carried) {
+        if is_carried && let Some(extent) = self.extents.get(&sequence) {
             record.more.set(CARRIED_EXTENT, extent);
         }
         if let Some(comparison) = comparison {
@@ -46,7 +46,7 @@ impl Chain {
 }
 
 impl Ledger {
-    /// The first measurement of a snapshot stays, so that a later one cannot end a hold.
+    /// Records the measurement of a snapshot. The first one stays, so that a later one cannot end a hold.
     pub(super) fn record_extent(
         &mut self,
         client: &ClientId,
@@ -56,17 +56,23 @@ impl Ledger {
         comparison: Option<&Comparison>,
         findings: Option<&Findings>,
     ) -> Result<(), Failure> {
-        let chain = self.holder(client)?.chains.get_mut(repository).filter(|it| it.snapshots.contains_key(&sequence));
+        let chain = self.enrolled_mut(client)?.chains.get_mut(repository);
+        let chain = chain.filter(|chain| chain.snapshots.contains_key(&sequence));
         let chain = chain.ok_or_else(|| Failure::invalid("the measured snapshot does not exist"))?;
         let is_purged = chain.dispositions.get(&sequence).is_some_and(Disposition::is_purged);
-        if !is_purged && !chain.extents.contains_key(&sequence) {
-            chain.extents.insert(sequence, extent.clone());
-            chain.comparisons.extend(comparison.map(|comparison| (sequence, comparison.clone())));
-            if let Some((findings, record)) =
-                findings.filter(|it| **it != Findings::default()).zip(chain.snapshots.get_mut(&sequence))
-            {
-                record.set_findings(findings);
-            }
+        if is_purged || chain.extents.contains_key(&sequence) {
+            return Ok(());
+        }
+
+        chain.extents.insert(sequence, extent.clone());
+        if let Some(comparison) = comparison {
+            chain.comparisons.insert(sequence, comparison.clone());
+        }
+        if let Some(findings) = findings
+            && *findings != Findings::default()
+            && let Some(record) = chain.snapshots.get_mut(&sequence)
+        {
+            record.set_findings(findings);
         }
         Ok(())
     }
@@ -76,14 +82,16 @@ impl Ledger {
         self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?.comparison(snapshot)
     }
 
-    /// A client's complete backups with their marks and extents, in the order of each chain. Imports are left out.
+    /// A client's complete backups with their dispositions and extents, in the order of each chain. Imports are left out.
     pub fn extents(
         &self,
         client: &ClientId,
     ) -> impl Iterator<Item = (&SnapshotRecord, Option<Disposition>, Option<Cow<'_, Extent>>)> {
         self.chains(client).flat_map(|chain| {
-            let backups = chain.snapshots.iter().filter(|(_, it)| it.commit.complete && it.imported().is_none());
-            backups.map(|(sequence, it)| (it, chain.dispositions.get(sequence).copied(), chain.extent(it)))
+            let backups = chain.snapshots.iter().filter(|(_, snapshot)| is_complete_backup(snapshot));
+            backups.map(|(sequence, snapshot)| {
+                (snapshot, chain.dispositions.get(sequence).copied(), chain.extent(snapshot))
+            })
         })
     }
 }

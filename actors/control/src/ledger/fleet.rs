@@ -8,16 +8,16 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use protocol::{
     codec,
     failure::Failure,
-    ids::{ClientId, Hash, OrderId, SnapshotId},
+    ids::{ClientId, Hash, OrderId, PublicKey, SnapshotId},
     limits,
     record::{Order, Payload, Record, Selector, SignedRecord, Task, Version},
-    replicated::{Alert, AlertChange, ClientReport, JobReport, SnapshotRecord, cluster_version},
+    replicated::{Alert, AlertChange, ClientReport, Condition, JobReport, SnapshotRecord, cluster_version},
     time::UnixMillis,
     wire::Amendment,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, refused};
+use super::{Ledger, is_complete_backup, refused};
 
 /// The time for which an expired order is still listed.
 const ORDER_SHOWN_SECS: u64 = 7 * 24 * 3600;
@@ -36,7 +36,7 @@ pub(super) struct Fleet {
     pub orders: BTreeMap<OrderId, Arc<KeptOrder>>,
     /// Keyed by `Condition::key`.
     pub alerts: BTreeMap<Hash, Arc<Alert>>,
-    /// The end of the week whose report each target has received, by the id of the target's record. Level 9.
+    /// The end of the week whose report each target has received, by the id of the target's record. Cluster version 9.
     pub reports_sent: BTreeMap<Hash, UnixMillis>,
 }
 
@@ -81,13 +81,14 @@ impl Ledger {
         }
 
         let last = self.fleet.amendments.values().next_back().map(Arc::as_ref);
-        let follows =
-            last.map(|(_, last)| last.index.hash()) == after && last.is_none_or(|last| last.0 < record.version());
+        let is_based_on_last = last.map(|(_, amendment)| amendment.index.hash()) == after;
+        let has_higher_version = last.is_none_or(|(version, _)| *version < record.version());
+        let follows = is_based_on_last && has_higher_version;
         if !follows {
             return Err(Failure::superseded("somebody else has changed the policies in the meantime"));
         }
 
-        let entry = last.map_or(0, |(_, last)| last.entry) + 1;
+        let entry = last.map_or(0, |(_, amendment)| amendment.entry) + 1;
         self.append_audit(signed)?;
         let amendment = Amendment { entry, at: self.cluster_time(), index: signed.clone() };
         self.fleet.amendments.insert(entry, Arc::new((record.version(), amendment)));
@@ -107,32 +108,33 @@ impl Ledger {
         check_report(report)?;
         self.keep_results(client, report);
         self.keep_runs(client, report);
+
+        let previous = self.reported(client);
+        let is_new_backup = previous.is_none_or(|previous| previous.report.backup != report.backup);
+        let has_main_failed = report.backup.is_some_and(|run| run.failed.is_some());
         let at = self.cluster_time();
-        let newest = self.newest_of_main(client).map(|newest| newest.id);
-        let today = (self.cluster_version() >= cluster_version::HISTORY).then(|| self.time.clock().day());
+        let newest = match previous {
+            Some(previous) if !is_new_backup => previous.newest,
+            _ => self.newest_of_main(client).map(|newest| newest.id),
+        };
+        let failing_since = previous.and_then(|previous| previous.failing).unwrap_or(at);
+        let failing = has_main_failed.then_some(failing_since);
+
         let has_job_failed =
             self.cluster_version() >= cluster_version::JOBS && self.has_new_job_failure(client, report);
-        let holder = self.holder(client)?;
-        let is_news = holder.reported.as_ref().is_none_or(|known| known.report.backup != report.backup);
-        let has_main_failed = is_news && report.backup.is_some_and(|run| run.failed.is_some());
-        if let Some(today) = today.filter(|_| has_main_failed || has_job_failed) {
-            holder.failed_days.add(today);
+        let has_new_failure = (is_new_backup && has_main_failed) || has_job_failed;
+        if has_new_failure && self.cluster_version() >= cluster_version::HISTORY {
+            let today = self.time.clock().day();
+            self.enrolled_mut(client)?.failed_days.add(today);
         }
-        let reported = &mut holder.reported;
-        let same = reported.as_ref().filter(|known| known.report.backup == report.backup);
-        let failing = report
-            .backup
-            .and_then(|run| run.failed)
-            .map(|_| reported.as_ref().and_then(|known| known.failing).unwrap_or(at));
-        *reported =
-            Some(Reported { at, newest: same.map_or(newest, |known| known.newest), failing, report: report.clone() });
+        self.enrolled_mut(client)?.reported = Some(Reported { at, newest, failing, report: report.clone() });
         Ok(())
     }
 
     /// Whether a report has a failed run of a named job that the last report did not have.
     fn has_new_job_failure(&self, client: &ClientId, report: &ClientReport) -> bool {
         let known = self.reported(client).map(|known| known.report.jobs()).unwrap_or_default();
-        let is_known = |job: &JobReport| known.iter().any(|it| it.job == job.job && it.backup == job.backup);
+        let is_known = |job: &JobReport| known.iter().any(|known| known.job == job.job && known.backup == job.backup);
         let has_failed = |job: &JobReport| job.job.is_some() && job.backup.is_some_and(|run| run.failed.is_some());
         report.jobs().iter().any(|job| has_failed(job) && !is_known(job))
     }
@@ -143,7 +145,7 @@ impl Ledger {
         let has_jobs = self.cluster_version() >= cluster_version::JOBS;
         let is_of_main = |snapshot: &&SnapshotRecord| {
             let is_of_job = has_jobs && snapshot.commit.series.job().is_some();
-            snapshot.commit.complete && snapshot.imported().is_none() && !is_of_job
+            is_complete_backup(snapshot) && !is_of_job
         };
         let newest = self.chains(client).filter_map(|chain| chain.visible().rev().find(is_of_main));
         newest.max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
@@ -155,63 +157,82 @@ impl Ledger {
     }
 
     /// Stores an order signed by an admin, or by a person whose role allows it.
-    pub(super) fn order(&mut self, signed: &SignedRecord, person: Option<&SignedRecord>) -> Result<(), Failure> {
+    pub(super) fn add_order(&mut self, signed: &SignedRecord, person: Option<&SignedRecord>) -> Result<(), Failure> {
         let open = |signed: &SignedRecord| Record::open(signed.clone(), &self.cluster).map_err(refused);
         let record = open(signed)?;
         let person = person.map(open).transpose()?;
-        let now = self.time.clock();
         let order = match record.payload() {
             Payload::Order(order) if self.is_valid_order(order, signed.len_max()) => order,
             _ => return Err(Failure::invalid("this record is not a valid order")),
         };
-
-        let may_order = |person_record: &Record| match person_record.payload() {
-            Payload::Person(person) => person.key == *record.author() && person.may_order(&order.to, now),
-            _ => false,
-        };
-        let person = person.filter(|person_record| self.is_admin(person_record.author()) && may_order(person_record));
-        if !self.is_admin(record.author()) && person.is_none() {
+        let Some(author_name) = self.authorized_name(record.author(), person.as_ref(), order) else {
             return Err(Failure::denied("the signer of this order is not allowed to give it"));
-        }
+        };
 
         if let Some(known) = self.fleet.orders.get(&order.id) {
             return if known.record == *signed { Ok(()) } else { Err(Failure::invalid("another order has this id")) };
         }
-        let is_in_time = order.given.0.abs_diff(now.0) <= limits::CLOCKS_APART_MS_MAX;
+        self.check_order_times(order)?;
+        self.drop_old_orders();
+        self.check_order_count(record.author())?;
+
+        let kept = KeptOrder { at: self.cluster_time(), order: order.clone(), record: signed.clone() };
+        self.fleet.orders.insert(order.id, Arc::new(kept));
+        if self.is_audited(order.task) {
+            self.record_signed_act(&record, author_name);
+        }
+        Ok(())
+    }
+
+    /// The name of an order's author, if that is an admin, or a person whose record from an admin allows the order.
+    fn authorized_name(&self, author: &PublicKey, person: Option<&Record>, order: &Order) -> Option<String> {
+        if let Some(name) = self.admin_name(author) {
+            return Some(name);
+        }
+        let record = person.filter(|record| self.is_admin(record.author()))?;
+        let Payload::Person(person) = record.payload() else { return None };
+        let may_order = person.key == *author && person.may_order(&order.to, self.time.clock());
+        may_order.then(|| person.name.clone())
+    }
+
+    /// Refuses an order that was dated by a wrong clock, lasts too long, or expired before it was given.
+    fn check_order_times(&self, order: &Order) -> Result<(), Failure> {
+        let is_clock_right = order.given.0.abs_diff(self.time.clock().0) <= limits::CLOCKS_APART_MS_MAX;
         let ends_at = if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires };
-        if !is_in_time || ends_at > order.given.plus_secs(limits::ORDER_SECS_MAX) {
+        if !is_clock_right || ends_at > order.given.plus_secs(limits::ORDER_SECS_MAX) {
             return Err(Failure::invalid(
                 "an order's expiry and a pause are limited to 30 days, and the sender's clock must be correct",
             ));
         }
-
         // Such an order would never count towards its author's limit, and many could push everything out of the audit trail.
         if order.expires < order.given && self.cluster_version() >= cluster_version::RUNS {
             return Err(Failure::invalid("this order has expired before it was given"));
         }
+        Ok(())
+    }
 
-        let is_admin = self.is_admin(record.author());
+    /// Drops the orders that expired long ago, or all expired ones if the table is full.
+    fn drop_old_orders(&mut self) {
+        let now = self.time.clock();
         let orders = &mut self.fleet.orders;
-        let shown = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
-        orders.retain(|_, kept| kept.order.expires.plus_secs(shown) > now);
-        // The owner of one machine must not be able to fill the order table or flood the log.
-        let author_count =
-            orders.values().filter(|kept| !is_admin && kept.record.head.author == *record.author()).count();
-        let orders_max = if is_admin { limits::ORDERS_MAX } else { limits::ORDERS_MAX / 2 };
-        if orders.len() >= orders_max || author_count >= limits::ORDERS_OF_ONE_MAX {
+        let shown_secs = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
+        orders.retain(|_, kept| kept.order.expires.plus_secs(shown_secs) > now);
+    }
+
+    /// Refuses a further order of this author if there are too many.
+    fn check_order_count(&self, author: &PublicKey) -> Result<(), Failure> {
+        let count = self.fleet.orders.len();
+        let is_full = if self.is_admin(author) {
+            count >= limits::ORDERS_MAX
+        } else {
+            // The owner of one machine must not be able to fill the order table or flood the log.
+            let own_count = self.orders().filter(|kept| kept.record.head.author == *author).count();
+            count >= limits::ORDERS_MAX / 2 || own_count >= limits::ORDERS_OF_ONE_MAX
+        };
+        if is_full {
             return Err(Failure::denied(
                 "there are too many orders: each counts until a week after it expires, so use a shorter --expires",
             ));
-        }
-
-        let at = self.time.cluster_time();
-        orders.insert(order.id, Arc::new(KeptOrder { at, order: order.clone(), record: signed.clone() }));
-        if self.is_audited(order.task) {
-            let name = self.admin_name(record.author()).or_else(|| match person.as_ref()?.payload() {
-                Payload::Person(person) => Some(person.name.clone()),
-                _ => None,
-            });
-            self.record_signed_act(&record, name.unwrap_or_default());
         }
         Ok(())
     }
@@ -243,27 +264,11 @@ impl Ledger {
     }
 
     /// Applies an alert change from the log entry at `index`. Updates to alerts that no longer exist are ignored.
-    pub(super) fn alert(&mut self, index: u64, change: &AlertChange) {
+    pub(super) fn update_alert(&mut self, index: u64, change: &AlertChange) {
         let now = self.time.clock();
         let alerts = &mut self.fleet.alerts;
         match change {
-            AlertChange::Holds(condition) => {
-                let key = condition.key();
-                let is_below_limit = alerts.len() < limits::ALERTS_MAX;
-                let new =
-                    Alert { condition: condition.clone(), entry: index, since: now, over: None, notified: Vec::new() };
-                match alerts.get_mut(&key) {
-                    Some(open) if open.over.is_none() => {
-                        let open = Arc::make_mut(open);
-                        if new.condition.issue.severity > open.condition.issue.severity {
-                            open.notified.clear();
-                        }
-                        open.condition = new.condition;
-                    }
-                    known if known.is_some() || is_below_limit => _ = alerts.insert(key, Arc::new(new)),
-                    _ => {}
-                }
-            }
+            AlertChange::Holds(condition) => self.raise_alert(index, condition),
             AlertChange::Over(key) => {
                 if let Some(open) = alerts.get_mut(key).filter(|alert| alert.over.is_none()).map(Arc::make_mut) {
                     open.over = Some(now);
@@ -272,17 +277,34 @@ impl Ledger {
             }
             AlertChange::Notified { key, entry, over, target } => {
                 let is_unsent = |alert: &Alert| {
-                    (alert.entry, alert.over.is_some()) == (*entry, *over) && !alert.notified.contains(target)
+                    alert.entry == *entry && alert.over.is_some() == *over && !alert.notified.contains(target)
                 };
                 if let Some(alert) = alerts.get_mut(key).filter(|alert| is_unsent(alert)) {
                     Arc::make_mut(alert).notified.push(target.clone());
                 }
             }
-            AlertChange::Forget(key) if alerts.get(key).is_some_and(|alert| alert.over.is_some()) => {
-                _ = alerts.remove(key)
+            AlertChange::Forget(key) => {
+                if alerts.get(key).is_some_and(|alert| alert.over.is_some()) {
+                    alerts.remove(key);
+                }
             }
-            AlertChange::Forget(_) => {}
             AlertChange::ReportSent { target, until } => self.record_report_sent(*target, *until),
+        }
+    }
+
+    /// Opens an alert for a condition, or updates the open one. A higher severity is notified again.
+    fn raise_alert(&mut self, index: u64, condition: &Condition) {
+        let key = condition.key();
+        let alerts = &mut self.fleet.alerts;
+        if let Some(open) = alerts.get_mut(&key).filter(|alert| alert.over.is_none()).map(Arc::make_mut) {
+            if condition.issue.severity > open.condition.issue.severity {
+                open.notified.clear();
+            }
+            open.condition = condition.clone();
+        } else if alerts.contains_key(&key) || alerts.len() < limits::ALERTS_MAX {
+            let since = self.time.clock();
+            let alert = Alert { condition: condition.clone(), entry: index, since, over: None, notified: Vec::new() };
+            alerts.insert(key, Arc::new(alert));
         }
     }
 

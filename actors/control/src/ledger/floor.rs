@@ -16,7 +16,7 @@ use protocol::{
     wire::RecordCounts,
 };
 
-use super::{Ledger, lease::Chain, publish::Reuse};
+use super::{Ledger, is_complete_backup, lease::Chain, publish::Reuse};
 use crate::retention::{SUDDEN_BACKUPS, purged_memory_secs};
 
 /// The times up to which a snapshot must have been committed and purged for its record to be dropped.
@@ -40,7 +40,9 @@ impl DropTimes {
 /// The records that must still follow the last snapshot of a series that is not due.
 #[derive(Default)]
 struct Successors {
+    /// Whether the next complete snapshot is needed.
     needs_complete: bool,
+    /// The number of further measured snapshots that are needed.
     measured: usize,
 }
 
@@ -50,13 +52,16 @@ impl Chain {
     /// The next commit signs the newest as its predecessor. The newest complete one of a series explains earlier expiries
     /// to voters. The first ones tell when the client began to back up, and a repeated import would bring imports back.
     fn landmarks(&self) -> impl Iterator<Item = u64> {
-        let all = || self.snapshots.values();
-        let backups = || all().filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none());
+        let first = self.snapshots.values().next();
+        let backups = || self.snapshots.values().filter(|snapshot| is_complete_backup(snapshot));
         let newest_of_series: BTreeMap<SeriesId, &SnapshotRecord> =
             backups().map(|snapshot| (snapshot.commit.series, snapshot)).collect();
-        let ends = [all().next(), backups().next(), self.newest()].into_iter().flatten();
-        let imports = all().filter(|snapshot| snapshot.imported().is_some());
-        ends.chain(newest_of_series.into_values()).chain(imports).map(|snapshot| snapshot.commit.sequence)
+
+        let mut landmarks: Vec<&SnapshotRecord> =
+            [first, backups().next(), self.newest()].into_iter().flatten().collect();
+        landmarks.extend(newest_of_series.into_values());
+        landmarks.extend(self.snapshots.values().filter(|snapshot| snapshot.imported().is_some()));
+        landmarks.into_iter().map(|snapshot| snapshot.commit.sequence)
     }
 
     /// The records that follow a snapshot which is not due. Holds compare a snapshot with its next measured ones, and
@@ -68,10 +73,13 @@ impl Chain {
             let owed = owed.entry(snapshot.commit.series).or_default();
             if snapshot.commit.complete {
                 let is_compared = owed.measured > 0 && self.extent(snapshot).is_some();
-                owed.measured -= usize::from(is_compared);
-                if std::mem::take(&mut owed.needs_complete) || is_compared {
+                if is_compared {
+                    owed.measured -= 1;
+                }
+                if owed.needs_complete || is_compared {
                     needed.push(*sequence);
                 }
+                owed.needs_complete = false;
             }
             if !due.contains(sequence) {
                 *owed = Successors { needs_complete: true, measured: SUDDEN_BACKUPS };
@@ -91,7 +99,8 @@ impl Chain {
         for (sequence, snapshot) in &self.snapshots {
             let lease = snapshot.commit.lease;
             if leases.contains(&lease) || reuse.lost.contains(&(*client, lease)) {
-                needed.extend(previous.into_iter().chain([*sequence]));
+                needed.extend(previous);
+                needed.push(*sequence);
             }
             previous = Some(*sequence);
         }
@@ -146,7 +155,7 @@ impl Chain {
 impl Ledger {
     /// The floor of a client's chain in a repository. None if no record was dropped.
     pub fn floor(&self, client: &ClientId, repository: &RepositoryId) -> Option<Floor> {
-        self.clients.get(client)?.chains.get(repository)?.floor
+        self.chain(client, repository)?.floor
     }
 
     /// The corrected time from which the ledger has all of a client's records. None if it has always had them.
@@ -157,7 +166,7 @@ impl Ledger {
 
     /// The summary from which the holds of a series continue.
     pub fn summary(&self, client: &ClientId, repository: &RepositoryId, series: &SeriesId) -> Option<&SeriesSummary> {
-        self.clients.get(client)?.chains.get(repository)?.summaries.get(series)
+        self.chain(client, repository)?.summaries.get(series)
     }
 
     /// The number of records that the ledger has, and has dropped, for one repository.
@@ -180,7 +189,8 @@ impl Ledger {
             purge.is_some_and(|purge| self.corrected(purge.at) < times.purged)
                 && self.corrected(snapshot.at) < times.committed
         };
-        let due: BTreeSet<u64> = chain.snapshots.values().filter(is_due).map(|it| it.commit.sequence).collect();
+        let due: BTreeSet<u64> =
+            chain.snapshots.values().filter(is_due).map(|snapshot| snapshot.commit.sequence).collect();
         if due.is_empty() {
             return due;
         }
@@ -203,7 +213,7 @@ impl Ledger {
         summary: Option<&SeriesSummary>,
     ) -> Result<(), Failure> {
         let droppable = self.droppable(client, repository, DropTimes::at(self.time.clock()));
-        let Some(chain) = self.holder(client)?.chains.get_mut(repository) else { return Ok(()) };
+        let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository) else { return Ok(()) };
         if let Some(summary) = summary {
             chain.summarize(summary)?;
         }

@@ -13,7 +13,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Ledger;
+use super::{Ledger, is_complete_backup};
 
 /// Days of used space that are kept: a year can be compared with the month before it, in about 3 kB per domain.
 const USAGE_DAYS_MAX: u32 = 400;
@@ -51,21 +51,29 @@ impl Ledger {
     pub fn activity(&self, client: &ClientId, now: UnixMillis) -> Activity {
         let today = now.day();
         let age = |at: UnixMillis| today.saturating_sub(self.corrected(at).day());
-        let recent = self
-            .chains(client)
-            .flat_map(|chain| chain.snapshots.values().rev().take_while(|it| age(it.at) < Activity::DAYS));
-        let ages = recent.filter(|it| it.commit.complete).map(|it| age(it.taken_at()));
-        let good = ages.filter(|age| *age < Activity::DAYS).fold(0, |bits, age| bits | (1 << age));
+        let mut good = 0;
+        for chain in self.chains(client) {
+            let recent = chain.snapshots.values().rev().take_while(|snapshot| age(snapshot.at) < Activity::DAYS);
+            for snapshot in recent.filter(|snapshot| snapshot.commit.complete) {
+                let days_ago = age(snapshot.taken_at());
+                if days_ago < Activity::DAYS {
+                    good |= 1 << days_ago;
+                }
+            }
+        }
         let failed = self.clients.get(client).map_or(0, |holder| holder.failed_days.as_of(today));
         Activity { today, good, failed, bytes: self.bytes_of_client(client) }
     }
 
     /// Records the space that a domain uses now as today's figure.
     pub(super) fn sample_usage(&mut self, repository: RepositoryId, domain: DomainId) {
-        let is_kept = self.cluster_version() >= cluster_version::HISTORY;
-        let Some(reuse) = self.reuse.get(&(repository, domain)).filter(|_| is_kept) else { return };
-        let (stored, then) = reuse.usage().map_or((0, 0), |usage| (usage.stored, usage.committed));
-        let stored = stored.saturating_add(reuse.measured.committed.saturating_sub(then));
+        if self.cluster_version() < cluster_version::HISTORY {
+            return;
+        }
+        let Some(reuse) = self.reuse(&repository, &domain) else { return };
+        let measured = reuse.usage().map_or(0, |usage| usage.stored);
+        let stored = measured.saturating_add(reuse.committed_since_measurement());
+
         let today = self.time.clock().day();
         let days = Arc::make_mut(self.usage_days.entry((repository, domain)).or_default());
         // Later days come from clocks that were wrong.
@@ -83,7 +91,7 @@ impl Ledger {
             for snapshot in chain.snapshots.values() {
                 let bytes = days.entry(self.corrected(snapshot.at).day()).or_default();
                 *bytes = bytes.saturating_add(snapshot.commit.bytes_stored);
-                if snapshot.commit.complete && snapshot.imported().is_none() {
+                if is_complete_backup(snapshot) {
                     break;
                 }
             }
@@ -93,12 +101,20 @@ impl Ledger {
 
     /// The space that all domains used in a repository on each day up to `now`, oldest first.
     pub fn usage_history(&self, repository: &RepositoryId, now: UnixMillis) -> Vec<UsageSample> {
-        let domains = || self.usage_days.iter().filter(|((it, _), _)| it == repository).map(|(_, days)| days);
-        let Some(first) = domains().filter_map(|days| days.keys().next().copied()).min() else { return Vec::new() };
-        let sample = |day: u32| {
-            let stored = domains().filter_map(|days| days.range(..=day).next_back()).map(|(_, stored)| *stored);
-            UsageSample { day: UnixMillis::of_day(day), stored: stored.fold(0, u64::saturating_add) }
+        let of_repository = self.usage_days.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        let domains: Vec<&UsageDays> = of_repository.map(|(_, days)| &**days).collect();
+        let Some(first_sampled) = domains.iter().filter_map(|days| days.keys().next()).min().copied() else {
+            return Vec::new();
         };
-        (first.max(now.day().saturating_sub(USAGE_DAYS_MAX - 1))..=now.day()).map(sample).collect()
+        let first_day = first_sampled.max(now.day().saturating_sub(USAGE_DAYS_MAX - 1));
+
+        let mut history = Vec::new();
+        for day in first_day..=now.day() {
+            // A domain has samples only for the days on which its usage changed.
+            let latest = domains.iter().filter_map(|days| days.range(..=day).next_back());
+            let stored = latest.map(|(_, stored)| *stored).fold(0, u64::saturating_add);
+            history.push(UsageSample { day: UnixMillis::of_day(day), stored });
+        }
+        history
     }
 }

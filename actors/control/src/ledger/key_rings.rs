@@ -94,7 +94,7 @@ impl Ledger {
     /// Stores a client's key ring and custody state.
     pub(super) fn deposit(&mut self, signed: &Signed) -> Result<(), Failure> {
         let Some(Deposition { client, ring, custody, .. }) = self.check_deposition(signed)? else { return Ok(()) };
-        let holder = self.holder(&client)?;
+        let holder = self.enrolled_mut(&client)?;
         let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
         holder.custody = Some(Custody { kit_kept, ..custody });
         let WrappedRing { key_certificate, ring, escrow } = ring;
@@ -106,6 +106,7 @@ impl Ledger {
             }
         }
         if boxes.len() > limits::ESCROWS_MAX {
+            // The first box always stays, so the oldest of the others goes.
             boxes.remove(1);
         }
         self.key_changes += 1;
@@ -131,9 +132,8 @@ impl Ledger {
 
         let is_within_limit =
             |sealed: &EncryptedBox| sealed.encapsulated.len() + sealed.ciphertext.len() <= BOX_BYTES_MAX;
-        if !ring.escrow.iter().map(|sealed| sealed.to).eq(custody.escrow.map(|key| key.0))
-            || !ring.escrow.iter().all(is_within_limit)
-        {
+        let is_for_escrow_key = ring.escrow.iter().map(|sealed| sealed.to).eq(custody.escrow.map(|key| key.0));
+        if !is_for_escrow_key || !ring.escrow.iter().all(is_within_limit) {
             return Err(Failure::invalid("the key ring is not encrypted to the specified escrow key"));
         }
 
@@ -203,14 +203,16 @@ impl Ledger {
         }
 
         let recovered = (self.cluster_version() >= cluster_version::RETENTION).then(|| self.cluster_time());
-        let holder = self.holder(&client)?;
+        let holder = self.enrolled_mut(&client)?;
         holder.holds.recovered = recovered;
         let new_kit = certificate.kit != holder.tenure().kit;
         holder.enrollment.keys = keys;
         holder.enrollment.kit = certificate.kit;
         holder.enrollment.certificate_number = certificate.number;
         holder.tenure().ring = Some(ring);
-        holder.approvals.extend(approval.map(|terms| (certificate.number, terms.clone())));
+        if let Some(terms) = approval {
+            holder.approvals.insert(certificate.number, terms.clone());
+        }
         // Assume no escrow until the new machine reports its own custody state.
         holder.custody =
             holder.custody.map(|known| Custody { kit_kept: known.kit_kept && !new_kit, escrow: None, ..known });
@@ -218,7 +220,9 @@ impl Ledger {
 
         let closed: Vec<_> = holder.chains.values_mut().filter_map(|chain| chain.close()).collect();
         let enrollment = holder.enrollment.clone();
-        closed.iter().for_each(|lease| _ = self.open.remove(lease));
+        for lease in closed.iter() {
+            self.open.remove(lease);
+        }
         // A thief of the old machine may have created shares to keep access.
         self.end_shares(&client);
         self.put_readers(&client, Default::default());
@@ -232,7 +236,9 @@ impl Ledger {
     /// Appends a tenure from a serialized ledger. Tenures must arrive oldest first.
     pub(super) fn put_tenure(&mut self, client: &ClientId, tenure: Tenure) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
-        self.later_keys.extend((tenure.number > 1).then_some((tenure.keys.tls, *client)));
+        if tenure.number > 1 {
+            self.later_keys.insert(tenure.keys.tls, *client);
+        }
         holder.tenures.push(tenure);
         Some(())
     }
@@ -252,20 +258,22 @@ impl Ledger {
 
     /// The client whose recovery kit has signed this proof.
     pub fn client_of_kit(&self, kit: &PublicKey, proof: &KitProof) -> Result<&Enrollment, Failure> {
-        let [first, last] = [0, u8::MAX]
-            .map(|rest| ClientId(std::array::from_fn(|index| proof.client.get(index).copied().unwrap_or(rest))));
-        let alike = || self.clients.range(first..=last).map(|(_, client)| client);
-        if let Some(client) = alike().find(|client| client.enrollment.kit.signing == *kit) {
+        // The proof has only the first bytes of the client id.
+        let padded =
+            |filler: u8| ClientId(std::array::from_fn(|index| proof.client.get(index).copied().unwrap_or(filler)));
+        let candidates = || self.clients.range(padded(0)..=padded(u8::MAX)).map(|(_, client)| client);
+        if let Some(client) = candidates().find(|client| client.enrollment.kit.signing == *kit) {
             return Ok(&client.enrollment);
         }
         let if_rebuilt = |cause: &'static str| if self.incarnation > 1 { cause } else { "" };
-        Err(match alike().find(|client| client.tenures.iter().any(|tenure| tenure.kit.signing == *kit)) {
+        let former_owner = candidates().find(|client| client.tenures.iter().any(|tenure| tenure.kit.signing == *kit));
+        Err(match former_owner {
             Some(client) => Failure::denied(format!(
                 "{:?} has a newer recovery kit: use that one. With --from-storage, this kit still decrypts the backups \
                  made before it was replaced",
                 client.enrollment.name
             )),
-            None if alike().next().is_some() => Failure::not_found(format!(
+            None if candidates().next().is_some() => Failure::not_found(format!(
                 "this recovery kit almost matches that of a client of this cluster: compare each word with your \
                  written copy{}",
                 if_rebuilt(NEWER_KIT)

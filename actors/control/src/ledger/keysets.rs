@@ -35,7 +35,9 @@ impl Ledger {
 
         let number = record.version().keyset;
         let is_earlier = self.keyset().is_some_and(|(current, _)| number < current);
-        if record.keyset_under(&if is_earlier { self.root } else { self.root() }).is_none() {
+        // An earlier keyset may be from before a rotation of the root key.
+        let root = if is_earlier { self.root } else { self.root() };
+        if record.keyset_under(&root).is_none() {
             return Err(Failure::denied("this keyset is not signed by the cluster's root key: sign it with that key"));
         }
 

@@ -35,7 +35,7 @@ impl Ledger {
         let Some(holder) = self.clients.get(client) else { return false };
         let reuse = self.reuse(repository, &holder.enrollment.domain);
         let has_suspects = reuse.is_some_and(|reuse| reuse.suspects().next().is_some());
-        has_suspects || !self.lacking_snapshots(client).is_empty()
+        has_suspects || !self.incomplete_snapshots(client).is_empty()
     }
 
     /// The damage in a repository.
@@ -56,7 +56,7 @@ impl Ledger {
             };
 
             let attest = attests.remove(id).unwrap_or_default();
-            let incomplete = incomplete_snapshots(client, reuse, &attest);
+            let incomplete = repairable_snapshots(client, reuse, &attest);
             let awaits_recheck = attest.again && !incomplete.is_empty();
             let is_attested = !self.keepers(id).is_empty();
             if is_attested && (awaits_recheck || has_unattested_before(client, repository, &attest, *newest_loss)) {
@@ -70,8 +70,9 @@ impl Ledger {
     }
 }
 
-fn incomplete_snapshots(client: &Client, reuse: &Reuse, attest: &Attest) -> BTreeSet<SnapshotId> {
-    let mut incomplete: BTreeSet<SnapshotId> = attest.lacking.iter().map(|lacking| lacking.snapshot).collect();
+/// The incomplete snapshots whose commit is intact, so that returned data can complete them.
+fn repairable_snapshots(client: &Client, reuse: &Reuse, attest: &Attest) -> BTreeSet<SnapshotId> {
+    let mut incomplete: BTreeSet<SnapshotId> = attest.lacking.iter().map(|incomplete| incomplete.snapshot).collect();
     for commit in reuse.suspects.commits_of(&client.enrollment.client) {
         incomplete.remove(&SnapshotId(commit.hash.0));
     }

@@ -21,7 +21,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, LogPosition, publish::Reuse};
+use super::{Ledger, LogPosition, is_complete_backup, publish::Reuse};
 
 /// Bits of a lease id's `index` that number the commands within one entry.
 const POSITION_BITS: u32 = 16;
@@ -80,17 +80,17 @@ pub(super) struct Chain {
     /// The attempts at leases, oldest first, and what was granted for each: the newest
     /// `ATTEMPTS_KEPT_MAX`.
     pub attempts: Vec<(AttemptId, LeaseId)>,
-    /// The dispositions of snapshots, by sequence number. Level 5.
+    /// The dispositions of snapshots, by sequence number. Cluster version 5.
     pub dispositions: BTreeMap<u64, Disposition>,
-    /// The space that the snapshots took when it was last measured. Level 5.
+    /// The space that the snapshots took when it was last measured. Cluster version 5.
     pub usage: Option<ClientUsage>,
-    /// The extents of the snapshots that were measured, by sequence number. Level 7.
+    /// The extents of the snapshots that were measured, by sequence number. Cluster version 7.
     pub extents: BTreeMap<u64, Extent>,
-    /// The comparisons that were recorded with extents, by sequence number. Level 9.
+    /// The comparisons that were recorded with extents, by sequence number. Cluster version 9.
     pub comparisons: BTreeMap<u64, Comparison>,
-    /// The bounds of the dropped records. Level 9.
+    /// The bounds of the dropped records. Cluster version 9.
     pub floor: Option<Floor>,
-    /// The summaries of the series whose earlier comparisons were dropped. Level 9.
+    /// The summaries of the series whose earlier comparisons were dropped. Cluster version 9.
     pub summaries: BTreeMap<SeriesId, SeriesSummary>,
 }
 
@@ -116,7 +116,7 @@ impl Chain {
         self.attempts.last().map(|(_, lease)| *lease)
     }
 
-    /// The lease that was granted for this attempt, if that is remembered.
+    /// The lease that was granted for this attempt, if the attempt is recent enough to be kept.
     fn granted_for(&self, attempt: &AttemptId) -> Option<LeaseId> {
         self.attempts.iter().rev().find(|(known, _)| known == attempt).map(|(_, lease)| *lease)
     }
@@ -127,12 +127,25 @@ impl Chain {
 
     /// The newest complete snapshot that is not an import.
     pub fn newest_complete_backup(&self) -> Option<&SnapshotRecord> {
-        self.visible().rev().find(|snapshot| snapshot.commit.complete && snapshot.imported().is_none())
+        self.visible().rev().find(|snapshot| is_complete_backup(snapshot))
+    }
+
+    /// The time at which the newest complete snapshot was taken. An import counts with its original time.
+    pub fn last_taken(&self) -> Option<UnixMillis> {
+        let mut last = None;
+        for snapshot in self.visible().rev().filter(|snapshot| snapshot.commit.complete) {
+            last = last.max(Some(snapshot.taken_at()));
+            // Imports that were committed before the newest backup were also taken before it.
+            if snapshot.imported().is_none() {
+                break;
+            }
+        }
+        last
     }
 
     /// The time of each series' newest complete backup, forgotten or not.
     pub fn last_backup_times(&self) -> BTreeMap<SeriesId, UnixMillis> {
-        let backups = self.snapshots.values().filter(|it| it.commit.complete && it.imported().is_none());
+        let backups = self.snapshots.values().filter(|snapshot| is_complete_backup(snapshot));
         backups.map(|backup| (backup.commit.series, backup.at)).collect()
     }
 
@@ -168,9 +181,12 @@ impl Chain {
     ) -> (Option<ParentSnapshot>, Option<ParentSnapshot>) {
         let newest_first = || self.visible().rev().filter(|snapshot| is_usable(snapshot));
         let members = || newest_first().filter(|snapshot| snapshot.commit.series == *series);
-        // A rewritten snapshot is committed after the backups that followed its original.
-        let backup_at = members().find(|it| has_rewrites && it.imported().is_none()).map(|backup| backup.at);
-        let of_series = || members().filter(|it| it.imported().is_none() || Some(it.taken_at()) > backup_at);
+        // A rewritten snapshot is committed after the backups that followed its original, so an import counts only if it
+        // was taken after the series' last backup.
+        let last_backup = if has_rewrites { members().find(|member| member.imported().is_none()) } else { None };
+        let backup_at = last_backup.map(|backup| backup.at);
+        let of_series =
+            || members().filter(|member| member.imported().is_none() || Some(member.taken_at()) > backup_at);
         // A new series builds on the machine's own backups if it can: only they have its inode numbers.
         let own = || newest_first().find(|snapshot| snapshot.imported().is_none());
         let latest_import = || {
@@ -205,7 +221,7 @@ impl Ledger {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
         };
         let domain = holder.enrollment.domain;
-        let never_stored = holder.keeping.never_stored(repository);
+        let never_stored = holder.attestation.never_stored(repository);
         let chain = holder.chains.entry(*repository).or_default();
         let reuse = self.reuse.entry((*repository, domain)).or_default();
 
@@ -226,7 +242,8 @@ impl Ledger {
         }
         // A backup that slept through a prune may rely on chunks that it reused before, and that no snapshot holds.
         let has_missed_prune = after.is_some_and(|after| {
-            Some(after) < reuse.pruning.state.fence && !chain.visible().rev().any(|it| it.commit.lease == after)
+            Some(after) < reuse.pruning.state.fence
+                && !chain.visible().rev().any(|snapshot| snapshot.commit.lease == after)
         });
         if has_missed_prune {
             return Err(Failure::fenced(
@@ -304,7 +321,7 @@ impl Ledger {
 
     /// The newest snapshots of a client in a repository, the last first.
     pub fn newest_of(&self, client: &ClientId, repository: &RepositoryId) -> impl Iterator<Item = &SnapshotRecord> {
-        let chain = self.clients.get(client).and_then(|client| client.chains.get(repository));
+        let chain = self.chain(client, repository);
         chain.into_iter().flat_map(|chain| chain.snapshots.values().rev())
     }
 
@@ -320,14 +337,14 @@ impl Ledger {
         newest
     }
 
-    /// The id of a lease granted here. Ids grow with the log.
+    /// The id of a lease granted at this log position. Ids grow with the log.
     pub(super) fn lease_id(&self, log_position: LogPosition) -> Result<LeaseId, Failure> {
         if log_position.index >> (u64::BITS - POSITION_BITS) != 0 {
             return Err(Failure::internal("the log has run out of lease numbers: rebuild the ledger"));
         }
         Ok(LeaseId {
             incarnation: self.incarnation,
-            index: log_position.index << POSITION_BITS | log_position.position as u64,
+            index: (log_position.index << POSITION_BITS) | log_position.position as u64,
         })
     }
 }

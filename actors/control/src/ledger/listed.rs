@@ -8,7 +8,7 @@ use std::{
 use protocol::{
     ids::{ClientId, DomainId, LeaseId, RepositoryId},
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{Floor, SnapshotRecord},
+    replicated::{Floor, ForgottenBy, SnapshotRecord},
 };
 
 use super::{Ledger, lease::Chain};
@@ -59,12 +59,10 @@ impl Ledger {
     /// Whether this is the commit of a snapshot that a rebuild has forgotten, and that is not purged yet.
     pub fn is_forgotten_by_rebuild(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
         let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
-        let Some(chain) = self.clients.get(&client).and_then(|client| client.chains.get(repository)) else {
-            return false;
-        };
+        let Some(chain) = self.chain(&client, repository) else { return false };
         let snapshot = chain.committed_under(key.name.lease).filter(|snapshot| snapshot.commit.object == key.name);
         let forgotten = snapshot.and_then(|snapshot| chain.forgotten(snapshot.commit.sequence));
-        forgotten.is_some_and(|it| it.by == protocol::replicated::ForgottenBy::Rebuild && it.purged.is_none())
+        forgotten.is_some_and(|forgotten| forgotten.by == ForgottenBy::Rebuild && forgotten.purged.is_none())
     }
 
     /// The commits of a repository whose records have been dropped so far.
@@ -87,7 +85,7 @@ impl Ledger {
 
     fn has_record(&self, repository: &RepositoryId, key: &ObjectKey) -> bool {
         let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
-        let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
+        let chain = self.chain(&client, repository);
         let snapshot = chain.and_then(|chain| chain.committed_under(key.name.lease));
         snapshot.is_some_and(|snapshot| snapshot.commit.object == key.name)
     }

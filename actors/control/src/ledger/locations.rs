@@ -36,13 +36,21 @@ struct DomainGeneration {
 
 /// Corrects the dates of a location's state.
 pub(super) fn correct(state: &mut LocationState, correct: impl Fn(UnixMillis) -> UnixMillis) {
-    let dates = (state.round.iter_mut().flat_map(|round| [&mut round.began, &mut round.ended]))
-        .chain(state.error.iter_mut().map(|error| &mut error.since))
-        .chain(state.sweep.iter_mut().map(|sweep| &mut sweep.at))
-        .chain(state.repairs.iter_mut().map(|repairs| &mut repairs.at))
-        .chain(state.scrub.at.iter_mut())
-        .chain(state.scrub.completed.iter_mut());
-    dates.for_each(|date| *date = correct(*date));
+    if let Some(round) = &mut state.round {
+        round.began = correct(round.began);
+        round.ended = correct(round.ended);
+    }
+    if let Some(error) = &mut state.error {
+        error.since = correct(error.since);
+    }
+    if let Some(sweep) = &mut state.sweep {
+        sweep.at = correct(sweep.at);
+    }
+    if let Some(repairs) = &mut state.repairs {
+        repairs.at = correct(repairs.at);
+    }
+    state.scrub.at = state.scrub.at.map(&correct);
+    state.scrub.completed = state.scrub.completed.map(&correct);
     if let Some(backups) = state.returned_backups() {
         state.set_returned_backups(&ReturnedBackups { at: correct(backups.at), ..backups });
     }
@@ -62,7 +70,7 @@ fn record_corrupt(state: &mut LocationState, objects: &[ObjectKey]) {
     state.set_damage(&damage);
 }
 
-/// An object that was found corrupt during the check stays unchecked.
+/// Stores the result of a check. An object that was found corrupt during the check stays unchecked.
 fn record_check(state: &mut LocationState, mut damage: CopyDamage, examined: &[ObjectKey]) {
     let mut later = state.damage().unwrap_or_default().unchecked;
     later.retain(|key| !examined.contains(key));
@@ -76,6 +84,7 @@ fn record_returned(state: &mut LocationState, backups: &ReturnedBackups, now: Un
     state.set_returned_backups(&ReturnedBackups { at: now, count: backups.count, newest });
 }
 
+/// Ends a run, and answers the request with this number if it is still open.
 fn finish(state: &mut LocationState, request: u64, error: Option<String>, now: UnixMillis) {
     if (state.answered + 1..=state.requested).contains(&request) {
         state.answered = request;
@@ -189,7 +198,7 @@ impl Ledger {
         client: &ClientId,
         repository: &RepositoryId,
     ) -> impl Iterator<Item = &'a SnapshotRecord> + use<'a> {
-        let chain = self.clients.get(client).and_then(|client| client.chains.get(repository));
+        let chain = self.chain(client, repository);
         chain.into_iter().flat_map(|chain| chain.snapshots.values().rev())
     }
 
@@ -238,7 +247,8 @@ impl Ledger {
 
     /// Keeps the segments that a client may learn of: its own, and published ones that are not private to another member.
     pub fn retain_usable_segments(&self, client: &ClientId, repository: &RepositoryId, segments: &mut Vec<ObjectName>) {
-        let named: BTreeSet<_> = self.history_in(client, repository).flat_map(|it| &it.commit.segments).collect();
+        let named: BTreeSet<_> =
+            self.history_in(client, repository).flat_map(|snapshot| &snapshot.commit.segments).collect();
         let reuse = self.enrollment(client).and_then(|enrollment| self.reuse(repository, &enrollment.domain));
         segments.retain(|name| {
             let scope = reuse.and_then(|reuse| reuse.published().get(name)?.scope);

@@ -23,6 +23,7 @@ mod cluster_version;
 mod commit;
 mod continuity;
 pub mod difference;
+mod disposition_continuity;
 mod dispositions;
 mod extents;
 mod fleet;
@@ -36,7 +37,9 @@ mod listed;
 mod locations;
 mod pack_sources;
 mod parts;
+mod protection;
 mod prune_orders;
+mod prune_steps;
 mod pruning;
 mod publish;
 mod readers;
@@ -59,8 +62,8 @@ mod usage;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use attest::Keeping;
-pub use attest::{Protection, Unattested};
+use attest::Attestation;
+pub use attest::Unattested;
 use audit::Audit;
 use clones::Machines;
 use cluster_version::Later;
@@ -76,7 +79,8 @@ pub use lease::OpenLease;
 pub use listed::DroppedCommits;
 pub use locations::PruneGeneration;
 pub use pack_sources::PackSources;
-pub use parts::{OfClient, PartKey};
+pub use parts::{ClientPart, PartKey};
+pub use protection::Protection;
 use protocol::{
     codec::DecodeError,
     failure::Failure,
@@ -154,7 +158,7 @@ struct Client {
     /// The machines that use its keys, for clone detection.
     machines: Machines,
     /// Its keeper keys and attestation results.
-    keeping: Keeping,
+    attestation: Attestation,
     /// Its key history, with the current keys last. Empty until it has deposited a key ring.
     tenures: Vec<Tenure>,
     /// The signed terms of the recovery tokens that replaced its keys, by the number of the new key certificate.
@@ -184,7 +188,7 @@ impl Client {
             welcomed,
             chains: BTreeMap::new(),
             machines: Machines::default(),
-            keeping: Keeping::default(),
+            attestation: Attestation::default(),
             tenures: Vec::new(),
             approvals: BTreeMap::new(),
             custody: None,
@@ -266,7 +270,7 @@ impl Ledger {
         self.clients.get(client).map(|client| &client.enrollment)
     }
 
-    /// The client that proves itself with this TLS key.
+    /// The client that authenticates with this TLS key.
     pub fn client_by_key(&self, key: &PublicKey) -> Option<&Enrollment> {
         self.holder_of(key).filter(|enrollment| enrollment.keys.tls == *key)
     }
@@ -292,7 +296,7 @@ impl Ledger {
         self.tokens.contains_key(token) && self.enrollment(client).is_some_and(|found| found.token == *token)
     }
 
-    /// Whether a client has said that it opened its token's welcome.
+    /// Whether a client has acknowledged that it opened its token's welcome.
     pub fn is_welcomed(&self, client: &ClientId) -> bool {
         self.clients.get(client).is_some_and(|client| client.welcomed)
     }
@@ -310,7 +314,7 @@ impl Ledger {
 
     /// The client's open lease in a repository.
     pub fn lease(&self, client: &ClientId, repository: &RepositoryId) -> Option<&OpenLease> {
-        self.clients.get(client)?.chains.get(repository)?.lease.as_ref()
+        self.chain(client, repository)?.lease.as_ref()
     }
 
     /// A client's open leases, by repository.
@@ -358,13 +362,7 @@ impl Ledger {
 
     /// The time at which a client's newest complete snapshot was taken. An import counts with its original time.
     pub fn last_taken(&self, client: &ClientId) -> Option<UnixMillis> {
-        let of_chain = |chain: &Chain| {
-            // Imports that were committed before the newest backup were also taken before it.
-            let own = chain.newest_complete_backup();
-            let later = chain.visible().rev().take_while(|it| own.is_none_or(|own| own.id != it.id));
-            later.filter(|it| it.commit.complete).chain(own).map(SnapshotRecord::taken_at).max()
-        };
-        self.chains(client).filter_map(of_chain).max()
+        self.chains(client).filter_map(Chain::last_taken).max()
     }
 
     /// The newest complete snapshot of a client that is not an import.
@@ -380,14 +378,25 @@ impl Ledger {
     }
 
     /// Returns an enrolled client for modification.
-    fn holder(&mut self, client: &ClientId) -> Result<&mut Client, Failure> {
+    fn enrolled_mut(&mut self, client: &ClientId) -> Result<&mut Client, Failure> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut);
         holder.ok_or_else(|| Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())))
     }
 
+    /// A client's leases and snapshots in one repository.
+    fn chain(&self, client: &ClientId, repository: &RepositoryId) -> Option<&Chain> {
+        self.clients.get(client)?.chains.get(repository)
+    }
+
+    /// A client's chains in all repositories.
     fn chains(&self, client: &ClientId) -> impl Iterator<Item = &Chain> {
         self.clients.get(client).into_iter().flat_map(|client| client.chains.values())
     }
+}
+
+/// Whether a snapshot is a finished backup of the machine itself, as opposed to a partial snapshot or an import.
+fn is_complete_backup(snapshot: &SnapshotRecord) -> bool {
+    snapshot.commit.complete && snapshot.imported().is_none()
 }
 
 /// Maps a forgery to `Denied`, and any other decoding error to `Invalid`.

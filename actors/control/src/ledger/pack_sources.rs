@@ -31,7 +31,7 @@ impl PackSources {
 impl Ledger {
     /// The leases whose packs may appear in the segments that a client committed under `lease`.
     pub fn pack_sources(&self, client: &ClientId, repository: &RepositoryId, lease: LeaseId) -> PackSources {
-        let chain = self.clients.get(client).and_then(|client| client.chains.get(repository));
+        let chain = self.chain(client, repository);
         let newest_first = chain.into_iter().flat_map(|chain| chain.snapshots.values().rev());
         let mut snapshots = newest_first.skip_while(|snapshot| snapshot.commit.lease != lease);
         PackSources {

@@ -5,7 +5,7 @@
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
-    ids::{DomainId, Hash, RepositoryId},
+    ids::{DomainId, Hash, LeaseId, RepositoryId},
     limits,
     replicated::{PruneAction, PruneOptions, PruneStatement, audit::Act},
     time::UnixMillis,
@@ -13,7 +13,12 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, LogPosition, OpenLease, pruning::Phase, refused};
+use super::{
+    Ledger, LogPosition, OpenLease,
+    pruning::{Phase, Pruning},
+    refused,
+};
+use crate::advice::Cure;
 
 /// The time after which a scheduled run that stopped early is tried again, in seconds.
 const RETRY_SECS: u64 = 86_400;
@@ -46,6 +51,26 @@ pub enum PruneTask {
     Close,
 }
 
+impl Pruning {
+    /// Applies the action of the statement with this number to one domain.
+    fn apply_action(&mut self, action: PruneAction, number: u64, position: LeaseId) {
+        match action {
+            PruneAction::Enable(_) => {}
+            PruneAction::Disable => self.state.wanted = None,
+            PruneAction::Run(options) => {
+                self.state.wanted = Some((number, options));
+                self.state.progress = None;
+            }
+            PruneAction::Measure(options) => self.state.measure = Some((number, options)),
+            PruneAction::Reindex => {
+                self.state.is_pruned = true;
+                self.state.reindex = Some(position);
+                self.condemned = Default::default();
+            }
+        }
+    }
+}
+
 impl Ledger {
     /// Applies an admin's statement about a storage.
     pub(super) fn order_prune(&mut self, log_position: LogPosition, signed: &Signed) -> Result<(), Failure> {
@@ -62,13 +87,11 @@ impl Ledger {
         if number != statements + 1 {
             return Err(Failure::superseded("somebody else gave an instruction about this storage meanwhile"));
         }
-        let mut domains = self.reuse.iter().filter(|((stored_in, _), _)| *stored_in == repository);
-        if action == PruneAction::Reindex
-            && domains.any(|(_, reuse)| reuse.pruning.batch().is_some_and(|batch| batch.phase == Phase::Condemned))
-        {
-            return Err(Failure::invalid(
-                "a prune run is deleting at this moment: run this again when `nuthatch cluster status` shows that it has ended",
-            ));
+        if action == PruneAction::Reindex && self.is_deleting(&repository) {
+            return Err(Failure::invalid(format!(
+                "a prune run is deleting at this moment: run this again when {} shows that it has ended",
+                Cure::ClusterStatus
+            )));
         }
 
         match action {
@@ -81,27 +104,19 @@ impl Ledger {
         self.prune_orders.insert(repository, PruneOrders { statements: number, last: signed.hash(), schedule });
 
         for (_, reuse) in self.reuse.iter_mut().filter(|((stored_in, _), _)| *stored_in == repository) {
-            let state = &mut reuse.pruning.state;
-            match action {
-                PruneAction::Enable(_) => {}
-                PruneAction::Disable => state.wanted = None,
-                PruneAction::Run(options) => {
-                    state.wanted = Some((number, options));
-                    state.progress = None;
-                }
-                PruneAction::Measure(options) => state.measure = Some((number, options)),
-                PruneAction::Reindex => {
-                    state.is_pruned = true;
-                    state.reindex = Some(position);
-                    reuse.pruning.condemned = Default::default();
-                }
-            }
+            reuse.pruning.apply_action(action, number, position);
         }
 
         if !matches!(action, PruneAction::Measure(_)) {
             self.record_act(Act::Pruning { by, repository, action });
         }
         Ok(())
+    }
+
+    /// Whether a batch of any domain in this repository is being deleted.
+    fn is_deleting(&self, repository: &RepositoryId) -> bool {
+        let mut domains = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        domains.any(|(_, reuse)| reuse.pruning.batch().is_some_and(|batch| batch.phase == Phase::Condemned))
     }
 
     /// The number of statements about a storage, and the settings of its weekly runs.
@@ -112,9 +127,10 @@ impl Ledger {
     /// The settings by which a domain may be pruned now. None if no admin has asked for that.
     pub fn prune_options(&self, repository: &RepositoryId, domain: &DomainId) -> Option<PruneOptions> {
         let wanted = self.reuse(repository, domain)?.pruning.state.wanted;
-        let schedule = self.prune_schedule(repository).1;
-        let irreversible = schedule.is_some_and(|schedule| schedule.irreversible);
-        wanted.map(|(_, it)| PruneOptions { irreversible: it.irreversible || irreversible, ..it }).or(schedule)
+        let (_, schedule) = self.prune_schedule(repository);
+        let Some((_, mut options)) = wanted else { return schedule };
+        options.irreversible |= schedule.is_some_and(|schedule| schedule.irreversible);
+        Some(options)
     }
 
     /// The conditions on which a fenced batch still waits at `now`.
@@ -122,10 +138,16 @@ impl Ledger {
         let state = &self.reuse(repository, domain)?.pruning.state;
         let Phase::Fenced(at) = state.batch.as_ref()?.phase else { return None };
         let is_waived = self.prune_options(repository, domain).is_none_or(|options| options.now);
-        let until = Some(self.corrected(at).plus_secs(limits::PRUNE_WAIT_SECS)).filter(|it| *it > now && !is_waived);
-        let ends: Vec<UnixMillis> = self.before_fence(repository, domain).map(|lease| self.expires(lease)).collect();
-        let backups_until = ends.iter().max().copied().unwrap_or_default();
-        (until.is_some() || !ends.is_empty()).then_some(PruneWait { until, backups: ends.len() as u64, backups_until })
+        let delay_ends = self.corrected(at).plus_secs(limits::PRUNE_WAIT_SECS);
+        let until = (delay_ends > now && !is_waived).then_some(delay_ends);
+
+        let lease_ends: Vec<UnixMillis> =
+            self.before_fence(repository, domain).map(|lease| self.expires(lease)).collect();
+        if until.is_none() && lease_ends.is_empty() {
+            return None;
+        }
+        let backups_until = lease_ends.iter().max().copied().unwrap_or_default();
+        Some(PruneWait { until, backups: lease_ends.len() as u64, backups_until })
     }
 
     /// The open leases that a batch waits for at `now`, if it waits for nothing else.

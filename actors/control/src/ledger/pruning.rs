@@ -11,18 +11,15 @@ use std::{
 
 use protocol::{
     failure::Failure,
-    ids::{ClientId, DomainId, LeaseId, RepositoryId},
+    ids::{DomainId, LeaseId},
     limits,
     names::{ObjectKey, ObjectName, ObjectPrefix},
-    replicated::{PruneOptions, PruneProgress, PruneReport, PruneStep, PruneTotals, cluster_version},
+    replicated::{PruneOptions, PruneProgress, PruneReport, PruneTotals},
     time::UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Ledger, LogPosition, OpenLease,
-    publish::{Published, Reuse},
-};
+use super::publish::{Published, Reuse};
 
 /// The length of a text that a run reports, in characters.
 const TEXT_CHARS_MAX: usize = 2000;
@@ -45,7 +42,7 @@ pub struct Pruning {
     pub(super) ignored: BTreeSet<LeaseId>,
 }
 
-/// The part of `Pruning` that is small.
+/// The fields of `Pruning` that have a small, bounded size. They are stored as one part.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     /// Whether a run has ever begun. From then on the clients' old segments may be gone or outdated.
@@ -138,7 +135,8 @@ impl Pruning {
     /// Whether the last run deleted this pack, and ended without a problem. If the storage lists it again, the run may
     /// have worked on a disk that was mounted by mistake.
     pub fn has_deleted(&self, pack: &ObjectName) -> bool {
-        let is_complete = self.state.recorded > self.state.fence && self.last().is_some_and(|it| it.problem.is_none());
+        let is_complete =
+            self.state.recorded > self.state.fence && self.last().is_some_and(|report| report.problem.is_none());
         is_complete && self.condemned.contains(pack)
     }
 
@@ -171,7 +169,9 @@ impl Pruning {
 
     /// Corrects the dates that decide when the next step is due.
     pub(super) fn correct(&mut self, correct: impl Fn(UnixMillis) -> UnixMillis) {
-        self.state.last.iter_mut().for_each(|(_, last)| last.at = correct(last.at));
+        if let Some((_, report)) = &mut self.state.last {
+            report.at = correct(report.at);
+        }
         if let Some(Batch { phase: Phase::Fenced(at), .. }) = &mut self.state.batch {
             *at = correct(*at);
         }
@@ -181,11 +181,19 @@ impl Pruning {
         self.batch().map(|batch| batch.phase)
     }
 
-    fn retire(&mut self, packs: &[ObjectName], more: bool, position: LeaseId, packs_max: usize) -> Result<(), Failure> {
+    /// Adds packs to the open batch, or opens one.
+    pub(super) fn retire(
+        &mut self,
+        packs: &[ObjectName],
+        more: bool,
+        position: LeaseId,
+        packs_max: usize,
+    ) -> Result<(), Failure> {
         if !matches!(self.phase(), None | Some(Phase::Retired)) {
             return Err(Failure::invalid("a batch cannot grow after its fence"));
         }
-        if self.retired.len() + packs.iter().filter(|it| !self.retired.contains(it)).count() > packs_max {
+        let new_count = packs.iter().filter(|pack| !self.retired.contains(pack)).count();
+        if self.retired.len() + new_count > packs_max {
             return Err(Failure::invalid(format!("a batch holds at most {packs_max} packs")));
         }
         Arc::make_mut(&mut self.retired).extend(packs);
@@ -193,11 +201,33 @@ impl Pruning {
         Ok(())
     }
 
-    fn finish(&mut self, at: UnixMillis, more: bool, problem: Option<&str>) -> Result<(), Failure> {
+    /// Takes packs out of the open batch.
+    pub(super) fn spare(&mut self, packs: &[ObjectName]) {
+        let retired = Arc::make_mut(&mut self.retired);
+        for pack in packs {
+            if retired.remove(pack) {
+                self.spared.insert(*pack);
+            }
+        }
+    }
+
+    /// Records that the commit objects of these leases are not snapshots. At the limit, the oldest are dropped.
+    pub(super) fn ignore(&mut self, leases: &[LeaseId]) {
+        self.ignored.extend(leases);
+        while self.ignored.len() > limits::IGNORED_COMMITS_MAX {
+            self.ignored.pop_first();
+        }
+    }
+
+    /// Closes the batch. Unless `more` batches follow, it also ends the request and stores the run's report.
+    pub(super) fn finish(&mut self, at: UnixMillis, more: bool, problem: Option<&str>) -> Result<(), Failure> {
         if !self.retired.is_empty() {
             return Err(Failure::invalid("a batch closes only when its packs are condemned or spared"));
         }
-        (self.spared, self.replaced, self.in_use) = Default::default();
+        self.spared.clear();
+        self.replaced.clear();
+        self.in_use.clear();
+
         let state = &mut self.state;
         let request = state.run.take().map(|(_, request)| request);
         state.batch = None;
@@ -269,7 +299,8 @@ impl Reuse {
         }
     }
 
-    fn fence(&mut self, position: LeaseId, at: UnixMillis, open: BTreeSet<LeaseId>) -> Result<(), Failure> {
+    /// Moves the batch from retired to fenced. `open` are the domain's open leases.
+    pub(super) fn fence(&mut self, position: LeaseId, at: UnixMillis, open: BTreeSet<LeaseId>) -> Result<(), Failure> {
         match self.pruning.phase() {
             Some(Phase::Fenced(_)) => return Ok(()),
             Some(Phase::Retired) if self.needs_reindex() => {
@@ -287,7 +318,8 @@ impl Reuse {
         Ok(())
     }
 
-    fn condemn(&mut self, domain: DomainId, is_any_lease_open: bool) -> Result<(), Failure> {
+    /// Moves the batch from fenced to condemned, after which its packs may be deleted.
+    pub(super) fn condemn(&mut self, domain: DomainId, is_any_lease_open: bool) -> Result<(), Failure> {
         let Pruning { state, retired, condemned, replaced, .. } = &mut self.pruning;
         let Some(batch) = state.batch.as_mut().filter(|batch| batch.phase != Phase::Retired) else {
             return Err(Failure::invalid("a batch is condemned only after its fence"));
@@ -296,172 +328,11 @@ impl Reuse {
             return Err(Failure::invalid("a backup that began before the fence is still running"));
         }
         batch.phase = Phase::Condemned;
-        retired.iter().for_each(|name| _ = self.suspects.remove(&ObjectPrefix::Pack(domain).object(*name)));
+        for name in retired.iter() {
+            self.suspects.remove(&ObjectPrefix::Pack(domain).object(*name));
+        }
         Arc::make_mut(condemned).append(Arc::make_mut(retired));
         replaced.clear();
         Ok(())
-    }
-}
-
-impl Ledger {
-    /// Begins a run, or takes over the open batch. Returns the run's claim.
-    pub(super) fn begin_prune(
-        &mut self,
-        log_position: LogPosition,
-        repository: &RepositoryId,
-        domain: &DomainId,
-    ) -> Result<LeaseId, Failure> {
-        let claim = self.lease_id(log_position)?.of_claim();
-        let is_ordered = self.prune_options(repository, domain).is_some();
-        let reuse = self.pruned_mut(repository, domain)?;
-        let state = &mut reuse.pruning.state;
-        let request = match (state.run, &state.batch) {
-            (Some((_, request)), Some(_)) => request,
-            _ if is_ordered => state.wanted.map_or(0, |(number, _)| number),
-            _ => return Err(Failure::fenced("no admin has asked for this storage to be pruned")),
-        };
-        state.is_pruned = true;
-        state.run = Some((claim, request));
-        // Segments that were written under the old claim can no longer be published, so they are garbage.
-        reuse.claim = None;
-        Ok(claim)
-    }
-
-    /// The number of packs that one batch can hold.
-    pub fn prune_batch_max(&self) -> usize {
-        if self.cluster_version() >= cluster_version::FLOORS {
-            limits::PRUNE_BATCH_LARGE_MAX
-        } else {
-            limits::PRUNE_BATCH_MAX
-        }
-    }
-
-    /// Takes one step of a run.
-    pub(super) fn prune(
-        &mut self,
-        log_position: LogPosition,
-        (repository, domain): (&RepositoryId, &DomainId),
-        run: &LeaseId,
-        step: &PruneStep,
-    ) -> Result<(), Failure> {
-        let position = self.lease_id(log_position)?;
-        let at = self.cluster_time();
-        let is_ordered = self.prune_options(repository, domain).is_some();
-        let packs_max = self.prune_batch_max();
-        let open: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
-
-        let reuse = self.pruned_mut(repository, domain)?;
-        if reuse.pruning.run() != Some(*run) {
-            return Err(Failure::fenced("another prune run has taken over"));
-        }
-        let removes = matches!(
-            step,
-            PruneStep::Purge { .. } | PruneStep::Drop { .. } | PruneStep::Retire { .. } | PruneStep::Condemn
-        );
-        if !is_ordered && removes {
-            return Err(Failure::fenced("pruning was disabled"));
-        }
-
-        let pruning = &mut reuse.pruning;
-        match step {
-            PruneStep::Purge { .. } | PruneStep::Abandon { .. } if pruning.batch().is_some() => {
-                return Err(Failure::invalid("nothing is purged while a batch is open"));
-            }
-            PruneStep::Purge { client, policy, snapshots } => {
-                self.check_member(client, domain)?;
-                let count = self.purge((client, repository), *policy, snapshots, position)?;
-                self.pruned_mut(repository, domain)?.pruning.state.totals.snapshots += count;
-            }
-            PruneStep::Drop { client, snapshots, summary } => {
-                self.check_member(client, domain)?;
-                self.drop_records((client, repository), snapshots, summary.as_ref())?;
-            }
-            PruneStep::Abandon { clients, commits } => {
-                pruning.ignored.extend(commits);
-                while pruning.ignored.len() > limits::IGNORED_COMMITS_MAX {
-                    pruning.ignored.pop_first();
-                }
-                for client in clients {
-                    self.check_member(client, domain)?;
-                    let chain = self.holder(client)?.chains.get_mut(repository);
-                    chain.filter(|chain| chain.lease.is_none()).into_iter().for_each(|chain| chain.left.clear());
-                }
-            }
-            PruneStep::Retire { packs, copied, more } => {
-                pruning.retire(packs, *more, position, packs_max)?;
-                pruning.state.totals.bytes_copied = pruning.state.totals.bytes_copied.saturating_add(*copied);
-                // A publication that was prepared before now may name these packs.
-                reuse.claim = None;
-            }
-            PruneStep::Fence => reuse.fence(position, at, open)?,
-            PruneStep::Spare { packs } => {
-                let retired = Arc::make_mut(&mut pruning.retired);
-                pruning.spared.extend(packs.iter().filter(|pack| retired.remove(pack)));
-                // A publication that was prepared before now leaves these packs out.
-                reuse.claim = None;
-            }
-            PruneStep::Condemn => {
-                let is_any_lease_open = open.first().is_some_and(|first| Some(*first) < pruning.state.fence);
-                reuse.condemn(*domain, is_any_lease_open)?;
-                // A rebuild from an older backup would have to index everything again.
-                self.key_changes += 1;
-            }
-            PruneStep::Finish { objects, bytes, is_recorded, more, problem } => {
-                let totals = &mut pruning.state.totals;
-                totals.objects = totals.objects.saturating_add(*objects);
-                totals.bytes_deleted = totals.bytes_deleted.saturating_add(*bytes);
-                pruning.finish(at, *more, problem.as_deref())?;
-                if *is_recorded {
-                    pruning.state.recorded = Some(position);
-                }
-            }
-            PruneStep::Progress(progress) => {
-                let activity = bounded(&progress.activity);
-                let error = progress.error.as_deref().map(bounded);
-                pruning.state.progress = Some(PruneProgress { activity, error, ..*progress });
-            }
-        }
-        Ok(())
-    }
-
-    /// Records that all packs were indexed again, so that these damaged segments are no longer needed.
-    pub(super) fn reindexed(
-        &mut self,
-        (repository, domain): (&RepositoryId, &DomainId),
-        claim: &LeaseId,
-        request: Option<LeaseId>,
-        segments: &[ObjectName],
-    ) -> Result<(), Failure> {
-        let reuse = self.pruned_mut(repository, domain)?;
-        if reuse.claim().is_none_or(|(current, _)| current != *claim) {
-            return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
-        }
-        // The doubts stay. They make backups check what they reuse, and a segment that returns is noticed.
-        for name in segments.iter().filter(|name| reuse.suspects.has_segment(name)) {
-            if let Some(segment) = reuse.published.remove(name) {
-                reuse.pruning.keep_replaced(*name, segment);
-            }
-        }
-        reuse.pruning.state.reindex.take_if(|wanted| Some(*wanted) == request);
-        self.review(repository, domain);
-        Ok(())
-    }
-
-    /// The open leases of a domain in a repository, oldest first.
-    pub fn domain_leases(&self, repository: &RepositoryId, domain: &DomainId) -> impl Iterator<Item = &OpenLease> {
-        self.open_leases().filter(move |lease| (&lease.repository, &lease.domain) == (repository, domain))
-    }
-
-    pub(super) fn pruned_mut(&mut self, repository: &RepositoryId, domain: &DomainId) -> Result<&mut Reuse, Failure> {
-        let reuse = self.reuse.get_mut(&(*repository, *domain));
-        reuse.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))
-    }
-
-    fn check_member(&self, client: &ClientId, domain: &DomainId) -> Result<(), Failure> {
-        if self.enrollment(client).is_some_and(|enrollment| enrollment.domain == *domain) {
-            Ok(())
-        } else {
-            Err(Failure::invalid(format!("client {} is not a member of this domain", client.short())))
-        }
     }
 }

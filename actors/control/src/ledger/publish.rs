@@ -15,7 +15,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, LogPosition, pruning::Pruning, usage::Measured};
+use super::{Ledger, LogPosition, lease::keep_newest, pruning::Pruning, usage::Measured};
 use crate::damage::{SuspectEntry, SuspectSet};
 
 /// The data that the members of a domain may deduplicate against in one repository.
@@ -55,6 +55,18 @@ pub struct Published {
     pub first: u32,
     /// The first 32 bits, big-endian, of its last chunk id.
     pub last: u32,
+}
+
+impl Published {
+    /// Whether this client may use the segment.
+    fn is_usable_by(&self, client: &ClientId) -> bool {
+        self.scope.is_none_or(|scope| scope == *client)
+    }
+
+    /// The segment as a view lists it.
+    pub(super) fn listed_as(&self, name: ObjectName) -> SharedSegment {
+        SharedSegment { name, first: self.first, last: self.last, private: self.scope.is_some() }
+    }
 }
 
 impl Reuse {
@@ -122,20 +134,15 @@ impl Reuse {
     /// The data that a client may reuse now. Only its newest `VIEW_SEGMENTS_MAX` unpublished segments are listed.
     pub(super) fn view(&self, client: &ClientId, epoch: u64, index: u64, left: &[LeaseId]) -> View {
         let mut own: Vec<ObjectName> = self.own_of(client).copied().collect();
-        own.drain(..own.len().saturating_sub(limits::VIEW_SEGMENTS_MAX));
+        keep_newest(&mut own, limits::VIEW_SEGMENTS_MAX);
 
-        let usable = self.published.iter().filter(|(_, segment)| segment.scope.is_none_or(|scope| scope == *client));
-        let shared = usable.map(|(name, segment)| SharedSegment {
-            name: *name,
-            first: segment.first,
-            last: segment.last,
-            private: segment.scope.is_some(),
-        });
+        let usable = self.published.iter().filter(|(_, segment)| segment.is_usable_by(client));
+        let shared = usable.map(|(name, segment)| segment.listed_as(*name));
 
-        let uses = |name: &ObjectName| {
+        let uses = |name: &ObjectName| match self.published.get(name) {
+            Some(segment) => segment.is_usable_by(client),
             // A pruned domain withdraws a lost segment, but keeps it suspect.
-            let published = self.published.get(name);
-            published.map_or(self.pruning.is_pruned(), |published| published.scope.is_none_or(|scope| scope == *client))
+            None => self.pruning.is_pruned(),
         };
         let suspects = self.suspects.view(client, uses);
         View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), suspects, more: Default::default() }
@@ -143,27 +150,22 @@ impl Reuse {
 
     /// Exports the state as items for a rebuild.
     pub(super) fn items(&self, repository: RepositoryId, domain: DomainId) -> impl Iterator<Item = Item> {
-        let entry = self.suspects.all().map(move |entry| {
+        let suspects = self.suspects.all().map(move |entry| {
             let SuspectEntry { suspect, epoch, own } = *entry;
             Item::Suspect { repository, domain, suspect, epoch, own }
         });
-        let own =
-            self.own.iter().map(move |(client, name)| Item::Own { repository, domain, client: *client, name: *name });
+        let own = self.own.iter().map(move |&(client, name)| Item::Own { repository, domain, client, name });
         let published = self.published.iter().map(move |(name, published)| {
             let Published { scope, run, rows, first, last } = *published;
             let segment = NewSegment { name: *name, rows, first, last };
             Item::Published { repository, domain, scope, run, segment }
         });
-        let lost = self.lost.iter().map(move |(client, lease)| Item::Lost {
-            repository,
-            domain,
-            client: *client,
-            lease: *lease,
-        });
-        // The rows of an open batch may be in replaced segments only, and those are not handed over.
+        let lost = self.lost.iter().map(move |&(client, lease)| Item::Lost { repository, domain, client, lease });
+
+        // The rows of an open batch may be in replaced segments only, and those are not exported.
         let reindex = self.pruning.batch().is_some() || self.needs_reindex();
         let pruned = self.pruning.is_pruned().then_some(Item::Pruned { repository, domain, reindex });
-        entry.chain(own).chain(published).chain(lost).chain(pruned)
+        suspects.chain(own).chain(published).chain(lost).chain(pruned)
     }
 
     /// Imports an item that `items` exported.
@@ -205,6 +207,7 @@ impl Reuse {
         self.published.retain(|name, _| !suspects.remove_segment(name));
     }
 
+    /// Refuses a publication whose segments, or the segments that it replaces, do not fit the present state.
     fn check(&self, publication: &Publication) -> Result<(), Failure> {
         let Publication { claim, scope, segments, covers_own, covers, repairs, .. } = publication;
         let invalid = |message: String| Err(Failure::invalid(message));
@@ -275,6 +278,7 @@ impl Ledger {
         Some(reuse.view(client, reuse.epoch, index, left))
     }
 
+    /// Makes a node the publisher of a domain, which ends any earlier claim.
     pub(super) fn claim(
         &mut self,
         log_position: LogPosition,
@@ -287,6 +291,7 @@ impl Ledger {
         Ok(id)
     }
 
+    /// Adds published segments, and removes the segments that they cover.
     pub(super) fn publish(&mut self, log_position: LogPosition, publication: &Publication) -> Result<(), Failure> {
         let Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs } = publication;
         let run = self.lease_id(log_position)?;
@@ -304,9 +309,13 @@ impl Ledger {
         }
         reuse.check(publication)?;
 
-        covers_own.iter().for_each(|own| _ = reuse.own.remove(own));
-        for (name, segment) in covers.iter().filter_map(|name| reuse.published.remove_entry(name)) {
-            reuse.pruning.keep_replaced(name, segment);
+        for own in covers_own.iter() {
+            reuse.own.remove(own);
+        }
+        for name in covers {
+            if let Some(segment) = reuse.published.remove(name) {
+                reuse.pruning.keep_replaced(*name, segment);
+            }
         }
         for (client, lease) in repairs {
             reuse.lost.remove(&(*client, *lease));
@@ -318,7 +327,7 @@ impl Ledger {
             reuse.published.insert(*name, published);
         }
         reuse.forget_replaced();
-        self.review(repository, domain);
+        self.recheck_incomplete(repository, domain);
         Ok(())
     }
 }

@@ -49,6 +49,15 @@ impl Reader {
     }
 }
 
+/// Evicts the oldest reader that a token has admitted. The kit's reader stays, because the warning about it needs it.
+fn remove_oldest_token_reader(readers: &mut Readers) {
+    let by_token = readers.iter().filter(|(_, reader)| reader.token.is_some());
+    let oldest = by_token.min_by_key(|(_, reader)| reader.admitted).map(|(author, _)| *author);
+    if let Some(author) = oldest {
+        readers.remove(&author);
+    }
+}
+
 impl Ledger {
     /// Decodes an admission for the current keys of a client. The caller must check who signed it.
     pub fn read_admission(&self, signed: &Signed) -> Result<(Admission, &Enrollment), Failure> {
@@ -104,14 +113,11 @@ impl Ledger {
         }
 
         let client = admission.client;
-        let mut readers = self.holder(&client)?.readers.clone();
+        let mut readers = self.enrolled_mut(&client)?.readers.clone();
         readers
             .retain(|author, reader| *author != signed.author && reader.is_younger_than(limits::ADMISSION_SECS, now));
         if readers.len() >= limits::READERS_MAX {
-            // The kit's reader stays, because the warning about it depends on that.
-            let by_token = readers.iter().filter(|(_, reader)| reader.token.is_some());
-            let oldest = by_token.min_by_key(|(_, reader)| reader.admitted).map(|(author, _)| *author);
-            readers.retain(|author, _| Some(*author) != oldest);
+            remove_oldest_token_reader(&mut readers);
         }
         readers.insert(signed.author, Reader { key: admission.reader, admitted: now, token });
         self.put_readers(&client, readers);
@@ -144,7 +150,9 @@ impl Ledger {
     /// Replaces a client's readers, and updates the index of their keys.
     pub(super) fn put_readers(&mut self, client: &ClientId, readers: Readers) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
-        holder.readers.values().for_each(|reader| _ = self.reader_keys.remove(&reader.key));
+        for reader in holder.readers.values() {
+            self.reader_keys.remove(&reader.key);
+        }
         self.reader_keys.extend(readers.values().map(|reader| (reader.key, *client)));
         holder.readers = readers;
         Some(())
@@ -160,10 +168,11 @@ impl Ledger {
     pub fn check_reader(&self, key: &PublicKey, now: UnixMillis) -> Result<Option<(TokenId, RecoveryTerms)>, Failure> {
         let client = self.reader_keys.get(key).and_then(|client| self.clients.get(client));
         let found = client.and_then(|client| client.readers.iter().find(|(_, reader)| reader.key == *key));
-        let (author, reader) =
-            found.filter(|(_, reader)| reader.is_younger_than(limits::ADMISSION_SECS, now)).ok_or_else(|| {
-                Failure::denied("the permission to read these snapshots has ended: run the command again")
-            })?;
+        let admitted = found.filter(|(_, reader)| reader.is_younger_than(limits::ADMISSION_SECS, now));
+        let Some((author, reader)) = admitted else {
+            return Err(Failure::denied("the permission to read these snapshots has ended: run the command again"));
+        };
+
         let Some(token) = reader.token else { return Ok(None) };
         let name = author.short();
         if token.expires <= now {

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Client, Ledger,
-    attest::Keeping,
+    attest::Attestation,
     lease::{Chain, keep_newest},
     refused,
 };
@@ -42,7 +42,7 @@ pub(super) struct Import {
 }
 
 impl Import {
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         (self.imported, self.digest) == (self.charter.items, self.charter.digest)
     }
 }
@@ -50,7 +50,7 @@ impl Import {
 impl Ledger {
     /// Whether a rebuild has begun and is not complete.
     pub fn is_importing(&self) -> bool {
-        self.import.as_ref().is_some_and(|import| !import.is_whole())
+        self.import.as_ref().is_some_and(|import| !import.is_complete())
     }
 
     /// Begins or resumes a rebuild. Returns the number of items imported so far.
@@ -99,7 +99,7 @@ impl Ledger {
         let was_importing = self.is_importing();
         let fresh = items.iter().skip(usize::try_from(known).unwrap_or(usize::MAX));
         for item in fresh {
-            self.take(item)?;
+            self.import_item(item)?;
         }
         self.end_import(was_importing)
     }
@@ -109,10 +109,10 @@ impl Ledger {
         items.iter().try_for_each(|item| self.put(item))
     }
 
-    fn take(&mut self, item: &Item) -> Result<(), Failure> {
-        let full = || Failure::invalid("the import has more ledger items than the rebuild charter lists");
+    /// Imports the next item, and adds it to the running digest.
+    fn import_item(&mut self, item: &Item) -> Result<(), Failure> {
         if self.import.as_ref().is_none_or(|import| import.imported >= import.charter.items) {
-            return Err(full());
+            return Err(Failure::invalid("the import has more ledger items than the rebuild charter lists"));
         }
         self.put(item)?;
         if let Some(import) = &mut self.import {
@@ -126,26 +126,29 @@ impl Ledger {
     fn end_import(&mut self, was_importing: bool) -> Result<u64, Failure> {
         let Some(import) = &self.import else { return Ok(0) };
         let imported = import.imported;
-        if imported == import.charter.items && !import.is_whole() {
+        if imported == import.charter.items && !import.is_complete() {
             let charter = import.charter.clone();
             self.begin_import(charter);
             return Err(Failure::corrupt("the imported ledger does not match the rebuild charter: import it again"));
         }
-        if import.is_whole() && was_importing {
+        if import.is_complete() && was_importing {
             self.record_act(Act::Rebuilt(self.incarnation));
-            let least = u64::from(self.incarnation) << EPOCH_BITS;
-            self.reuse.values_mut().for_each(|reuse| reuse.epoch = reuse.epoch.max(least));
+            let first_epoch = u64::from(self.incarnation) << EPOCH_BITS;
+            for reuse in self.reuse.values_mut() {
+                reuse.epoch = reuse.epoch.max(first_epoch);
+            }
         }
         Ok(imported)
     }
 
+    /// Stores the content of one item.
     fn put(&mut self, item: &Item) -> Result<(), Failure> {
         let unknown = || Failure::invalid("a ledger item refers to a client that has not been imported");
         match item {
             Item::Client { enrollment, welcomed, keepers } => {
-                self.time.take_date(enrollment.at);
-                let keeping = Keeping::new(keepers.clone());
-                let client = Client { keeping, ..Client::new(enrollment.clone(), *welcomed) };
+                self.time.import_date(enrollment.at);
+                let attestation = Attestation::new(keepers.clone());
+                let client = Client { attestation, ..Client::new(enrollment.clone(), *welcomed) };
                 self.clients.insert(enrollment.client, Arc::new(client));
             }
             Item::Snapshot(snapshot) => {
@@ -160,7 +163,7 @@ impl Ledger {
                         snapshot.id.short()
                     )));
                 }
-                self.time.take_date(snapshot.at);
+                self.time.import_date(snapshot.at);
                 chain.snapshots.insert(number, snapshot.clone());
             }
             Item::Left { client, repository, lease } => {
@@ -176,20 +179,19 @@ impl Ledger {
                 self.reuse.entry((*repository, *domain)).or_default().put(item);
             }
             Item::Tenure(client, tenure) => self.put_tenure(client, tenure.clone()).ok_or_else(unknown)?,
-            Item::Custody(client, custody) => self.holder(client)?.custody = Some(*custody),
+            Item::Custody(client, custody) => self.enrolled_mut(client)?.custody = Some(*custody),
             // Reports are not imported, so only the pause keeps the snapshots of a recovery until the next report.
             Item::Recovered(client) => {
                 let now = self.cluster_time();
-                self.holder(client)?.holds.recovered = Some(now);
+                self.enrolled_mut(client)?.holds.recovered = Some(now);
             }
             Item::Disposition { client, repository, sequence, disposition } => {
                 let disposition = imported(*disposition, self.cluster_time());
-                let chain = self.holder(client)?.chains.get_mut(repository);
+                let chain = self.enrolled_mut(client)?.chains.get_mut(repository);
                 let chain = chain.filter(|chain| chain.snapshots.contains_key(sequence));
-                chain
-                    .ok_or_else(|| Failure::invalid("a snapshot mark was imported before its snapshot"))?
-                    .dispositions
-                    .insert(*sequence, disposition);
+                let chain =
+                    chain.ok_or_else(|| Failure::invalid("a snapshot mark was imported before its snapshot"))?;
+                chain.dispositions.insert(*sequence, disposition);
             }
             Item::Pruned { repository, domain, reindex } => {
                 // The lost ledger may have fenced any of its leases.
@@ -197,20 +199,22 @@ impl Ledger {
                 let state = &mut self.reuse.entry((*repository, *domain)).or_default().pruning.state;
                 state.is_pruned = true;
                 state.fence = Some(start);
-                state.reindex = state.reindex.or(reindex.then_some(start));
+                if *reindex && state.reindex.is_none() {
+                    state.reindex = Some(start);
+                }
             }
             Item::Floor { client, repository, floor } => self.imported_chain(client, repository)?.floor = Some(*floor),
             Item::Summary { client, repository, summary } => {
                 self.imported_chain(client, repository)?.summaries.insert(summary.series, summary.clone());
             }
-            Item::Leap { from, to } => self.time.take_leap(*from, *to),
-            Item::Reading { decided, clock } => self.time.take_reading(*decided, *clock),
+            Item::Leap { from, to } => self.time.import_leap(*from, *to),
+            Item::Reading { decided, clock } => self.time.import_reading(*decided, *clock),
         }
         Ok(())
     }
 
     fn imported_chain(&mut self, client: &ClientId, repository: &RepositoryId) -> Result<&mut Chain, Failure> {
-        let chain = self.holder(client)?.chains.get_mut(repository);
+        let chain = self.enrolled_mut(client)?.chains.get_mut(repository);
         chain.ok_or_else(|| Failure::invalid("a floor or summary was imported before the snapshots of its client"))
     }
 
@@ -224,39 +228,43 @@ impl Ledger {
 
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
     pub fn items(&self) -> impl Iterator<Item = Item> {
-        let clients = self.clients.iter().flat_map(|(id, client)| {
-            let enrollment = client.enrollment.clone();
-            let welcomed = client.welcomed;
-            let first = Item::Client { enrollment, welcomed, keepers: client.keeping.keepers().to_vec() };
-            let rest = client.chains.iter().flat_map(|(repository, chain)| {
-                let left = chain.left.iter().copied().chain(chain.lease.as_ref().map(|lease| lease.id));
-                let left = left.map(|lease| Item::Left { client: *id, repository: *repository, lease });
-                let dispositions = chain.dispositions.iter().map(|(sequence, disposition)| Item::Disposition {
-                    client: *id,
-                    repository: *repository,
-                    sequence: *sequence,
-                    disposition: *disposition,
-                });
-                let snapshots = chain.snapshots.values().map(|snapshot| Item::Snapshot(chain.exported(snapshot)));
-                let floor = chain.floor.map(|floor| Item::Floor { client: *id, repository: *repository, floor });
-                let summaries = chain.summaries.values().cloned();
-                let summaries =
-                    summaries.map(|summary| Item::Summary { client: *id, repository: *repository, summary });
-                snapshots.chain(dispositions).chain(left).chain(floor).chain(summaries)
-            });
-
-            let tenures = client.tenures.iter().map(|tenure| Item::Tenure(*id, tenure.clone()));
-            let custody = client.custody.map(|custody| Item::Custody(*id, custody));
-            let recovered = self.may_be_recovering(id).then_some(Item::Recovered(*id));
-            std::iter::once(first).chain(tenures).chain(custody).chain(recovered).chain(rest)
-        });
-
+        let clients = self.clients.iter().flat_map(|(id, client)| self.client_items(*id, client));
         let reuse = self.reuse.iter().flat_map(|((repository, domain), reuse)| reuse.items(*repository, *domain));
         clients.chain(reuse).chain(self.time.items())
     }
+
+    /// Exports one client. Its enrollment comes first, because the import of the other items needs it.
+    fn client_items(&self, id: ClientId, client: &Client) -> impl Iterator<Item = Item> {
+        let keepers = client.attestation.keepers().to_vec();
+        let enrollment = Item::Client { enrollment: client.enrollment.clone(), welcomed: client.welcomed, keepers };
+        let tenures = client.tenures.iter().map(move |tenure| Item::Tenure(id, tenure.clone()));
+        let custody = client.custody.map(|custody| Item::Custody(id, custody));
+        let recovered = self.may_be_recovering(&id).then_some(Item::Recovered(id));
+        let chains = client.chains.iter().flat_map(move |(repository, chain)| chain.items(id, *repository));
+        std::iter::once(enrollment).chain(tenures).chain(custody).chain(recovered).chain(chains)
+    }
 }
 
-/// A mark as a rebuilt ledger takes it. The grace period begins anew, because a recent undelete may be lost.
+impl Chain {
+    /// Exports the chain. Its snapshots come first, because the import of the other items needs them.
+    fn items(&self, client: ClientId, repository: RepositoryId) -> impl Iterator<Item = Item> {
+        let snapshots = self.snapshots.values().map(move |snapshot| Item::Snapshot(self.exported(snapshot)));
+        let dispositions = self.dispositions.iter().map(move |(&sequence, &disposition)| Item::Disposition {
+            client,
+            repository,
+            sequence,
+            disposition,
+        });
+        let uncommitted = self.left.iter().copied().chain(self.lease.as_ref().map(|open| open.id));
+        let left = uncommitted.map(move |lease| Item::Left { client, repository, lease });
+        let floor = self.floor.map(|floor| Item::Floor { client, repository, floor });
+        let summaries =
+            self.summaries.values().map(move |summary| Item::Summary { client, repository, summary: summary.clone() });
+        snapshots.chain(dispositions).chain(left).chain(floor).chain(summaries)
+    }
+}
+
+/// Converts a disposition for a rebuilt ledger. The grace period begins anew, because a recent undelete may be lost.
 fn imported(disposition: Disposition, now: UnixMillis) -> Disposition {
     let Disposition::Forgotten(Forgotten { at, by, purged }) = disposition else { return disposition };
     let by = match by {

@@ -13,6 +13,7 @@ use protocol::{
 };
 
 use super::{Ledger, refused};
+use crate::advice::Cure;
 
 /// The decoded terms of a recovery token.
 struct Approval {
@@ -83,13 +84,11 @@ impl Ledger {
     /// Whether this ledger holds an approval of a key certificate, by somebody who was an admin in it, in the `earlier`
     /// ledger, or possibly between.
     pub(super) fn has_approved(&self, earlier: &Self, certificate: &KeyCertificate) -> bool {
-        let signed = self.clients.get(&certificate.client).and_then(|client| client.approvals.get(&certificate.number));
-        let Some(Approval { author, terms, recovery }) = signed.and_then(|signed| self.read_approval(signed).ok())
-        else {
-            return false;
-        };
-        let keyset = |ledger: &Self| ledger.keyset().map_or(0, |(number, _)| number);
-        let was_admin = self.is_admin(&author) || earlier.is_admin(&author) || keyset(self) > keyset(earlier) + 1;
+        let Some(client) = self.clients.get(&certificate.client) else { return false };
+        let Some(signed) = client.approvals.get(&certificate.number) else { return false };
+        let Ok(Approval { author, terms, recovery }) = self.read_approval(signed) else { return false };
+
+        let was_admin = self.may_have_been_admin(earlier, &author);
         let is_next = recovery.certificate.checked_add(1) == Some(certificate.number);
         was_admin
             && is_next
@@ -111,9 +110,7 @@ impl Ledger {
             return Err(Failure::invalid("this record does not contain a token's terms"));
         };
         let recovery = terms.recovery().ok_or_else(|| {
-            Failure::denied(
-                "this token only enrolls machines: ask an admin to run `nuthatch token create --recover NAME`",
-            )
+            Failure::denied(format!("this token only enrolls machines: ask an admin to run {}", Cure::RecoveryToken))
         })?;
         Ok(Approval { author: *record.author(), terms: terms.clone(), recovery })
     }

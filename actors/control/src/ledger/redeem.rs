@@ -19,6 +19,7 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::{Client, Ledger, refused};
+use crate::advice::Cure;
 
 /// The redemption state of one token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +100,7 @@ impl Ledger {
         // Check this before the terms, so that an enrolled client can retry after the token has expired.
         if let Some(enrollment) = self.enrollment(&client) {
             probe::sometimes("a token is redeemed again by the same keys");
-            return same_answer(enrollment, &redemption.token, &redemption.keys);
+            return repeated_redemption(enrollment, &redemption.token, &redemption.keys);
         }
 
         if self.has_role(&redemption.keys.tls) {
@@ -172,15 +173,16 @@ impl Ledger {
     pub(super) fn expired(&self, name: &str, expires: UnixMillis, now: UnixMillis) -> Failure {
         let is_clock_fault = expires > self.time.clock() && self.time.is_ahead();
         let expires = expires.utc();
-        let decided = now.utc();
+        let now = now.utc();
         if is_clock_fault {
             return Failure::denied(format!(
-                "token {name} is valid until {expires}, but the cluster's time is {decided} because a clock was once \
-                 wrong: ask an admin to run `nuthatch cluster set-time`, then try again"
+                "token {name} is valid until {expires}, but the cluster's time is {now} because a clock was once \
+                 wrong: ask an admin to run {}, then try again",
+                Cure::SetTime
             ));
         }
         Failure::denied(format!(
-            "token {name} has expired: it was valid until {expires}, and the time is now {decided}; ask an admin \
+            "token {name} has expired: it was valid until {expires}, and the time is now {now}; ask an admin \
              for a new one"
         ))
     }
@@ -193,9 +195,11 @@ impl Ledger {
         if holder.enrollment.token != *token {
             return Err(not_redeemed());
         }
-        if !std::mem::replace(&mut holder.welcomed, true)
-            && let Some(used) = self.tokens.get_mut(token)
-        {
+        if holder.welcomed {
+            return Ok(());
+        }
+        holder.welcomed = true;
+        if let Some(used) = self.tokens.get_mut(token) {
             used.welcomed += 1;
         }
         Ok(())
@@ -219,7 +223,10 @@ impl Ledger {
             return Err(Failure::invalid("these are the terms of another token"));
         }
         if terms.recovery().is_some() {
-            return Err(Failure::denied("a recovery token cannot enroll a machine: use it with `nuthatch recover`"));
+            return Err(Failure::denied(format!(
+                "a recovery token cannot enroll a machine: use it with {}",
+                Cure::Recover
+            )));
         }
         if !(1..=limits::TOKEN_USES_MAX).contains(&terms.uses) {
             return Err(Failure::invalid(format!(
@@ -236,7 +243,8 @@ impl Ledger {
             }
             // Newer terms take precedence only while their author is still an admin.
             Some(known)
-                if known.terms > rank && self.keyset.as_ref().is_some_and(|k| k.is_admin(&known.terms.author)) =>
+                if known.terms > rank
+                    && self.keyset.as_ref().is_some_and(|admitted| admitted.is_admin(&known.terms.author)) =>
             {
                 return Err(Failure::retry(format!(
                     "this orchestrator does not have the newest terms of token {} yet: try another orchestrator",
@@ -261,7 +269,7 @@ impl TokenUse {
 }
 
 /// Answers a repeated redemption by a key that is already enrolled.
-fn same_answer(enrollment: &Enrollment, token: &TokenId, keys: &ClientKeys) -> Result<Enrollment, Failure> {
+fn repeated_redemption(enrollment: &Enrollment, token: &TokenId, keys: &ClientKeys) -> Result<Enrollment, Failure> {
     let name = &enrollment.name;
     if enrollment.keys != *keys {
         return Err(Failure::denied(format!(

@@ -11,7 +11,7 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{Ledger, lease::Chain};
+use super::{Ledger, is_complete_backup, lease::Chain};
 
 impl Ledger {
     /// A client's snapshots that were committed at `from` or later, including the forgotten ones.
@@ -23,7 +23,7 @@ impl Ledger {
     /// The time of a job's last complete backup before `until`, forgotten or not. Imports do not count.
     pub fn last_backup_before(&self, client: &ClientId, job: Option<JobId>, until: UnixMillis) -> Option<UnixMillis> {
         let of_chain = |chain: &Chain| {
-            let backups = chain.snapshots.values().rev().filter(|it| it.commit.complete && it.imported().is_none());
+            let backups = chain.snapshots.values().rev().filter(|snapshot| is_complete_backup(snapshot));
             let of_job = backups.filter(|snapshot| snapshot.commit.series.job() == job);
             of_job.map(|snapshot| self.corrected(snapshot.at)).find(|at| *at < until)
         };

@@ -48,7 +48,7 @@ impl Ledger {
         }
         results.answers.retain(|order, _| self.fleet.orders.contains_key(order));
 
-        if let Ok(holder) = self.holder(client) {
+        if let Ok(holder) = self.enrolled_mut(client) {
             holder.results = results;
         }
     }
@@ -71,7 +71,8 @@ impl Ledger {
 
     /// The time at which a client's first complete snapshot was committed, from which it has something to check.
     pub fn first_committed(&self, client: &ClientId) -> Option<UnixMillis> {
-        let firsts = self.chains(client).filter_map(|chain| chain.snapshots.values().find(|it| it.commit.complete));
+        let firsts =
+            self.chains(client).filter_map(|chain| chain.snapshots.values().find(|snapshot| snapshot.commit.complete));
         firsts.map(|snapshot| self.corrected(snapshot.at)).min()
     }
 
@@ -88,6 +89,8 @@ impl Ledger {
 
 /// Limits the times of checks, so that a client whose clock is ahead does not count as checked for ever.
 fn not_after(mut checks: Vec<PassedCheck>, limit: UnixMillis) -> Vec<PassedCheck> {
-    checks.iter_mut().for_each(|check| check.at = check.at.min(limit));
+    for check in checks.iter_mut() {
+        check.at = check.at.min(limit);
+    }
     checks
 }

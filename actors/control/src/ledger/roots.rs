@@ -58,6 +58,38 @@ pub struct Root {
     pub was_purged: bool,
 }
 
+impl Root {
+    /// None if the snapshot is purged.
+    fn of(chain: &Chain, snapshot: &SnapshotRecord) -> Option<Self> {
+        let sequence = snapshot.commit.sequence;
+        let forgotten = chain.forgotten(sequence);
+        if forgotten.is_some_and(|forgotten| forgotten.purged.is_some()) {
+            return None;
+        }
+        Some(Self {
+            id: snapshot.id,
+            sequence,
+            object: snapshot.commit.object,
+            is_forgotten: forgotten.is_some(),
+            was_purged: forgotten.is_some_and(|forgotten| forgotten.by == ForgottenBy::Rebuild),
+        })
+    }
+}
+
+impl Chain {
+    /// The known leases that have no commit of their own.
+    fn uncommitted_leases(&self) -> BTreeSet<LeaseId> {
+        // The commit object of a backup that a run has given up may arrive afterwards, so the attempts count too.
+        let mut uncommitted: BTreeSet<LeaseId> = self.attempts.iter().map(|(_, lease)| *lease).collect();
+        uncommitted.extend(&self.left);
+        for snapshot in self.snapshots.values() {
+            uncommitted.remove(&snapshot.commit.lease);
+            uncommitted.extend(&snapshot.adopted);
+        }
+        uncommitted
+    }
+}
+
 /// Commit objects in the storage that are not snapshots in the ledger.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StrayCommits {
@@ -96,24 +128,18 @@ impl Ledger {
             let client = holder.enrollment.client;
             pending.extend(chain.lease.as_ref().map(|lease| lease.id));
             let may_resume = abandoned.binary_search(&client).is_err();
-            pending.extend(chain.left.iter().filter(|_| may_resume));
+            if may_resume {
+                pending.extend(&chain.left);
+            }
             pending.extend(reuse.own_of(&client).flat_map(|segment| chain.sources(segment.lease)));
 
-            let root = |snapshot: &SnapshotRecord| {
-                let sequence = snapshot.commit.sequence;
-                let object = snapshot.commit.object;
-                let forgotten = chain.forgotten(sequence);
-                let was_purged = forgotten.is_some_and(|it| it.by == ForgottenBy::Rebuild);
-                let root = Root { id: snapshot.id, sequence, object, is_forgotten: forgotten.is_some(), was_purged };
-                forgotten.is_none_or(|it| it.purged.is_none()).then_some(root)
-            };
             members.push(MemberRoots {
                 client,
                 name: holder.enrollment.name.clone(),
-                keepers: holder.keeping.keepers().to_vec(),
+                keepers: holder.attestation.keepers().to_vec(),
                 commit_keys: self.commit_keys(&client),
                 through: chain.newest().map_or(0, |newest| newest.commit.sequence),
-                roots: chain.snapshots.values().filter_map(root).collect(),
+                roots: chain.snapshots.values().filter_map(|snapshot| Root::of(chain, snapshot)).collect(),
             });
         }
 
@@ -131,9 +157,9 @@ impl Ledger {
     ) -> Vec<ClientId> {
         let is_silent = |client: &Client, chain: &Chain| {
             let reported = client.reported.as_ref().map(|reported| reported.at);
-            let heard = [reported, client.machines.last(), chain.newest().map(|newest| newest.at)];
-            let last = heard.into_iter().flatten().fold(client.enrollment.at, UnixMillis::max);
-            self.corrected(last).plus_secs(limits::ABANDON_SECS) <= now
+            let contacts = [reported, client.machines.last(), chain.newest().map(|newest| newest.at)];
+            let last_contact = contacts.into_iter().flatten().fold(client.enrollment.at, UnixMillis::max);
+            self.corrected(last_contact).plus_secs(limits::ABANDON_SECS) <= now
         };
         let idle =
             self.members(repository, domain).filter(|(_, chain)| chain.lease.is_none() && !chain.left.is_empty());
@@ -152,15 +178,10 @@ impl Ledger {
         for (holder, chain) in self.members(repository, domain) {
             let client = holder.enrollment.client;
             open.extend(chain.lease.as_ref().map(|lease| (client, lease.id)));
-            // The commit object of a backup that a run has given up may arrive afterwards.
-            let mut uncommitted: BTreeSet<LeaseId> = chain.attempts.iter().map(|(_, lease)| *lease).collect();
-            uncommitted.extend(&chain.left);
+            left.extend(chain.uncommitted_leases().into_iter().map(|lease| (client, lease)));
             for snapshot in chain.snapshots.values() {
-                uncommitted.remove(&snapshot.commit.lease);
-                uncommitted.extend(&snapshot.adopted);
                 unmatched.remove(&snapshot.commit.object);
             }
-            left.extend(uncommitted.into_iter().map(|lease| (client, lease)));
         }
 
         let mut strays = StrayCommits::default();
@@ -182,33 +203,45 @@ impl Ledger {
         strays
     }
 
-    /// Whether a commit, whose lease ended without it, has to count as unknown. `made` is the date that it signs.
+    /// Whether an interrupted commit may be a snapshot that the ledger has lost. `signed_at` is the date in the commit.
     ///
-    /// The client may have crashed before it registered the commit, or the backup succeeded and the ledger went back to
-    /// a time when it still ran. Both look the same. So that a crash does not stop pruning for good, the doubt ends with
-    /// the next complete snapshot of the series, or after `ABANDON_SECS`.
+    /// The client may have crashed before it registered the commit, or the backup succeeded and the ledger was rolled back
+    /// to a time when it still ran. The two cannot be distinguished. So that a crash does not stop pruning for good, the
+    /// commit counts only until the next complete snapshot of its series, or for `ABANDON_SECS`.
     pub fn may_be_lost_snapshot(
         &self,
         (client, repository): (&ClientId, &RepositoryId),
-        (commit, made): (&CommitFacts, UnixMillis),
+        (commit, signed_at): (&CommitFacts, UnixMillis),
         now: UnixMillis,
     ) -> bool {
-        let later = || self.newest_of(client, repository).take_while(|it| it.commit.lease > commit.lease);
-        let is_replaced = later().any(|it| it.commit.complete && it.commit.series == commit.series);
+        let newest_first = || self.newest_of(client, repository);
+        let later = || newest_first().take_while(|snapshot| snapshot.commit.lease > commit.lease);
+        let is_replaced = later().any(|snapshot| snapshot.commit.complete && snapshot.commit.series == commit.series);
+
         // The client's clock may be wrong, so the ledger's dates on both sides bound it.
-        let previous = self.newest_of(client, repository).find(|it| it.commit.lease < commit.lease);
-        let earliest = previous.map(|it| it.at).or_else(|| self.enrollment(client).map(|it| it.at));
-        let made = earliest.map_or(made, |at| made.max(self.corrected(at)));
-        let made = later().map(|it| self.corrected(it.at)).fold(made, UnixMillis::min);
-        commit.complete && !is_replaced && now < made.plus_secs(limits::ABANDON_SECS)
+        let previous = newest_first().find(|snapshot| snapshot.commit.lease < commit.lease);
+        let enrolled_at = self.enrollment(client).map(|enrollment| enrollment.at);
+        let mut made_at = signed_at;
+        if let Some(earliest) = previous.map(|previous| previous.at).or(enrolled_at) {
+            made_at = made_at.max(self.corrected(earliest));
+        }
+        for snapshot in later() {
+            made_at = made_at.min(self.corrected(snapshot.at));
+        }
+        commit.complete && !is_replaced && now < made_at.plus_secs(limits::ABANDON_SECS)
     }
 
     /// The snapshots of a domain that this ledger, or the one before a rebuild, has purged.
     pub fn purged_snapshots(&self, repository: &RepositoryId, domain: &DomainId) -> Vec<SnapshotId> {
-        let is_purged = |it: &Forgotten| it.purged.is_some() || it.by == ForgottenBy::Rebuild;
-        let purged = self.members(repository, domain).flat_map(|(_, chain)| {
-            chain.snapshots.values().filter(move |it| chain.forgotten(it.commit.sequence).is_some_and(is_purged))
-        });
-        purged.map(|snapshot| snapshot.id).collect()
+        let is_purged = |forgotten: &Forgotten| forgotten.purged.is_some() || forgotten.by == ForgottenBy::Rebuild;
+        let mut purged = Vec::new();
+        for (_, chain) in self.members(repository, domain) {
+            for snapshot in chain.snapshots.values() {
+                if chain.forgotten(snapshot.commit.sequence).is_some_and(is_purged) {
+                    purged.push(snapshot.id);
+                }
+            }
+        }
+        purged
     }
 }

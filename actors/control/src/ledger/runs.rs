@@ -74,7 +74,7 @@ impl Ledger {
         }
 
         let now = self.cluster_time();
-        if let Ok(holder) = self.holder(client) {
+        if let Ok(holder) = self.enrolled_mut(client) {
             for record in records {
                 holder.runs.enter(record, now);
             }
@@ -85,13 +85,19 @@ impl Ledger {
     /// The new run in the report of a program that reports only its last one.
     fn run_of_older_release(&self, client: &ClientId, report: &ClientReport) -> Option<RunRecord> {
         let previous = self.reported(client);
-        let run = report.backup.filter(|run| previous.is_none_or(|previous| previous.report.backup != Some(*run)))?;
+        let run = report.backup?;
+        if previous.is_some_and(|previous| previous.report.backup == Some(run)) {
+            return None;
+        }
+
+        // The run has made the newest snapshot if it saved files, and the snapshot is new since the previous report.
         let known_snapshot = previous.and_then(|previous| previous.newest);
         let snapshot = self.newest_of_main(client).filter(|newest| run.files > 0 && Some(newest.id) != known_snapshot);
         let record = RunRecord { lease: snapshot.map(|snapshot| snapshot.commit.lease), ..RunRecord::new(None, run) };
 
-        let last = self.kept_runs(client).iter().rfind(|kept| kept.record.key.job.is_none());
-        Some(last.and_then(|last| run_history::repeated(&last.record, &record)).unwrap_or(record))
+        let last_of_main = self.kept_runs(client).iter().rfind(|kept| kept.record.key.job.is_none());
+        let merged = last_of_main.and_then(|last| run_history::repeated(&last.record, &record));
+        Some(merged.unwrap_or(record))
     }
 
     /// The entries of a client's history, in the order of their last changes.

@@ -13,12 +13,11 @@ use protocol::{
     limits,
     names::ObjectName,
     replicated::{
-        ClientKeys, Clones, Enrollment, Former, Machine, Presence, Separation, SharedSegment, SnapshotRecord, View,
-        audit::Act,
+        ClientKeys, Clones, Enrollment, Former, Machine, Presence, Separation, SnapshotRecord, View, audit::Act,
     },
 };
 
-use super::{Client, Ledger, LogPosition, Published, redeem::check_name, refused};
+use super::{Client, Ledger, LogPosition, redeem::check_name, refused};
 
 impl Ledger {
     /// Records that a machine acts as this client, and returns its clones.
@@ -42,8 +41,9 @@ impl Ledger {
 
     /// The clients that separated from this one, directly or indirectly.
     pub fn copies(&self, client: &ClientId) -> impl Iterator<Item = &Enrollment> {
-        let was_it = |other: &&Enrollment| self.former_identities(&other.client).any(|former| former.client == *client);
-        self.enrollments().filter(|other| other.former.is_some()).filter(was_it)
+        let has_separated =
+            |other: &&Enrollment| self.former_identities(&other.client).any(|former| former.client == *client);
+        self.enrollments().filter(|other| other.former.is_some()).filter(has_separated)
     }
 
     /// The clients that have active clones.
@@ -101,7 +101,9 @@ impl Ledger {
             )));
         }
 
-        marker.iter().for_each(|marker| old.machines.leave(marker));
+        if let Some(marker) = &marker {
+            old.machines.leave(marker);
+        }
         let former = Some(Former { client: from, until });
         let enrollment = Enrollment {
             client: id,
@@ -141,8 +143,10 @@ impl Ledger {
             former.until = until;
         }
         let enrollment = new.enrollment.clone();
-        if let Some(old) = self.clients.get_mut(from).map(Arc::make_mut) {
-            marker.iter().for_each(|marker| old.machines.leave(marker));
+        if let Some(old) = self.clients.get_mut(from).map(Arc::make_mut)
+            && let Some(marker) = &marker
+        {
+            old.machines.leave(marker);
         }
         Ok(enrollment)
     }
@@ -170,18 +174,17 @@ impl Ledger {
         let mut view = self.current_view(client, repository)?;
         let formers: Vec<ClientId> = self.former_identities(client).map(|former| former.client).collect();
         let domain = self.enrollment(client)?.domain;
-        let published = self.reuse.get(&(*repository, domain)).into_iter().flat_map(|reuse| reuse.published());
-        let was_own = published.filter(|(_, segment)| segment.scope.is_some_and(|scope| formers.contains(&scope)));
-        view.shared.extend(was_own.map(|(name, segment)| {
-            let Published { first, last, .. } = *segment;
-            SharedSegment { name: *name, first, last, private: true }
-        }));
-        let replaced = self.reuse.get(&(*repository, domain)).into_iter().flat_map(|reuse| reuse.pruning.replaced());
+        let Some(reuse) = self.reuse(repository, &domain) else { return Some(view) };
+        for (name, segment) in reuse.published() {
+            if segment.scope.is_some_and(|scope| formers.contains(&scope)) {
+                view.shared.push(segment.listed_as(*name));
+            }
+        }
+
         let may_read = |scope: ClientId| scope == *client || formers.contains(&scope);
-        let replaced = replaced.filter(|(_, segment)| segment.scope.is_none_or(may_read)).map(|(name, segment)| {
-            SharedSegment { name: *name, first: segment.first, last: segment.last, private: segment.scope.is_some() }
-        });
-        // A reader asks the last segments first.
+        let replaced = reuse.pruning.replaced().iter().filter(|(_, segment)| segment.scope.is_none_or(may_read));
+        let replaced = replaced.map(|(name, segment)| segment.listed_as(*name));
+        // A reader searches the last segments first, so the last resort goes to the front.
         view.shared.splice(0..0, replaced);
         Some(view)
     }

@@ -50,7 +50,7 @@ impl Ledger {
         }
 
         let now = self.cluster_time();
-        let mut shares = self.holder(&client)?.shares.clone();
+        let mut shares = self.enrolled_mut(&client)?.shares.clone();
         if shares.by_guest.get(&guest) == share.as_ref() {
             return Ok(());
         }
@@ -61,7 +61,9 @@ impl Ledger {
         }
 
         shares.by_guest.retain(|other, share| *other != guest && share.expires > now);
-        shares.by_guest.extend(share.map(|share| (guest, share)));
+        if let Some(share) = share {
+            shares.by_guest.insert(guest, share);
+        }
         if shares.by_guest.len() > limits::SHARES_MAX {
             return Err(Failure::denied(format!(
                 "this client has {} shares, which is the limit: end one with `nuthatch share end`",
@@ -70,9 +72,11 @@ impl Ledger {
         }
 
         if self.cluster_version() >= cluster_version::RETENTION {
-            let shared = &mut self.holder(&client)?.holds.shared;
+            let shared = &mut self.enrolled_mut(&client)?.holds.shared;
             shared.remove(&guest);
-            shared.extend(more.read(WHAT, Offer::SNAPSHOT).ok().flatten().map(|snapshot| (guest, snapshot)));
+            if let Ok(Some(snapshot)) = more.read(WHAT, Offer::SNAPSHOT) {
+                shared.insert(guest, snapshot);
+            }
             shared.retain(|guest, _| shares.by_guest.contains_key(guest));
         }
         self.put_shares(&client, Shares { offers: number, ..shares });
@@ -88,7 +92,9 @@ impl Ledger {
     /// Replaces a client's shares, and updates the index of guests.
     pub(super) fn put_shares(&mut self, client: &ClientId, shares: Shares) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
-        holder.shares.by_guest.keys().for_each(|guest| _ = self.guests.remove(guest));
+        for guest in holder.shares.by_guest.keys() {
+            self.guests.remove(guest);
+        }
         self.guests.extend(shares.by_guest.keys().map(|guest| (*guest, *client)));
         holder.shares = shares;
         Some(())

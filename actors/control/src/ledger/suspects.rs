@@ -13,8 +13,40 @@ use protocol::{
     replicated::Suspect,
 };
 
-use super::Ledger;
+use super::{Ledger, Reuse};
 use crate::damage::SuspectEntry;
+
+impl Reuse {
+    /// Whether a report about this object adds a suspect. It does not if a prune may have deleted the object.
+    fn may_become_suspect(&self, key: &ObjectKey) -> bool {
+        // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
+        let has_segment_name = matches!(key.prefix, ObjectPrefix::Pack(_)) && self.published.contains_key(&key.name);
+        !self.is_suspect(key) && !has_segment_name && !self.may_be_deleted(key)
+    }
+
+    /// Refuses new suspects that would exceed the limit. `own_segments` are the unpublished segments among them.
+    fn check_suspect_limit(
+        &self,
+        new_suspects: &BTreeMap<ObjectKey, Suspect>,
+        own_segments: &BTreeSet<(ClientId, ObjectName)>,
+    ) -> Result<(), Failure> {
+        // Clients' own segments and commits do not count against the limit: they are in no other client's view, and an
+        // emptied storage loses some for every backup ever made.
+        let shared =
+            new_suspects.keys().filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
+        // After a rebuild, two dishonest clients may have claimed the same segment.
+        let own_count = own_segments.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
+        if self.suspects.shared() + shared.count() - own_count > limits::SUSPECT_OBJECTS_MAX {
+            return Err(Failure::invalid(format!(
+                "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
+                 create a new domain and enroll the clients in it with new data directories. Keep the old data \
+                 directories: their keys decrypt everything that can still be restored",
+                limits::SUSPECT_OBJECTS_MAX
+            )));
+        }
+        Ok(())
+    }
+}
 
 impl Ledger {
     /// Marks objects as suspect. Returns an epoch that covers all of them.
@@ -26,14 +58,10 @@ impl Ledger {
     ) -> Result<u64, Failure> {
         let reuse = self.reuse.entry((*repository, *domain)).or_default();
 
-        // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
-        let is_segment =
-            |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) && reuse.published.contains_key(&key.name);
-        let damaged = objects.iter().filter(|suspect| !suspect.is_missing);
-        damaged.for_each(|suspect| reuse.suspects.mark_corrupt(&suspect.key));
-        let new_suspects =
-            objects.iter().filter(|suspect| !reuse.is_suspect(&suspect.key) && !is_segment(&suspect.key));
-        let new_suspects = new_suspects.filter(|suspect| !reuse.may_be_deleted(&suspect.key));
+        for corrupt in objects.iter().filter(|suspect| !suspect.is_missing) {
+            reuse.suspects.mark_corrupt(&corrupt.key);
+        }
+        let new_suspects = objects.iter().filter(|suspect| reuse.may_become_suspect(&suspect.key));
         let new_suspects: BTreeMap<ObjectKey, Suspect> = new_suspects.map(|suspect| (suspect.key, *suspect)).collect();
         if new_suspects.is_empty() {
             return Ok(reuse.epoch);
@@ -42,36 +70,25 @@ impl Ledger {
         let is_new_suspect = |name: &ObjectName| new_suspects.contains_key(&ObjectPrefix::Index(*domain).object(*name));
         let lost_segments: BTreeSet<(ClientId, ObjectName)> =
             reuse.own.iter().filter(|(_, name)| is_new_suspect(name)).copied().collect();
-        // Clients' own segments and commits do not count against the limit: they are in no other client's view, and an
-        // emptied storage loses some for every backup ever made.
-        let shared =
-            new_suspects.keys().filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
-        // After a rebuild, two dishonest clients may have claimed the same segment.
-        let own_count = lost_segments.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
-        if reuse.suspects.shared() + shared.count() - own_count > limits::SUSPECT_OBJECTS_MAX {
-            return Err(Failure::invalid(format!(
-                "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
-                 create a new domain and enroll the clients in it with new data directories. Keep the old data \
-                 directories: their keys decrypt everything that can still be restored",
-                limits::SUSPECT_OBJECTS_MAX
-            )));
-        }
+        reuse.check_suspect_limit(&new_suspects, &lost_segments)?;
 
-        probe::sometimes("an object is in doubt");
+        probe::sometimes("an object becomes suspect");
         reuse.epoch += 1;
         let epoch = reuse.epoch;
         let published = reuse.published.iter().filter(|(name, _)| is_new_suspect(name));
         let scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
-        new_suspects
-            .into_values()
-            .for_each(|suspect| reuse.suspects.insert(SuspectEntry { suspect, epoch, own: None }));
+        for suspect in new_suspects.into_values() {
+            reuse.suspects.insert(SuspectEntry { suspect, epoch, own: None });
+        }
 
         for (client, name) in lost_segments {
             reuse.own.remove(&(client, name));
             let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
             let sources = chain.into_iter().flat_map(|chain| chain.sources(name.lease));
             reuse.lost.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
-            reuse.suspects.segment_mut(&name).into_iter().for_each(|segment| segment.own = Some(client));
+            if let Some(segment) = reuse.suspects.segment_mut(&name) {
+                segment.own = Some(client);
+            }
         }
         for scope in scopes {
             self.requeue_segments(repository, domain, &scope);
@@ -84,7 +101,7 @@ impl Ledger {
         let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
             let Some(entry) = reuse.suspects.remove(key) else { continue };
-            probe::sometimes("an object is in use again that was in doubt");
+            probe::sometimes("a suspect object is in use again");
             // It may hold chunks or rows that the published index lacks.
             match (entry.own, key.prefix) {
                 (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
@@ -100,10 +117,11 @@ impl Ledger {
                 {
                     reuse.pruning.state.reindex = Some(key.name.lease);
                 }
-                (own, _) => reuse.own.extend(own.map(|client| (client, key.name))),
+                (Some(client), _) => _ = reuse.own.insert((client, key.name)),
+                (None, _) => {}
             }
         }
-        self.review(repository, domain);
+        self.recheck_incomplete(repository, domain);
     }
 
     /// Queues all client segments of a scope for publication again after a published segment became suspect, because

@@ -21,12 +21,12 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Client, Ledger, OpenLease, redeem::TokenUse, refused};
+use super::{Client, Ledger, OpenLease, lease::Chain, refused};
 
 /// The cluster time, and the history needed to set it back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Time {
-    decided: UnixMillis,
+    cluster_time: UnixMillis,
     /// The last accepted clock reading.
     clock: UnixMillis,
     /// Forward jumps, oldest first, each longer than all later ones. A wrong clock may have caused one.
@@ -43,13 +43,13 @@ struct Leap {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Reading {
-    decided: UnixMillis,
+    cluster_time: UnixMillis,
     clock: UnixMillis,
 }
 
 impl Time {
     pub fn cluster_time(&self) -> UnixMillis {
-        self.decided
+        self.cluster_time
     }
 
     /// The last accepted clock reading.
@@ -57,7 +57,7 @@ impl Time {
         self.clock
     }
 
-    /// Whether it is ahead of the clocks.
+    /// Whether the cluster time is ahead of the clocks.
     pub fn is_ahead(&self) -> bool {
         !self.readings.is_empty()
     }
@@ -66,27 +66,28 @@ impl Time {
     pub fn follow(&mut self, clock: Option<UnixMillis>) {
         let Some(clock) = clock else { return };
         self.clock = clock;
-        if clock >= self.decided {
-            let leap = Leap { from: self.decided, to: clock };
-            self.decided = clock;
+        if clock >= self.cluster_time {
+            let leap = Leap { from: self.cluster_time, to: clock };
+            self.cluster_time = clock;
             self.readings.clear();
             if leap.to.since(leap.from) > limits::TIME_AHEAD_MS_MAX {
-                self.leap(leap);
+                self.record_leap(leap);
             }
             return;
         }
         let is_due = match self.readings.last() {
-            None => self.decided.since(clock) > limits::TIME_AHEAD_MS_MAX,
+            None => self.cluster_time.since(clock) > limits::TIME_AHEAD_MS_MAX,
             Some(last) => clock.since(last.clock) >= limits::READING_MS,
         };
         if is_due {
             // Advance by one millisecond, so that each reading has a distinct cluster time.
-            self.decided = UnixMillis(self.decided.0.saturating_add(1));
-            self.read(Reading { decided: self.decided, clock });
+            self.cluster_time = UnixMillis(self.cluster_time.0.saturating_add(1));
+            self.record_reading(Reading { cluster_time: self.cluster_time, clock });
         }
     }
 
-    fn leap(&mut self, leap: Leap) {
+    /// Records a forward jump, and drops the earlier ones that are not longer.
+    fn record_leap(&mut self, leap: Leap) {
         let len = |leap: &Leap| leap.to.since(leap.from);
         self.leaps.retain(|known| len(known) > len(&leap));
         self.leaps.push(leap);
@@ -95,13 +96,10 @@ impl Time {
         }
     }
 
-    fn read(&mut self, reading: Reading) {
+    /// Records a reading. At the limit, every second one is dropped first.
+    fn record_reading(&mut self, reading: Reading) {
         if self.readings.len() >= limits::READINGS_MAX {
-            let mut index = 0;
-            self.readings.retain(|_| {
-                index += 1;
-                index % 2 == 1
-            });
+            self.readings = self.readings.iter().copied().step_by(2).collect();
         }
         self.readings.push(reading);
     }
@@ -109,7 +107,7 @@ impl Time {
     /// Corrects a timestamp. It is unchanged unless cluster time is ahead of the clocks.
     pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
         let Some(first) = self.readings.first() else { return date };
-        let after = self.readings.partition_point(|reading| reading.decided <= date);
+        let after = self.readings.partition_point(|reading| reading.cluster_time <= date);
         let corrected = match after.checked_sub(1).and_then(|index| self.readings.get(index)) {
             Some(reading) => reading.clock,
             None => self.corrected_before(first, date),
@@ -121,7 +119,7 @@ impl Time {
     /// Corrects a timestamp from before the first reading, which may come from a correct clock or the wrong one. The
     /// wrong clock is recognized by a jump at least as long as its lead.
     fn corrected_before(&self, first: &Reading, date: UnixMillis) -> UnixMillis {
-        let ahead = first.decided.since(first.clock);
+        let ahead = first.cluster_time.since(first.clock);
         let is_wrong = |leap: &&Leap| leap.to.since(leap.from) + limits::CLOCKS_APART_MS_MAX >= ahead;
         match self.leaps.iter().rev().find(is_wrong) {
             Some(leap) if date > leap.from => UnixMillis(date.0.saturating_sub(ahead)).max(leap.from),
@@ -130,9 +128,9 @@ impl Time {
         }
     }
 
-    /// Sets it back to the clocks.
+    /// Sets the cluster time back to the clocks.
     fn set_back(&mut self) {
-        self.decided = self.clock;
+        self.cluster_time = self.clock;
         self.readings.clear();
         let now = self.clock;
         self.leaps.retain(|leap| leap.to <= now);
@@ -141,24 +139,24 @@ impl Time {
     /// Exports leaps and readings. A rebuild derives the cluster time itself from the imported timestamps.
     pub fn items(&self) -> impl Iterator<Item = Item> {
         let leaps = self.leaps.iter().map(|leap| Item::Leap { from: leap.from, to: leap.to });
-        let reading = |reading: &Reading| Item::Reading { decided: reading.decided, clock: reading.clock };
+        let reading = |reading: &Reading| Item::Reading { decided: reading.cluster_time, clock: reading.clock };
         leaps.chain(self.readings.iter().map(reading))
     }
 
     /// Advances to an imported timestamp during a rebuild.
-    pub fn take_date(&mut self, date: UnixMillis) {
-        self.decided = self.decided.max(date);
+    pub fn import_date(&mut self, date: UnixMillis) {
+        self.cluster_time = self.cluster_time.max(date);
     }
 
     /// Imports a leap during a rebuild.
-    pub fn take_leap(&mut self, from: UnixMillis, to: UnixMillis) {
-        self.leap(Leap { from, to });
+    pub fn import_leap(&mut self, from: UnixMillis, to: UnixMillis) {
+        self.record_leap(Leap { from, to });
     }
 
     /// Imports a reading during a rebuild.
-    pub fn take_reading(&mut self, decided: UnixMillis, clock: UnixMillis) {
-        self.decided = self.decided.max(decided);
-        self.read(Reading { decided, clock });
+    pub fn import_reading(&mut self, cluster_time: UnixMillis, clock: UnixMillis) {
+        self.cluster_time = self.cluster_time.max(cluster_time);
+        self.record_reading(Reading { cluster_time, clock });
     }
 }
 
@@ -237,12 +235,21 @@ impl Ledger {
 
         let from = self.cluster_time();
         let time = self.time.clone();
-        self.clients.values_mut().for_each(|client| correct(client, &time));
-        self.tokens.values_mut().filter_map(|token: &mut TokenUse| token.refused.as_mut()).for_each(|refusals| {
+        for client in self.clients.values_mut() {
+            // A client without wrong timestamps stays shared with clones of the ledger.
+            if client.has_wrong_dates(&time) {
+                Arc::make_mut(client).correct(&time);
+            }
+        }
+        for refusals in self.tokens.values_mut().filter_map(|token| token.refused.as_mut()) {
             refusals.last_at = time.corrected(refusals.last_at);
-        });
-        self.reuse.values_mut().for_each(|reuse| reuse.pruning.correct(|date| time.corrected(date)));
-        self.locations.values_mut().for_each(|state| super::locations::correct(state, |date| time.corrected(date)));
+        }
+        for reuse in self.reuse.values_mut() {
+            reuse.pruning.correct(|date| time.corrected(date));
+        }
+        for state in self.locations.values_mut() {
+            super::locations::correct(state, |date| time.corrected(date));
+        }
 
         self.time.set_back();
         self.record_act(Act::TimeSet { from, to: self.cluster_time() });
@@ -250,38 +257,53 @@ impl Ledger {
     }
 }
 
-/// Corrects a client's timestamps. A client with no wrong ones stays shared with clones of the ledger.
-fn correct(client: &mut Arc<Client>, time: &Time) {
-    let dates = client.chains.values().flat_map(|chain| {
-        let snapshots = chain.snapshots.values().map(|snapshot| snapshot.at);
-        let forgotten = chain.dispositions.values().filter_map(Disposition::forgotten).map(|forgotten| forgotten.at);
-        let dropped = chain.summaries.values().map(|summary| summary.at).chain(chain.floor.map(|floor| floor.at));
-        snapshots.chain(forgotten).chain(dropped).chain(chain.lease.iter().map(|lease| lease.granted))
-    });
-    let dates = dates.chain(client.holds.recovered);
-    if dates.chain([client.enrollment.at]).chain(client.machines.last()).all(|date| time.corrected(date) == date) {
-        return;
+impl Client {
+    /// Whether a correction would change any of its timestamps.
+    fn has_wrong_dates(&self, time: &Time) -> bool {
+        let own_dates = [Some(self.enrollment.at), self.holds.recovered, self.machines.last()].into_iter().flatten();
+        let mut dates = own_dates.chain(self.chains.values().flat_map(Chain::dates));
+        dates.any(|date| time.corrected(date) != date)
     }
 
-    let client = Arc::make_mut(client);
-    client.enrollment.at = time.corrected(client.enrollment.at);
-    client.machines.correct(|date| time.corrected(date));
-    client.holds.recovered = client.holds.recovered.map(|date| time.corrected(date));
+    /// Corrects all its timestamps.
+    fn correct(&mut self, time: &Time) {
+        self.enrollment.at = time.corrected(self.enrollment.at);
+        self.machines.correct(|date| time.corrected(date));
+        self.holds.recovered = self.holds.recovered.map(|date| time.corrected(date));
+        for chain in self.chains.values_mut() {
+            chain.correct(time);
+        }
+    }
+}
 
-    for chain in client.chains.values_mut() {
-        for disposition in chain.dispositions.values_mut() {
+impl Chain {
+    /// The timestamps that `correct` can change.
+    fn dates(&self) -> impl Iterator<Item = UnixMillis> {
+        let snapshots = self.snapshots.values().map(|snapshot| snapshot.at);
+        let forgotten = self.dispositions.values().filter_map(Disposition::forgotten).map(|forgotten| forgotten.at);
+        let summaries = self.summaries.values().map(|summary| summary.at);
+        let floor = self.floor.map(|floor| floor.at);
+        let lease = self.lease.as_ref().map(|lease| lease.granted);
+        snapshots.chain(forgotten).chain(summaries).chain(floor).chain(lease)
+    }
+
+    /// Corrects all its timestamps. The open lease keeps its duration.
+    fn correct(&mut self, time: &Time) {
+        for disposition in self.dispositions.values_mut() {
             if let Disposition::Forgotten(forgotten) = disposition {
                 forgotten.at = time.corrected(forgotten.at);
             }
         }
-        for snapshot in chain.snapshots.values_mut() {
+        for snapshot in self.snapshots.values_mut() {
             snapshot.at = time.corrected(snapshot.at);
         }
-        let summaries = chain.summaries.values_mut().map(|summary| &mut summary.at);
-        for at in summaries.chain(chain.floor.as_mut().map(|floor| &mut floor.at)) {
-            *at = time.corrected(*at);
+        for summary in self.summaries.values_mut() {
+            summary.at = time.corrected(summary.at);
         }
-        if let Some(lease) = &mut chain.lease {
+        if let Some(floor) = &mut self.floor {
+            floor.at = time.corrected(floor.at);
+        }
+        if let Some(lease) = &mut self.lease {
             let granted = time.corrected(lease.granted);
             let lasts = lease.expires.since(lease.granted);
             lease.granted = granted;
@@ -299,7 +321,7 @@ mod tests {
         let mut time = Time::default();
         let count = 3 * limits::READINGS_MAX as u64;
         for number in 0..count {
-            time.read(Reading { decided: UnixMillis(number), clock: UnixMillis(number) });
+            time.record_reading(Reading { cluster_time: UnixMillis(number), clock: UnixMillis(number) });
         }
         let kept: Vec<u64> = time.readings.iter().map(|reading| reading.clock.0).collect();
         assert!(kept.len() <= limits::READINGS_MAX && kept.is_sorted(), "{kept:?}");

@@ -25,6 +25,12 @@ impl Reuse {
     pub fn usage(&self) -> Option<&Usage> {
         self.measured.usage.as_ref()
     }
+
+    /// The bytes that commits have added since the last measurement.
+    pub(super) fn committed_since_measurement(&self) -> u64 {
+        let at_measurement = self.usage().map_or(0, |usage| usage.committed);
+        self.measured.committed.saturating_sub(at_measurement)
+    }
 }
 
 impl Ledger {
@@ -38,12 +44,13 @@ impl Ledger {
         match measurement {
             Measurement::Clients(clients) => {
                 for (client, usage) in clients {
-                    let chain = self.holder(client)?.chains.get_mut(repository);
-                    chain.into_iter().for_each(|chain| chain.usage = Some(*usage));
+                    if let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository) {
+                        chain.usage = Some(*usage);
+                    }
                 }
             }
             Measurement::Domain { request, result } => {
-                let reuse = self.pruned_mut(repository, domain)?;
+                let reuse = self.reuse_mut(repository, domain)?;
                 reuse.pruning.state.measure.take_if(|(number, _)| number == request);
                 reuse.measured.error = result.as_ref().err().map(|error| bounded(error));
                 if let Ok(usage) = result {
@@ -58,7 +65,7 @@ impl Ledger {
 
     /// A client's measured usage in one repository.
     pub fn client_usage(&self, client: &ClientId, repository: &RepositoryId) -> Option<ClientUsage> {
-        self.clients.get(client)?.chains.get(repository)?.usage
+        self.chain(client, repository)?.usage
     }
 
     /// The bytes that count against a client's quota: the measured ones, and all that it has committed since.
@@ -71,11 +78,11 @@ impl Ledger {
         bytes.fold(0, u64::saturating_add)
     }
 
-    /// The same for a domain's quota.
+    /// The bytes that count against a domain's quota, in all repositories.
     pub fn bytes_of_domain(&self, domain: &DomainId) -> u64 {
         let bytes = self.reuse.iter().filter(|((_, member), _)| member == domain).map(|(_, reuse)| {
-            let (live, then) = reuse.usage().map_or((0, 0), |usage| (usage.live, usage.committed));
-            live.saturating_add(reuse.measured.committed.saturating_sub(then))
+            let live = reuse.usage().map_or(0, |usage| usage.live);
+            live.saturating_add(reuse.committed_since_measurement())
         });
         bytes.fold(0, u64::saturating_add)
     }

@@ -70,7 +70,7 @@ impl Inputs {
             cluster_version: ledger.cluster_version(),
             counts,
             statements: ledger.statements(client),
-            missing_data: ledger.lacking_snapshots(client).len(),
+            missing_data: ledger.incomplete_snapshots(client).len(),
             recovering: ledger
                 .reported(client)
                 .and_then(|it| it.report.unfinished_recovery())

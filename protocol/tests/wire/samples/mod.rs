@@ -451,7 +451,7 @@ pub fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("BackupNoted", Ok(Applied::BackupNoted)),
         ("TimeSet", Ok(Applied::TimeSet(UnixMillis(1_700_000_000_000)))),
         ("DoubtEnded", Ok(Applied::SuspectCleared)),
-        ("Appeared", Ok(Applied::PresenceRecorded(Clones { others: vec![machine()], at_work: true }))),
+        ("Appeared", Ok(Applied::PresenceRecorded(Clones { others: vec![machine()], are_concurrent: true }))),
         ("Separated", Ok(Applied::Separated(enrollment()))),
         ("Kept", Ok(Applied::KeeperKeyStored)),
         ("Attested", Ok(Applied::Attested)),
@@ -703,7 +703,7 @@ pub fn calls() -> Vec<(Request, Reply)> {
         (wire::Moved { to: "192.0.2.9:7300".into() }.into(), Reply::Noted(())),
         (
             wire::RecordPresence { presence: presence() }.into(),
-            Reply::PresenceRecorded(Clones { others: vec![machine()], at_work: true }),
+            Reply::PresenceRecorded(Clones { others: vec![machine()], are_concurrent: true }),
         ),
         (wire::Separate { separation: separation() }.into(), Reply::Separated(enrollment())),
         (wire::StoreKeeperKey { keeper: KeeperKey([0x91; 32]) }.into(), Reply::KeeperKeyStored(())),

@@ -2,7 +2,7 @@
 
 use actors_net::db::{self, Db};
 use anyhow::ensure;
-use control::ledger::{OfClient, PartKey};
+use control::ledger::{ClientPart, PartKey};
 use protocol::{
     codec,
     format::commit::CommitFacts,
@@ -35,11 +35,11 @@ pub async fn cut_record(me: Player<Script>, client: ClientId, commit: CommitFact
         };
         let sequence = commit.sequence;
         let bytes = match part {
-            OfClient::Snapshots(..) => without(&bytes, |record: &SnapshotRecord| record.commit.sequence == sequence)?,
-            OfClient::Dispositions(..) => without(&bytes, |entry: &(u64, Disposition)| entry.0 == sequence)?,
-            OfClient::Extents(..) => without(&bytes, |entry: &(u64, Extent)| entry.0 == sequence)?,
-            OfClient::Comparisons(..) => without(&bytes, |entry: &(u64, Comparison)| entry.0 == sequence)?,
-            OfClient::Floor(_) => {
+            ClientPart::Snapshots(..) => without(&bytes, |record: &SnapshotRecord| record.commit.sequence == sequence)?,
+            ClientPart::Dispositions(..) => without(&bytes, |entry: &(u64, Disposition)| entry.0 == sequence)?,
+            ClientPart::Extents(..) => without(&bytes, |entry: &(u64, Extent)| entry.0 == sequence)?,
+            ClientPart::Comparisons(..) => without(&bytes, |entry: &(u64, Comparison)| entry.0 == sequence)?,
+            ClientPart::Floor(_) => {
                 has_floor = true;
                 let floor: Floor = decode(&bytes)?;
                 codec::encode(&Floor { lease: floor.lease.max(commit.lease), dropped: floor.dropped + 1, ..floor })

@@ -1,12 +1,13 @@
 //! Orders a client's commits into snapshots without the ledger.
 //!
 //! Each commit signs its sequence number and the id of the snapshot before it. A commit that another one follows
-//! was therefore accepted by the cluster, and a commit that the next snapshot bypasses was not: its lease had ended.
+//! was therefore accepted by the cluster, and a commit that the next snapshot leaves out of its history was not,
+//! because its lease had ended.
 //!
-//! Invariant: no commit is left out, and one that cannot be judged counts as a snapshot. A client can upload a commit
-//! with any number, so a single commit never discredits one that another follows. It can still pass for a retry of
-//! the newest snapshot, or with a later date for a backup after a rollback, so this classification must never decide
-//! what is deleted.
+//! Invariant: every commit is classified, and one that cannot be judged counts as a snapshot. A client can upload a
+//! commit with any sequence number, so a single commit never disproves one that has a successor. A forged commit can
+//! still look like a retry of the newest snapshot, or like a backup after a rollback, so this classification must never
+//! decide what is deleted.
 
 mod order;
 mod skipped;
@@ -44,13 +45,19 @@ impl Chain {
     pub fn of(commits: Vec<SnapshotRecord>, dates: &Dates) -> Self {
         // Sequence numbers give no order: after a rebuild or a rollback, a client continues from an earlier snapshot.
         let commits = order::sorted(commits, dates);
-        let numbers: Numbers = commits.iter().map(|commit| (commit.id, commit.commit.sequence)).collect();
+        let numbers: SequenceNumbers = commits.iter().map(|commit| (commit.id, commit.commit.sequence)).collect();
         let followed: BTreeSet<SnapshotId> = commits.iter().filter_map(|commit| commit.commit.previous).collect();
         let mut chain = Self::default();
+        // Going backwards, the last snapshot found is the one that comes next in time.
         for commit in commits.into_iter().rev() {
-            let is_snapshot = followed.contains(&commit.id)
-                || chain.snapshots.last().is_none_or(|next| !bypasses(&next.commit, &commit.commit, &numbers));
-            if is_snapshot { &mut chain.snapshots } else { &mut chain.undecided }.push(commit);
+            let next = chain.snapshots.last();
+            let is_abandoned = !followed.contains(&commit.id)
+                && next.is_some_and(|next| was_abandoned(&commit.commit, &next.commit, &numbers));
+            if is_abandoned {
+                chain.undecided.push(commit);
+            } else {
+                chain.snapshots.push(commit);
+            }
         }
         chain.snapshots.reverse();
         chain.undecided.reverse();
@@ -61,42 +68,50 @@ impl Chain {
     /// Whether a later snapshot continues from before a commit that cannot be decrypted, as it does after a rebuild or
     /// a rollback. That commit is then none of the client's snapshots.
     pub fn has_left_behind(&self, client: ClientId, lease: LeaseId, sequence: u64) -> bool {
-        let mut later = self.snapshots.iter().filter(|it| it.client == client && it.commit.lease > lease);
+        let mut later =
+            self.snapshots.iter().filter(|snapshot| snapshot.client == client && snapshot.commit.lease > lease);
         later.any(|snapshot| snapshot.commit.sequence <= sequence)
     }
 }
 
 /// The sequence numbers of all commits that were read.
-type Numbers = BTreeMap<SnapshotId, u64>;
+type SequenceNumbers = BTreeMap<SnapshotId, u64>;
 
 /// Whether the next snapshot shows that a commit, which no other follows, was never accepted.
-fn bypasses(next: &CommitFacts, commit: &CommitFacts, numbers: &Numbers) -> bool {
+fn was_abandoned(commit: &CommitFacts, next: &CommitFacts, numbers: &SequenceNumbers) -> bool {
     if next.lease <= commit.lease {
         // The ledger was rolled back between the two, and has forgotten whether it accepted the commit.
         return false;
     }
     let is_rebuilt = next.lease.incarnation > commit.lease.incarnation;
     match next.sequence.checked_sub(commit.sequence) {
-        // A cluster that was rebuilt from an older copy never knew whether the lost one had accepted the commit.
+        // The next snapshot has the same number or the following one, and does not name this commit. That proves nothing
+        // about a complete commit from before a rebuild: the lost cluster may have accepted it.
         Some(0 | 1) => !(is_rebuilt && commit.complete),
-        // If the predecessor of the next one is lost, this commit may have come before that.
-        Some(_) => is_linked(next, numbers),
+        // The numbers have a gap. If the predecessor of the next snapshot is lost, it may have followed this commit.
+        Some(_) => has_predecessor(next, numbers),
         // The numbering went back: the ledger was rebuilt, or one of the two has an invented number.
-        None => !is_linked(commit, numbers),
+        None => !has_predecessor(commit, numbers),
     }
 }
 
 /// Whether the predecessor of a commit was read, and has the number before it.
-fn is_linked(commit: &CommitFacts, numbers: &Numbers) -> bool {
+fn has_predecessor(commit: &CommitFacts, numbers: &SequenceNumbers) -> bool {
     let previous = commit.previous.and_then(|previous| numbers.get(&previous));
     previous.is_some_and(|number| number.checked_add(1) == Some(commit.sequence))
 }
 
 /// The numbers from 1 up to the highest of these that are not among them.
 fn gaps(numbers: BTreeSet<u64>) -> Vec<RangeInclusive<u64>> {
-    let before = std::iter::once(&0).chain(&numbers);
-    let apart = before.zip(&numbers).filter(|(before, number)| *number - *before > 1);
-    apart.map(|(before, number)| before + 1..=number - 1).collect()
+    let mut gaps = Vec::new();
+    let mut previous = 0;
+    for number in numbers {
+        if number - previous > 1 {
+            gaps.push(previous + 1..=number - 1);
+        }
+        previous = number;
+    }
+    gaps
 }
 
 #[cfg(test)]

@@ -5,7 +5,10 @@
 //! only where the commits look like such a fork or all have the cluster's time, and only if they agree with the
 //! predecessors that they have signed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
 
@@ -27,11 +30,11 @@ impl Dates {
         let mut commits = commits.to_vec();
         commits.sort_by_key(|commit| commit.commit.lease);
         let incarnations = commits.iter().map(|commit| commit.commit.lease.incarnation);
-        incarnations.zip(self.of(&commits)).is_sorted()
+        incarnations.zip(self.plausible_dates(&commits)).is_sorted()
     }
 
     /// The dates of commits that are sorted by lease. One from the future gets the date of the commit before it.
-    fn of(&self, commits: &[SnapshotRecord]) -> Vec<UnixMillis> {
+    fn plausible_dates(&self, commits: &[SnapshotRecord]) -> Vec<UnixMillis> {
         let date = |commit: &SnapshotRecord| self.granted.get(&commit.id).copied().unwrap_or(commit.at);
         let horizon = self.now.plus_secs(CLOCK_TOLERANCE_SECS);
         let is_reader_behind = commits.last().is_some_and(|last| date(last) > horizon);
@@ -49,25 +52,18 @@ impl Dates {
 /// Sorts commits, oldest first.
 pub fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRecord> {
     commits.sort_by_key(|commit| commit.commit.lease);
-    let times = dates.of(&commits);
+    let times = dates.plausible_dates(&commits);
     let repeated = repeated_numbers(&commits);
     let mut by_date: Vec<usize> = (0..commits.len()).collect();
     // A rebuild raises the incarnation, so that leases stay in order.
     by_date.sort_by_key(|index| (commits[*index].commit.lease.incarnation, times[*index]));
 
-    // Each shortest run in which the two orders have the same commits is judged by itself, so that a clock that was
-    // wrong once does not discredit the dates of other times.
+    // Each run is judged by itself, so that a clock that was wrong once does not discredit the dates of other times.
     let mut sorted = Vec::new();
-    let mut highest = 0;
-    for (position, index) in by_date.iter().enumerate() {
-        highest = highest.max(*index);
-        if highest > position {
-            continue;
-        }
-        let run = sorted.len()..=position;
+    for run in reordered_runs(&by_date) {
         let dated: Vec<&SnapshotRecord> = by_date[run.clone()].iter().map(|index| &commits[*index]).collect();
         let is_fork = dated.iter().any(|commit| repeated.contains(&commit.commit.sequence));
-        // No number repeats if the start of the lost history was pruned.
+        // A fork repeats no number if the start of the lost history was pruned, so cluster times are evidence too.
         let has_cluster_time = dated.iter().all(|commit| dates.granted.contains_key(&commit.id));
         if (is_fork || has_cluster_time) && follows_predecessors(&dated) {
             sorted.extend(dated.into_iter().cloned());
@@ -78,6 +74,22 @@ pub fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRe
     sorted
 }
 
+/// Divides the positions into the shortest runs that hold the same commits in both orders. `by_date` has the positions
+/// in the order of leases, sorted by date. For example, `[0, 2, 1, 3]` gives `0..=0`, `1..=2` and `3..=3`.
+fn reordered_runs(by_date: &[usize]) -> Vec<RangeInclusive<usize>> {
+    let mut runs = Vec::new();
+    let mut start = 0;
+    let mut highest = 0;
+    for (position, index) in by_date.iter().enumerate() {
+        highest = highest.max(*index);
+        if highest <= position {
+            runs.push(start..=position);
+            start = position + 1;
+        }
+    }
+    runs
+}
+
 /// The sequence numbers that several commits have.
 fn repeated_numbers(commits: &[SnapshotRecord]) -> BTreeSet<u64> {
     let mut seen = BTreeSet::new();
@@ -86,9 +98,12 @@ fn repeated_numbers(commits: &[SnapshotRecord]) -> BTreeSet<u64> {
 
 /// Whether no commit comes before its own predecessor.
 fn follows_predecessors(commits: &[&SnapshotRecord]) -> bool {
-    let mut named = BTreeSet::new();
-    commits.iter().all(|commit| {
-        named.extend(commit.commit.previous);
-        !named.contains(&commit.id)
-    })
+    let mut predecessors = BTreeSet::new();
+    for commit in commits {
+        predecessors.extend(commit.commit.previous);
+        if predecessors.contains(&commit.id) {
+            return false;
+        }
+    }
+    true
 }

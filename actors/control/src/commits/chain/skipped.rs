@@ -1,6 +1,6 @@
 //! Lets a reader skip the commits that prune records name, and still order and check the others.
 //!
-//! A commit's name tells its lease, so a listing shows how many skipped commits lie between two that were read. In a
+//! A commit's name contains its lease, so a listing shows how many skipped commits lie between two that were read. In a
 //! history without forks, that count explains the gap between their sequence numbers. Where it does not, more commits
 //! are read. An abandoned commit can make up for a lost one in a count, so only reading all of them is an exact check.
 
@@ -29,7 +29,7 @@ pub fn commits_to_read(commits: &BTreeMap<ObjectName, CommitState>) -> Vec<Objec
     let mut wanted = Vec::new();
     let mut between: Vec<ObjectName> = Vec::new();
     let mut previous = 0;
-    let mut is_previous_listed = false;
+    let mut is_previous_unpurged = false;
     for (name, state) in commits {
         let CommitState::Read { sequence, is_purged } = *state else {
             between.push(*name);
@@ -45,13 +45,14 @@ pub fn commits_to_read(commits: &BTreeMap<ObjectName, CommitState>) -> Vec<Objec
         if count < expected {
             // A binary search finds the numbers of the lost commits.
             wanted.extend(between.get(between.len() / 2));
-        } else if count > expected && is_previous_listed {
-            // Some commit was abandoned. The next one shows whether it is the one that would be listed.
+        } else if count > expected && is_previous_unpurged {
+            // There is a commit too many, so one was abandoned. The next commit shows whether it is the previous one,
+            // which would otherwise be listed as a snapshot.
             wanted.extend(between.first());
         }
         between.clear();
         previous = sequence;
-        is_previous_listed = !is_purged;
+        is_previous_unpurged = !is_purged;
     }
     wanted.extend(between.last());
     wanted
@@ -61,27 +62,7 @@ impl Chain {
     /// Like [`Self::of`], for commits that [`commits_to_read`] has chosen. The `skipped` ones are in ascending order.
     pub fn with_skipped(mut commits: Vec<SnapshotRecord>, skipped: &[ObjectName], dates: &Dates) -> Self {
         commits.sort_by_key(|commit| commit.commit.object);
-        let mut explained = Vec::new();
-        let mut previous = 0;
-        let mut counted = 0;
-        for commit in commits.iter().map(|commit| &commit.commit) {
-            let earlier = skipped.partition_point(|name| *name < commit.object);
-            let expected = commit.sequence.saturating_sub(previous).saturating_sub(1);
-            let count = (earlier - counted) as u64;
-            if count >= expected {
-                // The predecessor is signed, so an abandoned commit cannot make up for that one.
-                let has_predecessor =
-                    skipped[counted..earlier].iter().any(|name| commit.previous == Some(SnapshotId(name.hash.0)));
-                let found = expected.saturating_sub(u64::from(!has_predecessor));
-                explained.extend((1..=found).map(|step| previous + step));
-            }
-            if count > expected {
-                // The previous commit may have been abandoned, and its retry skipped.
-                explained.push(previous);
-            }
-            previous = commit.sequence;
-            counted = earlier;
-        }
+        let explained = skipped_numbers(&commits, skipped);
 
         let mut chain = Self::of(commits, dates);
         let mut numbers: BTreeSet<u64> = chain.snapshots.iter().map(|snapshot| snapshot.commit.sequence).collect();
@@ -89,4 +70,28 @@ impl Chain {
         chain.missing = gaps(numbers);
         chain
     }
+}
+
+/// The sequence numbers that the skipped commits account for. Both lists are sorted by object name.
+fn skipped_numbers(commits: &[SnapshotRecord], mut skipped: &[ObjectName]) -> Vec<u64> {
+    let mut numbers = Vec::new();
+    let mut previous = 0;
+    for commit in commits.iter().map(|commit| &commit.commit) {
+        let (between, later) = skipped.split_at(skipped.partition_point(|name| *name < commit.object));
+        let count = between.len() as u64;
+        let expected = commit.sequence.saturating_sub(previous).saturating_sub(1);
+        if count >= expected {
+            // The id of the predecessor is signed, so an abandoned commit cannot stand in for that one.
+            let has_predecessor = between.iter().any(|name| commit.previous == Some(SnapshotId(name.hash.0)));
+            let found = if has_predecessor { expected } else { expected.saturating_sub(1) };
+            numbers.extend((1..=found).map(|step| previous + step));
+        }
+        if count > expected {
+            // The previous commit may have been abandoned, and its retry skipped.
+            numbers.push(previous);
+        }
+        previous = commit.sequence;
+        skipped = later;
+    }
+    numbers
 }

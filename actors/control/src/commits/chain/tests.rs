@@ -190,7 +190,9 @@ proptest! {
     ) {
         let mut all = rolled_back(&lost, &later);
         let granted = all.iter().map(|commit| (commit.id, commit.at)).collect();
-        all.iter_mut().zip(clock).for_each(|(commit, number)| commit.at = day(number));
+        for (commit, number) in all.iter_mut().zip(clock) {
+commit.at = day(number);
+}
         let chain = Chain::of(all.clone(), &Dates { granted, now: day(200) });
         prop_assert_eq!(ids(&chain.snapshots), ids(&all));
     }
@@ -201,7 +203,9 @@ proptest! {
     ) {
         let mut kept = Vec::new();
         for ((commit, _), (number, is_kept)) in stored(&[true; 20]).into_iter().zip(commits) {
-            kept.extend(is_kept.then(|| SnapshotRecord { at: day(number), ..commit }));
+            if is_kept {
+kept.push(SnapshotRecord { at: day(number), ..commit });
+}
         }
         prop_assert_eq!(ids(&Chain::of(kept.clone(), &read_on(200)).snapshots), ids(&kept));
     }

@@ -10,7 +10,7 @@ use protocol::{
 };
 use serde::de::DeserializeOwned;
 
-use super::{OfClient, OfReuse, PartKey};
+use super::{ClientPart, PartKey, ReusePart};
 use crate::{
     damage::SuspectEntry,
     ledger::{
@@ -37,7 +37,7 @@ impl Ledger {
             }
             PartKey::Later => self.later = decode(bytes)?,
             PartKey::Time => self.time = decode(bytes)?,
-            PartKey::Audit(_) => self.audit.take(decode(bytes)?),
+            PartKey::Audit(_) => self.audit.load(decode(bytes)?),
             PartKey::Token(token) => _ = self.tokens.insert(token, decode(bytes)?),
             PartKey::Client(client, part) => self.put_client_part(client, part, bytes)?,
             PartKey::UsageDays(repository, domain) => _ = self.usage_days.insert((repository, domain), decode(bytes)?),
@@ -56,21 +56,21 @@ impl Ledger {
         Ok(())
     }
 
-    fn put_client_part(&mut self, id: ClientId, part: OfClient, bytes: &[u8]) -> Result<(), DecodeError> {
+    fn put_client_part(&mut self, id: ClientId, part: ClientPart, bytes: &[u8]) -> Result<(), DecodeError> {
         match part {
-            OfClient::Enrollment => {
+            ClientPart::Enrollment => {
                 let (enrollment, welcomed, machines): (Enrollment, _, _) = decode(bytes)?;
                 if enrollment.client != id {
                     return Err(malformed("it belongs to another client"));
                 }
                 self.clients.insert(id, Arc::new(Client { machines, ..Client::new(enrollment, welcomed) }));
             }
-            OfClient::Chain(repository) => {
+            ClientPart::Chain(repository) => {
                 let chain: Chain = decode_chain(bytes)?;
                 self.open.extend(chain.lease.iter().map(|lease| (lease.id, (id, repository))));
                 self.client_mut(&id)?.chains.insert(repository, chain);
             }
-            OfClient::Snapshots(repository, _) => {
+            ClientPart::Snapshots(repository, _) => {
                 let snapshots: Vec<SnapshotRecord> = decode(bytes)?;
                 if snapshots.iter().any(|snapshot| (snapshot.client, snapshot.repository) != (id, repository)) {
                     return Err(malformed("its snapshots belong to another client or repository"));
@@ -78,17 +78,17 @@ impl Ledger {
                 let chain = self.chain_mut(&id, &repository)?;
                 chain.snapshots.extend(snapshots.into_iter().map(|snapshot| (snapshot.commit.sequence, snapshot)));
             }
-            OfClient::Keeping => self.client_mut(&id)?.keeping = decode(bytes)?,
-            OfClient::Tenure(_) => self.put_tenure(&id, decode(bytes)?).ok_or_else(no_client)?,
-            OfClient::Approval(number) => {
+            ClientPart::Attestation => self.client_mut(&id)?.attestation = decode(bytes)?,
+            ClientPart::Tenure(_) => self.put_tenure(&id, decode(bytes)?).ok_or_else(no_client)?,
+            ClientPart::Approval(number) => {
                 self.client_mut(&id)?.approvals.insert(number, decode(bytes)?);
             }
-            OfClient::Custody => self.client_mut(&id)?.custody = Some(decode(bytes)?),
-            OfClient::Shares => self.put_shares(&id, decode(bytes)?).ok_or_else(no_client)?,
-            OfClient::Readers => self.put_readers(&id, decode(bytes)?).ok_or_else(no_client)?,
-            OfClient::Reported => self.client_mut(&id)?.reported = Some(decode(bytes)?),
-            OfClient::Results => self.client_mut(&id)?.results = decode(bytes)?,
-            OfClient::Dispositions(repository, _) => {
+            ClientPart::Custody => self.client_mut(&id)?.custody = Some(decode(bytes)?),
+            ClientPart::Shares => self.put_shares(&id, decode(bytes)?).ok_or_else(no_client)?,
+            ClientPart::Readers => self.put_readers(&id, decode(bytes)?).ok_or_else(no_client)?,
+            ClientPart::Reported => self.client_mut(&id)?.reported = Some(decode(bytes)?),
+            ClientPart::Results => self.client_mut(&id)?.results = decode(bytes)?,
+            ClientPart::Dispositions(repository, _) => {
                 let dispositions: Vec<(u64, Disposition)> = decode(bytes)?;
                 let chain = self.chain_mut(&id, &repository)?;
                 if dispositions.iter().any(|(sequence, _)| !chain.snapshots.contains_key(sequence)) {
@@ -96,23 +96,23 @@ impl Ledger {
                 }
                 chain.dispositions.extend(dispositions);
             }
-            OfClient::Statement(number) => {
+            ClientPart::Statement(number) => {
                 self.client_mut(&id)?.statements.insert(number, decode(bytes)?);
             }
-            OfClient::Holds => self.client_mut(&id)?.holds = decode(bytes)?,
-            OfClient::Usage(repository) => self.chain_mut(&id, &repository)?.usage = Some(decode(bytes)?),
-            OfClient::FailedDays => self.client_mut(&id)?.failed_days = decode(bytes)?,
-            OfClient::Runs => self.client_mut(&id)?.runs = decode(bytes)?,
-            OfClient::Extents(repository, _) => {
+            ClientPart::Holds => self.client_mut(&id)?.holds = decode(bytes)?,
+            ClientPart::Usage(repository) => self.chain_mut(&id, &repository)?.usage = Some(decode(bytes)?),
+            ClientPart::FailedDays => self.client_mut(&id)?.failed_days = decode(bytes)?,
+            ClientPart::Runs => self.client_mut(&id)?.runs = decode(bytes)?,
+            ClientPart::Extents(repository, _) => {
                 self.chain_mut(&id, &repository)?.extents.extend(decode::<Vec<(u64, Extent)>>(bytes)?);
             }
-            OfClient::Comparisons(repository, _) => {
+            ClientPart::Comparisons(repository, _) => {
                 self.chain_mut(&id, &repository)?.comparisons.extend(decode::<Vec<(u64, Comparison)>>(bytes)?);
             }
-            OfClient::Floor(repository) => {
+            ClientPart::Floor(repository) => {
                 self.chain_mut(&id, &repository)?.floor = Some(decode(bytes)?);
             }
-            OfClient::Summary(repository, series) => {
+            ClientPart::Summary(repository, series) => {
                 self.chain_mut(&id, &repository)?.summaries.insert(series, decode(bytes)?);
             }
         }
@@ -132,25 +132,27 @@ impl Ledger {
 }
 
 impl Reuse {
-    fn put_part(&mut self, part: OfReuse, bytes: &[u8]) -> Result<(), DecodeError> {
+    fn put_part(&mut self, part: ReusePart, bytes: &[u8]) -> Result<(), DecodeError> {
         match part {
-            OfReuse::Claim => (self.epoch, self.claim) = decode::<(u64, Option<Claim>)>(bytes)?,
-            OfReuse::Own(_) => self.own.extend(decode::<BTreeSet<(ClientId, ObjectName)>>(bytes)?),
-            OfReuse::Published(_) => self.published.extend(decode::<Vec<(ObjectName, Published)>>(bytes)?),
-            OfReuse::Suspect(_) => {
-                decode::<Vec<SuspectEntry>>(bytes)?.into_iter().for_each(|entry| self.suspects.insert(entry));
+            ReusePart::Claim => (self.epoch, self.claim) = decode::<(u64, Option<Claim>)>(bytes)?,
+            ReusePart::Own(_) => self.own.extend(decode::<BTreeSet<(ClientId, ObjectName)>>(bytes)?),
+            ReusePart::Published(_) => self.published.extend(decode::<Vec<(ObjectName, Published)>>(bytes)?),
+            ReusePart::Suspect(_) => {
+                for entry in decode::<Vec<SuspectEntry>>(bytes)? {
+                    self.suspects.insert(entry);
+                }
             }
-            OfReuse::Lost(_) => self.lost.extend(decode::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
-            OfReuse::Pruning => self.pruning.state = decode(bytes)?,
-            OfReuse::Retired(_) => Arc::make_mut(&mut self.pruning.retired).extend(decode::<Vec<ObjectName>>(bytes)?),
-            OfReuse::Spared(_) => self.pruning.spared.extend(decode::<Vec<ObjectName>>(bytes)?),
-            OfReuse::Condemned(_) => {
+            ReusePart::Lost(_) => self.lost.extend(decode::<BTreeSet<(ClientId, LeaseId)>>(bytes)?),
+            ReusePart::Pruning => self.pruning.state = decode(bytes)?,
+            ReusePart::Retired(_) => Arc::make_mut(&mut self.pruning.retired).extend(decode::<Vec<ObjectName>>(bytes)?),
+            ReusePart::Spared(_) => self.pruning.spared.extend(decode::<Vec<ObjectName>>(bytes)?),
+            ReusePart::Condemned(_) => {
                 Arc::make_mut(&mut self.pruning.condemned).extend(decode::<Vec<ObjectName>>(bytes)?)
             }
-            OfReuse::InUse(_) => self.pruning.in_use.extend(decode::<Vec<ObjectName>>(bytes)?),
-            OfReuse::Replaced(_) => self.pruning.replaced.extend(decode::<Vec<(ObjectName, Published)>>(bytes)?),
-            OfReuse::Ignored => self.pruning.ignored = decode(bytes)?,
-            OfReuse::Usage => self.measured = decode(bytes)?,
+            ReusePart::InUse(_) => self.pruning.in_use.extend(decode::<Vec<ObjectName>>(bytes)?),
+            ReusePart::Replaced(_) => self.pruning.replaced.extend(decode::<Vec<(ObjectName, Published)>>(bytes)?),
+            ReusePart::Ignored => self.pruning.ignored = decode(bytes)?,
+            ReusePart::Usage => self.measured = decode(bytes)?,
         }
         Ok(())
     }

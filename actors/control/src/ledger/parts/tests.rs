@@ -24,8 +24,8 @@ fn a_backup_writes_little_however_many_there_were() {
         let commit = Command::Commit { client: client(2), commit: commit_of(&lease, true) };
         let mut changed = changed_by(&mut ledger, commit);
         changed.retain(|key| !matches!(key, PartKey::Reuse(..)));
-        let snapshots = OfClient::Snapshots(repository, sequence / SNAPSHOTS_PER_PART);
-        assert_eq!(changed, [of(OfClient::Chain(repository)), of(snapshots)]);
+        let snapshots = ClientPart::Snapshots(repository, sequence / SNAPSHOTS_PER_PART);
+        assert_eq!(changed, [of(ClientPart::Chain(repository)), of(snapshots)]);
     }
     assert_eq!(Stored::new(&ledger).read(), ledger);
 }
@@ -36,7 +36,7 @@ fn removed_parts_are_reported_as_changed() {
     let name = object(grant(&mut ledger, 0, 1).id, 1);
     let repository = repository(1);
     let suspect = missing(name);
-    let part = PartKey::Reuse(repository, DOMAIN, OfReuse::Suspect(shard_of(&name)));
+    let part = PartKey::Reuse(repository, DOMAIN, ReusePart::Suspect(shard_of(&name)));
     let objects = vec![suspect];
     assert!(changed_by(&mut ledger, Command::MarkSuspect { repository, domain: DOMAIN, objects }).contains(&part));
     let before = ledger.clone();
@@ -58,7 +58,7 @@ fn parts_that_make_no_sense_are_refused() {
     }
     let mut ledger = ledger;
     grant(&mut ledger, 0, 1);
-    let chain = PartKey::Client(client(0), OfClient::Chain(repository(1)));
+    let chain = PartKey::Client(client(0), ClientPart::Chain(repository(1)));
     assert!(put(&chain, &Stored::new(&ledger).parts()[&chain]).is_err(), "whose it is was not told");
 }
 

@@ -14,9 +14,20 @@ fn keep(ledger: &mut Ledger) -> Outcome {
     apply(ledger, 1, Command::StoreKeeperKey { client: client(0), keeper: KEEPER })
 }
 
-fn attest(ledger: &mut Ledger, through: u64, epoch: u64, lacking: &[SnapshotId], never_stored: bool) -> Outcome {
+/// The result of an attestation of client 0.
+struct Found<'a> {
+    through: u64,
+    epoch: u64,
+    incomplete: &'a [SnapshotId],
+    never_stored: bool,
+}
+
+const NO_DAMAGE: Found<'static> = Found { through: 0, epoch: 0, incomplete: &[], never_stored: false };
+
+fn attest(ledger: &mut Ledger, found: Found<'_>) -> Outcome {
+    let Found { through, epoch, incomplete, never_stored } = found;
     let lacking =
-        lacking.iter().map(|snapshot| IncompleteSnapshot { snapshot: *snapshot, chunks: 1, never_stored }).collect();
+        incomplete.iter().map(|snapshot| IncompleteSnapshot { snapshot: *snapshot, chunks: 1, never_stored }).collect();
     let attest = Attest { through, epoch, again: false, lacking };
     apply(ledger, 1, Command::RecordAttest { client: client(0), repository: repository(1), attest })
 }
@@ -47,25 +58,25 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
     assert!(due(&ledger).is_empty(), "nobody can see what it needs");
     assert_eq!(keep(&mut ledger), Ok(Applied::KeeperKeyStored));
     assert_eq!(due(&ledger), [first]);
-    attest(&mut ledger, 1, 0, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 1, epoch: 0, ..NO_DAMAGE }).unwrap();
     assert!(due(&ledger).is_empty());
     let second = commit(&mut ledger);
     assert_eq!(due(&ledger), [second]);
     assert_eq!(ledger.to_attest(&client(0), &repository(1)).unwrap().base.map(|base| base.id), Some(first));
-    attest(&mut ledger, 2, 0, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 2, epoch: 0, ..NO_DAMAGE }).unwrap();
 
     let lost = object(grant(&mut ledger, 0, 1).id, 9);
     let domain_key = (repository(1), DOMAIN);
     let suspect = Command::MarkSuspect { repository: domain_key.0, domain: domain_key.1, objects: vec![missing(lost)] };
     assert_eq!(apply(&mut ledger, 1, suspect), Ok(Applied::SuspectMarked(1)));
     assert_eq!(due(&ledger), [first, second]);
-    attest(&mut ledger, 2, 0, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 2, epoch: 0, ..NO_DAMAGE }).unwrap();
     assert_eq!(due(&ledger), [first, second], "what was found before counts no more");
-    attest(&mut ledger, 2, 1, &[first], false).unwrap();
+    attest(&mut ledger, Found { through: 2, epoch: 1, incomplete: &[first], ..NO_DAMAGE }).unwrap();
     assert!(due(&ledger).is_empty());
     let third = commit(&mut ledger);
     assert_eq!(due(&ledger), [third]);
-    attest(&mut ledger, 3, 1, &[first], false).unwrap();
+    attest(&mut ledger, Found { through: 3, epoch: 1, incomplete: &[first], ..NO_DAMAGE }).unwrap();
     let shown = |ledger: &Ledger| ledger.attests(None, None).next().map(|one| one.attest.through);
     assert_eq!((due(&ledger), shown(&ledger)), (Vec::new(), Some(3)));
     let of = |number, after| ledger.attests(Some(client(number)), after).count();
@@ -73,20 +84,23 @@ fn snapshots_are_attested_once_and_again_when_suspects_change() {
     let objects = vec![ObjectPrefix::Pack(DOMAIN).object(lost)];
     apply(&mut ledger, 1, Command::ClearSuspect { repository: domain_key.0, domain: domain_key.1, objects }).unwrap();
     assert_eq!(due(&ledger), [first], "it may be whole since");
-    attest(&mut ledger, 3, 1, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 3, epoch: 1, ..NO_DAMAGE }).unwrap();
     // Any snapshot may need a newly lost pack, so all are due again.
     let suspect = Command::MarkSuspect { repository: domain_key.0, domain: domain_key.1, objects: vec![missing(lost)] };
     apply(&mut ledger, 1, suspect).unwrap();
     assert_eq!((due(&ledger), shown(&ledger)), (vec![first, second, third], Some(0)));
     // A suspect commit does not make snapshots due again.
-    attest(&mut ledger, 3, 2, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 3, epoch: 2, ..NO_DAMAGE }).unwrap();
     let own = Suspect { key: ObjectPrefix::Snapshot(client(0)).object(lost), is_missing: true };
     apply(&mut ledger, 1, Command::MarkSuspect { repository: domain_key.0, domain: domain_key.1, objects: vec![own] })
         .unwrap();
     assert!(due(&ledger).is_empty());
     // A result that names an unknown snapshot, sequence number or epoch is refused.
-    for (through, epoch, lacking) in [(3, 3, &[SnapshotId([0; 32])][..]), (4, 3, &[]), (3, 4, &[])] {
-        assert_eq!(attest(&mut ledger, through, epoch, lacking, false).unwrap_err().code, Code::Invalid);
+    for (through, epoch, incomplete) in [(3, 3, &[SnapshotId([0; 32])][..]), (4, 3, &[]), (3, 4, &[])] {
+        assert_eq!(
+            attest(&mut ledger, Found { through, epoch, incomplete, ..NO_DAMAGE }).unwrap_err().code,
+            Code::Invalid
+        );
     }
 }
 
@@ -95,16 +109,16 @@ fn a_missing_object_needs_attention_until_no_snapshot_lacks_it() {
     let mut ledger = ready();
     keep(&mut ledger).unwrap();
     let snapshot = commit(&mut ledger);
-    attest(&mut ledger, 1, 0, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 1, epoch: 0, ..NO_DAMAGE }).unwrap();
     let unresolved = |ledger: &Ledger| ledger.unresolved_suspects(&repository(1), &DOMAIN);
     let lease = ledger.snapshots(&client(0))[0].commit.lease;
     let objects = vec![missing(object(lease, 8)), Suspect { is_missing: false, ..missing(object(lease, 9)) }];
     apply(&mut ledger, 1, Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects }).unwrap();
     assert_eq!(unresolved(&ledger), 2, "the snapshot has not been checked since");
-    attest(&mut ledger, 1, 1, &[snapshot], false).unwrap();
+    attest(&mut ledger, Found { through: 1, epoch: 1, incomplete: &[snapshot], ..NO_DAMAGE }).unwrap();
     assert_eq!(unresolved(&ledger), 2);
 
-    attest(&mut ledger, 1, 1, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 1, epoch: 1, ..NO_DAMAGE }).unwrap();
     assert_eq!(unresolved(&ledger), 1, "the damaged pack is still stored");
     commit(&mut ledger);
     assert_eq!(unresolved(&ledger), 1, "a later backup cannot have used either");
@@ -115,11 +129,11 @@ fn snapshot_is_lacking_while_its_commit_is_lost() {
     let mut ledger = ready();
     keep(&mut ledger).unwrap();
     let snapshot = commit(&mut ledger);
-    attest(&mut ledger, 1, 0, &[], false).unwrap();
+    attest(&mut ledger, Found { through: 1, epoch: 0, ..NO_DAMAGE }).unwrap();
     let lacking = |ledger: &Ledger| {
         let listed = ledger.attests(None, None).flat_map(|one| one.attest.lacking).map(|lacking| lacking.snapshot);
         let protection = ledger.protection(&client(0));
-        (listed.collect::<Vec<_>>(), protection.lacking, protection.is_present)
+        (listed.collect::<Vec<_>>(), protection.incomplete, protection.is_present)
     };
     let key = ObjectPrefix::Snapshot(client(0)).object(ledger.snapshots(&client(0))[0].commit.object);
     let objects = vec![Suspect { key, is_missing: true }];
@@ -138,11 +152,11 @@ fn snapshot_with_chunks_never_stored_is_not_a_parent() {
     let second = commit(&mut ledger);
     let parent = |ledger: &mut Ledger| grant(ledger, 0, 1).parent.map(|parent| parent.id);
     assert_eq!(parent(&mut ledger), Some(second));
-    attest(&mut ledger, 2, 0, &[second], false).unwrap();
+    attest(&mut ledger, Found { through: 2, epoch: 0, incomplete: &[second], ..NO_DAMAGE }).unwrap();
     assert_eq!(parent(&mut ledger), Some(second), "its owner finds out what is lost");
-    attest(&mut ledger, 2, 0, &[second], true).unwrap();
+    attest(&mut ledger, Found { through: 2, epoch: 0, incomplete: &[second], never_stored: true }).unwrap();
     assert_eq!(parent(&mut ledger), Some(first));
-    attest(&mut ledger, 2, 0, &[first, second], true).unwrap();
+    attest(&mut ledger, Found { through: 2, epoch: 0, incomplete: &[first, second], never_stored: true }).unwrap();
     let lease = grant(&mut ledger, 0, 1);
     assert_eq!((lease.parent, lease.previous, lease.sequence), (None, Some(second), 3));
 }

@@ -1,21 +1,21 @@
 //! Tests of the continuity check against Raft snapshots that a leader has forged.
 
 use super::{
-    keys::{KITS, decide, deposit, ledger, succeed},
+    keys::{FIRST_DEPOSIT, KITS, decide, deposit, ledger, succeed},
     *,
 };
 
 /// A ledger whose first client has a snapshot and a deposited key ring.
-fn at_work() -> Ledger {
+fn ledger_in_use() -> Ledger {
     let mut ledger = ledger();
-    decide(&mut ledger, deposit(0, 1, None)).unwrap();
+    decide(&mut ledger, deposit(FIRST_DEPOSIT)).unwrap();
     let lease = grant(&mut ledger, 0, 1);
     decide(&mut ledger, Command::Commit { client: client(0), commit: commit_of(&lease, true) }).unwrap();
     ledger
 }
 
 fn victim(ledger: &mut Ledger) -> &mut Client {
-    ledger.holder(&client(0)).unwrap()
+    ledger.enrolled_mut(&client(0)).unwrap()
 }
 
 fn snapshots(ledger: &mut Ledger) -> &mut BTreeMap<u64, SnapshotRecord> {
@@ -55,29 +55,29 @@ fn forgeries_that_hide_a_late_client_are_contradictions() {
         ),
     ];
     for (forge, sent) in forgeries {
-        let mut forged = at_work();
+        let mut forged = ledger_in_use();
         forge(&mut forged);
-        let found = forged.contradictions(&at_work());
+        let found = forged.contradictions(&ledger_in_use());
         assert!(matches!(&found[..], [one] if one.contains(sent)), "{sent}: {found:?}");
     }
 }
 
 #[test]
 fn raft_snapshot_cannot_duplicate_or_redate_snapshots() {
-    let mut forged = at_work();
+    let mut forged = ledger_in_use();
     let copy = victim(&mut forged).chains[&repository(1)].clone();
     victim(&mut forged).chains.insert(repository(2), copy);
     let mut read = empty();
     forged.parts().try_for_each(|(key, part)| read.put_part(&key, &part)).unwrap_err();
 
     forged.time.follow(Some(UnixMillis(1000)));
-    forged.time.take_reading(UnixMillis(0), UnixMillis(1000));
+    forged.time.import_reading(UnixMillis(0), UnixMillis(1000));
     assert_eq!(forged.corrected(UnixMillis(1)), UnixMillis(1));
 }
 
 #[test]
 fn raft_snapshot_with_mismatched_client_id_is_refused() {
-    let mut forged = at_work();
+    let mut forged = ledger_in_use();
     victim(&mut forged).enrollment.client = ClientId([u8::MAX; 16]);
     let mut read = empty();
     forged.parts().try_for_each(|(key, part)| read.put_part(&key, &part)).unwrap_err();
@@ -97,9 +97,9 @@ fn only_a_signed_policy_index_is_taken_from_the_ledger() {
 
 #[test]
 fn keys_and_kits_may_change_several_times_while_a_voter_is_away() {
-    let mut later = at_work();
+    let mut later = ledger_in_use();
     for (last, (by, next)) in (1..).zip([(0, 1), (1, 1), (1, 0)]) {
         decide(&mut later, succeed(&KITS[by], last, keys(6 + last as u8), &KITS[next])).unwrap();
-        assert_eq!(later.contradictions(&at_work()), [""; 0]);
+        assert_eq!(later.contradictions(&ledger_in_use()), [""; 0]);
     }
 }

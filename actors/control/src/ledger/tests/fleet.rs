@@ -85,7 +85,9 @@ fn owner_orders_are_limited_in_target_and_number() {
     let member = crate::policy::Member { client: client(0), domain: enrollment.domain, tags: Vec::new() };
     let mut later = ledger.clone();
     let others = later.fleet.orders.values_mut().filter(|kept| kept.order.id != OrderId([201; 16]));
-    others.for_each(|kept| std::sync::Arc::make_mut(kept).at.0 += 1);
+    for kept in others {
+        std::sync::Arc::make_mut(kept).at.0 += 1;
+    }
     let sent = crate::orders::to_send(&later, enrollment, &member, UnixMillis(2));
     assert_eq!((sent.len(), sent[0].order.id), (limits::ANSWERS_MAX, OrderId([201; 16])));
 }

@@ -47,7 +47,9 @@ impl Machine {
     }
 
     pub fn publish(&mut self) {
-        self.ledger.reuse.values_mut().for_each(|reuse| reuse.own.clear());
+        for reuse in self.ledger.reuse.values_mut() {
+            reuse.own.clear();
+        }
     }
 
     pub fn change(&mut self, action: DispositionAction, sequences: &[u64]) {
@@ -103,7 +105,9 @@ impl Machine {
     /// Drops what an honest leader would, and returns the sequence numbers of the records that are left.
     pub fn drop_planned(&mut self) -> Vec<u64> {
         let run = self.begin();
-        self.plan().into_iter().for_each(|step| _ = self.step(run, step).unwrap());
+        for step in self.plan() {
+            self.step(run, step).unwrap();
+        }
         self.sequences()
     }
 
@@ -132,7 +136,7 @@ impl Machine {
 }
 
 fn chain(ledger: &mut Ledger) -> &mut Chain {
-    ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap()
+    ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap()
 }
 
 fn with_backups(count: usize) -> Machine {
@@ -239,12 +243,16 @@ fn a_record_stays_with_its_predecessor_while_its_segment_awaits_publication_or_r
     let segment = machine.record(5).commit.segments[0];
     let sources = |machine: &Machine| machine.ledger.pack_sources(&client(0), &repository(1), segment.lease);
     let before = sources(&machine);
-    machine.ledger.reuse.values_mut().for_each(|reuse| _ = reuse.own.insert((client(0), segment)));
+    for reuse in machine.ledger.reuse.values_mut() {
+        reuse.own.insert((client(0), segment));
+    }
     assert_eq!(machine.drop_all(), [1, 4, 5, 10]);
 
     let objects = vec![missing_segment(segment)];
     machine.apply(Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects });
-    machine.ledger.reuse.values_mut().for_each(|reuse| reuse.lost.clear());
+    for reuse in machine.ledger.reuse.values_mut() {
+        reuse.lost.clear();
+    }
     assert_eq!(machine.drop_all(), [1, 4, 5, 10], "the segment may come back");
 
     let objects = vec![missing_segment(segment).key];
@@ -252,7 +260,9 @@ fn a_record_stays_with_its_predecessor_while_its_segment_awaits_publication_or_r
     assert_eq!(machine.drop_all(), [1, 4, 5, 10], "its packs wait to be indexed");
     assert_eq!(sources(&machine), before);
 
-    machine.ledger.reuse.values_mut().for_each(|reuse| reuse.lost.clear());
+    for reuse in machine.ledger.reuse.values_mut() {
+        reuse.lost.clear();
+    }
     assert_eq!(machine.drop_all(), [1, 10]);
 }
 
@@ -319,7 +329,9 @@ fn a_long_history_goes_in_bounded_steps_that_may_be_repeated_in_any_order() {
     let steps = machine.plan();
     assert_eq!(steps.len(), 2498_usize.div_ceil(limits::MARKS_AT_ONCE));
     let run = machine.begin();
-    steps.iter().rev().chain(&steps).for_each(|step| _ = machine.step(run, step.clone()).unwrap());
+    for step in steps.iter().rev().chain(&steps) {
+        machine.step(run, step.clone()).unwrap();
+    }
     assert_eq!(machine.ledger.record_counts(&repository(1)), RecordCounts { records: 2, dropped: 2498 });
 }
 

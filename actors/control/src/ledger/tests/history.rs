@@ -7,6 +7,10 @@ use protocol::{
 
 use crate::{Ledger, ledger::PartKey, testing::*};
 
+/// The outcomes of a backup.
+const COMPLETE: bool = true;
+const PARTIAL: bool = false;
+
 const DAY: u64 = 86_400_000;
 
 fn back_up(ledger: &mut Ledger, day: u64, complete: bool) {
@@ -34,13 +38,13 @@ fn days(ledger: &Ledger, today: u64) -> (Vec<u64>, Vec<u64>) {
 fn activity_covers_the_last_30_days() {
     let mut ledger = enrolled(1);
     raise(&mut ledger);
-    back_up(&mut ledger, 100, true);
+    back_up(&mut ledger, 100, COMPLETE);
     report_failure(&mut ledger, 101, 101);
     // The agent repeats its last report every few hours.
     report_failure(&mut ledger, 102, 101);
-    back_up(&mut ledger, 103, false);
+    back_up(&mut ledger, 103, PARTIAL);
     report_failure(&mut ledger, 110, 110);
-    back_up(&mut ledger, 110, true);
+    back_up(&mut ledger, 110, COMPLETE);
     assert_eq!(days(&ledger, 129), (vec![100, 110], vec![101, 110]));
     assert_eq!(days(&ledger, 131), (vec![110], vec![110]));
     assert_eq!(days(&ledger, 200), (vec![], vec![]));
@@ -56,12 +60,14 @@ fn usage_follows_commits_and_measurements() {
         ledger.usage_history(&repository(1), UnixMillis(today * DAY)).iter().map(|sample| sample.stored).collect()
     };
     assert_eq!(stored(&ledger, 100), [0; 0]);
-    [100, 100, 102].into_iter().for_each(|day| back_up(&mut ledger, day, true));
+    for day in [100, 100, 102] {
+        back_up(&mut ledger, day, COMPLETE);
+    }
     let usage = Usage { stored: 500, committed: 3000, ..Usage::default() };
     let measurement = Measurement::Domain { request: 0, result: Ok(Box::new(usage)) };
     apply(&mut ledger, 103 * DAY, Command::RecordUsage { repository: repository(1), domain: DOMAIN, measurement })
         .unwrap();
-    back_up(&mut ledger, 104, true);
+    back_up(&mut ledger, 104, COMPLETE);
     assert_eq!(stored(&ledger, 105), [2000, 2000, 3000, 500, 1500, 1500]);
     assert_eq!(stored(&ledger, 1000), [1500; 400]);
     assert_eq!(Stored::new(&ledger).read(), ledger);
@@ -81,7 +87,7 @@ fn a_first_backup_ends_with_the_first_complete_snapshot() {
 fn older_cluster_versions_keep_no_history() {
     let mut ledger = enrolled(1);
     raise_to(&mut ledger, 5);
-    back_up(&mut ledger, 100, true);
+    back_up(&mut ledger, 100, COMPLETE);
     report_failure(&mut ledger, 101, 101);
     assert_eq!(days(&ledger, 101), (vec![100], vec![]));
     assert!(!ledger.parts().any(|(key, _)| matches!(key, PartKey::UsageDays(..))));

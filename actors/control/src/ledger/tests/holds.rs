@@ -13,7 +13,7 @@ use protocol::{
 
 use super::{
     imports::{accept, ledger, records},
-    keys::{KITS, deposit, succeed},
+    keys::{FIRST_DEPOSIT, KITS, deposit, succeed},
     retention::{change_disposition, run_until},
 };
 use crate::{Ledger, RecordSet, health::Judge, policy::Change, retention::History, testing::*};
@@ -83,7 +83,9 @@ impl Machine {
     pub fn retain(&mut self) -> Vec<&SnapshotRecord> {
         let history = self.history();
         let signed = history.snapshots.iter().map(|(it, _)| (it.id, it.taken_at())).collect();
-        history.expiries(&signed).into_iter().for_each(|expiry| _ = self.apply(Command::ExpireSnapshots { expiry }));
+        for expiry in history.expiries(&signed) {
+            self.apply(Command::ExpireSnapshots { expiry });
+        }
         assert_eq!(self.history().unjustified(&signed, self.ledger.cluster_time()), []);
         self.ledger.snapshots(&client(0))
     }
@@ -255,13 +257,15 @@ fn nothing_expires_or_is_purged_after_a_recovery_or_beside_a_clone() {
         client: client(0),
         presence: Presence { last: last.map(|it| MarkerId([it; 16])), next: MarkerId([next; 16]), host: "host".into() },
     };
-    let recovery = vec![deposit(0, 1, None), succeed(&KITS[0], 1, keys(7), &KITS[0])];
+    let recovery = vec![deposit(FIRST_DEPOSIT), succeed(&KITS[0], 1, keys(7), &KITS[0])];
     let clone = vec![presence(None, 1), presence(None, 2), presence(Some(1), 3)];
     for (commands, pause) in [(recovery, 30 * DAY), (clone, limits::MACHINE_SILENT_SECS * 1000)] {
         let mut machine = Machine::new();
         machine.back_up([1, 1].map(megabytes));
         machine.commit((1, 1, false), Some(megabytes(1)));
-        commands.into_iter().for_each(|command| _ = machine.apply(command));
+        for command in commands {
+            machine.apply(command);
+        }
         run_until(&mut machine.ledger, pause - 1000);
         assert_eq!((machine.back_up([]), machine.history().purge_policy()), (vec![2, 3], None));
         run_until(&mut machine.ledger, pause + 1000);

@@ -40,8 +40,14 @@ fn lease(ledger: &mut Ledger, series_number: u8) -> Lease {
     lease
 }
 
-/// Commits a snapshot on a day, as an import if it has an original day.
-fn commit(ledger: &mut Ledger, series: u8, day: u64, original: Option<u64>) -> SnapshotId {
+/// A snapshot that is committed on a day. It is an import if it has an original day.
+struct Snapshot {
+    series: u8,
+    day: u64,
+    original: Option<u64>,
+}
+
+fn commit(ledger: &mut Ledger, Snapshot { series, day, original }: Snapshot) -> SnapshotId {
     let client = client(0);
     let commit = commit_of(&lease(ledger, series), true);
     let id = SnapshotId(commit.object.hash.0);
@@ -97,34 +103,38 @@ fn import_needs_cluster_version_6() {
 #[test]
 fn new_series_builds_on_the_latest_import_only_without_an_own_backup() {
     let mut ledger = ledger();
-    let [latest, _] = [50, 20].map(|original| commit(&mut ledger, 1, 100, Some(original)));
+    let [latest, _] =
+        [50, 20].map(|original| commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(original) }));
     assert_eq!(lease(&mut ledger, 2).parent.map(|parent| parent.id), Some(latest));
-    let own = commit(&mut ledger, 2, 100, None);
-    commit(&mut ledger, 1, 101, Some(60));
+    let own = commit(&mut ledger, Snapshot { series: 2, day: 100, original: None });
+    commit(&mut ledger, Snapshot { series: 1, day: 101, original: Some(60) });
     assert_eq!(lease(&mut ledger, 3).parent.map(|parent| parent.id), Some(own));
 }
 
 #[test]
 fn import_never_ends_lateness() {
     let mut ledger = ledger();
-    commit(&mut ledger, 0, 90, None);
-    commit(&mut ledger, 1, 100, Some(20));
+    commit(&mut ledger, Snapshot { series: 0, day: 90, original: None });
+    commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(20) });
     assert_eq!(ledger.protection(&client(0)).newest, Some(UnixMillis(90 * DAY)));
     assert_eq!(ledger.last_taken(&client(0)), Some(UnixMillis(90 * DAY)));
     // A date in the future counts as the time of the commit.
-    commit(&mut ledger, 1, 100, Some(999));
-    commit(&mut ledger, 1, 100, Some(30));
+    commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(999) });
+    commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(30) });
     assert_eq!(ledger.protection(&client(0)).newest, Some(UnixMillis(100 * DAY)));
     assert_eq!(ledger.last_taken(&client(0)), Some(UnixMillis(100 * DAY)));
     assert!(is_late(&ledger, 100));
-    commit(&mut ledger, 0, 100, None);
+    commit(&mut ledger, Snapshot { series: 0, day: 100, original: None });
     assert!(!is_late(&ledger, 100));
 }
 
 #[test]
 fn import_with_a_future_date_is_older_than_later_backups() {
     let mut ledger = ledger();
-    let committed = [commit(&mut ledger, 1, 100, Some(999)), commit(&mut ledger, 0, 101, None)];
+    let committed = [
+        commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(999) }),
+        commit(&mut ledger, Snapshot { series: 0, day: 101, original: None }),
+    ];
     let ordered = in_time_order(ledger.snapshots(&client(0)));
     assert_eq!(ordered.iter().map(|it| it.id).collect::<Vec<_>>(), committed);
 }
@@ -134,7 +144,7 @@ fn imports_expire_by_original_time_once_accepted() {
     let mut ledger = ledger();
     let mut records = records(&["keep_daily=2"]);
     for original in [30, 10, 20, 40] {
-        commit(&mut ledger, 1, 100, Some(original));
+        commit(&mut ledger, Snapshot { series: 1, day: 100, original: Some(original) });
     }
     assert_eq!(expiring(&records, &ledger, &[]), [0; 0]);
     assert_eq!(expiring(&records, &ledger, &[(ACCEPT_IMPORTS.into(), "true".into())]), [2, 3], "the preview");
@@ -142,7 +152,7 @@ fn imports_expire_by_original_time_once_accepted() {
     assert_eq!(expiring(&records, &ledger, &[]), [2, 3]);
     // Malware can invent days for its imports, so later ones must not displace the accepted ones.
     for original in 50..55 {
-        commit(&mut ledger, 1, 101, Some(original));
+        commit(&mut ledger, Snapshot { series: 1, day: 101, original: Some(original) });
     }
     assert_eq!(expiring(&records, &ledger, &[]), [2, 3]);
 }
@@ -151,25 +161,25 @@ fn imports_expire_by_original_time_once_accepted() {
 fn rewritten_snapshots_keep_their_place_and_yield_to_later_backups() {
     let mut ledger = ledger();
     let mut records = records(&["keep_daily=3"]);
-    let backup = commit(&mut ledger, 0, 13, None);
+    let backup = commit(&mut ledger, Snapshot { series: 0, day: 13, original: None });
     for original in 10..13 {
-        commit(&mut ledger, 0, 13, Some(original));
+        commit(&mut ledger, Snapshot { series: 0, day: 13, original: Some(original) });
     }
     assert_eq!(lease(&mut ledger, 0).parent.map(|parent| parent.id), Some(backup));
     assert_eq!(expiring(&records, &ledger, &[]), [0; 0]);
 
     accept(&mut records, LeaseId { incarnation: u32::MAX, index: 0 });
     assert_eq!(expiring(&records, &ledger, &[]), [2]);
-    commit(&mut ledger, 0, 14, None);
-    commit(&mut ledger, 0, 15, None);
+    commit(&mut ledger, Snapshot { series: 0, day: 14, original: None });
+    commit(&mut ledger, Snapshot { series: 0, day: 15, original: None });
     assert_eq!(expiring(&records, &ledger, &[]), [2, 3], "the last import stays");
 }
 
 #[test]
 fn import_in_a_series_counts_as_no_later_than_its_last_backup() {
     let mut ledger = ledger();
-    commit(&mut ledger, 0, 90, None);
-    commit(&mut ledger, 0, 100, Some(100));
+    commit(&mut ledger, Snapshot { series: 0, day: 90, original: None });
+    commit(&mut ledger, Snapshot { series: 0, day: 100, original: Some(100) });
     assert_eq!(ledger.protection(&client(0)).newest_own, Some(UnixMillis(90 * DAY)));
 }
 
@@ -177,10 +187,10 @@ fn import_in_a_series_counts_as_no_later_than_its_last_backup() {
 fn imports_in_an_ordinary_series_displace_none_of_its_snapshots() {
     let mut ledger = ledger();
     let mut records = records(&["keep_daily=2"]);
-    commit(&mut ledger, 0, 10, None);
-    commit(&mut ledger, 0, 11, None);
+    commit(&mut ledger, Snapshot { series: 0, day: 10, original: None });
+    commit(&mut ledger, Snapshot { series: 0, day: 11, original: None });
     for original in 12..16 {
-        commit(&mut ledger, 0, 20, Some(original));
+        commit(&mut ledger, Snapshot { series: 0, day: 20, original: Some(original) });
     }
     accept(&mut records, LeaseId { incarnation: u32::MAX, index: 0 });
     assert_eq!(expiring(&records, &ledger, &[]), [3, 4]);

@@ -35,7 +35,9 @@ pub(super) fn decide(ledger: &mut Ledger, command: Command) -> Outcome {
 
 fn standing(ledger: &Ledger, more: &[Record], key: &PublicKey) -> Standing {
     let mut records = RecordSet::new(cluster(), crate::testing::key(ROOT));
-    [keyset(1)].iter().chain(more).for_each(|record| _ = records.insert(record.clone()));
+    for record in [keyset(1)].iter().chain(more) {
+        records.insert(record.clone());
+    }
     Standing::of(&records, ledger, key)
 }
 
@@ -43,8 +45,19 @@ fn ring(key_certificate: Signed, content: u8) -> WrappedRing {
     WrappedRing { key_certificate, ring: Blob(vec![content]), escrow: Vec::new() }
 }
 
-/// A deposit for client 0, signed with the commit key of machine `by`, optionally with an escrow box.
-pub(super) fn deposit(by: u8, content: u8, escrow: Option<u8>) -> Command {
+/// A deposit for client 0.
+pub(super) struct Deposit {
+    /// The machine whose commit key signs it.
+    by: u8,
+    /// The byte in the key ring. With 1, the deposit also says that the kit is saved.
+    content: u8,
+    /// The escrow key for which it has a box.
+    escrow: Option<u8>,
+}
+
+pub(super) const FIRST_DEPOSIT: Deposit = Deposit { by: 0, content: 1, escrow: None };
+
+pub(super) fn deposit(Deposit { by, content, escrow }: Deposit) -> Command {
     let escrow = escrow.map(|key| EscrowKey(EncryptionKey([key; 32])));
     let sealed =
         |key: EscrowKey| EncryptedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
@@ -79,32 +92,32 @@ fn offer(by: u8, number: u64, guest: PublicKey, expires: Option<u64>) -> Command
 
 #[test]
 fn keys_change_only_once_every_orchestrator_knows_how() {
-    assert_eq!(code(apply(&mut enrolled(1), 1, deposit(0, 1, None))), Code::Invalid);
+    assert_eq!(code(apply(&mut enrolled(1), 1, deposit(FIRST_DEPOSIT))), Code::Invalid);
 }
 
 #[test]
 fn stolen_machine_cannot_overwrite_its_deposits() {
     let mut ledger = ledger();
-    assert_eq!(code(decide(&mut ledger, deposit(1, 1, None))), Code::Denied, "another member");
-    decide(&mut ledger, deposit(0, 1, Some(1))).unwrap();
-    decide(&mut ledger, deposit(0, 2, None)).unwrap();
-    decide(&mut ledger, deposit(0, 2, Some(1))).unwrap();
+    assert_eq!(code(decide(&mut ledger, deposit(Deposit { by: 1, ..FIRST_DEPOSIT }))), Code::Denied, "another member");
+    decide(&mut ledger, deposit(Deposit { escrow: Some(1), ..FIRST_DEPOSIT })).unwrap();
+    decide(&mut ledger, deposit(Deposit { content: 2, ..FIRST_DEPOSIT })).unwrap();
+    decide(&mut ledger, deposit(Deposit { content: 2, escrow: Some(1), ..FIRST_DEPOSIT })).unwrap();
     for key in 2..20 {
-        decide(&mut ledger, deposit(0, 2, Some(key))).unwrap();
+        decide(&mut ledger, deposit(Deposit { content: 2, escrow: Some(key), ..FIRST_DEPOSIT })).unwrap();
     }
     let kept = ledger.ring(&client(0)).unwrap();
     assert_eq!((&kept.ring.0[..], &kept.escrow[0].ciphertext[..]), (&[1][..], &[1][..]));
     assert_eq!(kept.escrow.len(), limits::ESCROWS_MAX);
     assert!(ledger.custody(&client(0)).unwrap().kit_kept);
     let changes = ledger.key_changes();
-    decide(&mut ledger, deposit(0, 3, Some(19))).unwrap();
+    decide(&mut ledger, deposit(Deposit { content: 3, escrow: Some(19), ..FIRST_DEPOSIT })).unwrap();
     assert_eq!(ledger.key_changes(), changes, "nothing is new in it");
 }
 
 #[test]
 fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
     let mut ledger = ledger();
-    decide(&mut ledger, deposit(0, 1, Some(1))).unwrap();
+    decide(&mut ledger, deposit(Deposit { escrow: Some(1), ..FIRST_DEPOSIT })).unwrap();
     decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
     let lease = grant(&mut ledger, 0, 1);
     let first = decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
@@ -119,7 +132,7 @@ fn a_kit_gives_its_client_new_keys_and_ends_the_old_ones() {
     assert!([0, 7].iter().all(|machine| ledger.commit_keys(&client(0)).contains(&keys(*machine).commit)));
     // Requests that the old machine had in flight are refused.
     assert!(decide(&mut ledger, Command::Commit { client: client(0), commit: commit_of(&lease, true) }).is_err());
-    assert_eq!(code(decide(&mut ledger, deposit(0, 2, None))), Code::Denied);
+    assert_eq!(code(decide(&mut ledger, deposit(Deposit { content: 2, ..FIRST_DEPOSIT }))), Code::Denied);
     assert_eq!(code(decide(&mut ledger, offer(0, 2, key(90), Some(9)))), Code::Denied);
     assert_eq!(ledger.tenures(&client(0))[0].ring.as_ref().unwrap().escrow.len(), 1, "escrow still opens what it made");
 }
@@ -148,7 +161,7 @@ fn invalid_key_replacements_are_refused() {
 #[test]
 fn replaced_kit_is_refused_with_an_explanation() {
     let mut ledger = ledger();
-    decide(&mut ledger, deposit(0, 1, None)).unwrap();
+    decide(&mut ledger, deposit(FIRST_DEPOSIT)).unwrap();
     decide(&mut ledger, succeed(&KITS[0], 1, keys(7), &KITS[1])).unwrap();
     assert!(!ledger.custody(&client(0)).unwrap().kit_kept, "the new one was not read back yet");
     let proof = KitProof { client: *client(0).0.first_chunk().unwrap(), exporter: [0; 32] };
@@ -189,7 +202,9 @@ fn shares_are_few_and_those_that_have_expired_make_room() {
         let number = ledger.shares(&client(0)).offers + 1;
         apply(ledger, at, offer(0, number, key(guest), Some(at + 5)))
     };
-    (0..limits::SHARES_MAX as u8).for_each(|guest| _ = next(&mut ledger, 1, 40 + guest).unwrap());
+    for guest in 0..limits::SHARES_MAX as u8 {
+        next(&mut ledger, 1, 40 + guest).unwrap();
+    }
     assert_eq!(code(next(&mut ledger, 1, 90)), Code::Denied);
     next(&mut ledger, 7, 90).unwrap();
     assert_eq!(ledger.shares(&client(0)).shares.len(), 1);
@@ -256,7 +271,7 @@ fn stolen_machine_cannot_use_up_the_keeper_key_slots() {
 #[test]
 fn key_history_survives_a_rebuild() {
     let mut old = ledger();
-    decide(&mut old, deposit(0, 1, Some(1))).unwrap();
+    decide(&mut old, deposit(Deposit { escrow: Some(1), ..FIRST_DEPOSIT })).unwrap();
     decide(&mut old, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     let mut new = admitted();
     raise(&mut new);
@@ -277,7 +292,7 @@ fn rebuild_renews_the_pause_of_a_recent_or_unfinished_recovery() {
         [0, 1].map(|number| new.recovered(&client(number)).is_some())
     };
     let mut old = ledger();
-    decide(&mut old, deposit(0, 1, Some(1))).unwrap();
+    decide(&mut old, deposit(Deposit { escrow: Some(1), ..FIRST_DEPOSIT })).unwrap();
     decide(&mut old, succeed(&KITS[0], 1, keys(7), &KITS[0])).unwrap();
     assert_eq!(is_paused_after_rebuild(&old), [true, false]);
 
@@ -291,7 +306,7 @@ fn rebuild_renews_the_pause_of_a_recent_or_unfinished_recovery() {
 #[test]
 fn lagging_orchestrator_cannot_commit_for_replaced_keys() {
     let mut ledger = ledger();
-    decide(&mut ledger, deposit(0, 1, None)).unwrap();
+    decide(&mut ledger, deposit(FIRST_DEPOSIT)).unwrap();
     let keep = Command::StoreKeeperKey { client: client(0), keeper: KeeperKey([1; 32]) };
     for (certificate_number, old, new) in [(1, 0, 7), (2, 7, 8)] {
         let lagging = ledger.clone();

@@ -86,7 +86,7 @@ fn missing_object_that_returns_corrupt_counts_as_damaged() {
     for is_missing in [true, false] {
         let objects = vec![Suspect { is_missing, ..suspect }];
         let command = Command::MarkSuspect { repository: repository(1), domain: DOMAIN, objects };
-        assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::SuspectMarked(1)), "it was in doubt already");
+        assert_eq!(apply(&mut ledger, 1, command), Ok(Applied::SuspectMarked(1)), "it was suspect already");
         assert_eq!(ledger.reuse(&repository(1), &DOMAIN).unwrap().is_damaged(&suspect.key), !is_missing);
     }
 }

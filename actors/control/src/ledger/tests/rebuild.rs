@@ -164,9 +164,9 @@ fn only_the_root_begins_a_ledger_again_and_only_a_new_one() {
     assert_eq!(code(found(&mut ledger, &charter_of(&items, INCARNATION))), Code::Invalid);
     assert_eq!(code(import(&mut ledger, 0, &items)), Code::Invalid, "there is no charter");
     assert!(!ledger.is_importing());
-    let mut at_work = enrolled(1);
-    assert_eq!(code(found(&mut at_work, &charter)), Code::Invalid);
-    assert_eq!(at_work.incarnation(), INCARNATION);
+    let mut in_use = enrolled(1);
+    assert_eq!(code(found(&mut in_use, &charter)), Code::Invalid);
+    assert_eq!(in_use.incarnation(), INCARNATION);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use protocol::{
 };
 
 use super::{
-    keys::{KITS, decide, deposit, ledger, succeed},
+    keys::{FIRST_DEPOSIT, KITS, decide, deposit, ledger, succeed},
     *,
 };
 use crate::{RecordSet, access::tokens::check_revocations};
@@ -30,9 +30,24 @@ fn approval(recovery: &RecoveryTerms) -> SignedRecord {
     terms_record(ADMINS[0], 1, terms_with(recovery))
 }
 
-/// A succession of client 0 to the keys of `machine` and the second kit, after certificate `last`.
-fn succession(signed_by: u8, handed_over_by: u8, last: u64, machine: u8) -> Signed {
-    let last = KeyCertificate { number: last, ..KeyCertificate::open(&key_certificate(&keys(0))).unwrap() };
+/// The terms of a succession by token.
+struct Takeover {
+    /// The token that signs the succession.
+    signed_by: u8,
+    /// The token that certifies the new kit.
+    handed_over_by: u8,
+    /// The number of the key certificate that it replaces.
+    after_certificate: u64,
+    /// The machine whose keys the client gets.
+    machine: u8,
+}
+
+const VALID_TAKEOVER: Takeover = Takeover { signed_by: TOKEN, handed_over_by: TOKEN, after_certificate: 1, machine: 7 };
+
+/// A succession of client 0 to new keys and the second kit.
+fn succession(Takeover { signed_by, handed_over_by, after_certificate, machine }: Takeover) -> Signed {
+    let last =
+        KeyCertificate { number: after_certificate, ..KeyCertificate::open(&key_certificate(&keys(0))).unwrap() };
     let key_certificate = KITS[1].take_over(&last, keys(machine).commit, &token_signer(handed_over_by));
     let ring = WrappedRing { key_certificate, ring: Blob(vec![9]), escrow: Vec::new() };
     let mut succession =
@@ -42,7 +57,7 @@ fn succession(signed_by: u8, handed_over_by: u8, last: u64, machine: u8) -> Sign
 }
 
 fn replace(terms: SignedRecord) -> Command {
-    Command::ReplaceKeysByToken { terms, succession: succession(TOKEN, TOKEN, 1, 7) }
+    Command::ReplaceKeysByToken { terms, succession: succession(VALID_TAKEOVER) }
 }
 
 /// Asserts that a command is refused with these words, and changes no client, token or audit entry.
@@ -57,7 +72,7 @@ fn assert_refused(ledger: &mut Ledger, at: u64, command: Command, words: &str) {
 #[test]
 fn a_token_replaces_keys_and_kit_once() {
     let mut ledger = ledger();
-    decide(&mut ledger, deposit(0, 1, None)).unwrap();
+    decide(&mut ledger, deposit(FIRST_DEPOSIT)).unwrap();
     assert_eq!(ledger.uses_of(&terms_with(&recovery())), 0);
     let first = decide(&mut ledger, replace(approval(&recovery()))).unwrap();
     let now = ledger.enrollment(&client(0)).unwrap();
@@ -67,8 +82,10 @@ fn a_token_replaces_keys_and_kit_once() {
     assert!(!ledger.custody(&client(0)).unwrap().kit_kept);
     assert_eq!(ledger.uses_of(&terms_with(&recovery())), 1);
 
-    let again =
-        Command::ReplaceKeysByToken { terms: approval(&recovery()), succession: succession(TOKEN, TOKEN, 2, 8) };
+    let again = Command::ReplaceKeysByToken {
+        terms: approval(&recovery()),
+        succession: succession(Takeover { after_certificate: 2, machine: 8, ..VALID_TAKEOVER }),
+    };
     assert_refused(&mut ledger, 1, again, "is spent");
     assert_refused(&mut ledger, 1, succeed(&KITS[0], 2, keys(8), &KITS[0]), "current recovery kit");
     let repeated = apply(&mut ledger, EXPIRES, replace(approval(&recovery())));
@@ -87,10 +104,13 @@ fn invalid_tokens_are_refused_with_their_cause_and_change_nothing() {
         (replace(approval(&RecoveryTerms { certificate: 2, ..recovery() })), "is spent"),
         (replace(terms_record(ADMINS[0], 1, terms(TOKEN, 1, EXPIRES))), "only enrolls"),
         (replace(terms_record(ORCHESTRATORS[0], 1, terms_with(&recovery()))), "current admin"),
-        (with(succession(2, 2, 1, 7)), "not signed with its token's key"),
-        (with(succession(TOKEN, 2, 1, 7)), "has not certified"),
-        (with(succession(TOKEN, TOKEN, 1, 1)), "all new"),
-        (Command::ReplaceKeys { succession: succession(TOKEN, TOKEN, 1, 7) }, "succession"),
+        (
+            with(succession(Takeover { signed_by: 2, handed_over_by: 2, ..VALID_TAKEOVER })),
+            "not signed with its token's key",
+        ),
+        (with(succession(Takeover { handed_over_by: 2, ..VALID_TAKEOVER })), "has not certified"),
+        (with(succession(Takeover { machine: 1, ..VALID_TAKEOVER })), "all new"),
+        (Command::ReplaceKeys { succession: succession(VALID_TAKEOVER) }, "succession"),
         (redeem(approval(&recovery()), redemption(TOKEN, keys(7), "new")), "cannot enroll"),
     ] {
         assert_refused(&mut ledger, 1, command, words);
@@ -125,7 +145,7 @@ fn a_lagging_voter_accepts_a_replacement_only_with_an_admins_terms() {
         Some(approval(&RecoveryTerms { may_replace: false, ..recovery() })),
     ] {
         let mut forged = later.clone();
-        forged.holder(&client(0)).unwrap().approvals = forged_terms.map(|terms| (2, terms)).into_iter().collect();
+        forged.enrolled_mut(&client(0)).unwrap().approvals = forged_terms.map(|terms| (2, terms)).into_iter().collect();
         let found = forged.contradictions(&earlier);
         assert!(matches!(&found[..], [one] if one.contains("neither its recovery kit nor")), "{found:?}");
         assert_eq!(forged.contradictions(&later).len(), 1, "terms that a voter has seen must stay");

@@ -53,7 +53,7 @@ fn older_cluster_version_uses_the_report_and_keeps_it_once_it_rises() {
     let mut ledger = with_order(cluster_version::COPIES);
     report_answers(&mut ledger, vec![answer(ORDER, None)]);
     assert_eq!(ledger.answer(&client(0), &ORDER), Some(answer(ORDER, None)));
-    assert!(!ledger.parts().any(|(key, _)| key == PartKey::Client(client(0), parts::OfClient::Results)));
+    assert!(!ledger.parts().any(|(key, _)| key == PartKey::Client(client(0), parts::ClientPart::Results)));
 
     raise(&mut ledger);
     report_answers(&mut ledger, Vec::new());

@@ -223,12 +223,11 @@ fn the_grace_period_lasts_seven_days_for_everyone_also_across_a_leap_of_the_cloc
             Admin => _ = change_disposition(&mut ledger, ADMIN, DispositionAction::Forget, &ids[..1]),
             AdminNow => _ = change_disposition(&mut ledger, ADMIN, DispositionAction::ForgetNow, &ids[..1]),
             Owner => _ = change_disposition(&mut ledger, OWNER, DispositionAction::Forget, &ids[..1]),
-            Rebuild => ledger
-                .holder(&client(0))
-                .unwrap()
-                .chains
-                .values_mut()
-                .for_each(|it| _ = it.dispositions.insert(1, expected)),
+            Rebuild => {
+                for chain in ledger.enrolled_mut(&client(0)).unwrap().chains.values_mut() {
+                    chain.dispositions.insert(1, expected);
+                }
+            }
         }
         assert_eq!(ledger.disposition_of(ledger.history(&client(0))[0]), Some(expected));
         let run = run(&mut ledger, NOW);

@@ -13,7 +13,7 @@ use protocol::{
 use super::keys::decide;
 use crate::{
     Ledger,
-    ledger::{OfClient, PartKey, check_report},
+    ledger::{ClientPart, PartKey, check_report},
     orders, run_history,
     testing::*,
 };
@@ -123,6 +123,6 @@ fn runs_and_pauses_are_kept_only_from_version_10() {
         let audited = ledger.audit(0).filter_map(|entry| orders::of_act(&cluster(), &entry.act));
         let actions: Vec<_> = audited.map(|order| orders::action(order.task)).collect();
         assert_eq!(actions, if is_kept { vec!["backups paused", "backups resumed"] } else { vec![] });
-        assert_eq!(ledger.parts().any(|(key, _)| key == PartKey::Client(client(0), OfClient::Runs)), is_kept);
+        assert_eq!(ledger.parts().any(|(key, _)| key == PartKey::Client(client(0), ClientPart::Runs)), is_kept);
     }
 }

@@ -53,9 +53,9 @@ impl Disk {
     }
 
     fn work(&mut self, markers: &mut Markers, machines: &mut Machines, now: u64) -> Clones {
-        let company = machines.record_presence(&self.presence(markers), UnixMillis(now));
+        let clones = machines.record_presence(&self.presence(markers), UnixMillis(now));
         self.answered();
-        company
+        clones
     }
 }
 
@@ -66,8 +66,8 @@ fn clones_are_both_warned_and_a_rolled_back_disk_once() {
     let mut now = 0;
     let mut work = |disk: &mut Disk| {
         now += DAY;
-        let company = disk.work(&mut markers, &mut machines, now);
-        (company.others.len(), company.at_work)
+        let clones = disk.work(&mut markers, &mut machines, now);
+        (clones.others.len(), clones.are_concurrent)
     };
     let mut original = Disk::default();
     assert_eq!([work(&mut original), work(&mut original)], [(0, false); 2]);
@@ -118,14 +118,16 @@ proptest! {
         let mut past = vec![disk.clone()];
         let mut said = Vec::new();
         for (now, event) in (0..).zip(events) {
-            let company = match event {
+            let clones = match event {
                 Event::Work => {
                     said.push(disk.presence(&mut markers));
                     disk.work(&mut markers, &mut machines, now * DAY)
                 }
                 Event::Crash { heard } => {
                     let presence = disk.presence(&mut markers);
-                    said.extend(heard.then(|| presence.clone()));
+                    if heard {
+said.push(presence.clone());
+}
                     if heard { machines.record_presence(&presence, UnixMillis(now * DAY)) } else { Clones::default() }
                 }
                 Event::PutBack(ago) => {
@@ -139,7 +141,7 @@ proptest! {
                     None => Clones::default(),
                 },
             };
-            prop_assert!(!company.at_work, "{company:?}");
+            prop_assert!(!clones.are_concurrent, "{clones:?}");
             past.push(disk.clone());
         }
     }
@@ -176,7 +178,7 @@ fn appear(ledger: &mut Ledger, disk: &mut Disk, markers: &mut Markers, number: u
     let presence = disk.presence(markers);
     disk.answered();
     match apply(ledger, 1, Command::RecordPresence { client: client(number), presence }) {
-        Ok(Applied::PresenceRecorded(company)) => company,
+        Ok(Applied::PresenceRecorded(clones)) => clones,
         other => panic!("{other:?}"),
     }
 }
@@ -209,7 +211,7 @@ fn separated_clone_keeps_read_access_to_earlier_snapshots() {
     let again = apply(&mut ledger, 1, request.clone()).unwrap();
     assert!(matches!(&again, Applied::Separated(again) if again.keys == enrollment.keys), "{again:?}");
     assert_eq!((ledger.machines(&client(0)).len(), ledger.cloned_clients().count()), (0, 0));
-    assert!(!appear(&mut ledger, &mut disks[0], &mut markers, 0).at_work);
+    assert!(!appear(&mut ledger, &mut disks[0], &mut markers, 0).are_concurrent);
 
     let after = snapshot(&mut ledger, 0);
     let own = snapshot(&mut ledger, 5);

@@ -292,7 +292,7 @@ fn snapshot_records_the_suspect_epoch_of_its_lease() {
     assert_eq!((lease.view.epoch, lease.view.suspects.len()), (1, 1));
     // This object becomes suspect while the lease is open, so the lease's snapshot may need it.
     assert_eq!(suspect(&mut ledger, 2), Ok(Applied::SuspectMarked(2)));
-    assert_eq!(suspect(&mut ledger, 2), Ok(Applied::SuspectMarked(2)), "doubted once");
+    assert_eq!(suspect(&mut ledger, 2), Ok(Applied::SuspectMarked(2)), "it becomes suspect only once");
     let commit = commit_of(&lease, true);
     apply(&mut ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
     let next = grant(&mut ledger, 0, 1);

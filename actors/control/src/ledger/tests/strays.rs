@@ -11,6 +11,10 @@ use protocol::{
 
 use crate::{Ledger, copies::CopiedLeases, testing::*};
 
+/// The outcomes of a backup.
+const COMPLETE: bool = true;
+const PARTIAL: bool = false;
+
 /// A ledger, and a complete commit of its first client whose lease has ended without it.
 fn with_stray() -> (Ledger, CommitFacts) {
     let mut ledger = enrolled(2);
@@ -35,11 +39,11 @@ fn a_complete_commit_is_unknown_until_it_is_replaced_or_old() {
     assert!(!is_unknown(&ledger, &stray, made, ABANDON_SECS));
     assert!(!is_unknown(&ledger, &CommitFacts { complete: false, ..stray.clone() }, made, 0));
 
-    back_up(&mut ledger, 1, true);
-    back_up(&mut ledger, 0, false);
+    back_up(&mut ledger, 1, COMPLETE);
+    back_up(&mut ledger, 0, PARTIAL);
     assert!(is_unknown(&ledger, &stray, made, 0), "neither another client nor a part replaces it");
     assert!(!is_unknown(&ledger, &stray, made.plus_secs(ABANDON_SECS), ABANDON_SECS), "its date lies in the future");
-    back_up(&mut ledger, 0, true);
+    back_up(&mut ledger, 0, COMPLETE);
     assert!(!is_unknown(&ledger, &stray, made, 0));
     assert!(is_unknown(&ledger, &CommitFacts { series: SeriesId([99; 16]), ..stray }, made, 0));
 }
@@ -47,7 +51,7 @@ fn a_complete_commit_is_unknown_until_it_is_replaced_or_old() {
 #[test]
 fn an_adopted_lease_hides_no_commit_and_explains_none_of_another_client() {
     let (mut ledger, stray) = with_stray();
-    back_up(&mut ledger, 0, true);
+    back_up(&mut ledger, 0, COMPLETE);
     let [own, other] = [0, 1].map(|number| ObjectPrefix::Snapshot(client(number)).object(stray.object));
     let strays = ledger.stray_commits(&repository(1), &DOMAIN, &[own, other]);
     assert_eq!((strays.interrupted, strays.unknown), (vec![own], vec![other]));
@@ -56,10 +60,12 @@ fn an_adopted_lease_hides_no_commit_and_explains_none_of_another_client() {
 /// A ledger whose first client has made nine commits. The records of the second to fourth and the sixth were dropped.
 fn with_floor() -> (Ledger, Vec<ObjectKey>) {
     let mut ledger = enrolled(2);
-    (0..9).for_each(|_| back_up(&mut ledger, 0, true));
+    for _ in 0..9 {
+        back_up(&mut ledger, 0, COMPLETE);
+    }
     let commits = ledger.history(&client(0)).into_iter().map(|snapshot| snapshot.commit.object);
     let commits: Vec<ObjectKey> = commits.map(|name| ObjectPrefix::Snapshot(client(0)).object(name)).collect();
-    let chain = ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
+    let chain = ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
     chain.snapshots.retain(|sequence, _| ![2, 3, 4, 6].contains(sequence));
     chain.floor = Some(Floor { lease: commits[5].name.lease, at: UnixMillis(1), dropped: 4 });
     (ledger, commits)
@@ -73,7 +79,7 @@ fn dropped_positions(ledger: &Ledger, listed: &[ObjectKey]) -> Vec<usize> {
 #[test]
 fn a_recorded_commit_is_not_dropped_if_a_rollback_has_left_the_leases_out_of_order() {
     let (mut ledger, listed) = with_floor();
-    let chain = ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
+    let chain = ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap();
     let lowest = chain.snapshots.remove(&1).unwrap();
     chain.snapshots.insert(10, lowest);
     assert_eq!(dropped_positions(&ledger, &listed), [1, 2, 3, 5]);
@@ -85,7 +91,7 @@ fn a_floor_explains_the_dropped_commits_of_its_own_chain_and_no_later_one() {
     assert_eq!(dropped_positions(&ledger, &listed), [1, 2, 3, 5]);
 
     // The ledger loses a record above the floor, and never knew a second commit under a recorded lease.
-    ledger.holder(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap().snapshots.remove(&8);
+    ledger.enrolled_mut(&client(0)).unwrap().chains.get_mut(&repository(1)).unwrap().snapshots.remove(&8);
     let twin = listed[8].prefix.object(object(listed[8].name.lease, 7));
     let of_other_client = ObjectPrefix::Snapshot(client(1)).object(listed[1].name);
     listed.extend([twin, of_other_client]);

@@ -80,7 +80,7 @@ fn a_machine_that_runs_out_of_key_certificates_is_named_until_it_is_revoked() {
     let mut records = with_storage();
     let mut ledger = ledger();
     for (certificate_number, expected) in [(47, 0), (48, 1)] {
-        ledger.holder(&client(0)).unwrap().enrollment.certificate_number = certificate_number;
+        ledger.enrolled_mut(&client(0)).unwrap().enrollment.certificate_number = certificate_number;
         assert_eq!(of_cluster((&records, &ledger), 0).len(), expected);
     }
     records.insert(revocation(ADMINS[0], 0));
