@@ -77,16 +77,28 @@ pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
 pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
     let matcher = &target.matcher;
     let issue = &condition.issue;
-    let is_anybodys = condition.client.is_none() || condition.notify.iter().any(|name| name == "*");
-    // These can conceal late clients, so they match `late`. Cluster-wide ones bypass the tag and name filters.
-    let hides = issue.severity == Severity::Critical && describe(issue.kind.clone()).hides_lateness;
-    let is_of_kind = |kind: IssueKind| kind == issue.kind || kind == IssueKind::Late && hides;
-    let is_in_scope = (matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag)))
-        && (condition.notify.contains(&target.name) || is_anybodys && !matcher.only_named);
-    !matches!(target.channel, None | Some(Channel::Heartbeat { .. }))
-        && issue.severity >= matcher.severity
-        && (matcher.kinds.is_empty() || matcher.kinds.iter().any(|name| is_of_kind(name.as_str().into())))
-        && (is_in_scope || hides && condition.client.is_none())
+    let takes_alerts = !matches!(target.channel, None | Some(Channel::Heartbeat { .. }));
+    if !takes_alerts || issue.severity < matcher.severity {
+        return false;
+    }
+
+    // An issue that can conceal late clients also matches `late`.
+    let hides_lateness = issue.severity == Severity::Critical && describe(issue.kind.clone()).hides_lateness;
+    let is_of_kind = |kind: IssueKind| kind == issue.kind || (kind == IssueKind::Late && hides_lateness);
+    let matches_kind = matcher.kinds.is_empty() || matcher.kinds.iter().any(|name| is_of_kind(name.as_str().into()));
+    if !matches_kind {
+        return false;
+    }
+    // If such an issue concerns the whole cluster, the filters by tag and name do not apply.
+    let is_cluster_wide = condition.client.is_none();
+    if hides_lateness && is_cluster_wide {
+        return true;
+    }
+
+    let matches_tag = matcher.tags.is_empty() || matcher.tags.iter().any(|tag| condition.tags.contains(tag));
+    let names_target = condition.notify.contains(&target.name);
+    let is_for_all_targets = is_cluster_wide || condition.notify.iter().any(|name| name == "*");
+    matches_tag && (names_target || (is_for_all_targets && !matcher.only_named))
 }
 
 /// Whether a target must still be notified of an alert's current state.
@@ -104,34 +116,65 @@ pub fn changes(
     now: UnixMillis,
 ) -> Vec<AlertChange> {
     let mut changes = Vec::new();
-    let mut room = limits::ALERTS_MAX;
+    let mut free_slots = limits::ALERTS_MAX;
     for (key, alert) in ledger.alerts(None) {
-        room = room.saturating_sub(1);
-        let mut holds = holding.remove(key);
-        if let Some(Condition { issue, .. }) = holds.as_mut().filter(|_| alert.over.is_none()) {
-            // Never lower the severity: targets that matched the higher one must also get the resolution.
-            issue.severity = issue.severity.max(alert.condition.issue.severity);
+        free_slots = free_slots.saturating_sub(1);
+        match holding.remove(key) {
+            Some(condition) => changes.extend(changes_while_holding(records, *key, alert, condition, now)),
+            None => changes.extend(change_after_end(records, *key, alert, unknown, now)),
         }
-        let is_news = |condition: &Condition| has_further_job(condition, alert) && !records.is_silenced(condition, now);
-        if alert.over.is_none() && holds.as_ref().is_some_and(is_news) {
-            // The alert opens anew in the same batch, so its targets are notified again and get no resolution.
-            changes.push(AlertChange::Over(*key));
-        }
-        changes.extend(match (holds, alert.over) {
-            (Some(same), None) if same == alert.condition => None,
-            (Some(condition), _) if records.is_silenced(&condition, now) => None,
-            (Some(condition), _) => Some(AlertChange::Holds(condition)),
-            (None, None) => (!unknown.contains(&alert.condition.issue.kind)).then_some(AlertChange::Over(*key)),
-            (None, Some(over)) => {
-                let is_owed = records.targets().any(|(target, _)| is_owed(target, alert));
-                (!is_owed || over.plus_secs(OVER_SECS) < now).then_some(AlertChange::Forget(*key))
-            }
-        });
     }
-    let mut new: Vec<Condition> = holding.into_values().filter(|it| !records.is_silenced(it, now)).collect();
+
+    let mut new: Vec<Condition> =
+        holding.into_values().filter(|condition| !records.is_silenced(condition, now)).collect();
     new.sort_by_key(|condition| std::cmp::Reverse(condition.issue.severity));
-    changes.extend(new.into_iter().take(room).map(AlertChange::Holds));
+    changes.extend(new.into_iter().take(free_slots).map(AlertChange::Holds));
     changes
+}
+
+/// The changes to an alert whose condition holds.
+fn changes_while_holding(
+    records: &RecordSet,
+    key: Hash,
+    alert: &Alert,
+    mut condition: Condition,
+    now: UnixMillis,
+) -> Vec<AlertChange> {
+    let is_open = alert.over.is_none();
+    if is_open {
+        // Never lower the severity: targets that matched the higher one must also get the resolution.
+        condition.issue.severity = condition.issue.severity.max(alert.condition.issue.severity);
+    }
+    if records.is_silenced(&condition, now) {
+        return Vec::new();
+    }
+
+    let mut changes = Vec::new();
+    if is_open && has_further_job(&condition, alert) {
+        // The alert opens anew in the same batch, so its targets are notified again and get no resolution.
+        changes.push(AlertChange::Over(key));
+    }
+    if !is_open || condition != alert.condition {
+        changes.push(AlertChange::Holds(condition));
+    }
+    changes
+}
+
+/// The change to an alert whose condition does not hold. It is resolved first, and forgotten once that was delivered.
+fn change_after_end(
+    records: &RecordSet,
+    key: Hash,
+    alert: &Alert,
+    unknown: &[IssueKind],
+    now: UnixMillis,
+) -> Option<AlertChange> {
+    let Some(resolved_at) = alert.over else {
+        let is_evaluated = !unknown.contains(&alert.condition.issue.kind);
+        return is_evaluated.then_some(AlertChange::Over(key));
+    };
+    let is_delivered = !records.targets().any(|(target, _)| is_owed(target, alert));
+    let is_too_old = resolved_at.plus_secs(OVER_SECS) < now;
+    (is_delivered || is_too_old).then_some(AlertChange::Forget(key))
 }
 
 /// The tags by which a machine's condition names the jobs that have this kind of issue.
@@ -207,7 +250,9 @@ impl Reminders {
     /// Resolves the alerts that this node sent on its own, once it is the leader and notifies from the log. Pending
     /// timers keep running, or an attacker could reset them by making the node lead briefly.
     pub fn resolve_sent(&mut self, time: UnixMillis) {
-        self.0.values_mut().for_each(|reminder| reminder.end(time));
+        for reminder in self.0.values_mut() {
+            reminder.end(time);
+        }
     }
 
     /// Gives unsent reminders the ids of the matching alerts in the ledger. Their contents stay as observed locally.
@@ -223,7 +268,8 @@ impl Reminders {
 
     /// The reminders that are due for a target.
     pub fn owed(&self, target: &Target, now: Duration) -> impl Iterator<Item = &Alert> {
-        self.0.values().filter(move |it| it.due <= now && is_owed(target, &it.alert)).map(|reminder| &reminder.alert)
+        let due = self.0.values().filter(move |reminder| reminder.due <= now);
+        due.map(|reminder| &reminder.alert).filter(move |alert| is_owed(target, alert))
     }
 
     /// Records that a target was reminded of these alerts.
@@ -268,19 +314,19 @@ mod tests {
 
     #[test]
     fn alerts_are_routed_by_matcher_and_policy() {
-        let heard = |matcher: Matcher| {
+        let delivered = |matcher: Matcher| {
             ["*", "ops", "other"].map(|notify| is_routed_to(&target(matcher.clone()), &late(notify)))
         };
         let any = Matcher::default;
         let words = |word: &str| vec!["x".to_owned(), word.to_owned()];
-        assert_eq!(heard(Matcher { kinds: words("late"), tags: words("db"), ..any() }), [true, true, false]);
-        assert_eq!(heard(Matcher { only_named: true, ..any() }), [false, true, false]);
+        assert_eq!(delivered(Matcher { kinds: words("late"), tags: words("db"), ..any() }), [true, true, false]);
+        assert_eq!(delivered(Matcher { only_named: true, ..any() }), [false, true, false]);
         for other in [
             Matcher { kinds: words("y"), ..any() },
             Matcher { tags: words("y"), ..any() },
             Matcher { severity: Severity::Critical, ..any() },
         ] {
-            assert_eq!(heard(other), [false; 3]);
+            assert_eq!(delivered(other), [false; 3]);
         }
     }
 
@@ -288,11 +334,11 @@ mod tests {
     fn late_matcher_receives_issues_that_conceal_lateness() {
         let scoped =
             Matcher { kinds: vec!["late".into()], tags: vec!["db".into()], only_named: true, ..Matcher::default() };
-        let heard = [Severity::Warning, Severity::Critical].map(|severity| {
+        let delivered = [Severity::Warning, Severity::Critical].map(|severity| {
             let issue = crate::health::issues::of_cluster(IssueKind::OrchestratorDown, severity, "");
             is_routed_to(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), issue, ..late("*") })
         });
-        assert_eq!(heard, [false, true]);
+        assert_eq!(delivered, [false, true]);
     }
 
     #[test]
@@ -379,11 +425,11 @@ mod tests {
         testing::raise(&mut ledger);
         let mut records = RecordSet::new(testing::cluster(), testing::key(ROOT));
         records.insert_all([testing::keyset(1), testing::record(ADMINS[0], 0, Payload::Target(ops.clone()))]);
-        // Runs one leader round that has delivered `heard`. Returns the alert and whether a notification is due.
-        let mut round = |holds: bool, heard: Option<&Alert>| {
+        // Runs one leader round after the delivery of `delivered`. Returns the alert and whether a notification is due.
+        let mut round = |holds: bool, delivered: Option<&Alert>| {
             let holding = holds.then(|| (late("*").key(), late("*"))).into_iter().collect();
             let mut changes = changes(&ledger, &records, holding, &[], UnixMillis(9));
-            changes.extend(heard.map(|alert| notified_change(alert, &ops)));
+            changes.extend(delivered.map(|alert| notified_change(alert, &ops)));
             apply(&mut ledger, 9, Command::UpdateAlerts { changes }).unwrap();
             ledger.alerts(None).next().map(|(_, alert)| (is_owed(&ops, alert), alert.clone()))
         };

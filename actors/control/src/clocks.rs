@@ -47,12 +47,13 @@ impl Clocks {
 
     /// A time on which a majority of this node and the `others` agrees. The local time `own` is preferred.
     pub fn majority(&self, others: &[NodeId], own: UnixMillis, at: Duration) -> Option<UnixMillis> {
-        let theirs = others.iter().filter_map(|node| self.readings.get(node)?.by(at));
-        let shown: Vec<UnixMillis> =
-            std::iter::once(own).chain(theirs).filter(|time| time.0 >= limits::CLOCK_MS_MIN).collect();
-        let needed = others.len().div_ceil(2) + 1;
-        let agree = |time: &UnixMillis| shown.iter().filter(|other| !are_apart(*time, **other)).count();
-        shown.iter().copied().find(|time| agree(time) >= needed)
+        let mut times = vec![own];
+        times.extend(others.iter().filter_map(|node| self.readings.get(node)?.by(at)));
+        times.retain(|time| time.0 >= limits::CLOCK_MS_MIN);
+
+        let majority = others.len().div_ceil(2) + 1;
+        let agreeing = |time: UnixMillis| times.iter().filter(|other| !are_apart(time, **other)).count();
+        times.iter().copied().find(|time| agreeing(*time) >= majority)
     }
 
     /// The majority time from this node's readings, or else the one that the leader reported.
@@ -82,7 +83,9 @@ mod tests {
     fn clocks(times: &[u64]) -> Clocks {
         let mut clocks = Clocks::default();
         let shown = nodes(times.len() as u8).into_iter().zip(times);
-        shown.for_each(|(node, time)| clocks.note(node, UnixMillis(*time), AT));
+        for (node, time) in shown {
+            clocks.note(node, UnixMillis(*time), AT);
+        }
         clocks
     }
 

@@ -104,7 +104,9 @@ impl Concern {
 
     /// The same status, with a concern if one is given.
     pub fn attach(concern: Option<Self>, mut status: Status) -> Status {
-        concern.iter().for_each(|concern| status.more.set(Self::EXTENSION, concern));
+        if let Some(concern) = &concern {
+            status.more.set(Self::EXTENSION, concern);
+        }
         status
     }
 

@@ -60,8 +60,8 @@ pub fn is_running(order: &Order, client: &ClientStatus, is_unanswered: bool, now
         return is_unanswered && order.task == Task::BackUp && has_started_since;
     }
     // A machine that was switched off cannot take its report back, and a backup can outlast its order.
-    let is_at_work = client.lease.is_some() || health.restoring().is_some();
-    reported.contains(&order.id) && (now < order.expires || is_at_work)
+    let is_running = client.lease.is_some() || health.restoring().is_some();
+    reported.contains(&order.id) && (now < order.expires || is_running)
 }
 
 /// The order that an entry of the audit trail holds.
@@ -131,13 +131,12 @@ pub fn to_send<'a>(
 
 /// Verifies that the client may run an order at its local time `now`. Returns the order and its author.
 pub fn verify(record: &Record, records: &RecordSet, member: &Member, now: UnixMillis) -> Option<(Order, PublicKey)> {
-    let (Payload::Order(order), author) = (record.payload(), record.author()) else { return None };
+    let Payload::Order(order) = record.payload() else { return None };
+    let author = record.author();
     let is_admin = records.keyset().is_some_and(|(_, keyset)| keyset.admins.iter().any(|admin| admin.key == *author));
-    let may = is_admin || records.person(author).is_some_and(|person| person.may_order(&order.to, now));
-    let is_meant = member.is_selected(&order.to)
-        && now < order.expires
-        && order.expires <= order.given.plus_secs(limits::ORDER_SECS_MAX);
-    (is_meant && may).then(|| (order.clone(), *author))
+    let is_authorized = is_admin || records.person(author).is_some_and(|person| person.may_order(&order.to, now));
+    let is_current = now < order.expires && order.expires <= order.given.plus_secs(limits::ORDER_SECS_MAX);
+    (is_authorized && is_current && member.is_selected(&order.to)).then(|| (order.clone(), *author))
 }
 
 #[cfg(test)]

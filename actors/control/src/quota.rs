@@ -38,11 +38,12 @@ pub fn exceeded(
             advice: advice(records, client, field, used),
         })
     };
-    own.and_then(|limit| over("This client", "quota", limit, ledger.bytes_of_client(&client.client))).or_else(|| {
-        domain.and_then(|limit| {
-            over("This client's domain", "domain_quota", limit, ledger.bytes_of_domain(&client.domain))
-        })
-    })
+    if let Some(limit) = own
+        && let Some(exceeded) = over("This client", "quota", limit, ledger.bytes_of_client(&client.client))
+    {
+        return Some(exceeded);
+    }
+    over("This client's domain", "domain_quota", domain?, ledger.bytes_of_domain(&client.domain))
 }
 
 fn advice(records: &RecordSet, client: &Enrollment, field: &str, used: u64) -> String {

@@ -199,7 +199,9 @@ impl Stored {
 
     pub fn read(&self) -> Ledger {
         let mut ledger = empty();
-        self.0.iter().for_each(|(key, bytes)| ledger.put_part(key, bytes).unwrap());
+        for (key, bytes) in &self.0 {
+            ledger.put_part(key, bytes).unwrap();
+        }
         ledger
     }
 }

@@ -105,7 +105,9 @@ impl Pattern {
     pub fn starts_with(&self, directory: &Path) -> bool {
         let Some(directory) = below_root(directory).to_str().filter(|_| self.is_rooted) else { return false };
         let mut prefix = String::new();
-        directory.chars().chain(['/']).for_each(|letter| push_literal(&mut prefix, letter, self.ignores_case));
+        for letter in directory.chars().chain(['/']) {
+            push_literal(&mut prefix, letter, self.ignores_case);
+        }
         let start = self.glob.glob().get(..prefix.len()).unwrap_or_default();
         start == prefix || self.ignores_case && start.to_lowercase() == prefix.to_lowercase()
     }
@@ -228,7 +230,9 @@ fn translate(body: &str, dialect: Dialect, ignores_case: bool) -> Result<String,
                 Token::Literal('{')
             }
             ',' => {
-                groups.last_mut().into_iter().for_each(|positions| positions.push(tokens.len()));
+                if let Some(positions) = groups.last_mut() {
+                    positions.push(tokens.len());
+                }
                 Token::Literal(',')
             }
             _ => Token::Literal(letter),
@@ -293,7 +297,9 @@ impl Class {
                 && let Some(name) = inside.strip_suffix(':')
             {
                 let is_member = named_class(name).ok_or("it names an unknown character class")?;
-                (0..128_u8).filter(is_member).for_each(|byte| class.ascii |= 1 << byte);
+                for byte in (0..128_u8).filter(is_member) {
+                    class.ascii |= 1 << byte;
+                }
                 rest = after.chars();
             } else {
                 let member = unescape(letter, &mut rest).ok_or(UNCLOSED)?;
@@ -304,7 +310,9 @@ impl Class {
     }
 
     fn add(&mut self, start: char, end: char) {
-        (u32::from(start)..=u32::from(end).min(127)).for_each(|code| self.ascii |= 1 << code);
+        for code in u32::from(start)..=u32::from(end).min(127) {
+            self.ascii |= 1 << code;
+        }
         if !end.is_ascii() && start == end {
             self.others.push(end);
         } else if !end.is_ascii() && start < end {

@@ -65,7 +65,9 @@ mod tests {
         let mut budgets = Budgets::default();
         let between = Duration::from_secs(86_400) / limits::SNAPSHOTS_A_DAY_MAX as u32;
         for snapshot in 0..3 * limits::SNAPSHOTS_A_DAY_MAX as u32 {
-            (0..4).for_each(|_| assert_eq!(budgets.take(&ONE, between * snapshot), Ok(())));
+            for _ in 0..4 {
+                assert_eq!(budgets.take(&ONE, between * snapshot), Ok(()));
+            }
         }
     }
 

@@ -65,7 +65,9 @@ pub fn shared_storage_names(storages: &[Storage]) -> Vec<String> {
 /// A warning for each name that several items have. An item is a name and an id.
 pub fn shared_names<'a>(noun: &str, items: impl Iterator<Item = (&'a str, String)>, advice: &str) -> Vec<String> {
     let mut by_name: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    items.for_each(|(name, id)| by_name.entry(name).or_default().push(id));
+    for (name, id) in items {
+        by_name.entry(name).or_default().push(id);
+    }
     let sentence = |(name, ids): (&str, Vec<String>)| {
         let shown: Vec<String> = ids.iter().take(LISTED_MAX).map(|id| format!("{id:.12}")).collect();
         format!("{} {noun}s are called {name:?} ({}). {advice}", ids.len(), shown.join(", "))

@@ -74,11 +74,14 @@ fn alerts(count: usize) -> Option<HealthIssue> {
     is_near(count, limits::ALERTS_MAX).then(|| problem::limits::alerts(count))
 }
 
+/// Warns about the client that is nearest to its limit of key certificates.
+///
 /// A recovery takes a key certificate too, so the refusal would come at the worst time.
 fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIssue> {
     let limit = limits::KEY_CERTIFICATES_MAX as usize;
     let near = ledger.enrollments().filter(|enrollment| is_near(enrollment.certificate_number as usize, limit));
-    let worst = near.filter(|it| !records.client_revoked(&it.client)).max_by_key(|it| it.certificate_number)?;
+    let active = near.filter(|enrollment| !records.client_revoked(&enrollment.client));
+    let worst = active.max_by_key(|enrollment| enrollment.certificate_number)?;
     let name = records.client_name(worst);
     Some(problem::limits::key_certificates(name, &worst.client.short(), worst.certificate_number as usize))
 }
@@ -117,11 +120,11 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Counts them again. `time` is the cluster's time.
+    /// Counts the chains whose publication or attestation is overdue. `time` is the cluster's time.
     pub fn update(&mut self, (records, ledger): (&RecordSet, &Ledger), time: UnixMillis, now: Duration) {
         let overdue = UnixMillis(time.0.saturating_sub(OVERDUE_SECS * 1000));
         let is_served = |(client, repository): &(ClientId, RepositoryId)| {
-            let is_readable = records.storage(repository).is_some_and(|it| !it.has(StorageFlag::Archive));
+            let is_readable = records.storage(repository).is_some_and(|storage| !storage.has(StorageFlag::Archive));
             is_readable && !records.is_storage_removed(repository) && !records.client_revoked(client)
         };
         let unpublished = ledger.unpublished_before(overdue).into_iter().filter(is_served).count();

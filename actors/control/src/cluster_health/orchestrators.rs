@@ -43,12 +43,18 @@ fn is_seen_alive(view: &ClusterView<'_>, node: &Orchestrator) -> bool {
 pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     let storages = view.storages();
     let has_storages = !storages.is_empty();
-    // The others report locks that end only in case the leader does not.
-    let is_lock_reported = storages.iter().flat_map(|it| &it.issues).any(|(_, issue)| issue.kind == IssueKind::Lock);
-    for (node, status) in view.statuses() {
+    // Followers report expiring locks only as a fallback for the leader's report.
+    let mut storage_issues = storages.iter().flat_map(|storage| &storage.issues);
+    let is_lock_reported = storage_issues.any(|(_, issue)| issue.kind == IssueKind::Lock);
+    let is_repeated = |issue: &HealthIssue| match issue.kind {
         // A lifecycle rule is an issue of its storage, and is repeated here only for older programs.
-        let own = status.health_issues().into_iter().filter(|it| it.kind != IssueKind::Lifecycle || !has_storages);
-        for issue in own.filter(|it| it.kind != IssueKind::Lock || !is_lock_reported).take(REPORTED_MAX) {
+        IssueKind::Lifecycle => has_storages,
+        IssueKind::Lock => is_lock_reported,
+        _ => false,
+    };
+
+    for (node, status) in view.statuses() {
+        for issue in status.health_issues().into_iter().filter(|issue| !is_repeated(issue)).take(REPORTED_MAX) {
             // Whichever orchestrator leads reports the limits of the cluster, and a new leader must keep their alert.
             if issue.kind == IssueKind::Limit {
                 issues.add(issue);
@@ -72,16 +78,20 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
     }
 }
 
+/// Reports orchestrators that run an older release than the others.
 pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     let mut versions: Vec<&str> = answers.inspections.iter().flatten().map(|seen| seen.agent.as_str()).collect();
     // As text, 0.10.0 would sort before 0.9.0.
     let number = |agent: &str| semver::Version::parse(agent.strip_prefix("nuthatch/")?).ok();
     versions.sort_unstable_by_key(|agent| (number(agent), *agent));
     versions.dedup();
-    if let [oldest, .., newest] = versions[..] {
-        let nodes = view.nodes.iter().zip(&answers.inspections);
-        let outdated = nodes.filter(|(_, seen)| seen.as_ref().is_ok_and(|seen| seen.agent != newest));
-        let names: Vec<&str> = outdated.map(|((node, _), _)| node.name.as_str()).collect();
-        issues.add(cluster::different_programs(oldest, newest, &names.join(", ")));
+    let [oldest, .., newest] = versions[..] else { return };
+
+    let mut outdated = Vec::new();
+    for ((node, _), inspection) in view.nodes.iter().zip(&answers.inspections) {
+        if inspection.as_ref().is_ok_and(|inspection| inspection.agent != newest) {
+            outdated.push(node.name.as_str());
+        }
     }
+    issues.add(cluster::different_programs(oldest, newest, &outdated.join(", ")));
 }

@@ -61,10 +61,14 @@ pub fn may_lose_one(view: &ClusterView<'_>, answers: &Answers, issues: &ClusterI
     issues.can_commit() && quorum.may_lose_one() && !is_a_storage_reached_by_only_one(answers)
 }
 
+/// Whether all but one of the orchestrators that answered cannot reach some storage.
 fn is_a_storage_reached_by_only_one(answers: &Answers) -> bool {
-    let unreachable = || answers.examinations.iter().flatten().flat_map(|seen| &seen.unreachable);
-    let asked = answers.examinations.iter().flatten().count();
-    unreachable().any(|one| unreachable().filter(|other| other.storage == one.storage).count() + 1 == asked)
+    let examinations: Vec<_> = answers.examinations.iter().flatten().collect();
+    let failures: Vec<_> = examinations.iter().flat_map(|examination| &examination.unreachable).collect();
+    failures.iter().any(|failure| {
+        let failing_count = failures.iter().filter(|other| other.storage == failure.storage).count();
+        failing_count + 1 == examinations.len()
+    })
 }
 
 pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {

@@ -6,8 +6,15 @@ use super::{
 };
 use crate::health::table::new_issue;
 
+/// An orchestrator's view of the consensus, by voter ids.
+struct Reported<'a> {
+    term: u64,
+    leader: Option<u64>,
+    acknowledging: &'a [u64],
+}
+
 /// Sets the report of an orchestrator, whose index is its voter id minus one.
-fn report(roster: &mut Roster, index: usize, term: u64, leader: Option<u64>, acknowledging: &[u64]) {
+fn report(roster: &mut Roster, index: usize, Reported { term, leader, acknowledging }: Reported<'_>) {
     let status = roster.nodes[index].1.clone().unwrap();
     let status = NodeStatus { term, leader, ..status }.with_acknowledging(&acknowledging.iter().copied().collect());
     roster.nodes[index].1 = Ok(status);
@@ -20,16 +27,18 @@ fn cut(roster: &mut Roster, one: usize, other: usize) {
 
 fn acknowledged_by_all() -> Roster {
     let mut roster = well();
-    (0..3).for_each(|index| report(&mut roster, index, 2, Some(1), &[1, 2, 3]));
+    for index in 0..3 {
+        report(&mut roster, index, Reported { term: 2, leader: Some(1), acknowledging: &[1, 2, 3] });
+    }
     roster
 }
 
 /// The first orchestrator is cut off, and the second leads the third.
 fn partitioned() -> Roster {
     let mut roster = well();
-    report(&mut roster, 0, 2, None, &[1]);
-    report(&mut roster, 1, 3, Some(2), &[2, 3]);
-    report(&mut roster, 2, 3, Some(2), &[2, 3]);
+    report(&mut roster, 0, Reported { term: 2, leader: None, acknowledging: &[1] });
+    report(&mut roster, 1, Reported { term: 3, leader: Some(2), acknowledging: &[2, 3] });
+    report(&mut roster, 2, Reported { term: 3, leader: Some(2), acknowledging: &[2, 3] });
     cut(&mut roster, 0, 1);
     cut(&mut roster, 0, 2);
     roster
@@ -57,7 +66,7 @@ fn partition_has_one_sentence_for_each_side_and_no_spare() {
 fn two_orchestrators_that_do_not_reach_each_other_are_no_quorum() {
     let mut roster = partitioned();
     silence(&mut roster, &[2]);
-    report(&mut roster, 1, 3, None, &[2]);
+    report(&mut roster, 1, Reported { term: 3, leader: None, acknowledging: &[2] });
 
     let (issues, _) = judge(&roster);
     assert_eq!(issues.verdict(None), Verdict::NoQuorum);
@@ -85,7 +94,7 @@ fn leader_is_indispensable_while_its_followers_do_not_reach_each_other() {
 #[test]
 fn followers_report_counts_only_while_the_leader_does_not_answer() {
     let mut roster = acknowledged_by_all();
-    report(&mut roster, 0, 2, None, &[1]);
+    report(&mut roster, 0, Reported { term: 2, leader: None, acknowledging: &[1] });
     assert!(!judge(&roster).0.can_commit());
 
     roster.nodes[0].1 = Err(Failure::retry("no answer"));

@@ -69,7 +69,10 @@ pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<Single
 fn host_of(address: &str) -> &str {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
-    authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(authority, |(host, _)| host)
+    match authority.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => authority,
+    }
 }
 
 /// Adds the promotion of a healthy copy, and its price, to the advice for each storage that no orchestrator reaches.
@@ -90,22 +93,30 @@ pub(super) fn advise_promotion(view: &ClusterView<'_>, wording: &Wording, issues
 /// The best copy to promote, and the start of its last round.
 fn successor(storage: &StorageHealth) -> Option<(&str, UnixMillis)> {
     let standby = storage.standby_copies();
-    // The rounds of every copy fail while the primary is down, so neither that nor lateness speaks against one.
-    let is_unfit = |name: &String| {
-        let own = storage.issues.iter().filter(|(about, _)| *about == format!("{}/{name}", storage.name));
-        // A failing disk often damages some objects before it stops, so a copy without those is still worth promoting.
-        let is_excused = |kind: &IssueKind| *kind == IssueKind::CopyDamaged && storage.incomplete_copy(name).is_some();
-        own.map(|(_, issue)| &issue.kind).any(|kind| UNFIT.contains(kind) && !is_excused(kind))
-    };
-    let is_healthy = |name: &String| standby.contains(name) && !is_unfit(name);
-    let filled = storage.copies.iter().filter_map(|(name, complete)| {
-        let began = complete.or_else(|| Some(storage.incomplete_copy(name)?.began))?;
+    let mut candidates = Vec::new();
+    for (name, complete_as_of) in &storage.copies {
+        if !standby.contains(name) || is_unfit(storage, name) {
+            continue;
+        }
+        let shortfall = storage.incomplete_copy(name);
+        let round_began = shortfall.as_ref().map(|shortfall| shortfall.began);
+        let Some(began) = complete_as_of.or(round_began) else { continue };
         // A copy with damage of its own is the last choice.
-        let has_all_of_primary = storage.incomplete_copy(name).is_none_or(|it| it.curable == 0);
-        Some((has_all_of_primary, began, name))
-    });
-    let (_, began, name) = filled.filter(|(.., name)| is_healthy(name)).max()?;
+        let has_all_of_primary = shortfall.is_none_or(|shortfall| shortfall.curable == 0);
+        candidates.push((has_all_of_primary, began, name));
+    }
+    let (_, began, name) = candidates.into_iter().max()?;
     Some((name.as_str(), began))
+}
+
+/// Whether a copy has an issue that rules out its promotion. The rounds of every copy fail while the primary is down,
+/// so neither that nor lateness counts.
+fn is_unfit(storage: &StorageHealth, copy: &str) -> bool {
+    let label = format!("{}/{copy}", storage.name);
+    // A failing disk often damages some objects before it stops, so a copy without those is still worth promoting.
+    let is_excused = |kind: &IssueKind| *kind == IssueKind::CopyDamaged && storage.incomplete_copy(copy).is_some();
+    let mut issues = storage.issues.iter().filter(|(about, _)| *about == label);
+    issues.any(|(_, issue)| UNFIT.contains(&issue.kind) && !is_excused(&issue.kind))
 }
 
 #[cfg(test)]

@@ -64,43 +64,52 @@ fn describe(
         more: Default::default(),
     };
 
-    storage.issues.extend(record.into_iter().flat_map(|record| limits::of_storage((records, ledger), record)));
+    if let Some(record) = record {
+        storage.issues.extend(limits::of_storage((records, ledger), record));
+    }
 
     for status in std::iter::once(&locations.primary).chain(&locations.copies) {
         let Some(location) = &record.and_then(|record| record.location(status.slot)) else { continue };
         let findings = &findings.get(&(repository, status.slot)).cloned().unwrap_or_default();
         let is_primary = status.slot == locations.primary.slot;
-        let stated = record.and_then(|record| record.capacity()).filter(|_| is_primary);
+        let stated = if is_primary { record.and_then(|record| record.capacity()) } else { None };
         let space = space::of(findings.reading, stated, stored, growth);
         let state = &status.state;
         if is_primary {
             storage.space = space;
             storage.is_full = findings.reading.is_full;
-        } else {
-            let round = state.round.filter(|_| !findings.has_lost_round(state));
-            storage.copies.push((status.name.clone(), round.and(copies::complete_as_of(state))));
-            if let Some(shortfall) = round.and(state.shortfall()).filter(|it| it.snapshots > 0 || it.is_exhausted) {
+        } else if state.round.is_some() && !findings.has_lost_round(state) {
+            storage.copies.push((status.name.clone(), copies::complete_as_of(state)));
+            if let Some(shortfall) = state.shortfall()
+                && (shortfall.snapshots > 0 || shortfall.is_exhausted)
+            {
                 storage.add_shortfall(&status.name, shortfall);
             }
+        } else {
+            storage.copies.push((status.name.clone(), None));
         }
         let case = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
         storage.issues.extend(case.issues());
     }
 
     for (about, issue) in copy_issues(locations, record, now) {
-        // A location has one alert of each kind.
-        match storage.issues.iter_mut().find(|(known, found)| *known == about && found.kind == issue.kind) {
-            None => storage.issues.push((about, issue)),
-            // The issue of an emptied copy already explains why its rounds fail.
-            Some(_) if issue.kind == IssueKind::CopyFailing => {}
-            Some((_, found)) => {
-                let other = Problem::from(&issue);
-                found.text =
-                    Problem::from(&*found).cause(other.headline).explain(other.cause).explain(other.explanation).text();
-            }
-        }
+        add_or_merge(&mut storage.issues, about, issue);
     }
     storage
+}
+
+/// Adds an issue. A location has one alert of each kind, so a second issue of a kind only extends the text of the first.
+fn add_or_merge(issues: &mut Vec<(String, HealthIssue)>, about: String, issue: HealthIssue) {
+    match issues.iter_mut().find(|(known, first)| *known == about && first.kind == issue.kind) {
+        None => issues.push((about, issue)),
+        // The issue of an emptied copy already explains why its rounds fail.
+        Some(_) if issue.kind == IssueKind::CopyFailing => {}
+        Some((_, first)) => {
+            let second = Problem::from(&issue);
+            first.text =
+                Problem::from(&*first).cause(second.headline).explain(second.cause).explain(second.explanation).text();
+        }
+    }
 }
 
 fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCopies) -> Vec<(String, HealthIssue)> {
@@ -117,6 +126,7 @@ fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCop
     stopped.take(PRUNES_MAX).collect()
 }
 
+/// The issues of a storage's copies, and recent repairs in any of its locations, each with the name of what it is about.
 fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMillis) -> Vec<(String, HealthIssue)> {
     let name = &storage.name;
     let mut found = Vec::new();
@@ -125,32 +135,8 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
         found.push((name.clone(), problem::copies::none(name)));
     }
     for copy in &storage.copies {
-        let mut add = |issue| found.push((about(copy), issue));
-        let error = copy.state.error.as_ref();
-        if copies::is_late(copy, now) {
-            let as_of = copy.state.round.map(|round| round.began);
-            add(problem::copies::late(&copy.name, &copy.settings, as_of, error.map(|it| it.message.as_str())));
-        }
-        if copy.settings.has_write_cache() {
-            add(problem::copies::write_cache(&copy.name));
-        }
-        // A disk is expected to be offline.
-        if let Some(error) = error.filter(|_| !copy.settings.is_disk()) {
-            let is_remote = copy.settings.remote().is_some();
-            let grace = if is_remote { REMOTE_FAILURE_GRACE_SECS } else { COPY_FAILURE_GRACE_SECS };
-            let is_lasting = error.since.plus_secs(grace) <= now;
-            let severity = if is_lasting { Severity::Warning } else { Severity::Info };
-            let location = record.and_then(|record| record.location(copy.slot));
-            add(problem::copies::failing(&copy.name, location.as_ref(), error.since, &error.message, severity));
-        }
-        if let Some(error) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
-            add(problem::copies::failed_check(&copy.name, error));
-        }
-        if let Some(shortfall) = copy.state.shortfall().filter(|shortfall| shortfall.snapshots > 0) {
-            add(incomplete(copy, &shortfall));
-        }
-        if let Some(backups) = copy.state.returned_backups().filter(|it| now < it.at.plus_secs(REPAIRS_RECENT_SECS)) {
-            add(problem::copies::returned_backups(&copy.name, &backups));
+        for issue in issues_of_copy(copy, record, now) {
+            found.push((about(copy), issue));
         }
     }
     for location in std::iter::once(&storage.primary).chain(&storage.copies) {
@@ -158,6 +144,45 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
         found.push((about(location), problem::storages::repaired(&location.name, repairs.recent, repairs.at)));
     }
     found
+}
+
+/// The issues that the ledger's state of one copy shows.
+fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMillis) -> Vec<HealthIssue> {
+    let mut issues = Vec::new();
+    let error = copy.state.error.as_ref();
+    if copies::is_late(copy, now) {
+        let as_of = copy.state.round.map(|round| round.began);
+        let message = error.map(|error| error.message.as_str());
+        issues.push(problem::copies::late(&copy.name, &copy.settings, as_of, message));
+    }
+    if copy.settings.has_write_cache() {
+        issues.push(problem::copies::write_cache(&copy.name));
+    }
+    // A disk is expected to be offline.
+    if let Some(error) = error
+        && !copy.settings.is_disk()
+    {
+        let is_remote = copy.settings.remote().is_some();
+        let grace = if is_remote { REMOTE_FAILURE_GRACE_SECS } else { COPY_FAILURE_GRACE_SECS };
+        let is_lasting = error.since.plus_secs(grace) <= now;
+        let severity = if is_lasting { Severity::Warning } else { Severity::Info };
+        let location = record.and_then(|record| record.location(copy.slot));
+        issues.push(problem::copies::failing(&copy.name, location.as_ref(), error.since, &error.message, severity));
+    }
+    if let Some(error) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
+        issues.push(problem::copies::failed_check(&copy.name, error));
+    }
+    if let Some(shortfall) = copy.state.shortfall()
+        && shortfall.snapshots > 0
+    {
+        issues.push(incomplete(copy, &shortfall));
+    }
+    if let Some(backups) = copy.state.returned_backups()
+        && now < backups.at.plus_secs(REPAIRS_RECENT_SECS)
+    {
+        issues.push(problem::copies::returned_backups(&copy.name, &backups));
+    }
+    issues
 }
 
 fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {

@@ -109,7 +109,11 @@ pub(super) fn change(change: impl Fn(usize, &mut NodeStatus)) -> ClusterIssues {
 pub(super) fn silence(roster: &mut Roster, silent: &[usize]) {
     for (index, (_, status)) in roster.nodes.iter_mut().enumerate() {
         match status {
-            Ok(status) if !silent.contains(&index) => silent.iter().for_each(|gone| status.peers[*gone].alive = false),
+            Ok(status) if !silent.contains(&index) => {
+                for gone in silent {
+                    status.peers[*gone].alive = false;
+                }
+            }
             _ => *status = Err(Failure::retry("cannot reach it: no answer")),
         }
     }
@@ -175,7 +179,9 @@ fn a_storage_that_orchestrators_do_not_reach_is_reported_once() {
     let all = cut_off(&[0, 1, 2]);
     assert_eq!((problems(&all).len(), warnings(&all).len(), all.verdict(None)), (1, 0, Verdict::Failing), "{all:?}");
     let words = ["The storage main cannot be reached", "connection refused", "--adopt"];
-    words.iter().for_each(|word| assert!(problems(&all)[0].contains(word), "{word:?}: {all:?}"));
+    for word in words.iter() {
+        assert!(problems(&all)[0].contains(word), "{word:?}: {all:?}");
+    }
 }
 
 #[test]
@@ -209,37 +215,77 @@ fn supported_versions(roster: &Roster) -> Vec<Result<SupportedVersions, Failure>
     roster.nodes.iter().map(|(_, status)| status.clone().map(|_| supported.clone())).collect()
 }
 
-/// The issues at cluster version `active`, given each node's highest supported version (0 for no answer).
-fn speaking(active: u8, last: [u8; 3]) -> ClusterIssues {
-    let roster = well();
-    let supported = |last| match last {
-        0 => Err(Failure::retry("no answer")),
-        last => {
-            Ok(SupportedVersions { levels: ClusterVersions { first: 1, last }, active: Some(active), statement: None })
-        }
-    };
-    check_health(
-        &roster,
-        &Answers { supported_versions: last.map(supported).into(), ..answers(&roster) },
-        UnixMillis(NOW),
-    )
+/// The cluster version of a healthy cluster, and what its orchestrators `o1` to `o3` support.
+struct Versions {
+    active: u8,
+    /// The highest version of each orchestrator, or None if it does not answer.
+    supported: [Option<u8>; 3],
+}
+
+impl Versions {
+    fn at(active: u8) -> Self {
+        Self { active, supported: [Some(active); 3] }
+    }
+
+    fn all_supporting(self, version: u8) -> Self {
+        Self { supported: [Some(version); 3], ..self }
+    }
+
+    fn with_outdated(self, name: &str, version: u8) -> Self {
+        self.with_answer(name, Some(version))
+    }
+
+    fn with_offline(self, name: &str) -> Self {
+        self.with_answer(name, None)
+    }
+
+    fn with_answer(mut self, name: &str, version: Option<u8>) -> Self {
+        let index = ["o1", "o2", "o3"].iter().position(|known| *known == name).unwrap();
+        self.supported[index] = version;
+        self
+    }
+
+    fn issues(self) -> ClusterIssues {
+        let roster = well();
+        let answer = |version: Option<u8>| match version {
+            None => Err(Failure::retry("no answer")),
+            Some(last) => {
+                let levels = ClusterVersions { first: 1, last };
+                Ok(SupportedVersions { levels, active: Some(self.active), statement: None })
+            }
+        };
+        let answers = Answers { supported_versions: self.supported.map(answer).into(), ..answers(&roster) };
+        check_health(&roster, &answers, UnixMillis(NOW))
+    }
 }
 
 #[test]
 fn orchestrator_that_blocks_an_upgrade_is_named() {
-    assert_eq!(speaking(1, [1, 1, 1]), ClusterIssues::default());
-    assert_eq!(speaking(1, [2, 2, 2]), ClusterIssues::default(), "it is about to rise");
-    assert_eq!(speaking(2, [2, 2, 0]), ClusterIssues::default(), "nothing waits for the silent one");
-    warns(&speaking(1, [2, 1, 2]), &["stays at 1", "support version 2", "o2 is not up to date"]);
-    warns(&speaking(1, [2, 2, 0]), &["stays at 1", "o3 does not answer"]);
-    warns(&speaking(2, [2, 2, 1]), &["o3 cannot take part", "version is 2", "supports 1 to 1", "Upgrade"]);
+    assert_eq!(Versions::at(1).issues(), ClusterIssues::default());
+    assert_eq!(Versions::at(1).all_supporting(2).issues(), ClusterIssues::default(), "it is about to rise");
+    assert_eq!(
+        Versions::at(2).with_offline("o3").issues(),
+        ClusterIssues::default(),
+        "nothing waits for the silent one"
+    );
+    warns(
+        &Versions::at(1).all_supporting(2).with_outdated("o2", 1).issues(),
+        &["stays at 1", "support version 2", "o2 is not up to date"],
+    );
+    warns(&Versions::at(1).all_supporting(2).with_offline("o3").issues(), &["stays at 1", "o3 does not answer"]);
+    warns(
+        &Versions::at(2).with_outdated("o3", 1).issues(),
+        &["o3 cannot take part", "version is 2", "supports 1 to 1", "Upgrade"],
+    );
 }
 
 /// The issues if `silent` nodes return no status. `change` edits the inspection of the first of them, or node 0.
 fn inspect(silent: &[usize], change: impl Fn(&mut Inspection)) -> ClusterIssues {
     let mut roster = well();
     let mut answers = answers(&roster);
-    silent.iter().for_each(|index| roster.nodes[*index].1 = Err(Failure::retry("it is not ready")));
+    for index in silent.iter() {
+        roster.nodes[*index].1 = Err(Failure::retry("it is not ready"));
+    }
     change(answers.inspections[silent.first().copied().unwrap_or(0)].as_mut().unwrap());
     check_health(&roster, &answers, UnixMillis(NOW))
 }
@@ -268,7 +314,9 @@ fn self_reported_issues_become_cluster_issues() {
 fn warns(issues: &ClusterIssues, words: &[&str]) {
     assert!(problems(issues).is_empty(), "{issues:?}");
     assert_eq!(warnings(issues).len(), 1, "{issues:?}");
-    words.iter().for_each(|word| assert!(warnings(issues)[0].contains(word), "{word:?}: {issues:?}"));
+    for word in words.iter() {
+        assert!(warnings(issues)[0].contains(word), "{word:?}: {issues:?}");
+    }
 }
 
 #[test]

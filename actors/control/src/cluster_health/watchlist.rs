@@ -66,15 +66,23 @@ impl Watchlist {
         if !self.has_quorum {
             return open.values().cloned().collect();
         }
-        let due =
-            self.entries.iter().filter(|(key, it)| it.due.is_some_and(|due| due <= now) || open.contains_key(*key));
+
+        let mut alerted = Vec::new();
+        for (key, entry) in &self.entries {
+            let is_due = entry.due.is_some_and(|due| due <= now);
+            if is_due || open.contains_key(key) {
+                alerted.push(entry.condition.clone());
+            }
+        }
         // The warning about space is not resolved by the storage filling up, or by its going offline.
-        let has_worsened = |it: &&Condition| {
-            it.issue.kind == IssueKind::StorageLow
-                && !self.entries.contains_key(&it.key())
-                && (self.has(&IssueKind::StorageFull, &it.about) || self.has(&IssueKind::StorageUnreachable, &it.about))
-        };
-        due.map(|(_, entry)| &entry.condition).chain(open.values().filter(has_worsened)).cloned().collect()
+        for condition in open.values().filter(|condition| condition.issue.kind == IssueKind::StorageLow) {
+            let has_worsened = self.has(&IssueKind::StorageFull, &condition.about)
+                || self.has(&IssueKind::StorageUnreachable, &condition.about);
+            if has_worsened && !self.entries.contains_key(&condition.key()) {
+                alerted.push(condition.clone());
+            }
+        }
+        alerted
     }
 }
 

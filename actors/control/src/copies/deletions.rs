@@ -40,7 +40,9 @@ impl Deletions {
         }
         let recorded = self.unrecorded.extract(|object| named.contains(object));
         if record.at.plus_secs(self.delay_secs) <= self.now {
-            recorded.iter().for_each(|(object, len)| self.due.insert(object, len));
+            for (object, len) in recorded.iter() {
+                self.due.insert(object, len);
+            }
         } else {
             self.due.remove(|object| named.contains(object));
         }

@@ -93,7 +93,7 @@ impl Holdings {
         let suspects = suspects(ledger, repository);
         shortfall.is_exhausted = !suspects.is_empty() && self.lacks_all(suspects.keys());
         for client in self.affected_clients(ledger) {
-            let damaged_in_primary = ledger.lacking_snapshots(&client);
+            let damaged_in_primary = ledger.incomplete_snapshots(&client);
             for snapshot in ledger.history_in(&client, repository).filter(|it| !ledger.is_forgotten(it)) {
                 let restorable = self.restorable_in(ledger, snapshot);
                 let is_commit_lost = suspects.get(&commit_key(snapshot)).is_some_and(|is_missing| *is_missing);
@@ -110,7 +110,7 @@ impl Holdings {
 
     /// Whether a round with the copy may return data that a client's snapshots lack in the primary.
     pub fn may_repair(&self, ledger: &Ledger, repository: &RepositoryId, client: &ClientId) -> bool {
-        let damaged_in_primary = ledger.lacking_snapshots(client);
+        let damaged_in_primary = ledger.incomplete_snapshots(client);
         let mut damaged =
             ledger.history_in(client, repository).filter(|it| damaged_in_primary.contains(&it.id)).peekable();
         if damaged.peek().is_none() {

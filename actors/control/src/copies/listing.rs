@@ -176,7 +176,9 @@ impl Listing {
 impl FromIterator<(Object, u64)> for Listing {
     fn from_iter<I: IntoIterator<Item = (Object, u64)>>(objects: I) -> Self {
         let mut listing = Self::default();
-        objects.into_iter().for_each(|(object, len)| listing.insert(object, len));
+        for (object, len) in objects {
+            listing.insert(object, len);
+        }
         listing
     }
 }

@@ -37,7 +37,7 @@ pub use self::{
     old_commits::{Digests, NewestLeases},
     schedule::{Due, Facts, PREFIXES, is_just_promoted},
 };
-use crate::{Ledger, RecordSet};
+use crate::{Ledger, RecordSet, advice::Cure};
 
 /// The locations of every storage, with their state.
 pub fn status(records: &RecordSet, ledger: &Ledger) -> Vec<StorageCopies> {
@@ -111,7 +111,8 @@ pub fn newest_copied<'a>(
         for snapshot in ledger.history_in(client, &storage.repository) {
             // A snapshot may expire before its successor is copied. One that a person forgot is not wanted.
             let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
-            let is_kept = forgotten.is_none_or(|it| it.purged.is_none() && matches!(it.by, ForgottenBy::Policy(_)));
+            let is_kept = forgotten
+                .is_none_or(|forgotten| forgotten.purged.is_none() && matches!(forgotten.by, ForgottenBy::Policy(_)));
             let is_copied = copies.iter().any(|copy| copy.restorable_in(ledger, snapshot) == Restorable::Yes);
             if is_copied && is_kept && snapshot.commit.complete && !never_stored.contains(&snapshot.id) {
                 candidates.push(snapshot);
@@ -138,9 +139,9 @@ pub fn check_change(ledger: &Ledger, known: &Storage, new: &Storage) -> Result<(
     let progress = ledger.location_state(&new.repository, primary.slot).progress;
     if primary.slot != known.primary().slot && progress.is_some_and(|progress| progress.phase == CopyPhase::Deleting) {
         return Err(Failure::retry(format!(
-            "pruned objects are being deleted from {:?}: promote it when `nuthatch storage copy list` shows that this \
-             has ended",
-            primary.storage.name
+            "pruned objects are being deleted from {:?}: promote it when {} shows that this has ended",
+            primary.storage.name,
+            Cure::ListCopies
         )));
     }
     Ok(())

@@ -76,7 +76,9 @@ mod tests {
     fn digests(commits: &[(u64, u64)]) -> Digests {
         let mut digests = Digests::default();
         digests.add(commit(1, 9), 5);
-        commits.iter().for_each(|(index, len)| digests.add(commit(0, *index), *len));
+        for (index, len) in commits.iter() {
+            digests.add(commit(0, *index), *len);
+        }
         digests
     }
 

@@ -156,7 +156,9 @@ fn request_is_answered_only_by_a_run_that_began_after_it() {
         assert_eq!(state.error.is_some(), error.is_some());
     }
     let mut loaded = empty();
-    ledger.parts().for_each(|(key, part)| loaded.put_part(&key, &part).unwrap());
+    for (key, part) in ledger.parts() {
+        loaded.put_part(&key, &part).unwrap();
+    }
     assert_eq!(loaded, ledger);
 }
 
@@ -279,7 +281,9 @@ fn only_objects_whose_newest_deletion_record_is_old_are_due() {
     for records in [[&old, &young], [&young, &old]] {
         let mut only_copy = listing(&[pack(1), pack(2), pack(3), pack(4), segment, foreign]);
         let mut deletions = Deletions::new(DOMAIN, &mut only_copy, 14 * DAY, at(20 * DAY));
-        records.into_iter().for_each(|record| deletions.apply(record));
+        for record in records {
+            deletions.apply(record);
+        }
         assert_eq!(objects(&deletions.due), [pack(1)]);
         assert_eq!(objects(&deletions.unrecorded), [pack(4), segment]);
         assert_eq!(objects(&only_copy), [foreign]);

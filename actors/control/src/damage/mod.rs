@@ -132,7 +132,9 @@ impl SuspectSet {
     /// Records that a lease was reindexed without its suspect packs, which must be indexed if they reappear.
     pub fn mark_reindexed(&mut self, client: ClientId, lease: LeaseId) {
         let packs = self.packs.iter_mut().filter(|(name, _)| name.lease == lease);
-        packs.for_each(|(_, pack)| pack.own = Some(client));
+        for (_, pack) in packs {
+            pack.own = Some(client);
+        }
     }
 
     /// The epoch of the newest suspect that several clients may depend on.

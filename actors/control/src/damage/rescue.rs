@@ -61,8 +61,14 @@ impl Rescue {
 
     /// The same for one storage, from the state of its copies.
     pub fn of_status(storage: &StorageCopies) -> Self {
-        let copies = storage.copies.iter().filter(|copy| copy.state.shortfall().is_none_or(|it| !it.is_exhausted));
-        Self::Copies(copies.map(|copy| copy.name.clone()).collect())
+        let mut names = Vec::new();
+        for copy in &storage.copies {
+            let is_exhausted = copy.state.shortfall().is_some_and(|shortfall| shortfall.is_exhausted);
+            if !is_exhausted {
+                names.push(copy.name.clone());
+            }
+        }
+        Self::Copies(names)
     }
 
     /// For data that the primary of this storage has lost, where the state of its copies is unknown, as on a client.

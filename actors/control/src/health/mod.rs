@@ -129,8 +129,11 @@ impl Judge {
         issues.extend(case.reported());
         issues.extend(case.checks(ledger));
         let with_holds = &terms.jobs_with_holds;
-        let held = (!with_holds.is_empty()).then(|| self.summaries.held((records, ledger), client, with_holds));
-        let held = held.unwrap_or_default();
+        let held = if with_holds.is_empty() {
+            Default::default()
+        } else {
+            self.summaries.held((records, ledger), client, with_holds)
+        };
         issues.extend(case.held((records, ledger), &held));
         issues.extend(case.mostly_excluded(ledger, &held));
         issues.extend(case.without_kit(records, ledger));
@@ -144,18 +147,17 @@ impl Judge {
             issues.push(obstacle);
         }
         let silence = records.silence(client, now);
-        issues.extend(silence.map(|silence| machines::silenced(&case.word(), silence.until, &silence.reason)));
-        issues.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
-        // A job and the whole machine can have the same kind of issue, and each kind has one alert.
-        let mut kinds = BTreeSet::new();
-        issues.retain(|issue| kinds.insert(issue.kind.clone()));
+        if let Some(silence) = silence {
+            issues.push(machines::silenced(&case.word(), silence.until, &silence.reason));
+        }
+        keep_worst_of_each_kind(&mut issues);
 
         let report = case.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
         let mut health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
             newest: jobs.leading.newest,
             is_present: jobs.leading.is_present,
-            lacking: case.protection.lacking,
+            lacking: case.protection.incomplete,
             overdue_secs: jobs.overdue.map(|overdue| overdue.as_secs()),
             issues,
             report: case.reported_at.zip(report),
@@ -183,7 +185,7 @@ impl Judge {
     ) -> Case<'a> {
         let client = &enrollment.client;
         let reported = ledger.reported(client);
-        let is_at_work = ledger.leases(client).next().is_some();
+        let is_running = ledger.leases(client).next().is_some();
         let has_next_run = reported.is_some_and(|Reported { report, .. }| {
             report.next_run.is_some() || report.jobs().iter().any(|job| job.next_run.is_some())
         });
@@ -199,7 +201,7 @@ impl Judge {
             has_next_run,
             joined: ledger.corrected(enrollment.at),
             is_locked_out: records.keys_revoked(client, enrollment.certificate_number),
-            running: self.observed.running.get(client).copied().filter(|_| is_at_work),
+            running: self.observed.running.get(client).copied().filter(|_| is_running),
             now,
         }
     }
@@ -269,7 +271,7 @@ impl Case<'_> {
     }
 
     fn damaged(&self, records: &RecordSet, ledger: &Ledger, client: &ClientId) -> Option<HealthIssue> {
-        if self.protection.lacking == 0 {
+        if self.protection.incomplete == 0 {
             return None;
         }
         let rescue = Rescue::of_client(records, ledger, client);
@@ -284,4 +286,12 @@ impl Case<'_> {
         let version = least.or(values.wanted_version.as_ref().filter(is_older))?;
         Some(machines::outdated(agent, version, least.is_some()))
     }
+}
+
+/// Sorts issues by falling severity. A job and the whole machine can have the same kind of issue, but each kind has one
+/// alert, so only the most severe one stays.
+fn keep_worst_of_each_kind(issues: &mut Vec<HealthIssue>) {
+    issues.sort_by_key(|issue| (std::cmp::Reverse(issue.severity), issue.kind.clone()));
+    let mut kinds = BTreeSet::new();
+    issues.retain(|issue| kinds.insert(issue.kind.clone()));
 }

@@ -73,7 +73,7 @@ struct HoldInputs {
     jobs: Vec<Option<JobId>>,
     cluster_version: u8,
     released: Option<LeaseId>,
-    lacking: BTreeSet<SnapshotId>,
+    incomplete: BTreeSet<SnapshotId>,
     removed_storages: Vec<RepositoryId>,
 }
 
@@ -123,14 +123,14 @@ impl Summaries {
             jobs: jobs.to_vec(),
             cluster_version: ledger.cluster_version(),
             released: records.released_holds(client),
-            lacking: ledger.lacking_snapshots(client),
+            incomplete: ledger.incomplete_snapshots(client),
             removed_storages: ledger.repositories_of(client).filter(|it| records.is_storage_removed(it)).collect(),
         };
         self.held.get(ledger, client, inputs, || {
             let holds = Holds::of_jobs((records, ledger), client, jobs);
             let reasons = &holds.held;
             let history = if reasons.is_empty() { Vec::new() } else { ledger.history(client) };
-            let damaged = ledger.lacking_snapshots(client);
+            let damaged = ledger.incomplete_snapshots(client);
             let held = history.iter().enumerate().filter_map(|(index, snapshot)| {
                 Some(Held {
                     reason: *reasons.get(&snapshot.id)?,
@@ -176,11 +176,15 @@ fn plain_successor(ledger: &Ledger, history: &[&SnapshotRecord], index: usize) -
 
 /// The time of the snapshot that a client's report is about, if several complete ones of `main` followed it.
 fn overtaken(ledger: &Ledger, client: &ClientId) -> Option<UnixMillis> {
-    let id = ledger.reported(client)?.newest?;
-    ledger.newest_of_main(client).filter(|newest| newest.id != id)?;
-    let of_main = ledger.snapshots(client).into_iter().rev().filter(|it| it.commit.series.job().is_none());
-    let complete = of_main.filter(|it| it.commit.complete && it.imported().is_none());
-    complete.skip(2).find(|snapshot| snapshot.id == id).map(|snapshot| snapshot.at)
+    let reported = ledger.reported(client)?.newest?;
+    if ledger.newest_of_main(client)?.id == reported {
+        return None;
+    }
+    let newest_first = ledger.snapshots(client).into_iter().rev();
+    let of_main = newest_first.filter(|snapshot| snapshot.commit.series.job().is_none());
+    let backups = of_main.filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none());
+    let overtaken = backups.skip(2).find(|snapshot| snapshot.id == reported)?;
+    Some(overtaken.at)
 }
 
 /// One result for each client.

@@ -9,6 +9,10 @@ use crate::{
     testing::{self, ADMINS, ROOT, apply, client, commit_of, enrolled, grant},
 };
 
+/// The outcomes of a backup.
+const COMPLETE: bool = true;
+const PARTIAL: bool = false;
+
 const HOUR: u64 = 3_600_000;
 
 struct World {
@@ -70,9 +74,9 @@ fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
     let mut world = World::new(&[]);
     assert_eq!([world.kinds(35), world.kinds(37)], ["", "late"], "it has never run");
     world.record_runs(37, ran(37, None, 0));
-    world.back_up(37, false);
+    world.back_up(37, PARTIAL);
     assert_eq!(world.kinds(37), "late", "neither its word nor a part counts");
-    world.back_up(40, true);
+    world.back_up(40, COMPLETE);
     assert_eq!([world.kinds(76), world.kinds(77)], ["", "late"]);
     world.record_runs(
         77,
@@ -88,7 +92,7 @@ fn the_backup_that_did_not_happen_is_noticed_whatever_the_client_says() {
 #[test]
 fn a_late_machine_with_revoked_keys_is_to_be_recovered() {
     let mut world = World::new(&[]);
-    world.back_up(1, true);
+    world.back_up(1, COMPLETE);
     let keys_only = Revocation::new(client(0), "stolen").through(1);
     world.records.insert(testing::record(ADMINS[0], 1, Payload::ClientRevocation(keys_only)));
     let issues = world.health(100).unwrap().issues;
@@ -139,7 +143,7 @@ fn machine_is_unchecked_two_periods_after_its_first_backup_or_its_last_passed_ch
     let mut world = World::new(&["overdue=never"]);
     world.record_runs(1, checked(None, None));
     assert_eq!(world.kinds(2000), "", "there is nothing to check");
-    world.back_up(2000, true);
+    world.back_up(2000, COMPLETE);
     assert_eq!([world.kinds(2000 + LIMIT), world.kinds(2001 + LIMIT)], ["", "unchecked"]);
     assert_eq!(
         MachineVerdict::of(&world.health(2001 + LIMIT).map(without_fixture_issues).unwrap()).word(),
@@ -161,7 +165,7 @@ fn without_fixture_issues(mut health: Health) -> Health {
 fn missing_check_raises_no_alert_without_an_agent_or_a_schedule_or_for_a_late_machine() {
     let severity = |settings: &[&str], report: ClientReport| {
         let mut world = World::new(settings);
-        world.back_up(1, true);
+        world.back_up(1, COMPLETE);
         world.record_runs(1, report);
         let issues = world.health(9000).unwrap().issues;
         issues.into_iter().find(|issue| issue.kind == IssueKind::Unchecked).map(|issue| issue.severity)
@@ -185,7 +189,7 @@ fn a_success_is_never_called_a_failure() {
     let mut world = World::new(&[]);
     world.record_runs(1, ran(1, Some(Cause::REFUSED), 0));
     assert_eq!(world.kinds(1), "failing");
-    world.back_up(2, true);
+    world.back_up(2, COMPLETE);
     assert_eq!(world.kinds(2), "");
     world.record_runs(3, ClientReport { policy: 2, ..ran(1, Some(Cause::REFUSED), 0) });
     assert_eq!(world.kinds(3), "", "it tells of the same run again");
@@ -199,11 +203,11 @@ fn a_success_is_never_called_a_failure() {
 fn snapshots_by_hand_do_not_hide_that_the_schedule_is_dead() {
     for (settings, expected) in [(&[][..], "unscheduled"), (&["schedule=manual", "overdue=36h"], "")] {
         let mut world = World::new(settings);
-        world.back_up(1, true);
+        world.back_up(1, COMPLETE);
         world.record_runs(1, ran(1, None, 0));
-        world.back_up(50, true);
+        world.back_up(50, COMPLETE);
         assert_eq!(world.kinds(50), "", "it is about to tell of that one");
-        world.back_up(60, true);
+        world.back_up(60, COMPLETE);
         assert_eq!(world.kinds(60), expected);
         world.record_runs(60, ran(60, None, 0));
         assert_eq!(world.kinds(60), "");
@@ -229,7 +233,7 @@ fn a_dump_that_fails_each_night_is_not_made_good_by_snapshots_of_something_else(
     let mut world = World::new(&[]);
     for (hour, severity) in [(1, Severity::Warning), (25, Severity::Warning), (49, Severity::Critical)] {
         world.record_runs(hour, ClientReport { next_run: Some(UnixMillis(1)), ..ran(hour, Some(Cause::BEFORE), 0) });
-        world.back_up(hour + 1, true);
+        world.back_up(hour + 1, COMPLETE);
         let failing = world.health(hour + 1).unwrap().issues.into_iter().find(|issue| issue.kind == IssueKind::Failing);
         assert_eq!(failing.map(|issue| issue.severity), Some(severity));
     }
@@ -241,7 +245,7 @@ fn a_dump_that_fails_each_night_is_not_made_good_by_snapshots_of_something_else(
 fn machine_without_an_agent_or_a_schedule_is_marked_as_manual() {
     for (settings, with_agent) in [(&[][..], false), (&["schedule=manual"], true)] {
         let mut world = World::new(settings);
-        world.back_up(1, true);
+        world.back_up(1, COMPLETE);
         assert!(MachineVerdict::of(&world.health(1).unwrap()).is_manual);
         world.record_runs(1, ClientReport { next_run: Some(UnixMillis(2 * HOUR)), ..ran(1, None, 0) });
         assert_eq!(MachineVerdict::of(&world.health(1).unwrap()).is_manual, with_agent);
@@ -263,12 +267,12 @@ fn backup_that_misses_most_files_does_not_protect_the_machine() {
         [(&[][..], 20, true), (&[], 140, false), (&["file_errors=ignore"], 140, false)]
     {
         let mut world = World::new(settings);
-        world.back_up(1, true);
+        world.back_up(1, COMPLETE);
         let backup = Some(Run { at: UnixMillis(HOUR), files: 20, problems, ..Run::default() });
         world.record_runs(1, ClientReport { backup, next_run: Some(UnixMillis(9 * HOUR)), ..ClientReport::default() });
         assert_eq!(world.kinds(1), "file_errors");
         // A backup of some other path does not end a critical issue.
-        world.back_up(2, true);
+        world.back_up(2, COMPLETE);
         let issues = world.health(2).unwrap().issues;
         let is_critical =
             |issue: &HealthIssue| issue.kind == IssueKind::FileErrors && issue.severity == Severity::Critical;

@@ -56,7 +56,9 @@ impl Change {
             None => &mut layer.settings,
         };
         let mut by_field = BTreeMap::<&str, Vec<&Edit>>::new();
-        changes.iter().for_each(|change| by_field.entry(&change.field).or_default().extend(&change.edits));
+        for change in changes.iter() {
+            by_field.entry(&change.field).or_default().extend(&change.edits);
+        }
         for (name, edits) in by_field {
             let mut before = settings.remove(name);
             let mut since_unset = edits.rsplit(|edit| **edit == Edit::Unset);
@@ -80,29 +82,40 @@ impl Change {
 
 /// Applies a preset to a layer. The layer's lists keep their items, and its fixed settings stay fixed.
 pub fn apply_preset(preset: &Layer, layer: &mut Layer) {
-    let merge = |from: &BTreeMap<String, Setting>, into: &mut BTreeMap<String, Setting>| {
-        for (name, new) in from {
-            let own = into.entry(name.clone()).or_insert_with(|| new.clone());
-            own.fixed |= new.fixed;
-            match (&mut own.value, &new.value) {
-                (Value::List { replace, remove, add }, Value::List { replace: only, remove: less, add: more }) => {
-                    if JobKey::field_of(name) == "exclude" {
-                        *add = exclusions::correct_copies(add).into_owned();
-                    }
-                    let is_new = |item: &&String| !add.contains(item) && !remove.contains(item);
-                    let [less, more] = [less, more].map(|it| it.iter().filter(is_new).cloned().collect::<Vec<_>>());
-                    *replace |= only;
-                    add.extend(more);
-                    remove.extend(less);
-                    // A list that inherits nothing has nothing to remove.
-                    remove.retain(|_| !*replace);
-                }
-                (own, new) => own.clone_from(new),
-            }
+    merge_preset(&preset.settings, &mut layer.settings);
+    for (path, settings) in &preset.paths {
+        merge_preset(settings, layer.paths.entry(path.clone()).or_default());
+    }
+}
+
+/// Merges one section of a preset into the same section of a layer.
+fn merge_preset(preset: &BTreeMap<String, Setting>, settings: &mut BTreeMap<String, Setting>) {
+    for (name, new) in preset {
+        let own = settings.entry(name.clone()).or_insert_with(|| new.clone());
+        own.fixed |= new.fixed;
+        let Value::List { replace: preset_replaces, remove: preset_removes, add: preset_adds } = &new.value else {
+            own.value.clone_from(&new.value);
+            continue;
+        };
+        let Value::List { replace, remove, add } = &mut own.value else {
+            own.value.clone_from(&new.value);
+            continue;
+        };
+
+        if JobKey::field_of(name) == "exclude" {
+            *add = exclusions::correct_copies(add).into_owned();
         }
-    };
-    merge(&preset.settings, &mut layer.settings);
-    preset.paths.iter().for_each(|(path, settings)| merge(settings, layer.paths.entry(path.clone()).or_default()));
+        let is_new = |item: &&String| !add.contains(item) && !remove.contains(item);
+        let new_additions: Vec<String> = preset_adds.iter().filter(is_new).cloned().collect();
+        let new_removals: Vec<String> = preset_removes.iter().filter(is_new).cloned().collect();
+        add.extend(new_additions);
+        remove.extend(new_removals);
+        *replace |= preset_replaces;
+        // A list that inherits nothing has nothing to remove.
+        if *replace {
+            remove.clear();
+        }
+    }
 }
 
 /// Applies the edits of one command to a list. A list that the command sets several times gets all those items.
@@ -131,9 +144,14 @@ fn edit_list(before: Option<Value>, edits: &[&Edit]) -> Value {
             last_edits.push((item, is_in));
         }
     }
-    [&mut add, &mut remove].into_iter().for_each(|items| items.retain(|item| !edited.contains(item)));
+    add.retain(|item| !edited.contains(item));
+    remove.retain(|item| !edited.contains(item));
     for (item, is_in) in last_edits.into_iter().rev() {
-        if is_in { add.push(item.clone()) } else { remove.extend((!replace).then(|| item.clone())) }
+        if is_in {
+            add.push(item.clone());
+        } else if !replace {
+            remove.push(item.clone());
+        }
     }
     Value::List { replace, remove, add }
 }

@@ -329,7 +329,9 @@ mod tests {
     fn rights_can_be_separated_with_commas_and_removed_one_by_one() {
         let layer = |texts: &[&str]| {
             let mut layer = Layer::default();
-            texts.iter().for_each(|text| Change::apply_all(&[Change::parse(text).unwrap()], &mut layer, None, None));
+            for text in texts.iter() {
+                Change::apply_all(&[Change::parse(text).unwrap()], &mut layer, None, None);
+            }
             layer
         };
         assert_eq!(

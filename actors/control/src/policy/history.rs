@@ -25,13 +25,17 @@ impl Layers {
             let old = earlier.resolve_at(path);
             let new = self.resolve_at(path);
             let patterns = new.texts("exclude");
+            // Dropping an exclusion is harmless. Any other change of the list, also of its order, can exclude more.
             let mut remaining = old.texts("exclude");
             remaining.retain(|pattern| pattern.starts_with('!') || patterns.contains(pattern));
+            let has_other_patterns = remaining != patterns;
+
             // A fixed pattern also overrules the exceptions in ignore files.
             let was_fixed = |text: &str| old.items("exclude").iter().any(|item| item.fixed && item.text == text);
-            remaining != patterns
-                || new.items("exclude").iter().any(|item| item.fixed && !was_fixed(&item.text))
-                || SELECTING.iter().any(|field| old.texts(field) != new.texts(field))
+            let has_new_fixed_pattern = new.items("exclude").iter().any(|item| item.fixed && !was_fixed(&item.text));
+
+            let has_other_selection = SELECTING.iter().any(|field| old.texts(field) != new.texts(field));
+            has_other_patterns || has_new_fixed_pattern || has_other_selection
         })
     }
 }

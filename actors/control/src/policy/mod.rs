@@ -30,7 +30,7 @@ pub use patterns::unexpanded_variable;
 use protocol::{
     failure::Failure,
     ids::{ClientId, DomainId, Hash},
-    record::{Layer, Payload, PolicyIndex, Record, Selector, SignedRecord, Storage, Subject},
+    record::{Layer, Payload, PolicyIndex, Record, Selector, Setting, SignedRecord, Storage, Subject},
     replicated::Enrollment,
     system::System,
     wire::ClientStatus,
@@ -122,7 +122,7 @@ impl<'a> Selection<'a> {
         Self::in_index(records, enrollment, records.policy_index()?)
     }
 
-    /// The same by a given index, such as an earlier one.
+    /// Selects a client's policies from a given index, such as an earlier one.
     pub fn in_index(
         records: &'a RecordSet,
         enrollment: &'a Enrollment,
@@ -132,10 +132,13 @@ impl<'a> Selection<'a> {
             let hash = index.and_then(|index| index.policies.get(selector));
             hash.map(|hash| records.policy(hash)).transpose()
         };
-        let member = Member::new(enrollment, find(&Selector::Client(enrollment.client))?.map(|(_, layer)| layer));
+        let own_policy = find(&Selector::Client(enrollment.client))?;
+        let member = Member::new(enrollment, own_policy.map(|(_, layer)| layer));
         let mut policies = Vec::new();
         for selector in member.selectors() {
-            policies.extend(find(&selector)?.map(|(record, layer)| (selector, record, layer)));
+            if let Some((record, layer)) = find(&selector)? {
+                policies.push((selector, record, layer));
+            }
         }
         Ok(Self { member, token_tags: &enrollment.tags, number: index.map_or(0, |index| index.number), policies })
     }
@@ -155,7 +158,11 @@ impl<'a> Selection<'a> {
             let origin = Origin::Policy(selector.clone(), None);
             resolved.get_or_insert_with(|| Resolved::new(&[], System::Linux)).merge(name, setting, &origin);
         }
-        resolved.iter().zip(Field::named(name)).for_each(|(resolved, field)| resolved.set(field, &mut values));
+        if let Some(resolved) = resolved
+            && let Some(field) = Field::named(name)
+        {
+            resolved.set(field, &mut values);
+        }
         values
     }
 
@@ -359,15 +366,25 @@ pub fn override_value(values: &mut Values, name: &str, text: &str) -> Result<(),
 pub fn check(selector: &Selector, layer: &Layer, before: Option<&Layer>) -> Result<(), String> {
     review::check_size(layer)?;
     jobs::check_job_count(layer, before)?;
-    let machine = [(None, &layer.settings, before.map(|before| &before.settings))];
-    let paths =
-        layer.paths.iter().map(|(path, settings)| (Some(path), settings, before.and_then(|it| it.paths.get(path))));
-    for (path, settings, before) in machine.into_iter().chain(paths) {
-        path.map(|path| values::path(path).map_err(|why| abbreviate(format!("{path:?}: {why}")))).transpose()?;
-        let origin = Origin::Policy(selector.clone(), path.cloned());
-        let new = settings.iter().filter(|(name, setting)| before.and_then(|it| it.get(*name)) != Some(setting));
-        for (name, setting) in new {
-            resolved::check(name, setting, &origin).map_err(|why| abbreviate(JobKey::label(name)) + &why)?;
+    check_section(&layer.settings, before.map(|before| &before.settings), &Origin::Policy(selector.clone(), None))?;
+    for (path, settings) in &layer.paths {
+        values::path(path).map_err(|why| abbreviate(format!("{path:?}: {why}")))?;
+        let origin = Origin::Policy(selector.clone(), Some(path.clone()));
+        check_section(settings, before.and_then(|before| before.paths.get(path)), &origin)?;
+    }
+    Ok(())
+}
+
+/// Validates the new and changed settings of one section of a layer.
+fn check_section(
+    settings: &BTreeMap<String, Setting>,
+    before: Option<&BTreeMap<String, Setting>>,
+    origin: &Origin,
+) -> Result<(), String> {
+    for (name, setting) in settings {
+        let is_unchanged = before.and_then(|before| before.get(name)) == Some(setting);
+        if !is_unchanged {
+            resolved::check(name, setting, origin).map_err(|why| abbreviate(JobKey::label(name)) + &why)?;
         }
     }
     Ok(())

@@ -152,7 +152,9 @@ impl Resolved {
     /// All fields, typed.
     pub fn values(&self) -> Values {
         let mut values = Values::default();
-        FIELDS.iter().for_each(|field| self.set(field, &mut values));
+        for field in FIELDS.iter() {
+            self.set(field, &mut values);
+        }
         values.tags = self.texts("tags");
         values
     }
@@ -167,7 +169,9 @@ impl Resolved {
     pub fn without_default_exclusions(mut self) -> Self {
         self.items.entry("exclude").or_default().retain(|item| item.origin != Origin::Default);
         let caches = self.items.entry("exclude_caches").or_default().iter_mut();
-        caches.filter(|item| item.origin == Origin::Default).for_each(|item| item.text = "false".into());
+        for item in caches.filter(|item| item.origin == Origin::Default) {
+            item.text = "false".into();
+        }
         self
     }
 
@@ -223,57 +227,85 @@ impl Resolved {
 
     /// Applies a setting from a more specific layer.
     pub(super) fn merge(&mut self, name: &str, setting: &Setting, origin: &Origin) {
-        let mut in_vain =
-            |fixed_by| self.unheeded.push(Unheeded { field: name.into(), origin: origin.clone(), fixed_by });
-        let Ok(field) = check(name, setting, origin) else { return in_vain(None) };
-        if let Some(by) = self.closed.get(field.name) {
-            return in_vain(Some(by.clone()));
-        }
-        let (mut replace, mut remove, mut add) = match &setting.value {
-            Value::One(text) => (true, &[][..], std::slice::from_ref(text)),
-            Value::List { replace, remove, add } => (*replace, &remove[..], &add[..]),
+        let unheeded = |fixed_by: Option<Origin>| Unheeded { field: name.into(), origin: origin.clone(), fixed_by };
+        let Ok(field) = check(name, setting, origin) else {
+            self.unheeded.push(unheeded(None));
+            return;
         };
-        let (own, foreign);
-        if name == "sources" && !add.is_empty() {
-            (own, foreign) = systems::divide_sources(add, self.system);
-            let item = |text| Item { text, origin: origin.clone(), fixed: setting.fixed };
-            self.foreign_sources.extend(foreign.into_iter().map(item));
-            // A list for other systems does not replace the sources of this one.
-            replace &= !own.is_empty();
-            add = &own;
-            if add.is_empty() && remove.is_empty() {
+        if let Some(fixed_by) = self.closed.get(field.name) {
+            self.unheeded.push(unheeded(Some(fixed_by.clone())));
+            return;
+        }
+
+        let new_item = |text: String| Item { text, origin: origin.clone(), fixed: setting.fixed };
+        let mut edit = ListEdit::of(name, &setting.value);
+        if name == "sources" && !edit.add.is_empty() {
+            let (own, foreign) = systems::divide_sources(&edit.add, self.system);
+            self.foreign_sources.extend(foreign.into_iter().map(new_item));
+            if own.is_empty() && edit.remove.is_empty() {
                 return;
             }
+            // A list for other systems does not replace the sources of this one.
+            edit.replace &= !own.is_empty();
+            edit.add = own.into();
         }
-        let (corrected, cancelled);
-        if name == "exclude" {
-            corrected = exclusions::correct_copies(add);
-            cancelled = exclusions::removed_by(remove, add);
-            add = &corrected;
-            remove = &cancelled;
-        }
+
         let ignores_case = self.system.ignores_case() && (name == "sources" || Field::has_patterns(name));
-        let [removed, added] =
-            [remove, add].map(|texts| BTreeSet::from_iter(texts.iter().map(|text| key(text, ignores_case))));
-        let is_in = |keys: &BTreeSet<Cow<'_, str>>, item: &Item| keys.contains(&*key(&item.text, ignores_case));
         let items = self.items.entry(field.name).or_default();
-        if let Some(kept) = items.iter().find(|item| item.fixed && is_in(&removed, item)) {
-            in_vain(Some(kept.origin.clone()));
-        }
-        items.retain(|item| item.fixed || !(replace || is_in(&removed, item) || is_in(&added, item)));
-        let mut missing = added;
-        items.iter().for_each(|item| _ = missing.remove(&*key(&item.text, ignores_case)));
-        for text in add.iter().filter(|text| missing.remove(&*key(text, ignores_case))) {
-            items.push(Item { text: text.clone(), origin: origin.clone(), fixed: setting.fixed });
+        if let Some(fixed_by) = edit.apply(items, ignores_case, new_item) {
+            self.unheeded.push(unheeded(Some(fixed_by)));
         }
         // The last match wins in these lists, so fixed items go last to prevent overrides.
         if name == "bandwidth" || Field::has_patterns(name) {
             items.sort_by_key(|item| item.fixed);
         }
+
         self.set_by.insert(field.name, origin.clone());
-        if setting.fixed && replace {
+        if setting.fixed && edit.replace {
             self.closed.insert(field.name, origin.clone());
         }
+    }
+}
+
+/// The change that a setting makes to the items of its field. A single value replaces them.
+struct ListEdit<'a> {
+    replace: bool,
+    remove: Cow<'a, [String]>,
+    add: Cow<'a, [String]>,
+}
+
+impl<'a> ListEdit<'a> {
+    fn of(name: &str, value: &'a Value) -> Self {
+        let (replace, remove, add) = match value {
+            Value::One(text) => (true, &[][..], std::slice::from_ref(text)),
+            Value::List { replace, remove, add } => (*replace, &remove[..], &add[..]),
+        };
+        if name == "exclude" {
+            Self { replace, remove: exclusions::removed_by(remove, add).into(), add: exclusions::correct_copies(add) }
+        } else {
+            Self { replace, remove: remove.into(), add: add.into() }
+        }
+    }
+
+    /// Changes the items, except for the fixed ones. Returns the origin of a fixed item that it was meant to remove.
+    fn apply(&self, items: &mut Vec<Item>, ignores_case: bool, new_item: impl Fn(String) -> Item) -> Option<Origin> {
+        let removed: BTreeSet<_> = self.remove.iter().map(|text| key(text, ignores_case)).collect();
+        let added: BTreeSet<_> = self.add.iter().map(|text| key(text, ignores_case)).collect();
+        let is_in = |keys: &BTreeSet<Cow<'_, str>>, item: &Item| keys.contains(&*key(&item.text, ignores_case));
+        let fixed_by = items.iter().find(|item| item.fixed && is_in(&removed, item)).map(|item| item.origin.clone());
+
+        // An item that is added again moves to the end.
+        items.retain(|item| item.fixed || !(self.replace || is_in(&removed, item) || is_in(&added, item)));
+        let mut missing = added;
+        for item in items.iter() {
+            missing.remove(&*key(&item.text, ignores_case));
+        }
+        for text in self.add.iter() {
+            if missing.remove(&*key(text, ignores_case)) {
+                items.push(new_item(text.clone()));
+            }
+        }
+        fixed_by
     }
 }
 

@@ -28,7 +28,9 @@ fn every_default_is_a_value_of_its_field() {
     for field in FIELDS {
         assert!(field.is_list || field.default.len() == 1, "{}", field.name);
         for system in [System::Linux, System::Windows, System::MacOs] {
-            field.default_on(system).iter().for_each(|text| field.check(text).unwrap());
+            for text in field.default_on(system).iter() {
+                field.check(text).unwrap();
+            }
         }
     }
     assert_eq!(Layers::default().resolve().values().overdue_after(), Some(Duration::from_secs(36 * 3600)));

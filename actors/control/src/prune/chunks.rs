@@ -126,7 +126,9 @@ impl Chunks {
         rows.sort_unstable_by_key(|row| row.prefix);
         let count = rows.len() / BUCKET_ROWS + 1;
         let mut buckets = vec![0_u32; count + 1];
-        rows.iter().for_each(|row| buckets[bucket(row.prefix, count) + 1] += 1);
+        for row in rows.iter() {
+            buckets[bucket(row.prefix, count) + 1] += 1;
+        }
         for number in 0..count {
             buckets[number + 1] += buckets[number];
         }
@@ -164,7 +166,9 @@ impl Chunks {
         } else if was & CLIENT == 0 {
             state |= client;
         }
-        copies.iter_mut().for_each(|row| row.state = state);
+        for row in copies.iter_mut() {
+            row.state = state;
+        }
         Some(len)
     }
 

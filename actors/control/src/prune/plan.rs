@@ -80,17 +80,20 @@ impl Tally {
 pub fn each_useful(copies: &[Row], packs: &[Pack], mut visit: impl FnMut(&Row, bool)) {
     let pack = |row: &Row| &packs[row.pack as usize];
     let is_known = |pack: &Pack| pack.indexed != Indexed::No || pack.is_pending;
-    let copies = || copies.iter().filter(|row| !pack(row).is_absent);
-    let for_all = copies().filter(|row| pack(row).indexed == Indexed::ForAll && !pack(row).is_suspect);
-    match for_all.min_by_key(|row| (pack(row).key, **row)) {
-        // The kit of a machine that was lost before a key rotation opens only tables under older keys.
-        Some(best) => {
-            copies().filter(|row| *row == best || pack(row).key < pack(best).key).for_each(|row| visit(row, false));
+    let present = || copies.iter().filter(|row| !pack(row).is_absent);
+
+    let usable_by_all = present().filter(|row| pack(row).indexed == Indexed::ForAll && !pack(row).is_suspect);
+    let best = usable_by_all.min_by_key(|row| (pack(row).key, **row));
+    let is_unindexed = best.is_none() && !present().any(|row| is_known(pack(row)) && !pack(row).is_suspect);
+    for row in present() {
+        let is_useful = match best {
+            // The kit of a machine that was lost before a key rotation opens only tables under older keys.
+            Some(best) => row == best || pack(row).key < pack(best).key,
+            None => is_unindexed || is_known(pack(row)),
+        };
+        if is_useful {
+            visit(row, is_unindexed);
         }
-        None if copies().any(|row| is_known(pack(row)) && !pack(row).is_suspect) => {
-            copies().filter(|row| is_known(pack(row))).for_each(|row| visit(row, false));
-        }
-        None => copies().for_each(|row| visit(row, true)),
     }
 }
 
@@ -143,7 +146,10 @@ impl Tallies {
         let usage = &mut plan.usage;
         let mut candidates = Vec::new();
         let mut useful = 0;
-        for (number, (pack, tally)) in (0_u32..).zip(packs.iter().zip(&tallies)).filter(|(_, (it, _))| !it.is_absent) {
+        for (number, (pack, tally)) in (0_u32..).zip(packs.iter().zip(&tallies)) {
+            if pack.is_absent {
+                continue;
+            }
             usage.stored += u64::from(pack.len);
             useful += tally.useful();
             if pack.is_pending {
@@ -164,7 +170,7 @@ impl Tallies {
         plan.more = plan.dead.len() > packs_max;
         plan.dead.truncate(packs_max);
 
-        // The emptiest packs free the most for each byte that is copied.
+        // Packs with unindexed chunks come first. Of the others, the emptiest free the most for each byte that is copied.
         candidates.sort_unstable();
         let mut copied = 0;
         for (_, _, number) in candidates {

@@ -159,7 +159,11 @@ mod tests {
             let mut requests = 0;
             while let Some(paths) = reading.next_batch() {
                 requests += paths.len();
-                paths.iter().filter_map(|path| reading.accept(path, &self.stored[path])).for_each(&mut visit);
+                for path in &paths {
+                    if let Some(record) = reading.accept(path, &self.stored[path]) {
+                        visit(record);
+                    }
+                }
             }
             requests
         }
@@ -210,7 +214,9 @@ mod tests {
     fn merge_takes_the_records_that_fit_and_is_not_repeated() {
         let mut records = Records::default();
         records.purge(MERGED_ITEMS_MAX - 100);
-        (0..40).for_each(|_| records.purge(10));
+        for _ in 0..40 {
+            records.purge(10);
+        }
         let merged = records.merge().unwrap();
         assert_eq!(PruneRecord::decode(&records.stored[&merged]).unwrap().included.len(), 40);
         assert_eq!(records.merge(), None);
@@ -220,7 +226,9 @@ mod tests {
     #[test]
     fn damaged_merged_record_is_replaced_by_those_that_it_includes() {
         let mut records = Records::default();
-        (0..20).for_each(|_| records.purge(10));
+        for _ in 0..20 {
+            records.purge(10);
+        }
         let merged = records.merge().unwrap();
         assert_eq!(records.read(), 1);
 

@@ -57,7 +57,9 @@ fn stored<P: AsRef<[u8]>>(contents: &[P]) -> Domain {
 }
 
 fn needing(mut chunks: Domain, ids: &[u8]) -> Domain {
-    ids.iter().for_each(|it| assert_eq!(chunks.mark(&id(*it), KEPT), Some(LEN.into())));
+    for it in ids.iter() {
+        assert_eq!(chunks.mark(&id(*it), KEPT), Some(LEN.into()));
+    }
     chunks
 }
 

@@ -117,17 +117,28 @@ impl RecordSet {
     pub fn sift(&self, mut records: Vec<Record>) -> Sifted {
         // Keep refused records for now: a secret's storage or domain may be in the same batch.
         records.retain(|record| !matches!(self.judge(record), Inserted::Known | Inserted::Superseded));
-        let any = |is: fn(&Subject) -> bool| records.iter().any(|record| is(&record.subject()));
-        let has_secrets = any(|subject| matches!(subject, Subject::Secret(_)));
-        if any(|subject| *subject == Subject::Keyset)
-            || has_secrets && any(|subject| matches!(subject, Subject::Storage(_) | Subject::Domain(_)))
-        {
-            let mut next = self.clone();
-            next.insert_all(records);
-            let fresh = next.held().filter(|record| !self.holds(record)).cloned().collect();
-            let replaced = self.held().filter(|record| !next.holds(record)).map(|record| *record.hash()).collect();
-            return Sifted { fresh, replaced };
+        let subjects = || records.iter().map(Record::subject);
+        let has_keyset = subjects().any(|subject| subject == Subject::Keyset);
+        let has_secret = subjects().any(|subject| matches!(subject, Subject::Secret(_)));
+        let has_secret_owner = subjects().any(|subject| matches!(subject, Subject::Storage(_) | Subject::Domain(_)));
+        if has_keyset || (has_secret && has_secret_owner) {
+            self.sift_dependent(records)
+        } else {
+            self.sift_independent(records)
         }
+    }
+
+    /// Sifts records of which one can change the validity of another, by inserting them into a clone of the set.
+    fn sift_dependent(&self, records: Vec<Record>) -> Sifted {
+        let mut next = self.clone();
+        next.insert_all(records);
+        let fresh = next.held().filter(|record| !self.holds(record)).cloned().collect();
+        let replaced = self.held().filter(|record| !next.holds(record)).map(|record| *record.hash()).collect();
+        Sifted { fresh, replaced }
+    }
+
+    /// Sifts records that can be judged one by one. The best of each subject and author is kept.
+    fn sift_independent(&self, records: Vec<Record>) -> Sifted {
         let mut best: BTreeMap<(Subject, PublicKey), Record> = BTreeMap::new();
         for record in records.into_iter().filter(|record| self.judge(record) == Inserted::New) {
             let is_better = best.get(&record.subject_and_author()).is_none_or(|other| rank(&record) > rank(other));
@@ -135,8 +146,8 @@ impl RecordSet {
                 best.insert(record.subject_and_author(), record);
             }
         }
-        let before = |slot| self.kept.get(slot).into_iter().chain(self.boxes.get(slot));
-        let replaced = best.keys().flat_map(before).map(|record| *record.hash()).collect();
+        let predecessors = |slot| self.kept.get(slot).into_iter().chain(self.boxes.get(slot));
+        let replaced = best.keys().flat_map(predecessors).map(|record| *record.hash()).collect();
         Sifted { fresh: best.into_values().collect(), replaced }
     }
 
@@ -158,14 +169,18 @@ impl RecordSet {
         let mut records: Vec<Record> = records.into_iter().collect();
         // Insert the newest keyset first, since an older one could evict records that the newest admits.
         records.sort_by(|a, b| a.subject().cmp(&b.subject()).then_with(|| rank(b).cmp(&rank(a))));
-        records.into_iter().for_each(|record| _ = self.insert(record));
+        for record in records {
+            self.insert(record);
+        }
     }
 
     fn keep(&mut self, record: Arc<Record>) {
         if record.subject() == Subject::Keyset && *record.author() != self.root {
             // Drop the previous root's keyset, whatever its number.
-            let before = self.kept.remove(&(Subject::Keyset, std::mem::replace(&mut self.root, *record.author())));
-            before.iter().for_each(|before| _ = self.by_hash.remove(before.hash()));
+            let old_root = std::mem::replace(&mut self.root, *record.author());
+            if let Some(before) = self.kept.remove(&(Subject::Keyset, old_root)) {
+                self.by_hash.remove(before.hash());
+            }
         }
         self.boxes.remove(&record.subject_and_author());
         if let Some(replaced) = self.kept.insert(record.subject_and_author(), record.clone()) {

@@ -96,11 +96,17 @@ pub(super) struct Tables<'a> {
 
 impl Tables<'_> {
     pub fn all(&self, changes: Option<&[Change]>) -> Vec<Table> {
-        let issues = Some(self.issues()).filter(|table| !table.rows.is_empty());
-        let jobs = Some(self.jobs()).filter(|table| !table.rows.is_empty());
-        let locks = Some(self.locks()).filter(|table| !table.rows.is_empty());
-        let rest = [self.storages(), self.copies()].into_iter().chain(locks).chain([self.changes(changes)]);
-        issues.into_iter().chain([self.machines()]).chain(jobs).chain(rest).collect()
+        let if_filled = |table: Table| (!table.rows.is_empty()).then_some(table);
+        let tables = [
+            if_filled(self.issues()),
+            Some(self.machines()),
+            if_filled(self.jobs()),
+            Some(self.storages()),
+            Some(self.copies()),
+            if_filled(self.locks()),
+            Some(self.changes(changes)),
+        ];
+        tables.into_iter().flatten().collect()
     }
 
     pub fn time(&self, at: UnixMillis) -> String {
@@ -162,7 +168,9 @@ impl Tables<'_> {
             Column::new("Missed", "number"),
             Column::new("Newest good", "time"),
         ];
-        columns.extend(has_copies.then_some(Column::new("Newest in a copy", "time")));
+        if has_copies {
+            columns.push(Column::new("Newest in a copy", "time"));
+        }
         columns.extend([
             Column::new("Last passed check", "time"),
             Column::new("Recovery", "word"),
@@ -189,7 +197,9 @@ impl Tables<'_> {
             Cell::new(machine.missed.map_or_else(|| "-".into(), count)),
             self.time_or(verdict.last_good.time(), verdict.last_good.placeholder(absent)),
         ];
-        cells.extend(has_copies.then(|| self.time_or(health.and_then(Health::newest_copied).flatten(), absent)));
+        if has_copies {
+            cells.push(self.time_or(health.and_then(Health::newest_copied).flatten(), absent));
+        }
         cells.extend([
             Cell::new(machine.check.as_ref().map_or_else(|| "never".into(), |check| self.check(check))),
             Cell::new(recovery(machine.custody, health)),

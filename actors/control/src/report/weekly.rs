@@ -34,10 +34,10 @@ pub fn owed(records: &RecordSet, ledger: &Ledger, week: ReportPeriod) -> Vec<Tar
     // A leader whose clock is slightly behind may not have reached the week that its predecessor has reported.
     // A later week than that was reported by clocks that were wrong.
     let next_end = UnixMillis::of_day(week.until.day().saturating_add(7));
-    let has_it =
-        |target: &Target| ledger.report_sent(&target.name).is_some_and(|it| it == week.until || it == next_end);
+    let has_received =
+        |target: &Target| ledger.report_sent(&target.name).is_some_and(|sent| sent == week.until || sent == next_end);
     let is_owed = |(target, channel): &(&Target, &Channel)| {
-        target.wants_weekly_report() && !matches!(channel, Channel::Heartbeat { .. }) && !has_it(target)
+        target.wants_weekly_report() && !matches!(channel, Channel::Heartbeat { .. }) && !has_received(target)
     };
     let targets: Vec<Target> = records.targets().filter(is_owed).map(|(target, _)| target.clone()).collect();
 

@@ -85,8 +85,10 @@ struct Seen {
 impl Seen {
     fn of(step: &Step<'_>, before: Option<Self>) -> Self {
         let predecessor = step.losses().first().map(|loss| loss.base);
-        let is_notable = |(excluded, before): (&Excluded, Self)| exclusions::is_notable(excluded, before.size);
-        let has_excluded = !step.is_released && step.excluded.zip(before).is_some_and(is_notable);
+        let has_excluded = match (step.excluded, before) {
+            (Some(excluded), Some(before)) => !step.is_released && exclusions::is_notable(excluded, before.size),
+            _ => false,
+        };
         Self {
             sequence: step.sequence,
             at: step.at,
@@ -96,8 +98,8 @@ impl Seen {
             lost: step.losses().first().map(|loss| loss.size.minus(step.excluded_data())).unwrap_or_default(),
             encrypted_files: step.amount(Measure::EncryptedFiles).seen,
             wiped_chunks: step.amount(Measure::WipedChunks).seen,
-            wiped: predecessor.filter(|_| step.has_replaced(Measure::WipedChunks)),
-            excluded_from: predecessor.filter(|_| has_excluded),
+            wiped: if step.has_replaced(Measure::WipedChunks) { predecessor } else { None },
+            excluded_from: if has_excluded { predecessor } else { None },
         }
     }
 

@@ -46,6 +46,8 @@ pub fn unneeded(
     each.filter(|unneeded| !unneeded.snapshots.is_empty()).collect()
 }
 
+/// Narrows `snapshots` to those whose records no hold of this series needs, and summarizes their comparisons.
+///
 /// None if the series has so many holds that its summary would be too long.
 fn unneeded_in(
     (records, ledger): (&RecordSet, &Ledger),
@@ -57,7 +59,8 @@ fn unneeded_in(
     }
 
     let stored = series.first().and_then(|first| first.summary(ledger)).map_or(0, |summary| summary.through);
-    let last = series.iter().rposition(|it| it.comparison.is_some() && snapshots.contains(&it.sequence()));
+    let last =
+        series.iter().rposition(|snapshot| snapshot.comparison.is_some() && snapshots.contains(&snapshot.sequence()));
     let summary = last.filter(|last| series[*last].sequence() > stored).map(|last| {
         let SnapshotRecord { client, at, commit, .. } = series[last].record;
         let changes = Changes::of(ledger, &series[..=last], records.released_holds(client)).encode();
@@ -79,38 +82,47 @@ fn unneeded_in(
 /// For each loss after an unpurged snapshot, the first later one that shows that the data came back. Also those with an
 /// exclusion since then, because they explain why later snapshots are smaller.
 fn recoveries(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
-    let is_purged = |snapshot: &Measured<'_>| ledger.disposition_of(snapshot.record).is_some_and(|it| it.is_purged());
-    let before_exclusions: BTreeSet<u64> = series.iter().filter_map(|it| Some(it.excluded.as_ref()?.base)).collect();
+    let is_purged = |snapshot: &Measured<'_>| {
+        ledger.disposition_of(snapshot.record).is_some_and(|disposition| disposition.is_purged())
+    };
+    let before_exclusions: BTreeSet<u64> =
+        series.iter().filter_map(|snapshot| Some(snapshot.excluded.as_ref()?.base)).collect();
+
     let mut needed = Vec::new();
-    for index in (0..series.len()).filter(|index| !is_purged(&series[*index])) {
+    for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| !is_purged(snapshot)) {
         if let Some(cause) = cause_of_shrinking(series, index) {
-            let later = with_expected_sizes(series, index).skip(cause);
-            let back = later.filter(|(it, expected)| is_about_as_large(*expected, it.extent.size));
-            needed.extend(witnesses(back.map(|(it, _)| it), is_purged));
+            let after_loss = with_expected_sizes(series, index).skip(cause);
+            let regrown = after_loss.filter(|(later, expected)| is_about_as_large(*expected, later.extent.size));
+            needed.extend(witnesses(regrown.map(|(later, _)| later), is_purged));
         }
         if let Some(bytes) = bytes_with_disk_back(series, index) {
-            needed.extend(witnesses(series[index + 2..].iter().filter(|it| it.extent.size.bytes >= bytes), is_purged));
+            // The snapshot at `index + 1` is the one that has lost the disk.
+            let with_disk = series[index + 2..].iter().filter(|later| later.extent.size.bytes >= bytes);
+            needed.extend(witnesses(with_disk, is_purged));
         }
-        if before_exclusions.contains(&series[index].sequence()) {
-            let size = series[index].extent.size;
-            let back = series[index + 1..].iter().filter(|it| is_about_as_large(size, it.extent.size));
-            needed.extend(witnesses(back, is_purged));
+        if before_exclusions.contains(&before.sequence()) {
+            let regrown =
+                series[index + 1..].iter().filter(|later| is_about_as_large(before.extent.size, later.extent.size));
+            needed.extend(witnesses(regrown, is_purged));
         }
     }
+
     let since_unpurged = series.iter().skip_while(|snapshot| is_purged(snapshot));
-    needed.extend(since_unpurged.filter(|it| it.excluded.is_some()).map(Measured::sequence));
+    needed.extend(since_unpurged.filter(|snapshot| snapshot.excluded.is_some()).map(Measured::sequence));
     needed
 }
 
-/// The first of these snapshots, which has ended a hold. Also the first purged one that was good to the end: an unpurged
-/// one would not do, because the earlier snapshot must stay if a person forgets it.
+/// Chooses among the snapshots in which lost data is `back`. The first one is needed, because it has ended a hold.
+///
+/// So is the first one that stayed good until it was purged. An unpurged one would not do,
+/// because the earlier snapshot must stay if a person forgets it.
 fn witnesses<'s, 'a: 's>(
     back: impl Iterator<Item = &'s Measured<'a>>,
     is_purged: impl Fn(&Measured<'a>) -> bool,
 ) -> Vec<u64> {
-    let mut back = back.filter(|it| !it.is_skipped).peekable();
+    let mut back = back.filter(|snapshot| !snapshot.is_skipped).peekable();
     let first = back.peek().copied();
-    let lasting = back.find(|it| it.is_good && is_purged(it));
+    let lasting = back.find(|snapshot| snapshot.is_good && is_purged(snapshot));
     first.into_iter().chain(lasting).map(Measured::sequence).collect()
 }
 

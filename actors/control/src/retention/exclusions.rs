@@ -21,18 +21,19 @@ pub fn confirm_exclusion(
 ) -> Option<Excluded> {
     let enrollment = ledger.enrollment(&snapshot.client)?;
     let series = snapshot.commit.series;
-    let is_earlier = |it: &&SnapshotRecord| it.commit.series == series && it.commit.sequence <= stated.base;
+    let is_earlier = |other: &&SnapshotRecord| other.commit.series == series && other.commit.sequence <= stated.base;
     let earlier: Vec<&SnapshotRecord> =
         ledger.history_in(&snapshot.client, &snapshot.repository).filter(is_earlier).collect();
 
     // The ledger does not know when the predecessor began, but that was after the backup before it had ended.
-    let previous = earlier.iter().find(|it| it.commit.complete && it.commit.sequence < stated.base);
+    let previous = earlier.iter().find(|other| other.commit.complete && other.commit.sequence < stated.base);
     let after = previous.map_or(UnixMillis(0), |previous| ledger.corrected(previous.at));
     let revisions =
         excluding_revisions((records, ledger), enrollment, series.job(), (after, ledger.corrected(snapshot.at)));
     let revision = revisions.into_iter().find(|number| *number <= stated.revision)?;
 
-    let is_used = earlier.iter().filter_map(|it| it.findings().excluded).any(|used| used.revision == revision);
+    // A revision explains only one exclusion of a series.
+    let is_used = earlier.iter().filter_map(|other| other.findings().excluded).any(|used| used.revision == revision);
     (!is_used).then_some(Excluded { revision, ..stated })
 }
 

@@ -56,6 +56,76 @@ impl Disk {
     }
 }
 
+/// Disks that come and go together, such as the datasets of one pool. They count as one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DiskGroup {
+    /// A snapshot names the mounts that it has, but the directories that it has found empty.
+    is_mount: bool,
+    /// Whether the last snapshot of the series has the disks.
+    is_there_now: bool,
+    /// The positions in the series of the judged snapshots that name the disks.
+    named_by: BTreeSet<usize>,
+}
+
+impl DiskGroup {
+    fn all_of(series: &[Measured<'_>]) -> BTreeSet<Self> {
+        let Some(last) = series.last() else { return BTreeSet::new() };
+        let named_now: BTreeSet<Disk> = Disk::named_by(&last.extent.coverage).collect();
+        let mut groups = BTreeSet::new();
+        for (disk, named_by) in named_disks(series) {
+            let is_mount = matches!(disk, Disk::Mount(_));
+            groups.insert(Self { is_mount, is_there_now: named_now.contains(&disk) == is_mount, named_by });
+        }
+        groups
+    }
+
+    /// Whether the snapshot at this position has the disks.
+    fn is_in(&self, index: usize) -> bool {
+        self.named_by.contains(&index) == self.is_mount
+    }
+}
+
+/// Each disk with the positions of the judged snapshots that name it. Mounts that were excluded on purpose, by new
+/// defaults or by the policy, are left out.
+fn named_disks(series: &[Measured<'_>]) -> BTreeMap<Disk, BTreeSet<usize>> {
+    let mut named = BTreeMap::<Disk, BTreeSet<usize>>::new();
+    for (index, snapshot) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
+        for disk in Disk::named_by(&snapshot.extent.coverage) {
+            named.entry(disk).or_default().insert(index);
+        }
+    }
+
+    for pair in series.windows(2).filter(|pair| pair[1].is_correction) {
+        for excluded in lost_mounts(&pair[0], &pair[1]) {
+            named.remove(&Disk::Mount(excluded));
+        }
+    }
+    for (index, snapshot) in series.iter().enumerate() {
+        for mount in excluded_mounts(snapshot).iter().copied().map(Disk::Mount) {
+            let has_stayed_excluded = named.get(&mount).is_some_and(|named_by| named_by.last() < Some(&index));
+            if has_stayed_excluded {
+                named.remove(&mount);
+            }
+        }
+    }
+    named
+}
+
+/// The ids of the judged snapshots with these sequence numbers, oldest first.
+fn judged_ids(series: &[Measured<'_>], sequences: &BTreeSet<u64>) -> impl Iterator<Item = SnapshotId> {
+    let named = series.iter().filter(|snapshot| snapshot.is_judged && sequences.contains(&snapshot.sequence()));
+    named.map(|snapshot| snapshot.record.id)
+}
+
+/// The sequence number of the snapshot that carries the hold on `held`. The hold of a forgotten snapshot passes to the
+/// last good one before it, which has most of the same data.
+fn holder_of(series: &[Measured<'_>], held: u64) -> Option<u64> {
+    let can_hold = |snapshot: &Measured<'_>| {
+        snapshot.sequence() == held || (snapshot.sequence() < held && !snapshot.looks_attacked)
+    };
+    series.iter().rfind(|snapshot| snapshot.is_judged && can_hold(snapshot)).map(Measured::sequence)
+}
+
 fn mounts(coverage: &Coverage) -> impl Iterator<Item = u64> {
     coverage.mounted.iter().copied().filter(|digest| *digest != Coverage::CORRECTED_DEFAULTS)
 }
@@ -74,7 +144,8 @@ fn excluded_mounts<'a>(snapshot: &'a Measured<'_>) -> &'a [u64] {
 /// The position of the snapshot that made a series shrink suddenly after the one at `index`, counted from the next.
 pub(super) fn cause_of_shrinking(series: &[Measured<'_>], index: usize) -> Option<usize> {
     let soon_after = with_expected_sizes(series, index).take(SUDDEN_BACKUPS);
-    soon_after.take_while(|(it, _)| !it.is_correction).position(|(it, expected)| has_halved(expected, it.extent.size))
+    let mut comparable = soon_after.take_while(|(later, _)| !later.is_correction);
+    comparable.position(|(later, expected)| has_halved(expected, later.extent.size))
 }
 
 /// If the snapshot after the one at `index` has lost a disk, the bytes with which half of that loss is back.
@@ -82,8 +153,9 @@ pub(super) fn bytes_with_disk_back(series: &[Measured<'_>], index: usize) -> Opt
     let before = &series[index];
     let (after, expected) = with_expected_sizes(series, index).next()?;
     let had = &before.extent.coverage;
-    let has_lost_disk = !after.is_correction && lost_mounts(before, after).next().is_some()
-        || after.extent.coverage.emptied.iter().any(|it| !had.emptied.contains(it));
+    let has_lost_mount = !after.is_correction && lost_mounts(before, after).next().is_some();
+    let has_emptied_directory = after.extent.coverage.emptied.iter().any(|digest| !had.emptied.contains(digest));
+    let has_lost_disk = has_lost_mount || has_emptied_directory;
     let left = after.extent.size.bytes;
     (has_lost_disk && expected.bytes.saturating_sub(left) >= TINY.bytes).then(|| expected.bytes.midpoint(left))
 }
@@ -144,10 +216,13 @@ impl Holds {
 
     /// A damaged snapshot may lack the data for which it is held, so the last intact one before it is held too.
     fn add_intact_predecessors(&mut self, series: &[Measured<'_>]) {
-        for (index, damaged) in series.iter().enumerate().filter(|(_, it)| it.is_judged && !it.is_good) {
+        for (index, damaged) in series.iter().enumerate() {
+            if !damaged.is_judged || damaged.is_good {
+                continue;
+            }
             let Some(reason) = self.held.get(&damaged.record.id).copied() else { continue };
-            let has_its_data = |it: &&Measured<'_>| damaged.looks_attacked || !it.looks_attacked;
-            if let Some(intact) = series[..index].iter().filter(has_its_data).rfind(|it| it.is_judged && it.is_good) {
+            let has_its_data = |earlier: &Measured<'_>| damaged.looks_attacked || !earlier.looks_attacked;
+            if let Some(intact) = series[..index].iter().rfind(|earlier| earlier.is_intact() && has_its_data(earlier)) {
                 self.held.entry(intact.record.id).or_insert(reason);
             }
         }
@@ -156,9 +231,9 @@ impl Holds {
     /// If the snapshots since a restore are all damaged or forgotten, the last one before the attack stays. It gets no
     /// hold, whose alert would advise restoring old files over the current ones.
     fn add_last_good(&mut self, series: &[Measured<'_>]) {
-        let mut intact = series.iter().rev().filter(|it| it.is_judged && it.is_good);
+        let mut intact = series.iter().rev().filter(|snapshot| snapshot.is_intact());
         let Some(attacked) = intact.next().filter(|newest| newest.looks_attacked) else { return };
-        if let Some(good) = intact.find(|it| !it.looks_attacked) {
+        if let Some(good) = intact.find(|snapshot| !snapshot.looks_attacked) {
             self.at_risk.insert(good.record.id);
             self.attacked.push((attacked.record.at, good.record.at));
         }
@@ -179,11 +254,15 @@ impl Holds {
     /// Holds the snapshots from which a change of the policy has left almost nothing, until that is undone.
     fn add_mostly_excluded(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
         let mut held = Vec::new();
-        for (index, after) in series.iter().enumerate().filter(|(_, it)| Some(it.record.commit.lease) > released) {
+        for (index, after) in
+            series.iter().enumerate().filter(|(_, snapshot)| Some(snapshot.record.commit.lease) > released)
+        {
             let Some(excluded) = &after.excluded else { continue };
-            let Some(before) = series[..index].iter().rfind(|it| it.sequence() == excluded.base) else { continue };
+            let Some(before) = series[..index].iter().rfind(|earlier| earlier.sequence() == excluded.base) else {
+                continue;
+            };
             let size = before.extent.size;
-            let back = series[index + 1..].iter().filter(|it| is_about_as_large(size, it.extent.size));
+            let back = series[index + 1..].iter().filter(|later| is_about_as_large(size, later.extent.size));
             if before.is_judged && exclusions::is_nearly_all(excluded, size) && self.needs_hold(before, back) {
                 held.push(before.record.id);
             }
@@ -193,39 +272,38 @@ impl Holds {
         }
     }
 
+    /// Holds the snapshots whose data later backups have replaced.
+    ///
     /// A snapshot that is held already keeps its reason, which says more. Beyond the limit the oldest holds stay.
     fn add_changed(&mut self, series: &[Measured<'_>], changes: &Changes) {
-        let judged = |sequences: BTreeSet<u64>| {
-            let named = series.iter().filter(move |it| it.is_judged && sequences.contains(&it.record.commit.sequence));
-            named.map(|it| it.record.id)
-        };
-        // The hold of a forgotten snapshot passes to the last good one before it, which has most of the same data.
-        let can_hold =
-            |it: &Measured<'_>, held: u64| it.sequence() == held || it.sequence() < held && !it.looks_attacked;
-        let holder = |held: u64| series.iter().rfind(|it| it.is_judged && can_hold(it, held));
-        let holders = changes.held().into_iter().filter_map(holder).map(Measured::sequence).collect();
-        for id in judged(holders).take(limits::HOLDS_MAX) {
+        let holders = changes.held().into_iter().filter_map(|held| holder_of(series, held)).collect();
+        for id in judged_ids(series, &holders).take(limits::HOLDS_MAX) {
             self.held.entry(id).or_insert(Reason::BeforeChange);
         }
-        self.at_risk.extend(judged(changes.at_risk()));
-        self.at_risk.extend(judged(changes.wiped()).take(limits::HOLDS_MAX));
-        self.before_exclusion.extend(judged(changes.before_exclusions()));
+        self.at_risk.extend(judged_ids(series, &changes.at_risk()));
+        self.at_risk.extend(judged_ids(series, &changes.wiped()).take(limits::HOLDS_MAX));
+        self.before_exclusion.extend(judged_ids(series, &changes.before_exclusions()));
     }
 
+    /// Holds the last snapshot before each sudden shrinking of the series.
+    ///
     /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.
     fn add_shrunk(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
         let mut held = Vec::new();
-        for (index, before) in series.iter().enumerate().filter(|(_, it)| it.is_judged) {
+        for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(cause) = cause_of_shrinking(series, index) else { continue };
             let shrunk = &series[index + 1 + cause];
             if Some(shrunk.record.commit.lease) <= released || is_return(&series[index + cause], shrunk) {
                 continue;
             }
-            let is_as_large = |(it, expected): &(&Measured<'_>, _)| is_about_as_large(*expected, it.extent.size);
+
+            let is_as_large = |(later, expected): &(&Measured<'_>, _)| is_about_as_large(*expected, later.extent.size);
+            // An intact snapshot of the same size between this one and the loss is held instead.
             let mut until_loss = with_expected_sizes(series, index).take(cause).filter(is_as_large);
-            let is_taken_over = until_loss.any(|(it, _)| it.is_judged && it.is_good);
-            let back = with_expected_sizes(series, index).skip(cause).filter(is_as_large).map(|(it, _)| it);
-            if !is_taken_over && self.needs_hold(before, back) {
+            let is_taken_over = until_loss.any(|(later, _)| later.is_intact());
+            let after_loss = with_expected_sizes(series, index).skip(cause);
+            let regrown = after_loss.filter(is_as_large).map(|(later, _)| later);
+            if !is_taken_over && self.needs_hold(before, regrown) {
                 held.push((before.record.id, Reason::BeforeShrinking));
             }
         }
@@ -245,40 +323,22 @@ impl Holds {
         self.held.extend(held.into_iter().take(limits::HOLDS_MAX));
     }
 
+    /// Holds the last snapshot with each disk that is missing now, and lists the snapshots with each disk that a later
+    /// snapshot lacks.
+    ///
     /// Beyond the limit, disks that are missing now come first, and then those that the most snapshots have.
     fn add_lost_disks(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
         let judged: Vec<usize> = (0..series.len()).filter(|index| series[*index].is_judged).collect();
-        let mut named = BTreeMap::<Disk, BTreeSet<usize>>::new();
-        for index in &judged {
-            Disk::named_by(&series[*index].extent.coverage)
-                .for_each(|it| _ = named.entry(it).or_default().insert(*index));
-        }
-        for pair in series.windows(2).filter(|pair| pair[1].is_correction) {
-            for excluded in lost_mounts(&pair[0], &pair[1]) {
-                named.remove(&Disk::Mount(excluded));
-            }
-        }
-        for (index, snapshot) in series.iter().enumerate() {
-            for mount in excluded_mounts(snapshot).iter().copied().map(Disk::Mount) {
-                if named.get(&mount).is_some_and(|by| by.last() < Some(&index)) {
-                    named.remove(&mount);
-                }
-            }
-        }
-
-        // Disks that come and go together, such as the datasets of one pool, count as one.
-        let named_now: BTreeSet<Disk> =
-            series.last().iter().flat_map(|it| Disk::named_by(&it.extent.coverage)).collect();
-        let mut groups = BTreeSet::new();
-        for (disk, by) in named {
-            let is_mount = matches!(disk, Disk::Mount(_));
-            groups.insert((is_mount, named_now.contains(&disk) == is_mount, by));
-        }
         let mut lost = BTreeSet::new();
-        for (is_mount, is_there_now, by) in groups {
-            let having: Vec<usize> = judged.iter().copied().filter(|index| by.contains(index) == is_mount).collect();
-            let Some(&last) = having.last().filter(|_| !judged.ends_with(&having)) else { continue };
-            let is_back = is_there_now || judged.last() == Some(&last);
+        for group in DiskGroup::all_of(series) {
+            let having: Vec<usize> = judged.iter().copied().filter(|index| group.is_in(*index)).collect();
+            let Some(&last) = having.last() else { continue };
+            let was_never_lost = judged.ends_with(&having);
+            if was_never_lost {
+                continue;
+            }
+
+            let is_back = group.is_there_now || judged.last() == Some(&last);
             if is_back || Some(series[last + 1].record.commit.lease) > released {
                 lost.insert((is_back, Reverse(having.len()), last, having));
             }
@@ -286,8 +346,11 @@ impl Holds {
                 lost.pop_last();
             }
         }
+
         for (is_back, _, last, having) in lost {
-            self.held.extend((!is_back).then_some((series[last].record.id, Reason::BeforeMissingSource)));
+            if !is_back {
+                self.held.insert(series[last].record.id, Reason::BeforeMissingSource);
+            }
             self.with_disk.push(having.into_iter().map(|index| series[index].record.id).collect());
         }
     }

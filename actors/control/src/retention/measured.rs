@@ -43,6 +43,11 @@ impl Measured<'_> {
         self.record.commit.sequence
     }
 
+    /// Whether retention judges it, and it is not damaged.
+    pub fn is_intact(&self) -> bool {
+        self.is_judged && self.is_good
+    }
+
     /// The stored summary of its series.
     pub fn summary<'l>(&self, ledger: &'l Ledger) -> Option<&'l SeriesSummary> {
         ledger.summary(&self.record.client, &self.record.repository, &self.record.commit.series)
@@ -81,7 +86,7 @@ pub(super) struct Measurements<'a> {
 
 impl<'a> Measurements<'a> {
     pub fn of((records, ledger): (&RecordSet, &'a Ledger), client: &'a ClientId) -> Self {
-        let lacking = ledger.lacking_snapshots(client);
+        let incomplete = ledger.incomplete_snapshots(client);
         let released = records.released_holds(client);
         let mut all = Self::default();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
@@ -91,9 +96,9 @@ impl<'a> Measurements<'a> {
             let series = all.series.entry(key).or_default();
             let follows_measured = is_measured.insert(key, extent.is_some()) == Some(true);
             let is_judged = is_judged(disposition);
-            let is_lacking = lacking.contains(&record.id);
+            let is_incomplete = incomplete.contains(&record.id);
             let Some(extent) = extent else {
-                if is_judged && !is_lacking {
+                if is_judged && !is_incomplete {
                     all.pending.extend(series.last().map(|before| before.record.id));
                     all.pending.insert(record.id);
                 }
@@ -109,7 +114,7 @@ impl<'a> Measurements<'a> {
                 excluded,
                 looks_attacked: looks_attacked && Some(record.commit.lease) > released,
                 is_judged,
-                is_good: !is_lacking && matches!(by, None | Some(ForgottenBy::Policy(_))),
+                is_good: !is_incomplete && matches!(by, None | Some(ForgottenBy::Policy(_))),
                 is_skipped: false,
                 is_correction: false,
             };

@@ -46,7 +46,8 @@ pub(crate) use self::{
 };
 use crate::{
     Ledger, RecordSet,
-    policy::{JobKey, Selection, Values},
+    advice::Cure,
+    policy::{JobKey, Layers, Selection, Values},
 };
 
 /// The prefix of the policy fields for retention.
@@ -66,8 +67,8 @@ pub(crate) fn purged_memory_secs() -> u64 {
 
 /// Whether any policy sets a field that `is_wanted` names.
 pub fn any_policy_sets(records: &RecordSet, is_wanted: impl Fn(&str) -> bool) -> bool {
-    let hashes = records.policy_index().ok().flatten().into_iter().flat_map(|index| index.policies.values());
-    let mut layers = hashes.filter_map(|hash| records.policy(hash).ok());
+    let Ok(Some(index)) = records.policy_index() else { return false };
+    let mut layers = index.policies.values().filter_map(|hash| records.policy(hash).ok());
     layers.any(|(_, layer)| layer.settings.keys().any(|name| is_wanted(name)))
 }
 
@@ -134,13 +135,8 @@ impl History {
             enrollment.ok_or_else(|| Failure::not_found(format!("there is no client {}", client.short())))?;
         check_policies_are_current(records, ledger)?;
         let layers = Selection::of(records, enrollment)?.layers();
-        let resolved = layers.resolve();
-        if let Some(unread) = resolved.unheeded.iter().find(|it| it.fixed_by.is_none() && depends_on(&it.field)) {
-            let field = &unread.field;
-            return Err(Failure::invalid(format!(
-                "this orchestrator cannot read the policy field {field}: upgrade it"
-            )));
-        }
+        check_fields_are_readable(&layers)?;
+
         let (accepting, overrides): (Vec<_>, Vec<_>) = overrides.iter().partition(|(name, _)| name == ACCEPT_IMPORTS);
         let accepted = if accepting.is_empty() {
             records.accepted_imports(client)
@@ -155,17 +151,18 @@ impl History {
         let keep = JobRules::overridden(&layers, &overrides).map_err(Failure::invalid)?;
         let dated =
             |snapshot: &SnapshotRecord| SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
-        let lacking = ledger.lacking_snapshots(client);
+
         // The commits in a removed storage cannot be read, and its snapshots must not come back.
-        let present = ledger.history(client).into_iter().filter(|it| !records.is_storage_removed(&it.repository));
+        let present =
+            ledger.history(client).into_iter().filter(|snapshot| !records.is_storage_removed(&snapshot.repository));
         Ok(Self {
             client: *client,
             policy: ledger.policy_entry(),
             pause: pause(ledger, client, now),
             holds: Holds::of_jobs((records, ledger), client, &keep.with_holds()),
             keep,
-            snapshots: present.map(|it| (dated(it), ledger.disposition_of(it))).collect(),
-            missing_data: lacking,
+            snapshots: present.map(|snapshot| (dated(snapshot), ledger.disposition_of(snapshot))).collect(),
+            missing_data: ledger.incomplete_snapshots(client),
             shared: ledger.shared_snapshots(client, now),
             recovering: ledger.reported(client).and_then(|it| it.report.unfinished_recovery()).unwrap_or_default(),
             accepted,
@@ -191,34 +188,66 @@ impl History {
     /// The reasons for keeping each judged snapshot. One without any expires.
     pub fn reasons(&self, signed: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
         let judged = || self.judged().map(|(snapshot, _)| snapshot);
-        let by_ledger = self.evaluate(judged(), |it| Some(it.taken_at()), &self.missing_data);
-        let mut by_client = self.evaluate(judged(), |it| signed.get(&it.id).copied(), &BTreeSet::new());
-        let by_disk = self.holds.with_disk.iter().flat_map(|having| {
-            self.evaluate(judged().filter(|it| having.contains(&it.id)), |it| Some(it.taken_at()), &self.missing_data)
-        });
-        let by_disk: BTreeSet<SnapshotId> = by_disk.filter(|(_, kept)| !kept.is_empty()).map(|(id, _)| id).collect();
-        let reasons = self.judged().map(|(snapshot, disposition)| {
-            let mut reasons = by_ledger.get(&snapshot.id).cloned().unwrap_or_default();
-            reasons.extend((*disposition == Some(Disposition::Pinned)).then_some(Reason::Pinned));
-            reasons.extend(self.shared.contains(&snapshot.id).then_some(Reason::Shared));
-            reasons.extend(self.recovering.contains(&snapshot.id).then_some(Reason::Recovering));
-            reasons.extend(self.holds.held.get(&snapshot.id));
-            match by_client.remove(&snapshot.id) {
+        let by_ledger = self.evaluate(judged(), |snapshot| Some(snapshot.taken_at()), &self.missing_data);
+        let by_client = self.evaluate(judged(), |snapshot| signed.get(&snapshot.id).copied(), &BTreeSet::new());
+        let kept_for_disk = self.kept_for_lost_disks();
+
+        let mut all = BTreeMap::new();
+        for (snapshot, disposition) in self.judged() {
+            let id = &snapshot.id;
+            let mut reasons = by_ledger.get(id).cloned().unwrap_or_default();
+            if *disposition == Some(Disposition::Pinned) {
+                reasons.insert(Reason::Pinned);
+            }
+            if self.shared.contains(id) {
+                reasons.insert(Reason::Shared);
+            }
+            if self.recovering.contains(id) {
+                reasons.insert(Reason::Recovering);
+            }
+            reasons.extend(self.holds.held.get(id));
+
+            // The other reasons are precautions. Only the first is given, and only if nothing else keeps the snapshot.
+            match by_client.get(id) {
                 _ if !reasons.is_empty() => {}
                 None => _ = reasons.insert(Reason::Unreadable),
-                Some(signed) if !signed.is_empty() => _ = reasons.insert(Reason::ClientClock),
-                Some(_) if by_disk.contains(&snapshot.id) => _ = reasons.insert(Reason::HasMissingSource),
-                Some(_) if self.holds.at_risk.contains(&snapshot.id) => _ = reasons.insert(Reason::AtRisk),
-                Some(_) if self.holds.before_exclusion.contains(&snapshot.id) => {
-                    reasons.insert(Reason::BeforeExclusion);
-                }
-                Some(_) if self.pause.is_some() && disposition.is_none() => _ = reasons.insert(Reason::Paused),
-                Some(_) if self.holds.pending.contains(&snapshot.id) => _ = reasons.insert(Reason::Unmeasured),
-                Some(_) => {}
+                Some(by_client) if !by_client.is_empty() => _ = reasons.insert(Reason::ClientClock),
+                Some(_) if kept_for_disk.contains(id) => _ = reasons.insert(Reason::HasMissingSource),
+                Some(_) => reasons.extend(self.precaution(id, *disposition)),
             }
-            (snapshot.id, reasons)
-        });
-        reasons.collect()
+            all.insert(*id, reasons);
+        }
+        all
+    }
+
+    /// The snapshots that the rules keep among those that have a lost disk.
+    fn kept_for_lost_disks(&self) -> BTreeSet<SnapshotId> {
+        let mut kept = BTreeSet::new();
+        for having in &self.holds.with_disk {
+            let snapshots =
+                self.judged().map(|(snapshot, _)| snapshot).filter(|snapshot| having.contains(&snapshot.id));
+            for (id, reasons) in self.evaluate(snapshots, |snapshot| Some(snapshot.taken_at()), &self.missing_data) {
+                if !reasons.is_empty() {
+                    kept.insert(id);
+                }
+            }
+        }
+        kept
+    }
+
+    /// A reason for keeping a snapshot that no rule keeps.
+    fn precaution(&self, id: &SnapshotId, disposition: Option<Disposition>) -> Option<Reason> {
+        if self.holds.at_risk.contains(id) {
+            Some(Reason::AtRisk)
+        } else if self.holds.before_exclusion.contains(id) {
+            Some(Reason::BeforeExclusion)
+        } else if self.pause.is_some() && disposition.is_none() {
+            Some(Reason::Paused)
+        } else if self.holds.pending.contains(id) {
+            Some(Reason::Unmeasured)
+        } else {
+            None
+        }
     }
 
     /// The commands that bring the ledger's marks in line with the policy.
@@ -231,17 +260,19 @@ impl History {
             if is_kept != is_marked {
                 continue;
             }
-            let has_room = |it: &Expiry| {
-                it.repository == snapshot.repository && it.expire.len() + it.restore.len() < limits::MARKS_AT_ONCE
+            let can_take_more = |expiry: &Expiry| {
+                let len = expiry.expire.len() + expiry.restore.len();
+                expiry.repository == snapshot.repository && len < limits::MARKS_AT_ONCE
             };
-            if !all.last().is_some_and(has_room) {
+            if !all.last().is_some_and(can_take_more) {
                 let client = self.client;
                 let repository = snapshot.repository;
                 let policy = self.policy;
                 all.push(Expiry { client, repository, policy, expire: Vec::new(), restore: Vec::new() });
             }
             if let Some(Expiry { expire, restore, .. }) = all.last_mut() {
-                (if is_kept { restore } else { expire }).push(snapshot.commit.sequence);
+                let list = if is_kept { restore } else { expire };
+                list.push(snapshot.commit.sequence);
             }
         }
         all
@@ -249,7 +280,9 @@ impl History {
 
     /// The snapshots that an integrity check at `now` compares: every one that can have justified a recent expiry.
     pub fn checkable(&self, now: UnixMillis) -> impl Iterator<Item = &(SnapshotRecord, Option<Disposition>)> {
-        let is_recent = move |it: &Forgotten| it.purged.is_none() || it.at.plus_secs(purged_memory_secs()) > now;
+        let is_recent = move |forgotten: &Forgotten| {
+            forgotten.purged.is_none() || forgotten.at.plus_secs(purged_memory_secs()) > now
+        };
         self.snapshots
             .iter()
             .filter(move |(_, disposition)| disposition.as_ref().and_then(Disposition::forgotten).is_none_or(is_recent))
@@ -263,14 +296,21 @@ impl History {
             return Vec::new();
         }
         let all = self.checkable(now).map(|(snapshot, _)| snapshot);
-        let kept =
-            self.evaluate(all, |it| Some(signed.get(&it.id).copied().unwrap_or(it.taken_at())), &BTreeSet::new());
-        let is_checked = |it: &Forgotten| is_expired(it) || it.by == ForgottenBy::Policy(self.policy);
-        let expired = self
-            .checkable(now)
-            .filter(|(_, disposition)| disposition.as_ref().and_then(Disposition::forgotten).is_some_and(is_checked));
-        let ids = expired.map(|(snapshot, _)| snapshot.id);
-        ids.filter(|id| kept.get(id).is_some_and(|reasons| reasons.iter().any(|reason| reason.is_binding()))).collect()
+        let signed_date =
+            |snapshot: &SnapshotRecord| Some(signed.get(&snapshot.id).copied().unwrap_or(snapshot.taken_at()));
+        let kept = self.evaluate(all, signed_date, &BTreeSet::new());
+
+        let mut unjustified = Vec::new();
+        for (snapshot, disposition) in self.checkable(now) {
+            let Some(forgotten) = disposition.as_ref().and_then(Disposition::forgotten) else { continue };
+            let is_checked = is_expired(forgotten) || forgotten.by == ForgottenBy::Policy(self.policy);
+            let must_be_kept =
+                kept.get(&snapshot.id).is_some_and(|reasons| reasons.iter().any(|reason| reason.is_binding()));
+            if is_checked && must_be_kept {
+                unjustified.push(snapshot.id);
+            }
+        }
+        unjustified
     }
 
     /// Applies the rules to each repository and series. Its ordinary snapshots are judged without its imports. Snapshots
@@ -279,7 +319,7 @@ impl History {
         &self,
         snapshots: impl Iterator<Item = &'a SnapshotRecord>,
         date: impl Fn(&SnapshotRecord) -> Option<UnixMillis>,
-        lacking: &BTreeSet<SnapshotId>,
+        missing_data: &BTreeSet<SnapshotId>,
     ) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
         let mut by_series: BTreeMap<_, (Vec<SnapshotId>, Vec<Dated>)> = BTreeMap::new();
         let mut unaccepted = Vec::new();
@@ -294,7 +334,7 @@ impl History {
             let sequence = snapshot.commit.sequence;
             let is_complete = snapshot.commit.complete;
             ids.push(snapshot.id);
-            dated.push(Dated { sequence, at, is_complete, is_missing_data: lacking.contains(&snapshot.id) });
+            dated.push(Dated { sequence, at, is_complete, is_missing_data: missing_data.contains(&snapshot.id) });
         }
         let mut judged = BTreeMap::from_iter(unaccepted);
         for (&(repository, series, is_import), (ids, dated)) in &by_series {
@@ -322,6 +362,20 @@ pub fn is_expired(forgotten: &Forgotten) -> bool {
     matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none()
 }
 
+/// Fails if a policy has a retention setting that this program does not understand.
+fn check_fields_are_readable(layers: &Layers) -> Result<(), Failure> {
+    for unheeded in &layers.resolve().unheeded {
+        let field = &unheeded.field;
+        // A setting that no fixed one overrides is unheeded because it is invalid for this program.
+        if unheeded.fixed_by.is_none() && depends_on(field) {
+            return Err(Failure::invalid(format!(
+                "this orchestrator cannot read the policy field {field}: upgrade it"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Fails if the ledger has a policy amendment that the records lack.
 fn check_policies_are_current(records: &RecordSet, ledger: &Ledger) -> Result<(), Failure> {
     let last = ledger.amendments(0).next_back().filter(|last| records.get(&last.index.hash()).is_none());
@@ -334,7 +388,7 @@ fn check_policies_are_current(records: &RecordSet, ledger: &Ledger) -> Result<()
 /// The reason why none of a client's snapshots expires at present.
 fn pause(ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Option<String> {
     if !ledger.machines(client).is_empty() {
-        return Some("several machines back up as this client; run `nuthatch separate` on one of them".into());
+        return Some(format!("several machines back up as this client; run {} on one of them", Cure::Separate));
     }
     let until = ledger.recovered(client)?.plus_secs(limits::RECOVERY_HOLD_SECS);
     (now < until)

@@ -53,7 +53,15 @@ impl PartialChange {
 mod tests {
     use super::*;
 
-    fn unusual_files(all: u64, encrypted: u64, lost: u64, usual: Option<u64>) -> u64 {
+    /// The counts of files in one backup, and the usual number of encrypted ones.
+    struct Files {
+        all: u64,
+        encrypted: u64,
+        lost: u64,
+        usual: Option<u64>,
+    }
+
+    fn unusual_files(Files { all, encrypted, lost, usual }: Files) -> u64 {
         let files = FileCounts { all, encrypted };
         let change = PartialChange { files, is_count_comparable: true, lost, ..PartialChange::default() };
         change.judge(Measure::EncryptedFiles, usual).unwrap_or_default().unusual
@@ -61,12 +69,24 @@ mod tests {
 
     #[test]
     fn encrypted_files_are_unusual_if_they_are_many_and_new_for_the_series() {
-        assert_eq!(unusual_files(100_000, 200, 200, Some(0)), 200);
-        assert_eq!(unusual_files(10, 10, 10, Some(0)), 10, "they are few, but most");
-        assert_eq!(unusual_files(1000, 10, 10, Some(0)), 0);
-        assert_eq!(unusual_files(1000, 200, 3, Some(0)), 0, "the orchestrator sees no such loss");
-        assert_eq!(unusual_files(1000, 200, 200, Some(150)), 0, "an encrypted folder is in daily use");
-        assert_eq!(unusual_files(1000, 200, 200, None), 0);
+        assert_eq!(unusual_files(Files { all: 100_000, encrypted: 200, lost: 200, usual: Some(0) }), 200);
+        assert_eq!(
+            unusual_files(Files { all: 10, encrypted: 10, lost: 10, usual: Some(0) }),
+            10,
+            "they are few, but most"
+        );
+        assert_eq!(unusual_files(Files { all: 1000, encrypted: 10, lost: 10, usual: Some(0) }), 0);
+        assert_eq!(
+            unusual_files(Files { all: 1000, encrypted: 200, lost: 3, usual: Some(0) }),
+            0,
+            "the orchestrator sees no such loss"
+        );
+        assert_eq!(
+            unusual_files(Files { all: 1000, encrypted: 200, lost: 200, usual: Some(150) }),
+            0,
+            "an encrypted folder is in daily use"
+        );
+        assert_eq!(unusual_files(Files { all: 1000, encrypted: 200, lost: 200, usual: None }), 0);
     }
 
     #[test]

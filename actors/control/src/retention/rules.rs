@@ -186,12 +186,21 @@ impl Keep {
 
     /// The rules that are set, as `field=value`.
     pub fn texts(&self) -> Vec<String> {
-        let counts = [("keep_last", self.last)].into_iter().chain(PERIODS.map(|it| it.0).into_iter().zip(self.periods));
-        let counts = counts.filter(|(_, count)| *count > 0).map(|(name, count)| match count {
-            u32::MAX => format!("{name}=unlimited"),
-            _ => format!("{name}={count}"),
-        });
-        counts.chain(self.within.map(|within| format!("keep_within={}", duration_text(within)))).collect()
+        let mut counts = vec![("keep_last", self.last)];
+        counts.extend(PERIODS.map(|(field, ..)| field).into_iter().zip(self.periods));
+
+        let mut texts = Vec::new();
+        for (field, count) in counts {
+            match count {
+                0 => {}
+                u32::MAX => texts.push(format!("{field}=unlimited")),
+                _ => texts.push(format!("{field}={count}")),
+            }
+        }
+        if let Some(within) = self.within {
+            texts.push(format!("keep_within={}", duration_text(within)));
+        }
+        texts
     }
 
     /// The reasons for keeping each of these snapshots of one series, in their order.
@@ -201,56 +210,89 @@ impl Keep {
         }
         let mut reasons = vec![BTreeSet::new(); snapshots.len()];
         let mut keep = |index: usize, reason| _ = reasons[index].insert(reason);
-        let complete = || snapshots.iter().enumerate().filter(|(_, it)| it.is_complete);
-        let mut good: Vec<(usize, &Dated)> = complete().filter(|(_, it)| !it.is_missing_data).collect();
-        let newest_good = good.iter().max_by_key(|(_, it)| it.sequence).copied();
-        for (index, _) in complete().max_by_key(|(_, it)| it.sequence).into_iter().chain(newest_good) {
+
+        let complete = || snapshots.iter().enumerate().filter(|(_, snapshot)| snapshot.is_complete);
+        let mut good: Vec<(usize, &Dated)> = complete().filter(|(_, snapshot)| !snapshot.is_missing_data).collect();
+        let newest_complete = complete().max_by_key(|(_, snapshot)| snapshot.sequence);
+        let newest_good = good.iter().max_by_key(|(_, snapshot)| snapshot.sequence).copied();
+        for (index, _) in [newest_complete, newest_good].into_iter().flatten() {
             keep(index, Reason::Newest);
         }
-        for (index, partial) in snapshots.iter().enumerate().filter(|(_, it)| !it.is_complete) {
+        for (index, partial) in snapshots.iter().enumerate().filter(|(_, snapshot)| !snapshot.is_complete) {
             if newest_good.is_none_or(|(_, newest)| newest.sequence < partial.sequence) {
                 keep(index, Reason::Unfinished);
             }
         }
-        good.sort_by_key(|(_, it)| std::cmp::Reverse((it.at, it.sequence)));
-        good.iter().take(self.last as usize).for_each(|(index, _)| keep(*index, Reason::Last));
-        // Malware can make any number of snapshots in a day, but it cannot make days.
-        let periods = PERIODS.into_iter().zip(self.periods).chain([(("keep_last", Reason::LastDay, DAY), self.last)]);
-        for ((_, reason, period), count) in periods.filter(|(_, count)| *count > 0) {
-            let mut left = count;
-            let mut previous = None;
-            for (position, (index, snapshot)) in good.iter().enumerate() {
-                if left == 0 {
-                    break;
-                }
-                let key = Some(period(self.local(snapshot.at)));
-                if key != previous {
-                    left -= 1;
-                    previous = key;
-                    if reason != Reason::LastDay || position >= self.last as usize {
-                        keep(*index, reason);
-                    }
-                } else if position + 1 == good.len() && reason != Reason::LastDay {
-                    keep(*index, Reason::Oldest);
-                }
+
+        good.sort_by_key(|(_, snapshot)| std::cmp::Reverse((snapshot.at, snapshot.sequence)));
+        for (index, _) in good.iter().take(self.last as usize) {
+            keep(*index, Reason::Last);
+        }
+        for (period, count) in PERIODS.into_iter().zip(self.periods) {
+            for (index, reason) in self.newest_of_periods(&good, period, count) {
+                keep(index, reason);
             }
+        }
+        // Malware can make any number of snapshots in a day, but it cannot make days.
+        for (index, reason) in self.newest_of_periods(&good, ("keep_last", Reason::LastDay, DAY), self.last) {
+            keep(index, reason);
         }
         for index in self.firsts_of_periods(&good) {
             keep(index, Reason::FirstOfPeriod);
         }
-        if let Some(within) = self.within.map(|within| u64::try_from(within.as_millis()).unwrap_or(u64::MAX)) {
-            let mut age = 0_u64;
-            let mut later = None::<UnixMillis>;
-            for (index, snapshot) in &good {
-                // A long sleep or a clock jump must not age the whole history at once.
-                age = age.saturating_add(later.map_or(0, |later| later.since(snapshot.at).min(within / 2)));
-                later = Some(snapshot.at);
-                if age <= within {
-                    keep(*index, Reason::Within);
-                }
-            }
+        for index in self.within_span(&good) {
+            keep(index, Reason::Within);
         }
         reasons
+    }
+
+    /// The newest snapshot of each of the last `count` periods, and the oldest snapshot if there are fewer periods. `good`
+    /// has the newest snapshot first, each with the index that is returned.
+    fn newest_of_periods(
+        &self,
+        good: &[(usize, &Dated)],
+        (_, reason, period_of): Period,
+        count: u32,
+    ) -> Vec<(usize, Reason)> {
+        let mut kept = Vec::new();
+        let mut left = count;
+        let mut previous_period = None;
+        for (position, (index, snapshot)) in good.iter().enumerate() {
+            if left == 0 {
+                break;
+            }
+            let period = Some(period_of(self.local(snapshot.at)));
+            if period != previous_period {
+                left -= 1;
+                previous_period = period;
+                // The last snapshots are kept as such, and need no second reason from `keep_last`.
+                if reason != Reason::LastDay || position >= self.last as usize {
+                    kept.push((*index, reason));
+                }
+            } else if position + 1 == good.len() && reason != Reason::LastDay {
+                kept.push((*index, Reason::Oldest));
+            }
+        }
+        kept
+    }
+
+    /// The snapshots that `keep_within` keeps. `good` has the newest snapshot first, each with the index that is returned.
+    fn within_span(&self, good: &[(usize, &Dated)]) -> Vec<usize> {
+        let Some(within) = self.within else { return Vec::new() };
+        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        let mut kept = Vec::new();
+        let mut age_ms = 0_u64;
+        let mut later = None::<UnixMillis>;
+        for (index, snapshot) in good {
+            // A long sleep or a clock jump must not age the whole history at once.
+            let gap_ms = later.map_or(0, |later| later.since(snapshot.at).min(within_ms / 2));
+            age_ms = age_ms.saturating_add(gap_ms);
+            later = Some(snapshot.at);
+            if age_ms <= within_ms {
+                kept.push(*index);
+            }
+        }
+        kept
     }
 
     /// The reasons for keeping the imports of a series, which its backups displace.

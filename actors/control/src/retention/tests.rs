@@ -8,8 +8,20 @@ use super::*;
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
 
-fn rules(last: u32, periods: [u32; 5]) -> Keep {
-    Keep { last, periods, within: None, zone: TimeZone::UTC }
+fn no_rules() -> Keep {
+    Keep { last: 0, periods: [0; 5], within: None, zone: TimeZone::UTC }
+}
+
+fn keep_last(last: u32) -> Keep {
+    Keep { last, ..no_rules() }
+}
+
+fn keep_daily(days: u32) -> Keep {
+    Keep { periods: [0, days, 0, 0, 0], ..no_rules() }
+}
+
+fn keep_weekly(weeks: u32) -> Keep {
+    Keep { periods: [0, 0, weeks, 0, 0], ..no_rules() }
 }
 
 fn at(text: &str) -> u64 {
@@ -32,34 +44,34 @@ fn kept(keep: &Keep, snapshots: &[Dated]) -> Vec<u64> {
 fn without_rules_nothing_expires() {
     let mut snapshots = history((0..5).map(|day| day * DAY));
     snapshots[1].is_complete = false;
-    assert_eq!(kept(&rules(0, [0; 5]), &snapshots), [1, 2, 3, 4, 5]);
+    assert_eq!(kept(&no_rules(), &snapshots), [1, 2, 3, 4, 5]);
 }
 
 #[test]
 fn a_daily_rule_counts_only_days_that_have_a_snapshot() {
     let snapshots = history([DAY, 2 * DAY, 2 * DAY + HOUR, 40 * DAY, 90 * DAY, 90 * DAY + HOUR]);
-    assert_eq!(kept(&rules(0, [0, 3, 0, 0, 0]), &snapshots), [3, 4, 6]);
+    assert_eq!(kept(&keep_daily(3), &snapshots), [3, 4, 6]);
 }
 
 #[test]
 fn the_oldest_snapshot_stays_while_a_count_is_not_filled() {
     let snapshots = history([DAY, DAY + HOUR, 2 * DAY]);
-    let reasons = rules(0, [0, 7, 0, 0, 0]).reasons(&snapshots);
+    let reasons = keep_daily(7).reasons(&snapshots);
     assert_eq!(reasons[0], BTreeSet::from([Reason::Oldest]));
-    assert_eq!(kept(&rules(0, [0, 2, 0, 0, 0]), &snapshots), [2, 3]);
+    assert_eq!(kept(&keep_daily(2), &snapshots), [2, 3]);
 }
 
 #[test]
 fn weeks_begin_on_monday_also_across_a_new_year() {
     let days = ["2026-12-20", "2026-12-27", "2026-12-28", "2027-01-01", "2027-01-03", "2027-01-04"];
     let snapshots = history(days.map(|day| at(&format!("{day}T12:00:00Z"))));
-    assert_eq!(kept(&rules(0, [0, 0, 3, 0, 0]), &snapshots), [2, 5, 6]);
+    assert_eq!(kept(&keep_weekly(3), &snapshots), [2, 5, 6]);
 }
 
 #[test]
 fn days_follow_the_time_zone_of_the_policy() {
     let snapshots = history(["01T12", "02T20", "02T23", "03T12"].map(|it| at(&format!("2026-03-{it}:30:00Z"))));
-    let daily = rules(0, [0, 2, 0, 0, 0]);
+    let daily = keep_daily(2);
     assert_eq!(kept(&daily, &snapshots), [3, 4]);
     assert_eq!(kept(&Keep { zone: TimeZone::fixed(jiff::tz::offset(2)), ..daily }, &snapshots), [2, 4]);
 }
@@ -67,12 +79,12 @@ fn days_follow_the_time_zone_of_the_policy() {
 #[test]
 fn a_flood_of_snapshots_does_not_push_out_earlier_days() {
     let snapshots = history((1..=4).map(|day| day * DAY).chain((0..500).map(|second| 5 * DAY + second * 1000)));
-    assert_eq!(kept(&rules(3, [0; 5]), &snapshots), [3, 4, 502, 503, 504]);
+    assert_eq!(kept(&keep_last(3), &snapshots), [3, 4, 502, 503, 504]);
 }
 
 #[test]
 fn a_long_pause_does_not_age_the_whole_history_at_once() {
-    let within = Keep { within: Some(Duration::from_millis(4 * DAY)), ..rules(0, [0; 5]) };
+    let within = Keep { within: Some(Duration::from_millis(4 * DAY)), ..no_rules() };
     assert_eq!(kept(&within, &history((1..=7).map(|day| day * DAY))), [3, 4, 5, 6, 7]);
     assert_eq!(kept(&within, &history([1, 2, 3, 4, 400].map(|day| day * DAY))), [2, 3, 4, 5]);
 }
@@ -82,32 +94,32 @@ fn a_partial_snapshot_stays_until_a_complete_one_follows() {
     let mut snapshots = history((1..=4).map(|day| day * DAY));
     snapshots[1].is_complete = false;
     snapshots[3].is_complete = false;
-    assert_eq!(kept(&rules(5, [0; 5]), &snapshots), [1, 3, 4]);
+    assert_eq!(kept(&keep_last(5), &snapshots), [1, 3, 4]);
 }
 
 #[test]
 fn a_snapshot_that_lacks_data_displaces_no_other() {
     let mut snapshots = history((1..=3).map(|day| day * DAY));
     snapshots[2].is_missing_data = true;
-    assert_eq!(kept(&rules(1, [0; 5]), &snapshots), [2, 3]);
+    assert_eq!(kept(&keep_last(1), &snapshots), [2, 3]);
 }
 
 #[test]
 fn a_nightly_backup_that_sometimes_ends_after_midnight_loses_no_night() {
     let minutes = |night: u64| if night % 3 == 1 { 2 } else { 0 };
     let nights = history((1..=9).map(|night| night * DAY - 60_000 + minutes(night) * 60_000));
-    assert_eq!(kept(&rules(0, [0, 14, 0, 0, 0]), &nights), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+    assert_eq!(kept(&keep_daily(14), &nights), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
     // The rule uses up no count, and keeps nothing of a day that is not counted.
-    assert_eq!(kept(&rules(0, [0, 3, 0, 0, 0]), &nights), [6, 7, 8, 9]);
-    assert_eq!(rules(0, [0, 3, 0, 0, 0]).reasons(&nights)[6], BTreeSet::from([Reason::FirstOfPeriod]));
+    assert_eq!(kept(&keep_daily(3), &nights), [6, 7, 8, 9]);
+    assert_eq!(keep_daily(3).reasons(&nights)[6], BTreeSet::from([Reason::FirstOfPeriod]));
 
     let hours = history((0..72).map(|hour| hour * HOUR));
-    assert_eq!(kept(&rules(0, [0, 2, 0, 0, 0]), &hours), [48, 72]);
+    assert_eq!(kept(&keep_daily(2), &hours), [48, 72]);
 }
 
 fn any_rules() -> impl Strategy<Value = Keep> {
     (0..4u32, [0..4u32, 0..4, 0..4, 0..4, 0..3], proptest::option::of(1..60u64)).prop_map(|(last, periods, days)| {
-        Keep { within: days.map(|days| Duration::from_millis(days * DAY)), ..rules(last, periods) }
+        Keep { within: days.map(|days| Duration::from_millis(days * DAY)), last, periods, ..no_rules() }
     })
 }
 

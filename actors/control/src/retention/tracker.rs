@@ -231,13 +231,13 @@ impl Tracker {
         let excluded = (self.measure)(step.excluded_data());
         for base in &mut self.bases {
             let Some(loss) = step.losses().iter().find(|loss| loss.base == base.sequence) else { continue };
-            let lacking = (self.measure)(loss.size);
-            if lacking.saturating_add(base.size / 10) < base.excluded {
+            let lost = (self.measure)(loss.size);
+            if lost.saturating_add(base.size / 10) < base.excluded {
                 // Excluded data is back, as after a rollback, and must not pass for the data that was lost.
-                base.excluded = lacking.saturating_sub(base.missing);
+                base.excluded = lost.saturating_sub(base.missing);
             }
             // The base need not have the newly excluded data, so only what it has lost in this very backup can be that.
-            base.excluded += excluded.min(lacking.saturating_sub(base.excluded).saturating_sub(base.missing));
+            base.excluded += excluded.min(lost.saturating_sub(base.excluded).saturating_sub(base.missing));
         }
     }
 

@@ -74,7 +74,9 @@ impl Weekdays {
             let (first, last) = part.split_once("..").or_else(|| part.split_once('-')).unwrap_or((part, part));
             let first = day(first)?;
             let last = day(last)?;
-            (0..=(last + 7 - first) % 7).for_each(|after| days[(first + after) % 7] = true);
+            for after in 0..=(last + 7 - first) % 7 {
+                days[(first + after) % 7] = true;
+            }
         }
         Ok(Self(days))
     }
@@ -83,6 +85,15 @@ impl Weekdays {
     pub fn has(&self, date: Date) -> bool {
         self.0[date.weekday().to_monday_zero_offset().unsigned_abs() as usize]
     }
+}
+
+/// Replaces each of the names in a text by its position among them, from 1.
+fn names_to_numbers(text: &str, names: &[&str]) -> String {
+    let mut text = text.to_owned();
+    for (index, name) in names.iter().enumerate() {
+        text = text.replace(name, &(index + 1).to_string());
+    }
+    text
 }
 
 impl Calendar {
@@ -135,11 +146,9 @@ impl Calendar {
         let [minute, hour, day, month, weekday] = text.split_whitespace().collect::<Vec<_>>()[..] else {
             return Err("a cron expression has five fields: minute, hour, day, month and weekday".into());
         };
-        let month =
-            (1..).zip(MONTHS).fold(month.to_owned(), |text, (number, name)| text.replace(name, &number.to_string()));
-        let named = (1..).zip(WEEKDAYS.map(|name| &name[..3]));
-        let numbered =
-            named.fold(weekday.replace("sun-", "0-"), |text, (number, name)| text.replace(name, &number.to_string()));
+        let month = names_to_numbers(month, &MONTHS);
+        // Sunday is 7, except at the start of a range.
+        let numbered = names_to_numbers(&weekday.replace("sun-", "0-"), &WEEKDAYS.map(|name| &name[..3]));
         let numbers = WEEKDAY.set(&numbered, "-")?;
         Ok(Self {
             weekdays: Weekdays([1, 2, 3, 4, 5, 6, 7].map(|day| numbers.contains(&day) || numbers.contains(&(day % 7)))),
@@ -174,13 +183,17 @@ impl Calendar {
 
     /// The first matching time of day, after `time` if that is given.
     fn time_after(&self, time: Option<Time>) -> Option<Time> {
+        // Second -1 lies before every time of the day.
         let after = time.map_or((0, 0, -1), |time| (time.hour().into(), time.minute().into(), time.second().into()));
-        let minutes = self.hours.range(after.0..).flat_map(|hour| self.minutes.iter().map(|minute| (*hour, *minute)));
-        let minutes = minutes.filter(|minute| *minute >= (after.0, after.1));
-        let mut times =
-            minutes.flat_map(|(hour, minute)| self.seconds.iter().map(move |second| (hour, minute, *second)));
-        let (hour, minute, second) = times.find(|time| *time > after)?;
-        Time::new(hour.try_into().ok()?, minute.try_into().ok()?, second.try_into().ok()?, 0).ok()
+        let (first_hour, first_minute, _) = after;
+        for &hour in self.hours.range(first_hour..) {
+            for &minute in self.minutes.iter().filter(|minute| (hour, **minute) >= (first_hour, first_minute)) {
+                if let Some(&second) = self.seconds.iter().find(|second| (hour, minute, **second) > after) {
+                    return Time::new(hour.try_into().ok()?, minute.try_into().ok()?, second.try_into().ok()?, 0).ok();
+                }
+            }
+        }
+        None
     }
 }
 

@@ -52,44 +52,57 @@ enum Rule {
     At(Calendar),
 }
 
+impl Rule {
+    /// Parses one part of a schedule. A list of times gives one rule for each.
+    fn parse(part: &str) -> Result<Vec<Self>, String> {
+        if part.is_empty() {
+            return Err("the schedule is empty: to disable scheduled runs, write manual".into());
+        }
+        // A calendar event can have a comma too, as in `*:0,15:00`.
+        if part.contains(',') && part.split(',').all(is_plain_time) {
+            return part.split(',').map(|time| Calendar::systemd(time).map(Self::At)).collect();
+        }
+
+        let rule = match part.split_once(' ') {
+            Some(("every", span)) => match u64::try_from(stored::duration(span)?.as_millis()) {
+                Ok(millis @ 1000..) => Self::Every(millis),
+                _ => return Err(format!("the interval {span} is out of range: the minimum is 1s")),
+            },
+            Some(("cron", line)) => Self::At(Calendar::cron(line)?),
+            _ => Self::At(Calendar::systemd(part).map_err(|why| format!("{why}. {FORMS}"))?),
+        };
+        Ok(vec![rule])
+    }
+
+    /// Whether it names a date that does not exist, such as February 30.
+    fn never_occurs(&self) -> bool {
+        let Self::At(calendar) = self else { return false };
+        let occurs_after = |start: UnixMillis| calendar.after(civil(&TimeZone::UTC, start)).is_some();
+        !occurs_after(UnixMillis(0)) && !occurs_after(SAMPLE)
+    }
+}
+
+/// Whether a text has the form `8:00` or `20:00:30`, without ranges or wildcards.
+fn is_plain_time(text: &str) -> bool {
+    let is_digits = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
+    let Some((hour, rest)) = text.trim().split_once(':') else { return false };
+    is_digits(hour) && rest.split(':').all(|part| part.len() == 2 && is_digits(part))
+}
+
 impl Schedule {
     /// Parses `manual`, or rules separated by `;` such as `every 4h`, `02:00`, `08:00, 20:00`, `cron 0 2 * * *`,
     /// `mon..fri 8..17:0/15` and `daily`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut rules = Vec::new();
-        for part in text.split(';').map(str::trim).filter(|_| text != "manual") {
-            // Distinguishes a list of times from a calendar event with a comma, such as `*:0,15:00`.
-            let is_time = |time: &str| {
-                let is_digits = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
-                let is_minute = |minute: &str| minute.len() == 2 && is_digits(minute);
-                time.trim()
-                    .split_once(':')
-                    .is_some_and(|(hour, rest)| is_digits(hour) && rest.split(':').all(is_minute))
-            };
-            let is_times = part.contains(',') && part.split(',').all(is_time);
-            match part.split_once(' ') {
-                _ if part.is_empty() => {
-                    return Err("the schedule is empty: to disable scheduled runs, write manual".into());
-                }
-                _ if is_times => {
-                    for time in part.split(',') {
-                        rules.push(Rule::At(Calendar::systemd(time)?));
-                    }
-                }
-                Some(("every", span)) => match u64::try_from(stored::duration(span)?.as_millis()) {
-                    Ok(millis @ 1000..) => rules.push(Rule::Every(millis)),
-                    _ => return Err(format!("the interval {span} is out of range: the minimum is 1s")),
-                },
-                Some(("cron", line)) => rules.push(Rule::At(Calendar::cron(line)?)),
-                _ => rules.push(Rule::At(Calendar::systemd(part).map_err(|why| format!("{why}. {FORMS}"))?)),
+        if text != "manual" {
+            for part in text.split(';').map(str::trim) {
+                rules.extend(Rule::parse(part)?);
             }
         }
-        let never = |rule: &Rule| matches!(rule, Rule::At(calendar) if calendar.after(civil(&TimeZone::UTC, UnixMillis(0))).is_none() && calendar.after(civil(&TimeZone::UTC, SAMPLE)).is_none());
-        if rules.iter().any(never) {
-            Err("this date never occurs".into())
-        } else {
-            Ok(Self { text: text.into(), rules })
+        if rules.iter().any(Rule::never_occurs) {
+            return Err("this date never occurs".into());
         }
+        Ok(Self { text: text.into(), rules })
     }
 
     /// Whether runs are made by hand only.
@@ -203,8 +216,12 @@ impl Timetable {
 
     /// The first moment at or after `at` at which a run is allowed.
     pub fn open_from(&self, at: UnixMillis) -> UnixMillis {
-        let opens = |window: &Window| instant(&self.zone, window.opens_after(civil(&self.zone, at))?);
-        self.windows.iter().filter(|_| !self.is_open(at)).filter_map(opens).min().map_or(at, |opens| opens.max(at))
+        if self.windows.is_empty() || self.is_open(at) {
+            return at;
+        }
+        let opening = |window: &Window| instant(&self.zone, window.opens_after(civil(&self.zone, at))?);
+        let first_opening = self.windows.iter().filter_map(opening).min();
+        first_opening.map_or(at, |opening| opening.max(at))
     }
 
     /// The due time of the next run, if any, which may be in the past. The first run is due immediately.
@@ -242,8 +259,8 @@ impl Timetable {
             runs.covered = Some(now);
             slot = self.slot_after(now);
         }
-        let retry = runs.planned.filter(|_| runs.failures > 0);
-        runs.planned = slot.into_iter().chain(retry).min();
+        let retry = if runs.failures > 0 { runs.planned } else { None };
+        runs.planned = [slot, retry].into_iter().flatten().min();
         runs.schedule.clone_from(&self.schedule.text);
     }
 
@@ -258,36 +275,61 @@ impl Timetable {
     /// Records a run, and returns the number of missed slots that it catches up on. A failed run passes `retry`, the
     /// initial backoff, which doubles with each failure.
     pub fn note(&self, runs: &mut Runs, (began, ended): (UnixMillis, UnixMillis), retry: Option<Duration>) -> u32 {
-        let first = runs.covered.filter(|_| runs.schedule == self.schedule.text).and_then(|at| self.slot_after(at));
-        let slots = std::iter::successors(first, |last| self.slot_after(*last)).take(SLOTS_MAX);
-        let passed = slots.take_while(|slot| *slot <= began).filter(|slot| self.is_open(*slot)).count();
-        let doublings = runs.failures.min(16);
-        let pause = retry.map(|first| Backoff::new(first, RETRY_MAX.max(first)).delay(doublings));
-        let covered = runs.covered.filter(|at| at.since(began) <= STEP_BACK_MS).map_or(began, |at| at.max(began));
-        // Bound the end time, in case the clock jumped during the run.
-        let retry_at = pause.map(|pause| ended.min(began.plus_secs(7 * 86_400)).plus_secs(pause.as_secs()));
+        let missed = self.slots_passed(runs, began).saturating_sub(1);
+
+        let covered = match runs.covered {
+            // A small step back of the clock must not make a slot due again.
+            Some(covered) if covered.since(began) <= STEP_BACK_MS => covered.max(began),
+            _ => began,
+        };
+        let retry_at = retry.map(|first_pause| {
+            let pause = Backoff::new(first_pause, RETRY_MAX.max(first_pause)).delay(runs.failures.min(16));
+            // Bound the end time, in case the clock jumped during the run.
+            let ended = ended.min(began.plus_secs(7 * 86_400));
+            ended.plus_secs(pause.as_secs())
+        });
         *runs = Runs {
             covered: Some(covered),
             schedule: self.schedule.text.clone(),
-            failures: retry.map_or(0, |_| runs.failures.saturating_add(1)),
-            planned: self.slot_after(covered).into_iter().chain(retry_at).min(),
+            failures: if retry.is_some() { runs.failures.saturating_add(1) } else { 0 },
+            planned: [self.slot_after(covered), retry_at].into_iter().flatten().min(),
         };
-        u32::try_from(passed.saturating_sub(1)).unwrap_or(u32::MAX)
+        u32::try_from(missed).unwrap_or(u32::MAX)
+    }
+
+    /// The number of allowed slots after the last run, up to `until`. It is 0 if the schedule has changed since that run.
+    fn slots_passed(&self, runs: &Runs, until: UnixMillis) -> usize {
+        let Some(covered) = runs.covered else { return 0 };
+        if runs.schedule != self.schedule.text {
+            return 0;
+        }
+        let slots = std::iter::successors(self.slot_after(covered), |last| self.slot_after(*last)).take(SLOTS_MAX);
+        slots.take_while(|slot| *slot <= until).filter(|slot| self.is_open(*slot)).count()
     }
 
     /// The longest gap between runs on a machine that is always on, or `None` if runs do not recur.
     pub fn gap_max(&self) -> Option<Duration> {
         let next = |last: &UnixMillis| Some(self.open_from(self.slot_after(*last)?));
-        let runs = std::iter::successors(next(&SAMPLE), next).take(SLOTS_MAX);
-        let runs = runs.scan(0, |beyond, run| {
-            *beyond += u8::from(run > SAMPLE.plus_secs(SAMPLE_SECS));
-            (*beyond <= 2).then_some(run)
-        });
-        let runs: Vec<UnixMillis> = runs.collect();
+        let sample_end = SAMPLE.plus_secs(SAMPLE_SECS);
+        let mut runs = Vec::new();
+        let mut runs_after_sample = 0;
+        for run in std::iter::successors(next(&SAMPLE), next).take(SLOTS_MAX) {
+            // Two runs after the sample period are included, so that even a rare schedule has a gap.
+            if run > sample_end {
+                runs_after_sample += 1;
+            }
+            if runs_after_sample > 2 {
+                break;
+            }
+            runs.push(run);
+        }
+
+        let mut gaps: Vec<u64> = runs.windows(2).map(|pair| pair[1].since(pair[0])).collect();
         // A frequent schedule reaches `SLOTS_MAX` before the days that it skips, so sample each day too.
-        let days =
-            (0..SAMPLE_SECS).step_by(86_400).map(|secs| SAMPLE.plus_secs(secs)).filter(|_| runs.len() == SLOTS_MAX);
-        let waits = days.filter_map(|day| Some(next(&day)?.since(day)));
-        runs.windows(2).map(|pair| pair[1].since(pair[0])).chain(waits).max().map(Duration::from_millis)
+        if runs.len() == SLOTS_MAX {
+            let days = (0..SAMPLE_SECS).step_by(86_400).map(|secs| SAMPLE.plus_secs(secs));
+            gaps.extend(days.filter_map(|day| Some(next(&day)?.since(day))));
+        }
+        gaps.into_iter().max().map(Duration::from_millis)
     }
 }

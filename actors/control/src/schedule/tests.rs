@@ -166,7 +166,9 @@ fn laptop_runs_each_due_slot_once_and_reports_missed_ones() {
         let is_awake = |real: &UnixMillis| (8..22).contains(&civil(&berlin(), *real).hour()) && !away.contains(real);
         let polls: Vec<UnixMillis> =
             (first.0..=last.0).step_by(5 * MINUTE as usize).map(UnixMillis).filter(is_awake).collect();
-        polls.iter().for_each(|real| laptop.poll(*real, *real));
+        for real in polls.iter() {
+            laptop.poll(*real, *real);
+        }
 
         // Each slot is covered by the first check at or after it.
         let mut expected = std::collections::BTreeMap::<UnixMillis, u32>::new();

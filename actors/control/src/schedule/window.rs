@@ -17,8 +17,17 @@ pub struct Window {
     closes: u16,
 }
 
+/// Parses a time from `00:00` to `24:00` into minutes since midnight.
+fn minute_of_day(time: &str) -> Option<u16> {
+    let (hour, minute) = time.split_once(':')?;
+    let hour: u8 = hour.parse().ok()?;
+    let minute: u8 = minute.parse().ok()?;
+    let total = u16::from(hour) * 60 + u16::from(minute);
+    (minute < 60 && total <= DAY_MINUTES).then_some(total)
+}
+
 impl Window {
-    /// `22:00-06:00`, `mon..fri 08:00-18:00`, `sat,sun`.
+    /// Parses a window such as `22:00-06:00`, `mon..fri 08:00-18:00` or `sat,sun`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is not a window: write 22:00-06:00, or mon..fri 08:00-18:00");
         let (days, hours) = match text.split_whitespace().collect::<Vec<_>>()[..] {
@@ -27,15 +36,13 @@ impl Window {
             [days, hours] => (Weekdays::parse(days)?, hours),
             _ => return Err(wrong()),
         };
-        let minutes = |time: &str| {
-            let (hour, minute) = time.split_once(':')?;
-            let hour: u8 = hour.parse().ok()?;
-            let minute: u8 = minute.parse().ok()?;
-            Some(u16::from(hour) * 60 + u16::from(minute)).filter(|all| minute < 60 && *all <= DAY_MINUTES)
-        };
-        let ends = hours.split_once('-').and_then(|(opens, closes)| minutes(opens).zip(minutes(closes)));
-        let (opens, closes) =
-            ends.filter(|(opens, closes)| opens != closes && *opens < DAY_MINUTES).ok_or_else(wrong)?;
+
+        let (opens, closes) = hours.split_once('-').ok_or_else(wrong)?;
+        let opens = minute_of_day(opens).ok_or_else(wrong)?;
+        let closes = minute_of_day(closes).ok_or_else(wrong)?;
+        if opens == closes || opens >= DAY_MINUTES {
+            return Err(wrong());
+        }
         Ok(Self { days, opens, closes })
     }
 

@@ -26,7 +26,7 @@ pub fn without_dates(name: &str, made: Date) -> String {
     let formats = long.iter().map(String::as_str).chain(CLEAR_FORMATS.split(' '));
     let formats = formats.chain(short.iter().map(String::as_str)).chain(VAGUE_FORMATS.split(' '));
     let year = made.year().unsigned_abs().into();
-    formats.map(|format| replace(name, format, year)).find(|it| it != name).unwrap_or_else(|| name.into())
+    formats.map(|format| replace(name, format, year)).find(|masked| masked != name).unwrap_or_else(|| name.into())
 }
 
 /// Like [`without_dates`], but only for the formats that nothing else has.
@@ -148,11 +148,14 @@ fn skip_time(mut text: &str, lacks_month: bool) -> &str {
         let rest = text.trim_start_matches(|it: char| it.is_ascii_digit() || SEPARATORS.contains(&it));
         let (word, after) = rest.split_at(word(rest).len());
         let follows_number = text[..text.len() - rest.len()].ends_with(|it: char| it.is_ascii_digit());
-        let is_unit =
-            follows_number && matches!(word, "h" | "m" | "s") || matches!(word, "W" | "Q") && digits(after) > 0;
-        let is_name = after_name(rest, WEEKDAYS).is_some() && digits(after) == 0
-            || lacks_month && after_name(rest, MONTHS).is_some();
-        if !is_unit && !is_name && !TIME_WORDS.split(' ').any(|known| known == word) {
+
+        // The units are those of `12h30m`, and the periods those of `2024-W07` and `2024-Q1`.
+        let is_unit = follows_number && matches!(word, "h" | "m" | "s");
+        let is_period = matches!(word, "W" | "Q") && digits(after) > 0;
+        let is_weekday = after_name(rest, WEEKDAYS).is_some() && digits(after) == 0;
+        let is_month = lacks_month && after_name(rest, MONTHS).is_some();
+        let is_time_word = TIME_WORDS.split(' ').any(|known| known == word);
+        if !(is_unit || is_period || is_weekday || is_month || is_time_word) {
             return rest;
         }
         text = after;

@@ -142,26 +142,29 @@ impl<'a> Usage<'a> {
     }
 
     fn mask(&self, original: &Original) -> Group {
-        // Elsewhere, a name such as `OldLaptop` or `iPhone` looks just as random, and belongs to other data.
-        let mask_random = |text: &str, separators: &[char]| {
-            let is_suffix = |token: &str| separators.iter().any(|before| text.contains(&format!("{before}{token}")));
-            let is_of_uuid = |token: &str| find_uuid(text).is_some_and(|uuid| uuid.ends_with(token));
-            let is_pid = |token: &str| token.len() >= PID_LEN_MIN && token.bytes().all(|byte| byte.is_ascii_digit());
-            without_random_parts(text, |part| {
-                let is_random = if is_temporary(text) {
-                    looks_random(part) || is_pid(part)
-                } else {
-                    looks_random(part) && (is_suffix(part) || is_of_uuid(part))
-                };
-                self.is_single(part) && is_random
-            })
-        };
         let mask_path = |path: &String| {
             // A directory for each month is a source of its own if it was backed up again and again.
-            mask_random(&dates::without_own_date(path, day(original.at), self.is_single(path)), &['.'])
+            let undated = dates::without_own_date(path, day(original.at), self.is_single(path));
+            self.mask_random(&undated, &['.'])
         };
         let paths = original.paths.iter().map(mask_path).collect();
-        Group { name: mask_random(&original.name, &['.', '-', '_']), paths, is_batched: false }
+        Group { name: self.mask_random(&original.name, &['.', '-', '_']), paths, is_batched: false }
+    }
+
+    /// Masks the random parts of a name or path that occur only once. A suffix begins with one of the `separators`.
+    fn mask_random(&self, text: &str, separators: &[char]) -> String {
+        let is_suffix = |part: &str| separators.iter().any(|separator| text.contains(&format!("{separator}{part}")));
+        let is_of_uuid = |part: &str| find_uuid(text).is_some_and(|uuid| uuid.ends_with(part));
+        let is_pid = |part: &str| part.len() >= PID_LEN_MIN && part.bytes().all(|byte| byte.is_ascii_digit());
+        without_random_parts(text, |part| {
+            let is_random = if is_temporary(text) {
+                looks_random(part) || is_pid(part)
+            } else {
+                // Here a name such as `OldLaptop` or `iPhone` looks just as random, and belongs to other data.
+                looks_random(part) && (is_suffix(part) || is_of_uuid(part))
+            };
+            self.is_single(part) && is_random
+        })
     }
 }
 

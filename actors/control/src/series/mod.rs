@@ -159,42 +159,48 @@ impl NewBackup {
 
     /// Chooses among the series of the backup's job.
     pub fn choose(&self, known: &[Series], survey: &Survey) -> Choice {
-        let has_same_sources = |series: &Series| series.derived() == self.derived;
-        // The policy's backup has more than the others, so it may take over a series that an earlier release began.
-        let has_same_exclusions = |series: &Series| {
-            series.has_own_exclusions() == self.traits.has_own_exclusions()
-                || self.is_plain() && series.note().is_none()
-        };
-        let mut candidates: Vec<&Series> = known.iter().collect();
-        candidates
-            .retain(|series| (has_same_sources(series) || self.extends(series, survey)) && has_same_exclusions(series));
-
+        let candidates: Vec<&Series> = known.iter().filter(|series| self.is_candidate(series, survey)).collect();
         let labels = if self.is_plain() { Labels::new() } else { self.labels(&candidates) };
-        let is_fit = |series: &&Series| {
+        let has_fitting_labels = |series: &&Series| {
             if self.is_plain() { series.labels().is_empty() } else { series.is_for(&self.traits, &labels) }
         };
-        // The same sources come before fewer, or a source that comes and goes would leave a series behind each time.
-        let rank = |series: &&Series| {
-            let is_policys = series.is_of_policy() && self.origin == Origin::Policy;
-            let has_same_traits = series.members.first().is_some_and(|newest| newest.traits == self.traits);
-            (is_policys, has_same_sources(series), has_same_traits && !self.is_plain(), series.sequence())
-        };
-        let continued = candidates.into_iter().filter(is_fit).max_by_key(rank);
+        let continued = candidates.into_iter().filter(has_fitting_labels).max_by_key(|series| self.rank(series));
 
         let was_extended = continued.and_then(Series::note).is_some_and(|note| note.is_extended);
         let is_of_policy = self.origin == Origin::Policy || continued.is_some_and(Series::is_of_policy);
+        let lists_sources = is_of_policy || self.can_extend();
         let note = SeriesNote {
             derived: self.derived,
-            sources: self.sources.iter().filter(|_| is_of_policy || self.can_extend()).cloned().collect(),
+            sources: if lists_sources { self.sources.iter().cloned().collect() } else { Default::default() },
             is_of_policy,
             has_own_exclusions: self.traits.has_own_exclusions(),
-            is_extended: was_extended || continued.is_some_and(|series| !has_same_sources(series)),
+            is_extended: was_extended || continued.is_some_and(|series| !self.has_sources_of(series)),
             labels: self.traits.among(&labels).into_iter().take(note::LABELS_MAX).collect(),
         };
         Choice { continued: continued.map(|series| series.id), note }
     }
 
-    /// The traits that tell the backups in these series, and this one, apart.
+    fn has_sources_of(&self, series: &Series) -> bool {
+        series.derived() == self.derived
+    }
+
+    /// Whether the sources and exclusions of this backup allow it to continue a series.
+    fn is_candidate(&self, series: &Series, survey: &Survey) -> bool {
+        let has_same_exclusions = series.has_own_exclusions() == self.traits.has_own_exclusions();
+        // The policy's backup has more than the others, so it may take over a series that an earlier release began.
+        let may_take_over = self.is_plain() && series.note().is_none();
+        (self.has_sources_of(series) || self.extends(series, survey)) && (has_same_exclusions || may_take_over)
+    }
+
+    /// A sort key that is greatest for the series that this backup should continue.
+    fn rank(&self, series: &Series) -> (bool, bool, bool, u64) {
+        let are_both_of_policy = series.is_of_policy() && self.origin == Origin::Policy;
+        let has_same_traits = series.members.first().is_some_and(|newest| newest.traits == self.traits);
+        // The same sources come before fewer, or a source that comes and goes would leave a series behind each time.
+        (are_both_of_policy, self.has_sources_of(series), has_same_traits && !self.is_plain(), series.sequence())
+    }
+
+    /// The traits that distinguish this backup and those in these series from each other.
     fn labels(&self, candidates: &[&Series]) -> Labels {
         let mut labels: Labels = candidates.iter().flat_map(|series| series.labels()).collect();
         if self.origin == Origin::Stream {

@@ -32,41 +32,54 @@ impl ForgetSelection<'_> {
     /// The selected snapshots whose mark would change, oldest first. Pinned snapshots are never among them.
     pub fn apply(&self, snapshots: &[ReviewedSnapshot]) -> Vec<SnapshotRecord> {
         let named: BTreeSet<SnapshotId> = self.named.iter().flat_map(|named| with_parts(named, snapshots)).collect();
-        let is_selected = |it: &&ReviewedSnapshot| {
-            let is_named = self.all || named.contains(&it.record.id);
-            let is_expired = self.expired && it.keep.as_ref().is_some_and(Vec::is_empty);
-            match it.disposition {
-                None => is_named || is_expired,
-                Some(Disposition::Forgotten(known)) if known.purged.is_none() && known.by != ForgottenBy::AdminNow => {
-                    if self.now {
-                        is_named || is_expired || self.forgotten
-                    } else {
-                        // A change of the policy would bring an expired snapshot back.
-                        is_named && matches!(known.by, ForgottenBy::Policy(_))
-                    }
-                }
-                Some(_) => false,
+        let mut selected = Vec::new();
+        for snapshot in snapshots {
+            let is_in_job = self.job.is_none_or(|job| is_of_job(&snapshot.record, job));
+            let is_named = self.all || named.contains(&snapshot.record.id);
+            if is_in_job && self.would_change(snapshot, is_named) {
+                selected.push(snapshot.record.clone());
             }
-        };
-        let is_in_job = |it: &&ReviewedSnapshot| self.job.is_none_or(|job| is_of_job(&it.record, job));
-        snapshots.iter().filter(is_in_job).filter(is_selected).map(|it| it.record.clone()).collect()
+        }
+        selected
+    }
+
+    /// Whether the selection includes this snapshot, and forgetting it would change its disposition.
+    fn would_change(&self, snapshot: &ReviewedSnapshot, is_named: bool) -> bool {
+        let is_expired = self.expired && snapshot.keep.as_ref().is_some_and(Vec::is_empty);
+        let Some(disposition) = &snapshot.disposition else { return is_named || is_expired };
+        let Disposition::Forgotten(forgotten) = disposition else { return false };
+        if forgotten.purged.is_some() || forgotten.by == ForgottenBy::AdminNow {
+            return false;
+        }
+
+        if self.now {
+            is_named || is_expired || self.forgotten
+        } else {
+            // A change of the policy would bring an expired snapshot back.
+            is_named && matches!(forgotten.by, ForgottenBy::Policy(_))
+        }
     }
 }
 
 /// The id of a snapshot and, if it is complete, the ids of the partial snapshots that led up to it.
 fn with_parts(snapshot: &SnapshotRecord, all: &[ReviewedSnapshot]) -> Vec<SnapshotId> {
-    let earlier = all.iter().rev().map(|it| &it.record).filter(|it| {
-        (it.repository, it.commit.series) == (snapshot.repository, snapshot.commit.series)
-            && it.commit.sequence < snapshot.commit.sequence
-    });
-    let parts = earlier.take_while(|it| snapshot.commit.complete && !it.commit.complete);
-    parts.map(|it| it.id).chain([snapshot.id]).collect()
+    if !snapshot.commit.complete {
+        return vec![snapshot.id];
+    }
+    let is_earlier_in_series = |other: &&SnapshotRecord| {
+        other.repository == snapshot.repository
+            && other.commit.series == snapshot.commit.series
+            && other.commit.sequence < snapshot.commit.sequence
+    };
+    let newest_first = all.iter().rev().map(|reviewed| &reviewed.record);
+    let parts = newest_first.filter(is_earlier_in_series).take_while(|earlier| !earlier.commit.complete);
+    parts.map(|part| part.id).chain([snapshot.id]).collect()
 }
 
 /// Whether forgetting `selected` leaves the client without a visible complete snapshot.
 pub fn leaves_no_complete_snapshot(snapshots: &[ReviewedSnapshot], selected: &[SnapshotRecord]) -> bool {
     let ids: BTreeSet<SnapshotId> = selected.iter().map(|snapshot| snapshot.id).collect();
     let mut visible =
-        snapshots.iter().filter(|it| it.disposition.is_none_or(|disposition| disposition == Disposition::Pinned));
-    !visible.any(|it| it.record.commit.complete && !ids.contains(&it.record.id))
+        snapshots.iter().filter(|snapshot| matches!(snapshot.disposition, None | Some(Disposition::Pinned)));
+    !visible.any(|snapshot| snapshot.record.commit.complete && !ids.contains(&snapshot.record.id))
 }

@@ -91,14 +91,22 @@ impl<'a> ShrinkageSearch<'a> {
         let series = earlier.iter().copied().filter(|snapshot| snapshot.commit.series == chosen.commit.series);
         let series: Vec<_> = series.collect();
 
+        // The series that have a snapshot after the first one of the chosen series are still in use.
         let first = series.last().map_or(chosen.id, |first| first.id);
         let since_first = complete.iter().take_while(|snapshot| snapshot.id != first);
         let continued = since_first.map(|snapshot| snapshot.commit.series).collect();
 
+        // The last snapshot of each other series, unless an admin has confirmed the loss in the snapshot after it.
         let mut seen = BTreeSet::from([chosen.commit.series]);
-        let last_of_series = earlier.windows(2).filter(|pair| seen.insert(pair[1].commit.series));
-        let others = last_of_series.filter(|pair| !pair[0].is_loss_confirmed()).map(|pair| pair[1]);
-        Self { series, others: others.take(OTHER_SERIES_MAX).collect(), continued, read: BTreeMap::new() }
+        let mut others = Vec::new();
+        for (successor, snapshot) in earlier.iter().zip(earlier.iter().skip(1)) {
+            let is_last_of_series = seen.insert(snapshot.commit.series);
+            if is_last_of_series && !successor.is_loss_confirmed() {
+                others.push(*snapshot);
+            }
+        }
+        others.truncate(OTHER_SERIES_MAX);
+        Self { series, others, continued, read: BTreeMap::new() }
     }
 
     /// The snapshots whose manifests are needed next.
@@ -146,7 +154,7 @@ impl<'a> ShrinkageSearch<'a> {
         // A missing source can start a new series. The smaller backup is deliberate if the old one goes on, or if its
         // sources are the policy's, because only an edit changes those.
         let is_deliberate = after.is_of_policy || self.continued.contains(&other.commit.series);
-        (covers_all || covers_some && !is_deliberate) && before.shrinks_to(after, after.excluded)
+        (covers_all || (covers_some && !is_deliberate)) && before.shrinks_to(after, after.excluded)
     }
 
     /// The ages of the snapshots that are held, or that were held when the chosen one was made.
@@ -154,7 +162,11 @@ impl<'a> ShrinkageSearch<'a> {
         // The hold has ended if the files were restored later, but the chosen snapshot is no better for that.
         let is_attacked = self.series.first().is_some_and(|chosen| chosen.looks_attacked());
         let has_hold = self.series.iter().skip(1).any(|snapshot| snapshot.is_held());
-        let last_good = self.series.iter().position(|it| !it.looks_attacked()).filter(|_| is_attacked && !has_hold);
+        let last_good = if is_attacked && !has_hold {
+            self.series.iter().position(|snapshot| !snapshot.looks_attacked())
+        } else {
+            None
+        };
         (1..self.series.len()).filter(move |age| self.series[*age].is_held() || Some(*age) == last_good)
     }
 

@@ -61,15 +61,20 @@ impl Unlisted {
         let has_import = record.imported().or(selected.imported()).is_some();
         let is_newer =
             if has_import { record.taken_at() > selected.taken_at() } else { self.lease > selected.commit.lease };
-        // Its sources are unknown without the manifest, so a snapshot of its series that was passed over stands in.
-        let series = record.commit.series;
-        // Jobs alternate, so an older snapshot of another job counts as passed over too.
-        let is_later = |it: &SnapshotRecord| it.commit.lease > selected.commit.lease;
-        let mut passed_over =
-            listed.iter().filter(|it| it.commit.complete && (is_later(it) || !is_same_job(it, selected)));
-        let has_other_sources = (has_path || !filter.sources.is_empty())
-            && series != selected.commit.series
-            && passed_over.any(|snapshot| snapshot.commit.series == series);
+        let selects_by_source = has_path || !filter.sources.is_empty();
+        let has_other_sources = selects_by_source && is_of_passed_over_series(record, selected, listed);
         record.commit.complete && is_newer && filter.accepts_record(record) && !has_other_sources
     }
+}
+
+/// Whether the choice of `selected` has passed over a listed snapshot of this record's series. The record's sources are
+/// unknown without its manifest, so that snapshot stands in for it.
+fn is_of_passed_over_series(record: &SnapshotRecord, selected: &SnapshotRecord, listed: &[SnapshotRecord]) -> bool {
+    if record.commit.series == selected.commit.series {
+        return false;
+    }
+    let mut of_series =
+        listed.iter().filter(|other| other.commit.complete && other.commit.series == record.commit.series);
+    // Jobs alternate, so an older snapshot of another job counts as passed over too.
+    of_series.any(|other| other.commit.lease > selected.commit.lease || !is_same_job(other, selected))
 }

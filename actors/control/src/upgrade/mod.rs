@@ -117,8 +117,12 @@ impl Step {
 impl Upgrades {
     /// Updates the pending upgrade, and returns whether an attempt is due.
     pub fn plan(&mut self, goal: UpgradeGoal<'_>, now: UnixMillis) -> bool {
+        // A backup by the new version ends its probation.
         self.probation.take_if(|probation| goal.backed_up > Some(probation.step.at));
-        let undoable = self.last.as_ref().filter(|last| now < last.at.plus_secs(UNDO_SECS)).and_then(Step::range);
+
+        // A downgrade is allowed only to undo the last upgrade, and only for a while.
+        let recent_upgrade = self.last.as_ref().filter(|last| now < last.at.plus_secs(UNDO_SECS));
+        let undoable = recent_upgrade.and_then(Step::range);
         let undoes = |wanted| undoable.as_ref().is_some_and(|range| range.end == *goal.own && range.contains(wanted));
         let Some(wanted) = goal.wanted.filter(|wanted| *wanted > goal.own || undoes(*wanted)) else {
             self.pending = None;
@@ -127,7 +131,7 @@ impl Upgrades {
         let version = wanted.to_string();
         let terms = goal.terms;
         let delay = if wanted < goal.own { Duration::ZERO } else { goal.delay.min(PAUSE_MAX) };
-        let known = self.pending.take().filter(|known| (&known.version, known.terms) == (&version, terms));
+        let known = self.pending.take().filter(|known| known.version == version && known.terms == terms);
         let due = now.plus_secs(delay.as_secs());
         let pending = self.pending.insert(known.unwrap_or(Pending { version, terms, due, attempts: 0, failed: None }));
         // A due time far in the future was recorded while the clock was ahead.
@@ -187,7 +191,9 @@ impl Upgrades {
 
     /// Records a clean shutdown.
     pub fn note_stopped(&mut self) {
-        self.probation.iter_mut().for_each(|probation| probation.starts = 0);
+        if let Some(probation) = &mut self.probation {
+            probation.starts = 0;
+        }
     }
 
     /// The last failure of the pending upgrade, as a report for orchestrators and as a description.

@@ -29,7 +29,9 @@ fn rollout_selects_its_percentage_and_grows_monotonically() {
     assert!((900..1100).contains(&tenth.len()) && tenth.iter().all(|client| half.contains(client)));
     assert_eq!([share("1.2.0 0%").len(), share("1.2.0").len()], [0, clients.len()]);
     assert_eq!(Rollout::parse("none"), Ok(None));
-    ["1.2", "1.2.0 10", "1.2.0 101%", "none 10%", ""].iter().for_each(|text| _ = Rollout::parse(text).unwrap_err());
+    for text in ["1.2", "1.2.0 10", "1.2.0 101%", "none 10%", ""].iter() {
+        Rollout::parse(text).unwrap_err();
+    }
 }
 
 #[test]

@@ -12,15 +12,20 @@ use crate::{
 impl JobCase<'_> {
     /// The issues of the last run, unless a later snapshot shows that they are over.
     pub(super) fn last_run(&self) -> Vec<HealthIssue> {
-        let Some(run) = self.runs.backup.filter(|_| !self.has_recovered) else { return Vec::new() };
+        let Some(run) = self.runs.backup else { return Vec::new() };
+        if self.has_recovered {
+            return Vec::new();
+        }
+
         let ignores_errors = self.terms.values.file_errors == FileErrors::Ignore;
         let mut issues = Vec::new();
         let unread = run.problems.saturating_sub(self.runs.torn_files);
         let client = || self.machine.word();
         match run.failed {
             Some(cause) => {
-                // Snapshots of the rest keep it from being late.
-                let limit = self.failing.zip(self.terms.overdue).map(|(since, it)| since.plus_secs(it.as_secs()));
+                // Snapshots of the remaining sources keep a failing job from being late, so the failure itself escalates.
+                let limit =
+                    self.failing.zip(self.terms.overdue).map(|(since, overdue)| since.plus_secs(overdue.as_secs()));
                 let is_overdue = limit.is_some_and(|limit| limit < self.machine.now);
                 let severity = match cause {
                     _ if is_overdue => Severity::Critical,

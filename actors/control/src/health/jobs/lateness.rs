@@ -45,20 +45,31 @@ impl JobCase<'_> {
     /// The likeliest reason why the job is late.
     fn delay(&self) -> Delay {
         let machine = self.machine;
-        let failed = self.runs.backup.and_then(|run| run.failed).filter(|_| !self.has_recovered);
+        let failed = self.runs.backup.and_then(|run| run.failed);
         let is_scheduled = self.runs.next_run.is_some();
         let is_silent = |at: &UnixMillis| is_scheduled && at.plus_secs(2 * REPORT_INTERVAL.as_secs()) < machine.now;
         let is_too_old = machine.report.is_some_and(|report| policy::is_older(Some(&report.agent), &JOBS_SINCE));
-        match (machine.reported_at.filter(is_silent), self.runs.waits, failed) {
-            _ if machine.is_locked_out => Delay::Idle(machine.idle()),
-            _ if self.is_at_work => Delay::Running(machine.waits_for()),
-            _ if is_too_old && !self.terms.name.is_main() => Delay::TooOld,
-            (Some(at), ..) => Delay::Silent(at),
-            (_, Some(cause), _) => Delay::Waiting(cause),
-            (.., Some(cause)) => Delay::Failed(cause),
-            _ if self.terms.is_manual() => Delay::Manual,
-            _ if !is_scheduled => Delay::Idle(machine.idle()),
-            _ => Delay::Unknown,
+
+        if machine.is_locked_out {
+            Delay::Idle(machine.idle())
+        } else if self.is_running {
+            Delay::Running(machine.waits_for())
+        } else if is_too_old && !self.terms.name.is_main() {
+            Delay::TooOld
+        } else if let Some(at) = machine.reported_at.filter(is_silent) {
+            Delay::Silent(at)
+        } else if let Some(cause) = self.runs.waits {
+            Delay::Waiting(cause)
+        } else if let Some(cause) = failed
+            && !self.has_recovered
+        {
+            Delay::Failed(cause)
+        } else if self.terms.is_manual() {
+            Delay::Manual
+        } else if !is_scheduled {
+            Delay::Idle(machine.idle())
+        } else {
+            Delay::Unknown
         }
     }
 

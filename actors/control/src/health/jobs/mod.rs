@@ -55,7 +55,7 @@ struct JobCase<'a> {
     /// The time since which its runs have failed.
     failing: Option<UnixMillis>,
     /// Whether it holds a lease.
-    is_at_work: bool,
+    is_running: bool,
 }
 
 impl Case<'_> {
@@ -70,18 +70,22 @@ impl Case<'_> {
             let job = JobCase::new(self, terms, &reports, ledger);
             let lateness = job.lateness((records, ledger));
             let is_overdue = lateness.is_some();
-            let protection = job.scheduled.filter(|_| is_overdue || !terms.name.is_main()).unwrap_or(job.protection);
+            let protection = match job.scheduled {
+                Some(scheduled) if is_overdue || !terms.name.is_main() => scheduled,
+                _ => job.protection,
+            };
             let issues: Vec<HealthIssue> = lateness.into_iter().chain(job.last_run()).chain(job.torn_files()).collect();
 
             judged.is_behind |= job.protection.is_behind;
             is_any_on_time |= terms.overdue.is_some() && !is_overdue;
+            // The machine as a whole shows the times of `main` if that is in use, and otherwise the newest of any job.
             let is_in_use = terms.overdue.is_some() || !terms.is_manual() || protection.newest.is_some();
             if terms.name.is_main() && is_in_use {
                 is_led_by_main = true;
                 judged.leading = protection;
                 judged.overdue = terms.overdue;
             } else if !is_led_by_main {
-                judged.leading = std::cmp::max_by_key(judged.leading, protection, |it| it.newest);
+                judged.leading = std::cmp::max_by_key(judged.leading, protection, |protection| protection.newest);
                 judged.overdue = judged.overdue.max(terms.overdue);
             }
             if self.terms.has_named_jobs() {
@@ -130,11 +134,13 @@ impl<'a> JobCase<'a> {
             scheduled: series.map(|scheduled| ledger.protection_by(client, |series| *series == scheduled)),
             has_recovered: false,
             failing: runs.failing_since,
-            is_at_work: ledger.leases(client).any(|lease| lease.series.job() == id),
+            is_running: ledger.leases(client).any(|lease| lease.series.job() == id),
         };
 
         // All releases report `main` in the report's own fields.
-        if let Some(known) = ledger.reported(client).filter(|_| terms.name.is_main()) {
+        if terms.name.is_main()
+            && let Some(known) = ledger.reported(client)
+        {
             let report = &known.report;
             job.runs.backup = report.backup;
             job.runs.next_run = report.next_run;

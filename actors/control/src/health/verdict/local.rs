@@ -15,7 +15,7 @@ use super::{BEFORE_CHANGE, Grade, LastGood, MachineVerdict, Tone};
 use crate::{
     health::table::{describe, new_issue},
     local_users::Concern,
-    run_outcome::RunOutcome,
+    run_outcome::{RunOutcome, is_mostly_unread},
 };
 
 /// The age up to which an assessment is current. It outlasts the pause between two inquiries and their timeout.
@@ -168,10 +168,12 @@ impl LocalVerdict {
             Some(_) => Knowledge::Current,
         };
 
-        let mut health = assessment.as_ref().and_then(|it| it.health.clone()).unwrap_or_default();
+        let assessed_health = assessment.as_ref().and_then(|answer| answer.health.clone());
+        let is_assessed = assessed_health.is_some();
+        let mut health = assessed_health.unwrap_or_default();
         add_later_runs(&mut health, assessment.as_ref(), status, now);
         // Releases up to 0.4.0 do not give the reason of a hold, which may be ransomware.
-        if assessment.is_none_or(|it| it.health.is_none()) && Concern::of(status) == Some(Concern::Held) {
+        if !is_assessed && Concern::of(status) == Some(Concern::Held) {
             health.issues.push(critical(IssueKind::Held));
         }
         if knowledge != Knowledge::Current {
@@ -209,10 +211,25 @@ impl LocalVerdict {
     }
 }
 
+impl MachineVerdict {
+    /// The verdict that follows from one backup alone, whatever snapshots the machine has made before it.
+    pub fn of_backup(run: &Run, overdue_secs: Option<u64>, now: UnixMillis) -> Self {
+        let newest = RunOutcome::of(run).protects().then_some(run.at);
+        let mut health = Health { newest, ..Health::default() };
+        if overdue_secs.is_some_and(|limit| run.at.plus_secs(limit) < now) {
+            health.issues.push(critical(IssueKind::Late));
+        }
+        if is_mostly_unread(run, 0) {
+            health.issues.push(critical(IssueKind::FileErrors));
+        }
+        Self::of(&health)
+    }
+}
+
 /// Applies the runs of which the orchestrators did not know when they answered.
 fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: &Status, now: UnixMillis) {
-    let answered_at = assessment.filter(|it| it.health.is_some()).map(|it| it.at);
-    let reported_backup = assessment.and_then(|it| it.reported_backup);
+    let answered_at = assessment.filter(|answer| answer.health.is_some()).map(|answer| answer.at);
+    let reported_backup = assessment.and_then(|answer| answer.reported_backup);
     // A backup that is dated in the future ran under a wrong clock, and may be older than the answer.
     if status.last_complete.filter(|at| *at <= now) > answered_at {
         remove_issues_that_a_backup_ends(health);
@@ -239,7 +256,8 @@ fn add_issues_of_jobs(health: &mut Health, status: &Status) {
 pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered: UnixMillis, now: UnixMillis) -> JobHealth {
     let mut health = Health { issues: std::mem::take(&mut job.issues), ..Health::default() };
     if own.backup != job.backup && own.backup.is_some() {
-        if own.newest > job.backup.map(|run| run.at) && own.newest <= Some(now) {
+        let has_completed_since = own.newest > job.backup.map(|run| run.at) && own.newest <= Some(now);
+        if has_completed_since {
             job.newest = job.newest.max(own.newest);
             remove_issues_that_a_backup_ends(&mut health);
         }
@@ -249,7 +267,9 @@ pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered: UnixMillis
     }
     // Lateness that began before the answer is in the answer.
     let late_from = job.newest.zip(job.overdue_secs).map(|(newest, limit)| newest.plus_secs(limit));
-    add(&mut health, late_from.is_some_and(|from| answered < from && from < now).then_some(IssueKind::Late));
+    if late_from.is_some_and(|from| answered < from && from < now) {
+        add(&mut health, Some(IssueKind::Late));
+    }
     JobHealth { next_run: own.next_run, waits: own.waits, issues: health.issues, ..job }
 }
 

@@ -83,7 +83,9 @@ fn only_trusting_members_are_published_in_one_run() {
     };
     assert!(own.iter().all(|(holder, _)| *holder == one));
     let mut aside = Deferred::default();
-    own.iter().for_each(|(holder, name)| aside.never(Piece::Own(*holder, *name)));
+    for (holder, name) in own.iter() {
+        aside.never(Piece::Own(*holder, *name));
+    }
     let left = next(reuse(&ledger), Trust::Untrusting, &aside, Duration::ZERO);
     assert!(matches!(left, Some(Chore::Publish { scope: Some(other), .. }) if other != one), "what is set aside waits");
 }
@@ -93,7 +95,9 @@ fn other_members_join_a_validation_unless_they_are_deferred() {
     let mut ledger = enrolled(3);
     let segments = [0, 1, 2].map(|number| commit(&mut ledger, number));
     let mut aside = Deferred::default();
-    segments[1].iter().for_each(|name| aside.failed(Piece::Own(client(1), *name), Duration::ZERO, Duration::ZERO));
+    for name in segments[1].iter() {
+        aside.failed(Piece::Own(client(1), *name), Duration::ZERO, Duration::ZERO);
+    }
 
     let others = of_other_members(reuse(&ledger), &client(0), &aside, Duration::ZERO);
     assert!(!others.is_empty());

@@ -53,14 +53,14 @@ pub fn join<'a>(addresses: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 /// The valid addresses in an orchestrator's address record.
-pub fn announced(said: &NodeAddress) -> Vec<String> {
-    let all = [said.named.clone(), said.seen.clone(), said.earlier()];
+pub fn announced(last_record: &NodeAddress) -> Vec<String> {
+    let all = [last_record.named.clone(), last_record.seen.clone(), last_record.earlier()];
     all.into_iter().flatten().filter(|address| is_address(address)).collect()
 }
 
 /// An orchestrator's address list: those that it announced, followed by the keyset's.
-pub fn of(orchestrator: &Orchestrator, said: Option<&NodeAddress>) -> String {
-    let announced = said.map(announced).unwrap_or_default();
+pub fn of(orchestrator: &Orchestrator, last_record: Option<&NodeAddress>) -> String {
+    let announced = last_record.map(announced).unwrap_or_default();
     join(announced.iter().chain([&orchestrator.address]).map(String::as_str))
 }
 
@@ -101,29 +101,31 @@ pub enum OwnAddress<'a> {
     Disputed(&'a str, &'a str),
 }
 
-/// The address record that an orchestrator should announce, if it differs from its last one (`said`). `named` comes
+/// The address record that an orchestrator should announce, if it differs from its last one (`last_record`). `named` comes
 /// from its configuration. An unconfirmed address is announced beside the last proved one.
 pub fn announcement(
     own: &Orchestrator,
-    said: Option<&NodeAddress>,
+    last_record: Option<&NodeAddress>,
     named: Option<&str>,
     learned: Option<OwnAddress<'_>>,
 ) -> Option<NodeAddress> {
-    let nothing = NodeAddress { node: own.id(), named: None, seen: None, more: Extensions::default() };
-    let said = said.unwrap_or(&nothing);
-    let said_earlier = said.earlier();
+    let empty = NodeAddress { node: own.id(), named: None, seen: None, more: Extensions::default() };
+    let last_record = last_record.unwrap_or(&empty);
+    let last_earlier = last_record.earlier();
     let (seen, earlier) = match learned {
-        None => (said.seen.as_deref(), said_earlier.as_deref()),
+        None => (last_record.seen.as_deref(), last_earlier.as_deref()),
         Some(OwnAddress::Proved(address)) => (Some(address), None),
         Some(OwnAddress::Disputed(address, other)) => (Some(address), Some(other)),
-        Some(OwnAddress::Unconfirmed(address)) => (Some(address), said_earlier.as_deref().or(said.seen.as_deref())),
+        Some(OwnAddress::Unconfirmed(address)) => {
+            (Some(address), last_earlier.as_deref().or(last_record.seen.as_deref()))
+        }
     };
 
-    let by_keyset = |address: &str| each(&own.address).any(|known| known == address);
-    let named = named.filter(|address| !by_keyset(address));
-    let seen = seen.filter(|address| !by_keyset(address) && Some(*address) != named);
+    let is_in_keyset = |address: &str| each(&own.address).any(|known| known == address);
+    let named = named.filter(|address| !is_in_keyset(address));
+    let seen = seen.filter(|address| !is_in_keyset(address) && Some(*address) != named);
     let earlier = earlier.filter(|address| Some(*address) != named && Some(*address) != seen);
-    let mut news = NodeAddress { named: named.map(Into::into), seen: seen.map(Into::into), ..nothing.clone() };
-    news.set_earlier(earlier);
-    (news != *said).then_some(news)
+    let mut new_record = NodeAddress { named: named.map(Into::into), seen: seen.map(Into::into), ..empty.clone() };
+    new_record.set_earlier(earlier);
+    (new_record != *last_record).then_some(new_record)
 }

@@ -37,7 +37,9 @@ fn failure_of_the_working_one_resets_other_backoffs() {
 fn backoff_grows_to_a_bound_and_jitter_shortens_it_by_half_at_most() {
     let wait = |failures, jitter| {
         let mut candidates = Candidates::new(&addresses(1), 0);
-        (0..failures).for_each(|_| candidates.failed("127.0.0.1:0", secs(5), jitter));
+        for _ in 0..failures {
+            candidates.failed("127.0.0.1:0", secs(5), jitter);
+        }
         match candidates.next(secs(5)) {
             Next::WaitUntil(time) => (time - secs(5)).as_millis() as u64,
             other => panic!("{other:?}"),

@@ -118,7 +118,10 @@ impl List {
     fn advice(&self, dead: &DeadExceptions, fleet: Option<&Fleet<'_>>) -> String {
         let items = self.resolved.items(FIELD);
         let compiled = self.resolved.values().exclude;
-        let item = |pattern: &String| compiled.iter().position(|text| text == pattern).and_then(|at| items.get(at));
+        let item = |pattern: &String| {
+            let position = compiled.iter().position(|text| text == pattern)?;
+            items.get(position)
+        };
         let written = |pattern: &String| item(pattern).map_or_else(|| pattern.clone(), |item| item.text.clone());
         if item(&dead.exclusion).is_some_and(|item| item.fixed) {
             return "That exclusion is fixed. To back up a path in spite of it, add the path to the sources.".into();
@@ -126,7 +129,10 @@ impl List {
 
         let involved = dead.exceptions.iter().chain([&dead.exclusion]).filter_map(item);
         let selector = involved.filter_map(selector_of).max().unwrap_or(&Selector::Cluster);
-        let mut words: Vec<String> = self.section.iter().flat_map(|path| ["--path".into(), path.clone()]).collect();
+        let mut words: Vec<String> = Vec::new();
+        if let Some(path) = &self.section {
+            words.extend(["--path".into(), path.clone()]);
+        }
         if dead.is_replaced {
             words.push(format!("{FIELD}-={}", written(&dead.exclusion)));
         }
@@ -149,7 +155,7 @@ fn displaced(old: &Layers, new: &Layers) -> Option<Finding> {
         matches!(value, Some(Value::List { replace: true, add, .. }) if !add.is_empty())
     };
     let (selector, _) = new.layers.iter().rfind(|(_, layer)| replaces(layer))?;
-    if old.layers.iter().any(|(of, layer)| of == selector && replaces(layer)) {
+    if old.layers.iter().any(|(other, layer)| other == selector && replaces(layer)) {
         return None;
     }
 
@@ -158,7 +164,7 @@ fn displaced(old: &Layers, new: &Layers) -> Option<Finding> {
     let inherited = resolved.items(FIELD).iter().filter(|item| selector_of(item) < Some(selector));
     // The patterns that an admin has written come first, because the sentence names only a few.
     let patterns: Vec<String> =
-        inherited.rev().map(|item| item.text.clone()).filter(|it| !remaining.contains(it)).collect();
+        inherited.rev().map(|item| item.text.clone()).filter(|pattern| !remaining.contains(pattern)).collect();
     (!patterns.is_empty()).then_some(Finding::Displaced { patterns })
 }
 

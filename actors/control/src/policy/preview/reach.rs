@@ -35,19 +35,21 @@ impl Effective<'_> {
     pub(super) fn differs_from(&self, other: &Self) -> bool {
         let has_main = self.job(&JobName::main()).is_some();
         let applies = |field: &Field| has_main || field.scope != Scope::Job;
-        let has_other_job = self.jobs.len() != other.jobs.len()
-            || self
-                .jobs
-                .iter()
-                .any(|job| other.job(&job.name).is_none_or(|it| differ(&job.layers, &it.layers, |_| true)));
+        let has_changed_job = self.jobs.iter().any(|job| match other.job(&job.name) {
+            Some(other_job) => differ(&job.layers, &other_job.layers, |_| true),
+            None => true,
+        });
+        let has_other_job = self.jobs.len() != other.jobs.len() || has_changed_job;
         has_other_job || differ(&self.layers, &other.layers, applies) || unknown(&self.layers) != unknown(&other.layers)
     }
 }
 
+/// Whether a field that `applies` accepts has different effective values, at the root or at any path with settings.
 fn differ(one: &Layers, other: &Layers, applies: impl Fn(&Field) -> bool) -> bool {
     let paths: BTreeSet<PathBuf> = one.paths().into_iter().chain(other.paths()).chain(["/".into()]).collect();
     paths.iter().any(|path| {
-        let [one, other] = [one, other].map(|layers| layers.resolve_at(path));
+        let one = one.resolve_at(path);
+        let other = other.resolve_at(path);
         FIELDS.iter().filter(|field| applies(field)).any(|field| meaning(&one, field) != meaning(&other, field))
     })
 }
@@ -84,20 +86,25 @@ impl Edit<'_> {
 
 /// The edits that lead from one setting to another.
 fn edits<'a>(old: Option<&'a Setting>, new: &'a Setting) -> Vec<Edit<'a>> {
-    let lists = |setting: Option<&'a Setting>| match setting.map(|setting| &setting.value) {
-        Some(Value::List { remove, add, .. }) => (&add[..], &remove[..]),
+    let (new_adds, new_removes) = match &new.value {
+        Value::One(text) => return vec![Edit { operator: "=", text }],
+        Value::List { add, remove, .. } => (add, remove),
+    };
+    let (old_adds, old_removes) = match old.map(|setting| &setting.value) {
+        Some(Value::List { add, remove, .. }) => (&add[..], &remove[..]),
         _ => (&[][..], &[][..]),
     };
-    if let Value::One(text) = &new.value {
-        return vec![Edit { operator: "=", text }];
+
+    let mut edits = Vec::new();
+    for text in new_adds.iter().filter(|text| !old_adds.contains(text)) {
+        edits.push(Edit { operator: "+=", text });
     }
-    let (had, was_removing) = lists(old);
-    let (has, removes) = lists(Some(new));
-    let added = has.iter().filter(|text| !had.contains(text));
-    let dropped = had.iter().filter(|text| !has.contains(text) && !removes.contains(text));
-    let removed = removes.iter().filter(|text| !was_removing.contains(text));
-    let additions = added.map(|text| Edit { operator: "+=", text });
-    additions.chain(dropped.chain(removed).map(|text| Edit { operator: "-=", text })).collect()
+    let no_longer_added = old_adds.iter().filter(|text| !new_adds.contains(text) && !new_removes.contains(text));
+    let newly_removed = new_removes.iter().filter(|text| !old_removes.contains(text));
+    for text in no_longer_added.chain(newly_removed) {
+        edits.push(Edit { operator: "-=", text });
+    }
+    edits
 }
 
 /// The edits in a machine's policies that another of its policies overrides.
@@ -128,8 +135,8 @@ pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Findin
 /// Reports those of the edits in the policy at `origin` that are not in force on a machine.
 fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits: Vec<Edit<'_>>) -> Option<Finding> {
     let Origin::Policy(selector, path) = origin else { return None };
-    if !key.job.is_main() {
-        machine.job(&key.job)?;
+    if !key.job.is_main() && machine.job(&key.job).is_none() {
+        return None;
     }
     let resolve = |layers: &Layers| {
         let layers = layers.of_job(&key.job);
@@ -138,12 +145,12 @@ fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits
     let resolved = resolve(&machine.layers);
     edits.retain(|edit| !edit.is_in_force(&resolved, key.field));
 
-    let ignored = resolved.unheeded.iter().find(|it| it.field == key.field && it.origin == *origin);
-    let fixed_by = ignored.and_then(|it| it.fixed_by.as_ref());
+    let ignored = resolved.unheeded.iter().find(|ignored| ignored.field == key.field && ignored.origin == *origin);
+    let fixed_by = ignored.and_then(|ignored| ignored.fixed_by.as_ref());
     if fixed_by.is_none() {
         // A path of another system, for example, is not in force without the more specific policies either.
         let mut general = machine.layers.clone();
-        general.layers.retain(|(of, _)| of <= selector);
+        general.layers.retain(|(other, _)| other <= selector);
         let general = resolve(&general);
         edits.retain(|edit| edit.is_in_force(&general, key.field));
     }
@@ -154,11 +161,16 @@ fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits
 
     let word = |edit: &Edit<'_>| format!("{}{}{}", key.field, edit.operator, shown_value(edit.text));
     let settings: Vec<String> = edits.iter().map(word).collect();
-    let mut arguments = by_path.iter().flat_map(|path| ["--path".into(), shown_value(path)]).collect::<Vec<String>>();
+    let mut arguments: Vec<String> = Vec::new();
+    if let Some(path) = by_path {
+        arguments.extend(["--path".into(), shown_value(path)]);
+    }
     arguments.extend(settings.iter().cloned());
-    let has_key =
-        |(of, layer): &(Selector, Layer)| of == by && layer.settings.contains_key(&JobKey::of(key.field, &key.job));
-    let job = if machine.layers.layers.iter().any(has_key) { key.job.clone() } else { JobName::main() };
+    // The advice changes the job's own setting only if the overriding policy has one.
+    let job_key = JobKey::of(key.field, &key.job);
+    let has_job_setting =
+        machine.layers.layers.iter().any(|(other, layer)| other == by && layer.settings.contains_key(&job_key));
+    let job = if has_job_setting { key.job.clone() } else { JobName::main() };
 
     let fleet = Some(machine.fleet);
     let cure = set_command(fleet, by, &job, &arguments);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use protocol::{job::JobName, record::Selector, wire::ClientStatus};
+use protocol::{ids::ClientId, job::JobName, record::Selector, wire::ClientStatus};
 
 use super::{Fleet, reported_agent};
 use crate::{
@@ -26,10 +26,7 @@ pub fn about_change(before: &Policies, after: &Policies, fleet: Option<&Fleet<'_
         warnings.push("The machines could not be listed, so the effects of this change on them are unknown.".into());
     }
     for (selector, layer) in after {
-        let mistakes = review::warnings(layer, before.get(selector));
-        let more = mistakes.len().saturating_sub(LISTED_MAX);
-        warnings.extend(mistakes.into_iter().take(LISTED_MAX));
-        warnings.extend((more > 0).then(|| format!("{more} more values have similar problems.")));
+        warnings.extend(limited(review::warnings(layer, before.get(selector)), "values"));
         for requirement in review::requirements(layer, before.get(selector)) {
             let programs = clients.map(|clients| programs(clients, after, selector));
             warnings.extend(ignored_by(&requirement, programs.as_deref()));
@@ -45,9 +42,17 @@ pub fn about_change(before: &Policies, after: &Policies, fleet: Option<&Fleet<'_
 
     let future = future_machines(before, after, &machines);
     let about_patterns = super::exclusions::warnings(machines.iter().chain(&future), fleet);
-    let more = about_patterns.len().saturating_sub(LISTED_MAX);
-    warnings.extend(about_patterns.into_iter().take(LISTED_MAX));
-    warnings.extend((more > 0).then(|| format!("{more} more patterns have similar problems.")));
+    warnings.extend(limited(about_patterns, "patterns"));
+    warnings
+}
+
+/// Keeps the first `LISTED_MAX` warnings, and counts the rest. `subjects` is what they are about, in the plural.
+fn limited(mut warnings: Vec<String>, subjects: &str) -> Vec<String> {
+    if warnings.len() > LISTED_MAX {
+        let more = warnings.len() - LISTED_MAX;
+        warnings.truncate(LISTED_MAX);
+        warnings.push(format!("{more} more {subjects} have similar problems."));
+    }
     warnings
 }
 
@@ -141,7 +146,9 @@ fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fle
         ));
     }
     let more = found.len().saturating_sub(LISTED_MAX);
-    warnings.extend((more > 0).then(|| format!("{more} more manual schedules have no `overdue` either.")));
+    if more > 0 {
+        warnings.push(format!("{more} more manual schedules have no `overdue` either."));
+    }
     warnings
 }
 
@@ -179,6 +186,13 @@ pub(super) fn set_command(
     format!("`nuthatch policy set {}`", arguments.join(" "))
 }
 
+/// The name of a client, unless another one has the same name.
+fn unique_name<'a>(clients: &'a [ClientStatus], id: &ClientId) -> Option<&'a str> {
+    let name = &clients.iter().find(|client| client.enrollment.client == *id)?.enrollment.name;
+    let namesakes = clients.iter().filter(|client| client.enrollment.name == *name).count();
+    (namesakes == 1).then_some(name.as_str())
+}
+
 /// A selector as commands take it, with an id if the name is unknown or ambiguous.
 pub(super) fn who(fleet: Option<&Fleet<'_>>, selector: &Selector) -> String {
     match selector {
@@ -189,10 +203,11 @@ pub(super) fn who(fleet: Option<&Fleet<'_>>, selector: &Selector) -> String {
             format!("domain:{}", domain.map_or_else(|| id.to_string(), |domain| domain.name.clone()))
         }
         Selector::Client(id) => {
-            let enrollments = || fleet.iter().flat_map(|fleet| fleet.clients).map(|client| &client.enrollment);
-            let name = enrollments().find(|it| it.client == *id).map(|it| it.name.as_str());
-            let name = name.filter(|name| enrollments().filter(|it| it.name == *name).count() == 1);
-            format!("client:{}", name.map_or_else(|| id.short(), |name| advice::client_word(name, id)))
+            let clients = fleet.map(|fleet| fleet.clients).unwrap_or_default();
+            match unique_name(clients, id) {
+                Some(name) => format!("client:{}", advice::client_word(name, id)),
+                None => format!("client:{}", id.short()),
+            }
         }
     }
 }

@@ -59,7 +59,9 @@ fn normalize_settings(settings: Settings) -> Result<Settings, String> {
         match &mut setting.value {
             Value::One(text) => *text = field.normalize(text),
             Value::List { remove, add, .. } => {
-                remove.iter_mut().chain(add).for_each(|text| *text = field.normalize(text));
+                for text in remove.iter_mut().chain(add) {
+                    *text = field.normalize(text);
+                }
             }
         }
         if normalized.insert(JobKey::of(field.name, &job), setting).is_some() {
@@ -177,12 +179,21 @@ fn has_times_after_day(rule: &str) -> bool {
 
 /// Lists the settings that differ from the layer before, each with its field's name and the setting that it replaces.
 fn changed<'a>(layer: &'a Layer, before: Option<&'a Layer>) -> Vec<(&'a str, &'a Setting, Option<&'a Setting>)> {
-    let machine = [(&layer.settings, before.map(|before| &before.settings))];
-    let paths = layer.paths.iter().map(|(path, settings)| (settings, before.and_then(|it| it.paths.get(path))));
-    let all = machine.into_iter().chain(paths).flat_map(|(settings, before)| {
-        settings.iter().map(move |(name, setting)| (name.as_str(), setting, before.and_then(|it| it.get(name))))
-    });
-    all.filter(|(_, setting, previous)| Some(*setting) != *previous).collect()
+    let mut sections = vec![(&layer.settings, before.map(|before| &before.settings))];
+    for (path, settings) in &layer.paths {
+        sections.push((settings, before.and_then(|before| before.paths.get(path))));
+    }
+
+    let mut changed = Vec::new();
+    for (settings, previous_settings) in sections {
+        for (name, setting) in settings {
+            let previous = previous_settings.and_then(|settings| settings.get(name));
+            if previous != Some(setting) {
+                changed.push((name.as_str(), setting, previous));
+            }
+        }
+    }
+    changed
 }
 
 fn texts(setting: &Setting) -> &[String] {

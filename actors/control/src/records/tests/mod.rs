@@ -377,7 +377,9 @@ fn some_keyset() -> impl Strategy<Value = Record> {
 fn merged<'a>(keyset: &Record, records: impl IntoIterator<Item = &'a Record> + Clone) -> RecordSet {
     let mut set = set_of([keyset]);
     for _ in 0..2 {
-        records.clone().into_iter().for_each(|record| _ = set.insert(record.clone()));
+        for record in records.clone() {
+            set.insert(record.clone());
+        }
     }
     set
 }

@@ -149,7 +149,9 @@ proptest! {
     #[test]
     fn replicas_converge_whatever_the_network_does(keyset in some_keyset(), events in some_events()) {
         let mut network = Network::new(Some(&keyset));
-        events.into_iter().for_each(|event| network.happen(event));
+        for event in events {
+network.happen(event);
+}
         settle(&mut network);
         let all = set_of(network.submitted.iter().chain([&keyset]));
         for replica in &network.replicas {
@@ -171,11 +173,15 @@ proptest! {
         let disputed = [1, 2].iter().all(|number| keysets.iter().any(|(_, keyset)| keyset == number));
         for (part, (replica, keyset)) in events.chunks(events.len() / keysets.len() + 1).zip(keysets) {
             network.replicas[replica].insert(KEYSETS[keyset].clone());
-            part.iter().for_each(|event| network.happen(event.clone()));
+            for event in part.iter() {
+network.happen(event.clone());
+}
         }
         let held: Vec<Record> = network.replicas.iter().flat_map(|set| set.iter().cloned()).collect();
         settle(&mut network);
         let all = if disputed { network.replicas[0].clone() } else { set_of(&held) };
-        network.replicas.iter().for_each(|replica| same(replica, &all));
+        for replica in &network.replicas {
+same(replica, &all);
+}
     }
 }

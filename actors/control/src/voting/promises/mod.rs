@@ -28,7 +28,7 @@ impl Promises {
         }
         self.0.insert(voter, promise);
         while self.0.len() > limits::PROMISES_KEPT_MAX
-            && let Some((oldest, _)) = self.0.iter().map(|(voter, promise)| (*voter, *promise)).min_by_key(|(_, p)| *p)
+            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, promise)| **promise)
         {
             self.0.remove(&oldest);
         }

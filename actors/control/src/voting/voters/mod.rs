@@ -43,15 +43,16 @@ pub fn next_step(now: &Voters, roster: &BTreeMap<u64, NodeId>, alive: &BTreeSet<
     let ready = |voter: &u64| voting.contains(voter) || (answers(voter) && now.caught_up.contains(voter));
     let target: BTreeSet<u64> = roster.keys().copied().filter(ready).collect();
     if now.configs.len() > 1 || target != *voting {
+        let removes_voter = voting.iter().any(|voter| !target.contains(voter));
+        let is_learner_catching_up = roster.keys().any(|voter| answers(voter) && !target.contains(voter));
         // If a replacement is catching up, wait and swap in one step: fewer voters would tolerate fewer failures.
-        let leaves = voting.iter().any(|voter| !target.contains(voter));
-        let soon = roster.keys().any(|voter| answers(voter) && !target.contains(voter));
-        let answering = target.iter().filter(|voter| answers(voter)).count();
-        let waits = (leaves && soon && now.configs.len() == 1) || answering <= target.len() / 2;
-        return (!waits).then_some(Step::Vote(target));
+        let awaits_replacement = removes_voter && is_learner_catching_up && now.configs.len() == 1;
+        let has_quorum = target.iter().filter(|voter| answers(voter)).count() > target.len() / 2;
+        return (has_quorum && !awaits_replacement).then_some(Step::Vote(target));
     }
-    let over: BTreeSet<u64> = now.members.keys().copied().filter(|voter| !roster.contains_key(voter)).collect();
-    (!over.is_empty()).then_some(Step::Forget(over))
+
+    let removed: BTreeSet<u64> = now.members.keys().copied().filter(|voter| !roster.contains_key(voter)).collect();
+    (!removed.is_empty()).then_some(Step::Forget(removed))
 }
 
 /// Whether the `leaving` nodes can be removed. The reachable nodes that remain must be a majority both of the current

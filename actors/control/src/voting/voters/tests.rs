@@ -31,12 +31,14 @@ fn take(now: &mut Voters, step: Step) {
             let gone: Vec<u64> = now.configs.iter().flatten().filter(|v| !target.contains(v)).copied().collect();
             if last == target || now.configs.len() > 1 && now.configs.contains(&target) {
                 now.configs = vec![target];
-                gone.iter().for_each(|voter| _ = now.members.remove(voter));
+                for voter in gone.iter() {
+                    now.members.remove(voter);
+                }
             } else {
                 now.configs = vec![last, target];
             }
         }
-        Step::Forget(over) => over.iter().for_each(|voter| _ = now.members.remove(voter)),
+        Step::Forget(over) => now.members.retain(|voter, _| !over.contains(voter)),
     }
 }
 
