@@ -184,7 +184,9 @@ impl Actor for Root {
     }
 
     async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
-        state.roles.iter_mut().for_each(|running| running.actor = None);
+        for running in &mut state.roles {
+            running.actor = None;
+        }
         myself.stop_children_and_wait(None, None).await;
         Ok(())
     }

@@ -109,17 +109,8 @@ impl Endpoint {
         let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &reset_seed);
         let mut config = EndpointConfig::new(Arc::new(reset));
         config.rng_seed(Some(env.rng.array()));
-        let server = accepts.then(|| credentials.server()).transpose()?.map(|crypto| {
-            let mut server = ServerConfig::with_crypto(Arc::new(crypto));
-            server.transport_config(
-                Pace::Idle.transport(limits::STREAMS_PER_UNAUTHENTICATED_MAX, limits::WINDOW_BYTES_MIN),
-            );
-            server.migration(tunnels.is_none());
-            server.max_incoming(limits::KNOCKS_MAX);
-            server.incoming_buffer_size(limits::KNOCK_BYTES_MAX);
-            server.incoming_buffer_size_total(limits::KNOCKS_BYTES_MAX);
-            server
-        });
+
+        let server = if accepts { Some(server_config(&credentials, tunnels.is_none())?) } else { None };
         let refuse = |error| Failure::internal(format!("cannot start a QUIC endpoint: {error}"));
         let quinn =
             quinn::Endpoint::new_with_abstract_socket(config, server, socket, env.net.runtime()).map_err(refuse)?;
@@ -309,4 +300,15 @@ impl std::fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Endpoint({:?})", self.quinn.local_addr())
     }
+}
+
+/// The settings for incoming connections, whose peers are unauthenticated at first.
+fn server_config(credentials: &Credentials, allows_migration: bool) -> Result<ServerConfig, Failure> {
+    let mut server = ServerConfig::with_crypto(Arc::new(credentials.server()?));
+    server.transport_config(Pace::Idle.transport(limits::STREAMS_PER_UNAUTHENTICATED_MAX, limits::WINDOW_BYTES_MIN));
+    server.migration(allows_migration);
+    server.max_incoming(limits::KNOCKS_MAX);
+    server.incoming_buffer_size(limits::KNOCK_BYTES_MAX);
+    server.incoming_buffer_size_total(limits::KNOCKS_BYTES_MAX);
+    Ok(server)
 }

@@ -56,6 +56,7 @@ impl Endpoint {
         pace: Pace,
         timeout: Duration,
     ) -> Result<Peer, Failure> {
+        // Only an endpoint that accepts no connections uses tunnels.
         let dialer = self.env.net.tunnels().filter(|_| !self.accepts);
         let (Some(dialer), Some(url)) = (dialer, TunnelUrl::parse(address)) else {
             return self.dial_single(address, expected, pace, timeout).await;
@@ -69,6 +70,7 @@ impl Endpoint {
             let dialed = self.dial_single(&url.authority, expected, pace, timeout).await;
             dialed.and_then(|peer| Peer::of(peer.connection().clone(), address)).map_err(Some)
         });
+
         let by_tunnel = Box::pin(async {
             let dial = async {
                 if !self.wait_for_turn(Route { is_tunnel: true, is_public }).await {
@@ -84,6 +86,8 @@ impl Endpoint {
                 Err(error) => Err(Some(error)),
             }
         });
+
+        // The first success wins. After a failure, the other route is awaited.
         let outcomes = match select(by_udp, by_tunnel).await {
             Either::Left((Ok(peer), _)) | Either::Right((Ok(peer), _)) => return Ok(peer),
             Either::Left((failed, by_tunnel)) => (failed, by_tunnel.await),

@@ -52,7 +52,9 @@ impl Metrics {
             &[("version", env!("CARGO_PKG_VERSION"))],
             Some(1),
         );
-        sources.iter().for_each(|source| source(&mut page));
+        for source in sources.iter() {
+            source(&mut page);
+        }
         page.0.into_values().collect()
     }
 }

@@ -79,17 +79,19 @@ impl Peer {
         if frame.len() > limits::FRAME_BYTES_MAX {
             return Ok(Err(Failure::invalid(format!("a {name} request of {} bytes is too large", frame.len()))));
         }
-        let bytes = tokio::time::timeout(timeout, self.exchange(&frame))
-            .await
-            .map_err(|_| Failure::retry(format!("{} did not reply within {timeout:?}", self.address())))
-            .and_then(|exchanged| exchanged.map_err(|reason| self.broken(&reason)))
-            .inspect_err(|failure| tracing::debug!(call = name, %failure, "a call got no reply"))?;
+
+        let exchanged = match tokio::time::timeout(timeout, self.exchange(&frame)).await {
+            Ok(exchanged) => exchanged.map_err(|reason| self.broken(&reason)),
+            Err(_) => Err(Failure::retry(format!("{} did not reply within {timeout:?}", self.address()))),
+        };
+        let bytes = exchanged.inspect_err(|failure| tracing::debug!(call = name, %failure, "a call got no reply"))?;
+
         let answer = codec::decode::<Answer>("reply", &bytes).unwrap_or_else(|error| Err(error.into()));
-        let answer = answer.map_err(|failure| explain_unknown_call(failure, self.address()));
-        Ok(answer.and_then(|reply| {
-            let other = || Failure::new(Code::Corrupt, format!("the peer sent an unexpected reply to {name}"));
-            C::reply(reply).ok_or_else(other)
-        }))
+        let unexpected = || Failure::new(Code::Corrupt, format!("the peer sent an unexpected reply to {name}"));
+        Ok(match answer {
+            Ok(reply) => C::reply(reply).ok_or_else(unexpected),
+            Err(failure) => Err(explain_unknown_call(failure, self.address())),
+        })
     }
 
     /// Classifies a lost connection: final if the peer denied access, and otherwise retryable.

@@ -90,6 +90,7 @@ pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: C
     }
 }
 
+/// Accepts the calls and the gossip of one connection until it closes.
 async fn serve_connection(connection: Connection, service: Arc<dyn Service>, connections: Connections, on: Endpoint) {
     let Some(key) = tls::peer_key(&connection) else {
         connection.close(CLOSE_DENIED, b"the certificate holds no Ed25519 key");
@@ -128,6 +129,7 @@ async fn serve_connection(connection: Connection, service: Arc<dyn Service>, con
     service.left(&key, connection.stats().udp_rx.bytes);
 }
 
+/// Reads one request, has the service answer it, and sends the reply.
 async fn serve_call(
     mut send: SendStream,
     mut receive: RecvStream,
@@ -158,6 +160,11 @@ async fn serve_call(
         Ok(Err(error)) => Err(Failure::invalid(format!("the request was incomplete: {error}"))),
         Err(_) => Err(Failure::retry("timed out waiting for the request")),
     };
+    send_answer(&mut send, answer).await;
+}
+
+/// Sends a reply and ends its stream.
+async fn send_answer(send: &mut SendStream, answer: Answer) {
     let mut frame = codec::encode(&answer);
     if frame.len() > limits::FRAME_BYTES_MAX {
         let answer: Answer = Err(Failure::internal("the reply exceeds the maximum frame size"));

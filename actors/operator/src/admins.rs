@@ -95,30 +95,33 @@ impl Leaving<'_> {
 
         // Re-sign before the keyset changes, so that there is no gap. If an attacker has used the highest version, the
         // copy takes effect after the removal.
-        let now = |record: &Record| record.version().next(number).unwrap_or(record.version());
+        let next_version = |record: &Record| record.version().next(number).unwrap_or(record.version());
         let again: Vec<&Record> = rest.winners().filter(|record| self.is_theirs(record)).collect();
-        for batch in batches(again.iter().filter_map(|record| operator.sign_again(record, now(record)))) {
+        for batch in batches(again.iter().filter_map(|record| operator.sign_again(record, next_version(record)))) {
             operator.submit_to_most(&self.roster, batch).await?;
         }
         let signed_again = again.len();
         // What others have signed meanwhile stays: a storage may have got another credential.
         let others = operator.known_to_most(&self.roster, Vec::new()).await?;
         rest.insert_all(others.into_iter().filter(|record| *record.author() != self.admin.key));
+
         // Clients reject versions below one that they have seen, and the admin can sign until the removal. Versions
         // under the new keyset outrank all of those.
-        let is_followed = |record: &&Record| match record.subject() {
+        let version = Version::first(number + 1);
+        let mut payloads: Vec<Payload> = operator.gathered(&rest, &keyset, root).into_iter().collect();
+        // Clients that followed this admin's policies need a signed empty index to drop them.
+        if except.contains(&Subject::Policies) && rest.winner(&Subject::Policies).is_none() {
+            payloads.push(Payload::Policies(PolicyIndex::default()));
+        }
+        let needs_renewal = |record: &&Record| match record.subject() {
             Subject::Domain(_) | Subject::Storage(_) | Subject::Policies => true,
             Subject::AdminSecrets(_) => false,
             subject => except.contains(&subject),
         };
-        let renewed = rest.winners().filter(is_followed);
-        let renewed = renewed.filter_map(|record| operator.sign_again(record, Version::first(number + 1)));
-        let secrets = operator.gathered(&rest, &keyset, root).into_iter();
-        // Clients that followed this admin's policies need a signed empty index to drop them.
-        let is_gone = except.contains(&Subject::Policies) && rest.winner(&Subject::Policies).is_none();
-        let secrets = secrets.chain(is_gone.then(|| Payload::Policies(PolicyIndex::default())));
-        let secrets = secrets.map(|secrets| operator.sign(Version::first(number + 1), secrets));
-        let mut renewed = batches(secrets.chain(renewed)).into_iter();
+        let new_records = payloads.into_iter().map(|payload| operator.sign(version, payload));
+        let renewed = rest.winners().filter(needs_renewal).filter_map(|record| operator.sign_again(record, version));
+
+        let mut renewed = batches(new_records.chain(renewed)).into_iter();
         let with_keyset = renewed.next().unwrap_or_default();
         let record = operator.sign_keyset(&self.roster, keyset, with_keyset, root).await?;
         for batch in renewed {

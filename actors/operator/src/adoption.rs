@@ -48,9 +48,9 @@ pub async fn init(
         let mut orchestrators = Vec::new();
         let mut adopted = None;
         for candidate in candidates {
-            let met = meet(&endpoint, candidate, &root.public()).await?;
-            orchestrators.push(met.0);
-            adopted = adopted.or(met.1);
+            let (orchestrator, adopted_by) = meet(&endpoint, candidate, &root.public()).await?;
+            orchestrators.push(orchestrator);
+            adopted = adopted.or(adopted_by);
         }
         let admins = vec![Admin::new(admin_name, identity.key())];
         let keyset = Keyset {

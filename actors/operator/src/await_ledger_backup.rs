@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use control::advice::Cure;
 use protocol::{failure::Failure, ids::Hash, wire};
 
 use super::Operator;
@@ -41,9 +42,10 @@ impl Operator {
                 return Ok(());
             }
             if self.env.clock.monotonic() >= give_up {
-                return Err(Failure::retry(
-                    "the ledger backup does not include this change yet: run `nuthatch cluster status` to see why",
-                ));
+                return Err(Failure::retry(format!(
+                    "the ledger backup does not include this change yet: run {} to see why",
+                    Cure::ClusterStatus
+                )));
             }
             self.env.clock.sleep(PAUSE).await;
         }

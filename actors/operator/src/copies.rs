@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use control::advice::Cure;
 use protocol::{
     codec,
     failure::{Code, Failure},
@@ -78,12 +79,16 @@ impl Operator {
         let is_known = earlier.as_ref().is_some_and(|earlier| earlier.storage.is_at(&copy));
         let is_marked = copy_checks::check_contents(&self.env, &copy, credential, is_known).await?;
         // Each disk has a CA of its own, so a new CA at the same address may be an older disk.
-        let is_other_disk =
-            |it: &Location| it.settings.is_removable && it.storage.ca_certificates != copy.ca_certificates;
+        let is_other_disk = |earlier: &Location| {
+            earlier.settings.is_removable && earlier.storage.ca_certificates != copy.ca_certificates
+        };
         let is_marked = is_marked && !earlier.as_ref().is_some_and(is_other_disk);
         let mut location = Location { slot: storage.next_slot(), storage: copy, settings, since: self.env.clock.now() };
         match earlier {
-            Some(earlier) if is_known && is_marked => (location.slot, location.since) = (earlier.slot, earlier.since),
+            Some(earlier) if is_known && is_marked => {
+                location.slot = earlier.slot;
+                location.since = earlier.since;
+            }
             // The rounds that the ledger has recorded for the old slot say nothing about what this location holds.
             Some(earlier) => _ = storage.remove_copy(earlier.slot)?,
             None => {}
@@ -180,12 +185,14 @@ impl Operator {
 
     /// The ledger's state of a copy or of the primary.
     pub async fn location_state(&self, repository: RepositoryId, slot: Slot) -> Result<LocationState, Failure> {
-        let storage = self.copies().await?.into_iter().find(|storage| storage.repository == repository);
-        let mut locations = storage.into_iter().flat_map(|storage| storage.copies.into_iter().chain([storage.primary]));
-        locations.find(|location| location.slot == slot).map(|location| location.state).ok_or_else(removed)
+        let storages = self.copies().await?;
+        let storage = storages.into_iter().find(|storage| storage.repository == repository).ok_or_else(removed)?;
+        let mut locations = storage.copies.into_iter().chain([storage.primary]);
+        let location = locations.find(|location| location.slot == slot).ok_or_else(removed)?;
+        Ok(location.state)
     }
 }
 
 fn removed() -> Failure {
-    Failure::not_found("this copy has just been removed or replaced: `nuthatch storage copy list` shows the copies")
+    Failure::not_found(format!("this copy has just been removed or replaced: {} shows the copies", Cure::ListCopies))
 }

@@ -137,7 +137,9 @@ impl Operator {
             let Ok(Some(secrets)) = secrets else { continue };
             let sealed = self.for_admins(&known.roster.keyset, id, &secrets)?;
             self.submit_to_most(&known.roster, vec![self.sign(known.next(sealed.subject())?, sealed)]).await?;
-            behind.extend((secrets.generation() > known.domain.generation).then_some(id));
+            if secrets.generation() > known.domain.generation {
+                behind.push(id);
+            }
         }
         Ok(behind)
     }
@@ -178,7 +180,9 @@ impl Operator {
             else {
                 return Err(Failure::retry("the list of admins has changed in the meantime: run the command again"));
             };
-            sealed.open(&self.signer.sealing()).iter().for_each(|theirs| secrets.add(theirs));
+            if let Ok(theirs) = &sealed.open(&self.signer.sealing()) {
+                secrets.add(theirs);
+            }
             last = last.max(sealed.generation);
         }
         Err(Failure::retry("other admins are rotating this domain's secret: run the command again when they are done"))
@@ -254,7 +258,9 @@ impl Operator {
         let known = self.known(id).await?;
         let secrets = &mut secrets.clone();
         // Another admin may have rotated it under another keyset.
-        self.own_copy(&known).iter().for_each(|all| secrets.add(all));
+        if let Ok(all) = &self.own_copy(&known) {
+            secrets.add(all);
+        }
         let roster = &known.roster;
         let generation = secrets.generation();
         let mut records = Vec::new();
@@ -315,17 +321,19 @@ impl Operator {
 
     /// These secrets, and those of the generation after the `last`.
     fn next_generation(&self, secrets: &Welcome, last: u32, keyset: u64) -> Result<Welcome, Failure> {
-        let newest = secrets.generations.last().filter(|_| secrets.generations.len() < limits::GENERATIONS_MAX);
-        let (Some(newest), true) = (newest, last < keys::last_generation(keyset)) else {
+        let is_below_limit =
+            secrets.generations.len() < limits::GENERATIONS_MAX && last < keys::last_generation(keyset);
+        let Some(newest) = secrets.generations.last().filter(|_| is_below_limit) else {
             return Err(Failure::invalid(
                 "this domain has reached the maximum number of key rotations: create a new domain",
             ));
         };
         let mut next = secrets.clone();
         next.add_generations(&[Generation { number: last + 1, cipher: newest.cipher, secret: self.env.rng.array() }]);
-        IndexKeys::of(vec![IndexKey { number: IndexKeys::number_of(last + 1), secret: self.env.rng.array() }])
-            .iter()
-            .for_each(|new| next.index.add(new));
+        let index_key = IndexKey { number: IndexKeys::number_of(last + 1), secret: self.env.rng.array() };
+        if let Some(new) = &IndexKeys::of(vec![index_key]) {
+            next.index.add(new);
+        }
         Ok(next)
     }
 

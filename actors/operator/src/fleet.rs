@@ -148,7 +148,9 @@ impl Operator {
         let probes =
             others.iter().filter(|node| Some(node.key) != asked).map(|node| self.connected_to(node, all.len()));
         let connected: BTreeSet<ClientId> = join_all(probes).await.into_iter().flatten().collect();
-        all.iter_mut().for_each(|client| client.connected |= connected.contains(&client.enrollment.client));
+        for client in all.iter_mut() {
+            client.connected |= connected.contains(&client.enrollment.client);
+        }
         Ok(all)
     }
 
@@ -180,7 +182,9 @@ impl Operator {
         while let Ok(page) = self.ask(node, wire::ListClients { after }).await {
             after = page.items.last().map(|last| last.enrollment.client);
             listed += page.items.len();
-            connected.extend(page.items.iter().filter(|it| it.connected).map(|it| it.enrollment.client));
+            for client in page.items.iter().filter(|client| client.connected) {
+                connected.push(client.enrollment.client);
+            }
             if !page.more || after.is_none() || listed >= count {
                 break;
             }

@@ -48,7 +48,7 @@ pub struct Amended {
 /// A change to the policies.
 pub enum Revision<'a> {
     /// Derives new policies from the current ones. Called again after a concurrent change.
-    Of(&'a mut (dyn FnMut(&Policies) -> Result<Policies, Failure> + Send)),
+    Derived(&'a mut (dyn FnMut(&Policies) -> Result<Policies, Failure> + Send)),
     /// Replaces all policies, even if some of the current ones are lost.
     All(Policies),
 }
@@ -140,8 +140,10 @@ impl Operator {
         }
         let (before, mut after) = match (revision, all_of(&last, &records)) {
             (Revision::All(all), before) => (before.ok(), all.clone()),
-            (Revision::Of(change), before) => {
-                before.and_then(|before| change(&before).map(|after| (Some(before), after)))?
+            (Revision::Derived(change), before) => {
+                let before = before?;
+                let after = change(&before)?;
+                (Some(before), after)
             }
         };
         after.retain(|_, layer| !layer.is_empty());

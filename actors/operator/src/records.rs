@@ -154,8 +154,8 @@ impl Operator {
         Ok(wire::Submit { records: records.collect::<Result<_, Failure>>()? })
     }
 
-    /// The newest version of each of these records that any orchestrator has. One that was
-    /// away may lack it, and a record under a number that is taken may lose against that one.
+    /// The newest version of each of these records that any orchestrator has. All are asked, because one that was offline
+    /// may lack it, and a new record that reuses a version number may lose against the existing one.
     /// Orchestrators that do not answer are left out, and so are records without an authorized signature.
     /// The result includes the keyset's number.
     async fn versions(&self, subjects: Vec<Subject>) -> Result<(u64, BTreeMap<Subject, Version>), Failure> {
@@ -175,8 +175,8 @@ impl Operator {
             // Secrets of different authors do not compete, so only this admin's own version matters.
             let is_relevant =
                 !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();
-            let may = || may_author(&keyset, &root, &record.subject(), record.author());
-            is_relevant && record.version().keyset <= number && may()
+            let is_authorized = || may_author(&keyset, &root, &record.subject(), record.author());
+            is_relevant && record.version().keyset <= number && is_authorized()
         };
         for record in records.iter().filter(counts) {
             let version: &mut Version = newest.entry(record.subject()).or_default();

@@ -15,7 +15,7 @@ use protocol::{
     wire,
 };
 
-use super::{ChangedAdmins, Operator, TIMEOUT, domains::with_escrow, roster::keyset_of};
+use super::{ChangedAdmins, Operator, Roster, TIMEOUT, domains::with_escrow, roster::keyset_of};
 
 impl Operator {
     /// Fails unless this is the root key of the newest keyset that was seen.
@@ -37,39 +37,50 @@ impl Operator {
         let roster = self.roster().await?;
         let before = self.applied().await?;
         let mut number = roster.record.version().keyset;
-        // Else an earlier attempt came this far.
-        if *roster.record.author() != next.public() {
-            self.check_root(root)?;
-            if self.call(wire::GetVersions {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
-                return Err(Failure::invalid(
-                    "not all orchestrators support root key rotation: upgrade nuthatch on them",
-                ));
-            }
-            let mut records = self.trust().records();
-            records
-                .insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
+        let was_rotated_by_earlier_attempt = *roster.record.author() == next.public();
+        if !was_rotated_by_earlier_attempt {
             number += 1;
-            // Clients accept only an escrow key that the newest root has signed.
-            let escrowed =
-                records.domains().filter_map(|domain| Some((domain, domain.verified_escrow(&root.public())?)));
-            let renewed = escrowed.map(|(domain, escrow)| Payload::Domain(with_escrow(domain, Some(escrow), next)));
-            let renewed = renewed.map(|domain| self.sign(Version::first(number), domain)).collect();
-            let mut keyset = roster.keyset.clone();
-            // The thief of the old key may have named it.
-            keyset.set_release_key(None);
-            keyset.follow_root(self.cluster, root, next.public())?;
-            self.sign_keyset(&roster, keyset, renewed, next).await?;
+            self.hand_over_root(&roster, number, root, next).await?;
         }
+
         // The re-signed domain records may have overwritten a concurrent rotation.
         for domain in self.wrap_for_admins(next).await? {
             self.deliver(&domain).await?;
         }
         // Until then only the old key opens a backup of the ledger.
-        let is_in_use = |payload: &Payload| matches!(payload, Payload::Storage(it) if !it.has(StorageFlag::Removed));
+        let is_in_use =
+            |payload: &Payload| matches!(payload, Payload::Storage(storage) if !storage.has(StorageFlag::Removed));
         if self.records(Vec::new()).await?.iter().any(|record| is_in_use(record.payload())) {
             self.wait_for_backup(before).await?;
         }
         Ok(number)
+    }
+
+    /// Signs the keyset with this number, which passes from `root` to `next`, and the domains' escrow keys again.
+    async fn hand_over_root(&self, roster: &Roster, number: u64, root: &Signer, next: &Signer) -> Result<(), Failure> {
+        self.check_root(root)?;
+        if self.call(wire::GetVersions {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
+            return Err(Failure::invalid("not all orchestrators support root key rotation: upgrade nuthatch on them"));
+        }
+        let mut records = self.trust().records();
+        let known = self.known_to_most(roster, Vec::new()).await?;
+        records.insert_all(known.into_iter().chain([roster.record.clone()]));
+
+        // Clients accept only an escrow key that the newest root has signed.
+        let mut renewed = Vec::new();
+        for domain in records.domains() {
+            if let Some(escrow) = domain.verified_escrow(&root.public()) {
+                let payload = Payload::Domain(with_escrow(domain, Some(escrow), next));
+                renewed.push(self.sign(Version::first(number), payload));
+            }
+        }
+
+        let mut keyset = roster.keyset.clone();
+        // A thief of the old root key may have chosen the release key.
+        keyset.set_release_key(None);
+        keyset.follow_root(self.cluster, root, next.public())?;
+        self.sign_keyset(roster, keyset, renewed, next).await?;
+        Ok(())
     }
 
     /// Sets or clears the key whose releases clients install. Idempotent.

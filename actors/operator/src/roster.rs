@@ -79,12 +79,14 @@ impl Roster {
     /// of an id.
     pub fn find(&self, text: &str) -> Option<&Orchestrator> {
         let all = || self.nodes.iter().map(|(node, _)| node);
-        let signed = self.keyset.orchestrators.iter().find(|node| node.address == text).map(|node| node.key);
-        let named = all().find(|node| node.name == text || node.address == text || Some(node.key) == signed);
-        named.or_else(|| {
-            let mut by_id = all().filter(|node| text.len() >= 4 && node.id().to_string().starts_with(text));
-            by_id.next().filter(|_| by_id.next().is_none())
-        })
+        // The keyset may have another address for a node than the one that it has announced.
+        let key_at_address = self.keyset.orchestrators.iter().find(|node| node.address == text).map(|node| node.key);
+        let named = all().find(|node| node.name == text || node.address == text || Some(node.key) == key_at_address);
+        if named.is_some() || text.len() < 4 {
+            return named;
+        }
+        let by_id: Vec<&Orchestrator> = all().filter(|node| node.id().to_string().starts_with(text)).collect();
+        if let [only] = by_id[..] { Some(only) } else { None }
     }
 
     /// Fails if the others could not commit this removal. `joins` means that a new node replaces it.

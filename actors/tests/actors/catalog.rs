@@ -223,7 +223,9 @@ async fn scattered_changes_do_not_fetch_a_pack_twice() {
 
     assert_eq!(summary(&machine.find("file", "/", 100).await), found);
     assert_eq!(objects.gets.load(SeqCst), 0, "the second search uses the cache");
-    machine.world.cache.pages.lock().unwrap().values_mut().for_each(|page| page.truncate(page.len() / 2));
+    for page in machine.world.cache.pages.lock().unwrap().values_mut() {
+        page.truncate(page.len() / 2);
+    }
     assert_eq!(summary(&machine.find("file", "/", 100).await), found, "a damaged cache changes nothing");
 }
 

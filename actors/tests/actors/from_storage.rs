@@ -220,7 +220,9 @@ impl History {
         while let Some(paths) = reading.next_batch() {
             fetched.extend(paths.iter().filter_map(|path| reading.accept(path, &self.world.objects.whole(path))));
         }
-        fetched.into_iter().for_each(|record| merge.add(record));
+        for record in fetched {
+            merge.add(record);
+        }
         if let Some(merged) = merge.finish() {
             store(merged.encode());
         }
@@ -298,7 +300,9 @@ async fn kit_restores_within_200_requests_after_20000_backups_and_260_prunes() {
         } else {
             history.add_stand_in()
         }
-        purged.extend((!is_kept).then_some(position));
+        if !is_kept {
+            purged.push(position);
+        }
     }
     let weeks = purged.chunks(purged.len() / 260);
     assert!(weeks.len() >= 260);

@@ -83,7 +83,11 @@ async fn a_missing_segment_of_the_current_index_is_damage() {
 
 #[tokio::test]
 async fn prunes_do_not_hide_the_loss_of_a_file() {
-    let lose_packs = |world: &World| world.objects.paths("/pack/").iter().for_each(|path| world.objects.remove(path));
+    let lose_packs = |world: &World| {
+        for path in world.objects.paths("/pack/") {
+            world.objects.remove(&path);
+        }
+    };
     let report = verify(u8::MAX, lose_packs).await;
     assert!(report.damages.iter().any(|damage| damage.cost > Cost::Nothing), "{report:?}");
 }

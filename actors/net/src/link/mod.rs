@@ -222,6 +222,8 @@ impl Link {
         .await
     }
 
+    /// Repeats an attempt, with failover, until it gives an answer that is not retryable or the time is over.
+    ///
     /// `silence` is the error message until an attempt has produced its own.
     async fn exchange_for<T, F, A>(&self, timeout: Duration, silence: &str, attempt: F) -> Result<T, Failure>
     where
@@ -230,7 +232,7 @@ impl Link {
     {
         let last = Mutex::new(Failure::retry(silence));
         let began = self.0.env.clock.monotonic();
-        let hopeless = began + FIRST_RETRY_BUDGET;
+        let first_contact_deadline = began + FIRST_RETRY_BUDGET;
         let tries_for = *lock(&self.0.tries_for);
         let attempts = async {
             loop {
@@ -240,12 +242,15 @@ impl Link {
                 }
                 self.reload_addresses();
                 let now = self.0.env.clock.monotonic();
-                if !lock(&self.0.report).ever && now >= hopeless || now.saturating_sub(began) >= tries_for {
+                let has_ever_connected = lock(&self.0.report).ever;
+                let is_unreachable = !has_ever_connected && now >= first_contact_deadline;
+                if is_unreachable || now.saturating_sub(began) >= tries_for {
                     return None;
                 }
                 self.0.env.clock.sleep(PAUSE).await;
             }
         };
+
         let done = tokio::select! {
             done = tokio::time::timeout(timeout, attempts) => done.ok().flatten(),
             never = self.warn_while_waiting(began, timeout.min(tries_for), &last) => match never {},

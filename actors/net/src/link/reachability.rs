@@ -36,8 +36,11 @@ impl Reachability {
 
     /// The refusal of an orchestrator that is behind this machine's trust anchors, if no other one answers.
     fn outdated(&self) -> Option<&Failure> {
+        if self.reached() > 0 {
+            return None;
+        }
         let mut failures = self.probes.iter().filter_map(|(_, reached)| reached.as_ref().err());
-        failures.find(|failure| sentences::is_outdated_cluster(failure)).filter(|_| self.reached() == 0)
+        failures.find(|failure| sentences::is_outdated_cluster(failure))
     }
 
     /// Describes the lack of a majority.
@@ -63,7 +66,9 @@ impl Reachability {
         if self.has_majority() || self.probes.is_empty() {
             return last;
         }
-        if let (Some(outdated), 1) = (self.outdated(), self.probes.len()) {
+        if self.probes.len() == 1
+            && let Some(outdated) = self.outdated()
+        {
             return outdated.clone();
         }
         let each = self.probes.iter().map(|(address, reached)| match reached {

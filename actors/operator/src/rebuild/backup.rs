@@ -30,74 +30,31 @@ pub async fn read(
     (cluster, root): (&ClusterId, &Signer),
     keyset_floor: u64,
     behind: &BTreeSet<PublicKey>,
-    spoilt: &mut BTreeSet<ObjectName>,
+    unreadable: &mut BTreeSet<ObjectName>,
 ) -> Result<Option<(PublicKey, Remains)>, Failure> {
     let cluster = *cluster;
     let bytes = objects::read(store, path, clock).await?;
     let (author, head) = Head::open(&bytes, &cluster)?;
     // Otherwise an old backup could be replayed under a newer name.
-    let own_name = |given: ObjectName| given == name(head.incarnation, head.applied, given.hash);
-    let backup = objects::named(path).filter(|given| own_name(*given));
+    let is_own_name = |given: ObjectName| given == name(head.incarnation, head.applied, given.hash);
+    let backup = objects::named(path).filter(|given| is_own_name(*given));
     let backup = backup.ok_or_else(|| Failure::corrupt("its object name does not match its signed header"))?;
     let named = Record::open(head.keyset.clone(), &cluster)?;
     let number = named.version().keyset;
     if behind.contains(&author) || number < keyset_floor {
         return Ok(None);
     }
-    if head.incarnation > u32::MAX - 2 * INCARNATIONS_LATER_MAX {
-        return Err(Failure::invalid("it claims an impossible number of rebuilds and must be forged"));
-    }
-    if !ClusterVersions::OWN.speaks(head.level) {
-        return Err(Failure::denied(format!(
-            "the newest ledger backup, {path}, was written by a newer nuthatch: update nuthatch and run the command \
-             again. If you suspect that the backup is forged, skip it with --skip-backup"
-        )));
-    }
-    if *named.author() != root.public() {
-        return Err(match named.keyset_under(&root.public()) {
-            Some(_) => Failure::denied(format!(
-                "this root key was replaced by {}, for which the newest ledger backup is encrypted: get root.json \
-                 from the person who rotated the key. If an attacker rotated it, skip {backup} with --skip-backup",
-                named.author().short()
-            )),
-            None => Failure::invalid(format!(
-                "it is encrypted for a different root key, {}. If the root key was rotated after this location was \
-                 last written to, use the previous one",
-                named.author().short()
-            )),
-        });
-    }
-    let sealing = root.sealing();
+    check_head(&head, &named, &root.public(), path, backup)?;
+
     let mut records = RecordSet::new(cluster, root.public());
-    let mut kept = Vec::new();
-    let mut secrets = BTreeMap::new();
-    let mut parts = BTreeMap::new();
-    if let Some(volume) = head.volumes.iter().find(|volume| spoilt.contains(volume)) {
-        return Err(Failure::corrupt(format!("it needs {VOLUMES}/{volume}, which cannot be read")));
-    }
-    for volume in &head.volumes {
-        let read = objects::read(store, &format!("{VOLUMES}/{volume}"), clock).await;
-        let opened = read.and_then(|bytes| Ok(open_volume(&sealing, &bytes)?)).inspect_err(|failure| {
-            if failure.code != Code::Retry {
-                spoilt.insert(*volume);
-            }
-        });
-        for one in opened? {
-            match one {
-                Kept::Record(signed) => kept.push(records.open(signed)?),
-                Kept::Secret { id, secret } => _ = secrets.insert(id, Committed::from_bytes(&secret)?),
-                Kept::Part { key, part } => match (codec::decode("key of a part of the ledger", &key.0)?, part) {
-                    // The audit trail begins anew.
-                    (PartKey::Audit(_), _) => {}
-                    (key, Some(part)) => _ = parts.insert(key, part.0),
-                    (key, None) => _ = parts.remove(&key),
-                },
-            }
-        }
-    }
+    let Contents { kept, secrets, parts } =
+        read_volumes(store, clock, &head.volumes, root, &records, unreadable).await?;
     let mut ledger = Ledger::new(cluster, root.public(), head.incarnation);
-    parts.iter().try_for_each(|(key, part)| ledger.put_part(key, part))?;
+    for (key, part) in &parts {
+        ledger.put_part(key, part)?;
+    }
     records.insert_all(kept);
+
     let fits = |(id, secret): (&SecretId, &Committed)| records.commitment(id) == Some(secret.hash(id));
     if !secrets.iter().all(fits) {
         return Err(Failure::corrupt("a secret in it does not match the hash that an admin signed"));
@@ -110,14 +67,16 @@ pub async fn read(
             "its volumes and its header have different keysets: a removed orchestrator may have written it",
         ));
     }
-    let wrote = keyset.1.orchestrators.iter().find(|node| node.key == author);
+
+    let writer = keyset.1.orchestrators.iter().find(|node| node.key == author);
     let locations = records.storages().flat_map(|storage| storage.locations());
     let slots = locations.map(|location| (location.storage.repository, location.slot));
-    let location_states = slots.map(|key| (key, ledger.location_state(&key.0, key.1))).collect();
+    let location_states =
+        slots.map(|(repository, slot)| ((repository, slot), ledger.location_state(&repository, slot))).collect();
     let remains = Remains {
         at: head.at,
         backup,
-        author: wrote.map(|node| node.name.clone()).unwrap_or_default(),
+        author: writer.map(|node| node.name.clone()).unwrap_or_default(),
         keyset,
         incarnation: head.incarnation,
         skipped: Vec::new(),
@@ -144,4 +103,77 @@ pub async fn read(
         items: ledger.items().collect(),
     };
     Ok(Some((author, remains)))
+}
+
+/// Fails if this program or this root key cannot use a backup. `keyset` is the record in its head.
+fn check_head(head: &Head, keyset: &Record, root: &PublicKey, path: &str, backup: ObjectName) -> Result<(), Failure> {
+    if head.incarnation > u32::MAX - 2 * INCARNATIONS_LATER_MAX {
+        return Err(Failure::invalid("it claims an impossible number of rebuilds and must be forged"));
+    }
+    if !ClusterVersions::OWN.speaks(head.level) {
+        return Err(Failure::denied(format!(
+            "the newest ledger backup, {path}, was written by a newer nuthatch: update nuthatch and run the command \
+             again. If you suspect that the backup is forged, skip it with --skip-backup"
+        )));
+    }
+    if keyset.author() == root {
+        return Ok(());
+    }
+    Err(match keyset.keyset_under(root) {
+        Some(_) => Failure::denied(format!(
+            "this root key was replaced by {}, for which the newest ledger backup is encrypted: get root.json \
+             from the person who rotated the key. If an attacker rotated it, skip {backup} with --skip-backup",
+            keyset.author().short()
+        )),
+        None => Failure::invalid(format!(
+            "it is encrypted for a different root key, {}. If the root key was rotated after this location was \
+             last written to, use the previous one",
+            keyset.author().short()
+        )),
+    })
+}
+
+/// The decrypted contents of a backup's volumes.
+#[derive(Default)]
+struct Contents {
+    kept: Vec<Record>,
+    secrets: BTreeMap<SecretId, Committed>,
+    parts: BTreeMap<PartKey, Vec<u8>>,
+}
+
+/// Reads the volumes in order, so that later ones replace or remove the parts of earlier ones.
+async fn read_volumes(
+    store: &dyn ObjectStore,
+    clock: &dyn Clock,
+    volumes: &[ObjectName],
+    root: &Signer,
+    records: &RecordSet,
+    unreadable: &mut BTreeSet<ObjectName>,
+) -> Result<Contents, Failure> {
+    if let Some(volume) = volumes.iter().find(|volume| unreadable.contains(volume)) {
+        return Err(Failure::corrupt(format!("it needs {VOLUMES}/{volume}, which cannot be read")));
+    }
+
+    let sealing = root.sealing();
+    let mut contents = Contents::default();
+    for volume in volumes {
+        let bytes = objects::read(store, &format!("{VOLUMES}/{volume}"), clock).await;
+        let entries = bytes.and_then(|bytes| Ok(open_volume(&sealing, &bytes)?));
+        if entries.as_ref().is_err_and(|failure| failure.code != Code::Retry) {
+            unreadable.insert(*volume);
+        }
+        for entry in entries? {
+            match entry {
+                Kept::Record(signed) => contents.kept.push(records.open(signed)?),
+                Kept::Secret { id, secret } => _ = contents.secrets.insert(id, Committed::from_bytes(&secret)?),
+                Kept::Part { key, part } => match (codec::decode("key of a part of the ledger", &key.0)?, part) {
+                    // The audit trail begins anew.
+                    (PartKey::Audit(_), _) => {}
+                    (key, Some(part)) => _ = contents.parts.insert(key, part.0),
+                    (key, None) => _ = contents.parts.remove(&key),
+                },
+            }
+        }
+    }
+    Ok(contents)
 }

@@ -105,7 +105,9 @@ fn change_dispositions(
             }
             Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
                 forgotten.extend(disposition.forgotten().map(|_| (*client, *sequence)));
-                purged.extend(disposition.is_purged().then_some((*client, *sequence)));
+                if disposition.is_purged() {
+                    purged.insert((*client, *sequence));
+                }
             }
             _ => {}
         }

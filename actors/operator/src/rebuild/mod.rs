@@ -139,44 +139,11 @@ impl Remains {
     ) -> Result<Self, Failure> {
         let store = env.storages.store(storage, credential).map_err(unusable)?;
         let Search { heads, found, mut skipped } = Search::of(env, &*store, root, without, known).await?;
-        let Some(mut remains) = found else {
-            let more = match skipped.first() {
-                Some(why) => format!(" The newest cannot be used: {why}."),
-                None => " Use --prefix to name the part of the bucket that contains `cluster` and `domain`. If its \
-                         objects were deleted, bring them back first with `nuthatch storage undelete --endpoint URL`, \
-                         or on the built-in storage with `nuthatch node restore-trash`. If the storage has a copy, \
-                         you can rebuild from that location instead."
-                    .into(),
-            };
-            return Err(Failure::not_found(format!(
-                "{}/{} holds no readable ledger backup of this cluster.{more}",
-                storage.bucket, storage.prefix
-            )));
-        };
-        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
-        let seen = heads.iter().filter_map(|(path, _)| named(path)).map(|name| name.lease.incarnation);
-        remains.incarnation = seen.filter(|seen| *seen <= last).fold(remains.incarnation, u32::max);
-        let all = remains.storages();
-        let mut marker = marked(&*store).await?;
-        for _ in 1..MARKER_READS {
-            if matches!(&marker, Err(failure) if failure.code == Code::Retry) {
-                env.clock.sleep(MARKER_PAUSE).await;
-                marker = marked(&*store).await?;
-            }
-        }
-        // The storage has given other objects.
-        let repository = match marker {
-            Ok(repository) if all.iter().any(|known| known.repository == repository) => repository,
-            unread => {
-                remains.is_unmarked = true;
-                let is_there = |it: &Location| location::is_same(&it.storage, storage);
-                let same = all.iter().find(|known| known.locations().iter().any(is_there));
-                let alike = same.or_else(|| all.iter().find(|known| location::is_alike(known, storage)));
-                let unknown =
-                    || Failure::invalid("the storage's marker names a repository that is not in the ledger backup");
-                alike.ok_or_else(|| unread.err().unwrap_or_else(unknown))?.repository
-            }
-        };
+        let mut remains = found.ok_or_else(|| no_backup(storage, skipped.first()))?;
+        remains.raise_incarnation(&heads);
+        let marker = read_marker(env, &*store).await?;
+        let repository = remains.identify(storage, marker)?;
+
         let backups = Backups { store: &*store, repository, heads: &heads };
         if let Some(later) = Box::pin(backups.after_rollback(env, &remains, (&known.cluster(), root), without)).await? {
             remains.replace_backup(later);
@@ -186,30 +153,13 @@ impl Remains {
         Box::pin(survey.take_newest_backup(&mut remains, root, known)).await?;
         let all = remains.storages();
         let locations = survey.left_out(&remains)?;
-        let names = without.storages.iter().filter(|name| locations.iter().all(|it| it.storage.name != **name));
+        let names =
+            without.storages.iter().filter(|name| locations.iter().all(|location| location.storage.name != **name));
         let left_out: Vec<_> = names.map(|name| location::named(&all, name)).collect::<Result<_, _>>()?;
         let is_left_out = |other: &Storage| left_out.contains(&other.repository);
-        // The given storage may have been offline or rolled back. Others may hold a newer backup, with later
-        // revocations and storage addresses.
-        let (mut searched, mut away): (Vec<StorageAccess>, Vec<(StorageAccess, Failure)>) = Default::default();
-        let is_other = |access: &StorageAccess| access.0.repository != repository && !is_left_out(&access.0);
-        while let Some(access) =
-            remains.storage_accesses().into_iter().find(|access| is_other(access) && !searched.contains(access))
-        {
-            searched.push(access.clone());
-            let search = async { Search::of(env, &*remains.store(env, &access.0)?, root, without, known).await };
-            match search.await {
-                Ok(search) => {
-                    if let Some(newer) = search.found.filter(|found| found.age() > remains.age()) {
-                        remains.replace_backup(newer);
-                        skipped = search.skipped;
-                    }
-                }
-                Err(failure) => away.push((access, failure)),
-            }
-        }
-        if let Some((access, failure)) = away.iter().find(|(access, _)| remains.storage_accesses().contains(access)) {
-            return Err(lost_too(&access.0, failure));
+        let is_other = |other: &Storage| other.repository != repository && !is_left_out(other);
+        if let Some(newer_skipped) = remains.search_other_storages(env, is_other, root, without, known).await? {
+            skipped = newer_skipped;
         }
         remains.skipped = skipped;
         remains.repository = repository;
@@ -222,25 +172,9 @@ impl Remains {
             } else {
                 remains.store(env, &other)?
             };
-            let roots = roots::find(&*store, other.repository, &remains.items, &*env.clock, last).await;
-            let mut roots = roots.map_err(|failure| lost_too(&other, &failure))?;
-            remains.incarnation = remains.incarnation.max(roots.incarnation);
-            remains.later += roots.snapshots;
-            remains.unknown.extend(roots.unknown.iter().map(ToString::to_string));
-            remains.succeeded.extend(roots.succeeded.iter().cloned());
-            remains.damaged.extend_from_slice(&roots.damaged);
-            let covered = std::mem::take(&mut roots.covered);
-            roots.add_to(&mut remains.items);
-            let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
-            let lowered = floors::adjust(&*store, other.repository, &domains, covered, &mut remains.items).await;
-            lowered.map_err(|failure| lost_too(&other, &failure))?;
-            let is_lagging = remains.changed_storage().is_some_and(|it| it.repository == other.repository);
-            if is_lagging {
-                remains.absent = lagging::adjust(&*store, other.repository, &domains, &mut remains.items).await?;
-            }
-            let adjusted = pruned::adjust(&*store, other.repository, &domains, &mut remains.items).await;
-            adjusted.map_err(|failure| lost_too(&other, &failure))?;
+            remains.reconcile(env, &*store, &other, last).await?;
         }
+
         remains.left_out = survey.left_out(&remains)?;
         remains.others = Box::pin(survey.compare(&remains)).await?;
         if remains.items.iter().any(Item::is_about_retention) {
@@ -254,6 +188,101 @@ impl Remains {
             .checked_add(1)
             .ok_or_else(|| Failure::internal("this ledger has been rebuilt too many times"))?;
         Ok(remains)
+    }
+
+    /// Raises the incarnation to the highest plausible one in the names of these backups.
+    fn raise_incarnation(&mut self, heads: &[(String, u64)]) {
+        let plausible_max = self.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        for name in heads.iter().filter_map(|(path, _)| named(path)) {
+            if name.lease.incarnation <= plausible_max {
+                self.incarnation = self.incarnation.max(name.lease.incarnation);
+            }
+        }
+    }
+
+    /// The repository that the given storage holds. Its marker decides, or its address if the marker is unusable.
+    fn identify(&mut self, storage: &Storage, marker: Result<RepositoryId, Failure>) -> Result<RepositoryId, Failure> {
+        let all = self.storages();
+        let failure = match marker {
+            Ok(repository) if all.iter().any(|known| known.repository == repository) => return Ok(repository),
+            Ok(_) => Failure::invalid("the storage's marker names a repository that is not in the ledger backup"),
+            Err(failure) => failure,
+        };
+
+        self.is_unmarked = true;
+        let is_there = |candidate: &Location| location::is_same(&candidate.storage, storage);
+        let same = all.iter().find(|known| known.locations().iter().any(is_there));
+        let alike = same.or_else(|| all.iter().find(|known| location::is_alike(known, storage)));
+        alike.map(|known| known.repository).ok_or(failure)
+    }
+
+    /// Continues with the newest backup in the storages that `is_other` accepts. The given storage may have been offline
+    /// or rolled back, so others may hold a newer one, with later revocations and storage addresses.
+    ///
+    /// If it finds one, it returns the reasons why still newer backups in that storage were unusable.
+    async fn search_other_storages(
+        &mut self,
+        env: &Env,
+        is_other: impl Fn(&Storage) -> bool,
+        root: &Signer,
+        without: &Without,
+        known: &Trust,
+    ) -> Result<Option<Vec<String>>, Failure> {
+        let mut skipped = None;
+        let mut searched: Vec<StorageAccess> = Vec::new();
+        let mut offline: Vec<(StorageAccess, Failure)> = Vec::new();
+        // A newer backup can name further storages, so the list is made again after each search.
+        while let Some(access) =
+            self.storage_accesses().into_iter().find(|access| is_other(&access.0) && !searched.contains(access))
+        {
+            searched.push(access.clone());
+            let search = async { Search::of(env, &*self.store(env, &access.0)?, root, without, known).await };
+            match search.await {
+                Ok(search) => {
+                    if let Some(newer) = search.found.filter(|found| found.age() > self.age()) {
+                        self.replace_backup(newer);
+                        skipped = Some(search.skipped);
+                    }
+                }
+                Err(failure) => offline.push((access, failure)),
+            }
+        }
+
+        // A failure counts only if the newest backup still has that address and credential.
+        match offline.iter().find(|(access, _)| self.storage_accesses().contains(access)) {
+            Some(((storage, _), failure)) => Err(lost_too(storage, failure)),
+            None => Ok(skipped),
+        }
+    }
+
+    /// Adds the commits that a storage has gained since the backup, and accounts for the objects that it no longer has.
+    async fn reconcile(
+        &mut self,
+        env: &Env,
+        store: &dyn ObjectStore,
+        storage: &Storage,
+        incarnation_max: u32,
+    ) -> Result<(), Failure> {
+        let repository = storage.repository;
+        let lost = |failure: Failure| lost_too(storage, &failure);
+        let mut roots =
+            roots::find(store, repository, &self.items, &*env.clock, incarnation_max).await.map_err(lost)?;
+        self.incarnation = self.incarnation.max(roots.incarnation);
+        self.later += roots.snapshots;
+        self.unknown.extend(roots.unknown.iter().map(ToString::to_string));
+        self.succeeded.extend(roots.succeeded.iter().cloned());
+        self.damaged.extend_from_slice(&roots.damaged);
+        let covered = std::mem::take(&mut roots.covered);
+        roots.add_to(&mut self.items);
+
+        let domains: Vec<_> = self.records.domains().map(|domain| domain.id).collect();
+        floors::adjust(store, repository, &domains, covered, &mut self.items).await.map_err(lost)?;
+        let is_lagging = self.changed_storage().is_some_and(|changed| changed.repository == repository);
+        if is_lagging {
+            self.absent = lagging::adjust(store, repository, &domains, &mut self.items).await?;
+        }
+        pruned::adjust(store, repository, &domains, &mut self.items).await.map_err(lost)?;
+        Ok(())
     }
 
     /// Continues with another backup, and keeps what was learned about the storage.
@@ -348,6 +377,34 @@ impl Remains {
     pub fn snapshots(&self) -> usize {
         lagging::count_listed(&self.items)
     }
+}
+
+/// Reads a storage's marker, and retries after a temporary failure. The inner result is that of the last attempt.
+async fn read_marker(env: &Env, store: &dyn ObjectStore) -> Result<Result<RepositoryId, Failure>, Failure> {
+    let mut marker = marked(store).await?;
+    for _ in 1..MARKER_READS {
+        if matches!(&marker, Err(failure) if failure.code == Code::Retry) {
+            env.clock.sleep(MARKER_PAUSE).await;
+            marker = marked(store).await?;
+        }
+    }
+    Ok(marker)
+}
+
+/// The error for a storage without a usable ledger backup. `skipped` is the reason why its newest one is unusable.
+fn no_backup(storage: &Storage, skipped: Option<&String>) -> Failure {
+    let more = match skipped {
+        Some(why) => format!(" The newest cannot be used: {why}."),
+        None => " Use --prefix to name the part of the bucket that contains `cluster` and `domain`. If its \
+                 objects were deleted, bring them back first with `nuthatch storage undelete --endpoint URL`, \
+                 or on the built-in storage with `nuthatch node restore-trash`. If the storage has a copy, \
+                 you can rebuild from that location instead."
+            .into(),
+    };
+    Failure::not_found(format!(
+        "{}/{} holds no readable ledger backup of this cluster.{more}",
+        storage.bucket, storage.prefix
+    ))
 }
 
 /// The error for a storage that cannot be read, with the advice to exclude it.

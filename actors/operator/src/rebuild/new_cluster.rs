@@ -73,13 +73,17 @@ impl Remains {
             Payload::Storage(_) | Payload::Domain(_) | Payload::Policies(_) => operator.sign_again(record, version),
             _ => Some(record.signed().clone()),
         };
-        // Each admin's may have a generation that the others' lack.
+        // The secrets of every admin are kept, because each may have a generation that the others lack.
         let is_secrets = |record: &&Record| matches!(record.payload(), Payload::AdminSecrets(_));
         let winners = self.records.winners().filter(|record| !is_secrets(record));
-        let all = winners.chain(self.records.iter().filter(is_secrets)).filter(is_admins).filter_map(renewed);
-        // The first policies may have reached clients, and not the backup.
-        let none = self.records.winner(&Subject::Policies).is_none().then(PolicyIndex::default);
-        all.chain(none.map(|index| operator.sign(version, Payload::Policies(index)))).collect()
+        let effective = winners.chain(self.records.iter().filter(is_secrets));
+        let mut records: Vec<SignedRecord> = effective.filter(is_admins).filter_map(renewed).collect();
+
+        // The first policies may have reached clients and not the backup, so an empty index overrides them.
+        if self.records.winner(&Subject::Policies).is_none() {
+            records.push(operator.sign(version, Payload::Policies(PolicyIndex::default())));
+        }
+        records
     }
 
     /// Adopts the nodes under the next keyset, and returns its number.
@@ -95,11 +99,13 @@ impl Remains {
         let mut orchestrators: Vec<Orchestrator> = Vec::new();
         let mut adopted: Option<Record> = None;
         for candidate in candidates {
-            let met = meet(endpoint, candidate, &known.root).await?;
-            orchestrators.push(met.0);
-            adopted = adopted.or(met.1);
+            let (orchestrator, adopted_by) = meet(endpoint, candidate, &known.root).await?;
+            orchestrators.push(orchestrator);
+            adopted = adopted.or(adopted_by);
         }
-        if let Some((node, address)) = orchestrators.first_mut().zip(self.public_address.as_ref()) {
+        if let Some(address) = &self.public_address
+            && let Some(node) = orchestrators.first_mut()
+        {
             node.set_public_address(Some(address));
         }
         let (number, last) = &self.keyset;
@@ -153,31 +159,40 @@ impl Remains {
             operator.submit(sealed).await?;
         }
         // This also corrects a different location from an earlier attempt.
-        let changed = self.changed_storage();
-        let now = |known: &Storage| changed.filter(|changed| changed.repository == known.repository).cloned();
         for known in self.storages() {
-            let mut storage = now(&known).unwrap_or(known);
-            for copy in storage.copies() {
-                if self.left_out.iter().any(|location| location.secret() == copy.secret()) {
-                    storage.remove_copy(copy.slot)?;
-                }
-            }
-            let mut payloads = Vec::new();
-            for copy in storage.copies() {
-                if let Some(secret) = self.secrets.get(&copy.secret()) {
-                    payloads.push(Payload::Secret(operator.seal(copy.secret(), secret).await?));
-                }
-            }
-            let id = storage.secret();
-            if let Some(secret) = self.secrets.get(&id) {
-                storage.credential = secret.hash(&id);
-                payloads.push(Payload::Secret(operator.seal(id, secret).await?));
-            }
-            payloads.push(Payload::Storage(storage));
-            operator.submit(payloads).await?;
+            let storage = match self.changed_storage() {
+                Some(changed) if changed.repository == known.repository => changed.clone(),
+                _ => known,
+            };
+            self.submit_storage(operator, storage).await?;
         }
+
         self.import(operator, root).await?;
         Self::finish(operator, root).await
+    }
+
+    /// Submits a storage's record without the copies that are left out, and the credentials of its locations.
+    async fn submit_storage(&self, operator: &Operator, mut storage: Storage) -> Result<(), Failure> {
+        for copy in storage.copies() {
+            if self.left_out.iter().any(|location| location.secret() == copy.secret()) {
+                storage.remove_copy(copy.slot)?;
+            }
+        }
+
+        let mut payloads = Vec::new();
+        for copy in storage.copies() {
+            if let Some(secret) = self.secrets.get(&copy.secret()) {
+                payloads.push(Payload::Secret(operator.seal(copy.secret(), secret).await?));
+            }
+        }
+        let id = storage.secret();
+        if let Some(secret) = self.secrets.get(&id) {
+            storage.credential = secret.hash(&id);
+            payloads.push(Payload::Secret(operator.seal(id, secret).await?));
+        }
+        payloads.push(Payload::Storage(storage));
+        operator.submit(payloads).await?;
+        Ok(())
     }
 
     /// Completes rotations that the backup shows as unfinished, since data may already be encrypted under their keys.
@@ -278,19 +293,19 @@ pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<
     let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?.of_person();
     let probes = trust.addresses.iter().map(|address| async {
         let peer = endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
-        let at_work = match peer.call(wire::Inspect {}, TIMEOUT).await {
+        let is_running = match peer.call(wire::Inspect {}, TIMEOUT).await {
             Ok(seen) => seen.readiness == wire::Readiness::Open && !seen.importing,
             // A survivor refuses an operator who has only the root key and is not an admin.
             Err(refusal) if matches!(refusal.code, Code::Denied | Code::Retry) => {
                 let shown = peer.call(wire::Hello { agent: actors_net::AGENT.into() }, TIMEOUT).await;
                 let shown = shown.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
-                let is_stranger = |keyset: &Keyset| keyset.admins.iter().all(|admin| admin.key != identity.key());
-                shown.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(is_stranger))
+                let omits_caller = |keyset: &Keyset| keyset.admins.iter().all(|admin| admin.key != identity.key());
+                shown.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(omits_caller))
             }
             Err(_) => false,
         };
         peer.close();
-        at_work.then(|| address.clone())
+        is_running.then(|| address.clone())
     });
     let found = futures_util::future::join_all(probes).await.into_iter().flatten().next();
     endpoint.close().await;

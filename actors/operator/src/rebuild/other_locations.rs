@@ -65,6 +65,13 @@ impl<'a> Survey<'a> {
         Self { env, repository, given, without, opened: Vec::new() }
     }
 
+    /// The number of absent snapshots that a copy could restore according to the ledger backup.
+    fn count_recorded(&self, remains: &Remains, slot: Slot) -> usize {
+        let Some(state) = remains.location_states.get(&(self.repository, slot)) else { return 0 };
+        let holdings = Holdings::of(state);
+        remains.absent.iter().filter(|snapshot| holdings.restorable(snapshot, snapshot.at) == Restorable::Yes).count()
+    }
+
     /// Continues with the newest ledger backup in any copy. A disk's may lack the revocations since its last round.
     pub async fn take_newest_backup(
         &mut self,
@@ -75,7 +82,10 @@ impl<'a> Survey<'a> {
         let primary = self.primary(remains);
         let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         for (location, opened) in self.open_others(remains).await? {
-            let Some(store) = opened.ok().filter(|_| Some(location.slot) != primary) else { continue };
+            if Some(location.slot) == primary {
+                continue;
+            }
+            let Ok(store) = opened else { continue };
             let search = match Search::of(self.env, &*store, root, self.without, known).await {
                 Ok(search) => search,
                 Err(failure) => {
@@ -118,12 +128,11 @@ impl<'a> Survey<'a> {
                 Err(failure) => Err(failure),
             };
             let was_primary = Some(location.slot) == primary;
-            let state = remains.location_states.get(&(self.repository, location.slot)).filter(|_| !was_primary);
-            let recorded = state.map(Holdings::of).map_or(0, |holdings| {
-                remains.absent.iter().filter(|it| holdings.restorable(it, it.at) == Restorable::Yes).count()
-            });
-            let newer = counted.as_ref().map_or(recorded, |counted| *counted);
-            let unreachable = counted.err().map(|failure| failure.message);
+            let (newer, unreachable) = match counted {
+                Ok(count) => (count, None),
+                Err(failure) if was_primary => (0, Some(failure.message)),
+                Err(failure) => (self.count_recorded(remains, location.slot), Some(failure.message)),
+            };
             others.push(OtherLocation { location, was_primary, newer, unreachable });
         }
         Ok(others)

@@ -20,13 +20,13 @@ impl Remains {
     ) -> Result<Option<Storage>, Failure> {
         let locations = known.locations();
         let encoded = codec::encode(credential);
-        let is_at_address = |it: &&Location| location::is_same(&it.storage, named);
-        let has_credential = |it: &&Location| {
-            let secret = self.secrets.get(&it.secret());
-            location::is_alike(&it.storage, named) && secret.is_some_and(|secret| secret.secret() == encoded)
+        let is_at_address = |candidate: &&Location| location::is_same(&candidate.storage, named);
+        let has_credential = |candidate: &&Location| {
+            let secret = self.secrets.get(&candidate.secret());
+            location::is_alike(&candidate.storage, named) && secret.is_some_and(|secret| secret.secret() == encoded)
         };
         // A disk carries its credential, and a new server may serve it at any address, even at the old primary's.
-        let disk = locations.iter().filter(has_credential).find(|it| it.settings.is_removable);
+        let disk = locations.iter().filter(has_credential).find(|candidate| candidate.settings.is_removable);
         let found = disk.or(locations.iter().find(is_at_address)).or(locations.iter().find(has_credential));
         let primary = known.primary().slot;
         let Some(copy) = found.filter(|found| found.slot != primary) else { return Ok(None) };

@@ -26,7 +26,10 @@ pub async fn adjust(
 ) -> Result<(), Failure> {
     for domain in domains.iter().copied() {
         let recorded = purged(store, &domain).await.map_err(unusable)?;
-        let is_pruned = |item: &Item| matches!(item, Item::Pruned { repository: of, domain: by, .. } if (*of, *by) == (repository, domain));
+        let is_pruned = |item: &Item| match item {
+            Item::Pruned { repository: stored_in, domain: owner, .. } => *stored_in == repository && *owner == domain,
+            _ => false,
+        };
         if recorded.is_some() || items.iter().any(is_pruned) {
             let listed = store.list(&format!("domain/{domain}/index")).await.map_err(unusable)?;
             let segments = listed.iter().filter_map(|(path, _)| named(path)).collect();
@@ -43,27 +46,48 @@ pub(super) fn apply(
     segments: &BTreeSet<ObjectName>,
     items: &mut Vec<Item>,
 ) {
-    let mut deleted = BTreeSet::new();
+    let has_dropped = drop_deleted_segments(repository, domain, segments, items);
+    forget_purged(repository, purged, items);
+    items.push(Item::Pruned { repository, domain, reindex: has_dropped });
+}
+
+/// Removes the items about index segments that are not among `segments`. Returns whether there were any.
+fn drop_deleted_segments(
+    repository: RepositoryId,
+    domain: DomainId,
+    segments: &BTreeSet<ObjectName>,
+    items: &mut Vec<Item>,
+) -> bool {
+    let mut deleted = BTreeSet::<ObjectKey>::new();
     items.retain(|item| match item {
-        Item::Own { repository: of, domain: by, name, .. }
-        | Item::Published { repository: of, domain: by, segment: NewSegment { name, .. }, .. }
-            if (*of, *by) == (repository, domain) && !segments.contains(name) =>
+        Item::Own { repository: stored_in, domain: owner, name, .. }
+        | Item::Published { repository: stored_in, domain: owner, segment: NewSegment { name, .. }, .. }
+            if (*stored_in, *owner) == (repository, domain) && !segments.contains(name) =>
         {
             deleted.insert(ObjectPrefix::Index(domain).object(*name));
             false
         }
         _ => true,
     });
-    let is_deleted = |key: &ObjectKey| deleted.contains(key);
-    items.retain(|item| !matches!(item, Item::Suspect { repository: of, suspect, .. } if *of == repository && is_deleted(&suspect.key)));
+    items.retain(|item| match item {
+        Item::Suspect { repository: stored_in, suspect, .. } if *stored_in == repository => {
+            !deleted.contains(&suspect.key)
+        }
+        _ => true,
+    });
+    !deleted.is_empty()
+}
+
+/// Gives the `purged` snapshots a disposition that forgets them.
+fn forget_purged(repository: RepositoryId, purged: &BTreeSet<SnapshotId>, items: &mut Vec<Item>) {
     // A record may be false, so its snapshots get a new grace period, and a pin in the backup wins over it.
     let mut unmarked: BTreeMap<(ClientId, u64), UnixMillis> = BTreeMap::new();
     items.retain(|item| match item {
-        Item::Snapshot(it) if it.repository == repository && purged.contains(&it.id) => {
-            unmarked.insert((it.client, it.commit.sequence), it.at);
+        Item::Snapshot(snapshot) if snapshot.repository == repository && purged.contains(&snapshot.id) => {
+            unmarked.insert((snapshot.client, snapshot.commit.sequence), snapshot.at);
             true
         }
-        Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
+        Item::Disposition { client, repository: stored_in, sequence, disposition } if *stored_in == repository => {
             if *disposition == Disposition::Pinned || disposition.is_purged() {
                 unmarked.remove(&(*client, *sequence));
             }
@@ -71,9 +95,8 @@ pub(super) fn apply(
         }
         _ => true,
     });
-    items.extend(unmarked.into_iter().map(|((client, sequence), at)| {
+    for ((client, sequence), at) in unmarked {
         let disposition = Disposition::Forgotten(Forgotten { at, by: ForgottenBy::Rebuild, purged: None });
-        Item::Disposition { client, repository, sequence, disposition }
-    }));
-    items.push(Item::Pruned { repository, domain, reindex: !deleted.is_empty() });
+        items.push(Item::Disposition { client, repository, sequence, disposition });
+    }
 }

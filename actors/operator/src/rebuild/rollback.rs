@@ -62,10 +62,10 @@ impl Backups<'_> {
         without: &Without,
     ) -> Result<Option<Remains>, Failure> {
         let nobody = BTreeSet::new();
-        let mut spoilt = BTreeSet::new();
+        let mut unreadable = BTreeSet::new();
         for path in self.dated_later(env, last, cluster, without).await.into_iter().take(BACKUPS_READ_MAX) {
             let floor = last.keyset.0;
-            match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &nobody, &mut spoilt).await {
+            match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &nobody, &mut unreadable).await {
                 Ok(Some((_, later))) => {
                     let only_later = &self.recovered(env, &later).await? - &self.recovered(env, last).await?;
                     let is_fork = !self.has_dropped(last, &only_later).await?;
@@ -108,7 +108,12 @@ impl Backups<'_> {
         for some in paths.chunks(READS_AT_ONCE) {
             let dates = join_all(some.iter().map(|path| self.date(path, cluster))).await;
             for (path, date) in some.iter().zip(dates) {
-                later.extend(date.filter(|date| *date > last.at && *date <= horizon).map(|date| (date, *path)));
+                if let Some(date) = date
+                    && last.at < date
+                    && date <= horizon
+                {
+                    later.push((date, *path));
+                }
             }
         }
         later.sort_unstable();
@@ -152,7 +157,9 @@ fn below_floors(items: &[Item], wanted: RepositoryId, absent: &BTreeSet<Recovere
         if !floors.get(&(client, repository))?.covers(lease) {
             return None;
         }
-        ids.extend((repository == wanted).then_some(id));
+        if repository == wanted {
+            ids.push(id);
+        }
     }
     Some(ids)
 }

@@ -44,7 +44,7 @@ impl Search {
         let mut skipped = Vec::new();
         let mut found = None;
         let mut behind = BTreeSet::new();
-        let mut spoilt = BTreeSet::new();
+        let mut unreadable = BTreeSet::new();
         // Prefer the newest keyset, since a removed orchestrator may have left backups with later names. Fall back to
         // any keyset, since the newest may not have been backed up.
         for floor in [keyset_floor, 0] {
@@ -54,7 +54,7 @@ impl Search {
                 if found_lease.is_some() && found_lease != own_lease {
                     break;
                 }
-                match backup::read(store, path, &*env.clock, (&cluster, root), floor, &behind, &mut spoilt).await {
+                match backup::read(store, path, &*env.clock, (&cluster, root), floor, &behind, &mut unreadable).await {
                     Ok(Some((author, remains))) => {
                         if remains.keyset.0 < keyset_floor {
                             behind.insert(author);

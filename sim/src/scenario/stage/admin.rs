@@ -57,7 +57,7 @@ async fn amend(operator: &Operator, who: &Selector, edit: impl Fn(&mut Layer) + 
         edit(after.entry(who.clone()).or_default());
         Ok(after)
     };
-    operator.amend("", Revision::Of(&mut change), None).await.map(drop)
+    operator.amend("", Revision::Derived(&mut change), None).await.map(drop)
 }
 
 /// `snapshot forget --now` for the snapshots of a client that `choose` selects, unless they have been given up already.

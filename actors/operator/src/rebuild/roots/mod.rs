@@ -76,128 +76,193 @@ pub async fn find(
     clock: &dyn Clock,
     last: u32,
 ) -> Result<Roots, Failure> {
-    let mut clients: BTreeMap<ClientId, &Enrollment> = BTreeMap::new();
-    let mut tips: BTreeMap<ClientId, &SnapshotRecord> = BTreeMap::new();
-    let mut known = BTreeSet::new();
-    let mut floors: BTreeMap<ClientId, Floor> = BTreeMap::new();
-    let mut left: BTreeMap<ClientId, Vec<LeaseId>> = BTreeMap::new();
-    let mut earlier: BTreeMap<ClientId, Vec<PublicKey>> = BTreeMap::new();
-    for item in items {
-        match item {
-            Item::Tenure(client, tenure) => earlier.entry(*client).or_default().push(tenure.keys.commit),
-            Item::Client { enrollment, .. } => _ = clients.insert(enrollment.client, enrollment),
-            Item::Snapshot(snapshot) if snapshot.repository == repository => {
-                known.insert(ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object));
-                tips.insert(snapshot.client, snapshot);
-            }
-            Item::Floor { client, repository: at, floor } if *at == repository => _ = floors.insert(*client, *floor),
-            Item::Left { client, repository: at, lease } if *at == repository => {
-                left.entry(*client).or_default().push(*lease);
-            }
-            _ => {}
-        }
-    }
-    let mut roots = Roots::default();
-    let mut candidates: BTreeMap<ClientId, Vec<SnapshotRecord>> = BTreeMap::new();
-    let mut later: Vec<(String, ObjectName, &Enrollment)> = Vec::new();
-    for (path, _) in store.list("client").await.map_err(unusable)? {
-        let Some(key) = path.parse::<ObjectKey>().ok().filter(|key| key.name.lease.incarnation <= last) else {
-            continue;
+    let mut scan = Scan::new(repository, items);
+    let unrecorded = scan.list_unrecorded(store, last).await?;
+    scan.read_commits(store, clock, unrecorded).await?;
+    Ok(scan.finish(clock))
+}
+
+/// A commit object that the ledger backup has no record of: its path, its name and its client.
+type Unrecorded<'a> = (String, ObjectName, &'a Enrollment);
+
+/// The ledger backup's state of one repository, and the results of scanning that repository so far.
+struct Scan<'a> {
+    repository: RepositoryId,
+    clients: BTreeMap<ClientId, &'a Enrollment>,
+    /// The commit keys in each client's key history.
+    commit_keys: BTreeMap<ClientId, Vec<PublicKey>>,
+    /// Each client's newest snapshot in the backup.
+    tips: BTreeMap<ClientId, &'a SnapshotRecord>,
+    floors: BTreeMap<ClientId, Floor>,
+    /// Each client's leases that ended without a commit.
+    left: BTreeMap<ClientId, Vec<LeaseId>>,
+    /// The commit objects that have a record, or were read.
+    known: BTreeSet<ObjectKey>,
+    /// The valid commits that have no record.
+    candidates: BTreeMap<ClientId, Vec<SnapshotRecord>>,
+    roots: Roots,
+}
+
+impl<'a> Scan<'a> {
+    fn new(repository: RepositoryId, items: &'a [Item]) -> Self {
+        let mut scan = Self {
+            repository,
+            clients: BTreeMap::new(),
+            commit_keys: BTreeMap::new(),
+            tips: BTreeMap::new(),
+            floors: BTreeMap::new(),
+            left: BTreeMap::new(),
+            known: BTreeSet::new(),
+            candidates: BTreeMap::new(),
+            roots: Roots::default(),
         };
-        roots.incarnation = roots.incarnation.max(key.name.lease.incarnation);
-        let ObjectPrefix::Snapshot(client) = key.prefix else { continue };
-        let Some(enrollment) = clients.get(&client) else {
-            roots.unknown.insert(client);
-            continue;
-        };
-        if known.contains(&key) {
-            continue;
+        for item in items {
+            match item {
+                Item::Tenure(client, tenure) => scan.commit_keys.entry(*client).or_default().push(tenure.keys.commit),
+                Item::Client { enrollment, .. } => _ = scan.clients.insert(enrollment.client, enrollment),
+                Item::Snapshot(snapshot) if snapshot.repository == repository => {
+                    scan.known.insert(ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object));
+                    scan.tips.insert(snapshot.client, snapshot);
+                }
+                Item::Floor { client, repository: stored_in, floor } if *stored_in == repository => {
+                    scan.floors.insert(*client, *floor);
+                }
+                Item::Left { client, repository: stored_in, lease } if *stored_in == repository => {
+                    scan.left.entry(*client).or_default().push(*lease);
+                }
+                _ => {}
+            }
         }
-        if floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) {
-            roots.covered.push((client, key.name));
-        } else {
-            later.push((path, key.name, enrollment));
-        }
+        scan
     }
-    // Retry denied reads once after a long pause, in case a setting is being fixed.
-    for is_last in [false, true] {
-        let mut again = Vec::new();
-        let mut refused = None;
-        for some in later.chunks(READS_AT_ONCE) {
-            let all_read = join_all(some.iter().map(|(path, ..)| objects::read(store, path, clock))).await;
-            for ((path, name, enrollment), read) in some.iter().zip(all_read) {
-                let bytes = match read {
-                    Ok(bytes) => bytes,
-                    Err(failure) if failure.code == Code::Corrupt => {
-                        roots.damaged.push(path.clone());
-                        continue;
+
+    /// Lists the commit objects, and returns those that must be read.
+    async fn list_unrecorded(
+        &mut self,
+        store: &dyn ObjectStore,
+        incarnation_max: u32,
+    ) -> Result<Vec<Unrecorded<'a>>, Failure> {
+        let mut unrecorded = Vec::new();
+        for (path, _) in store.list("client").await.map_err(unusable)? {
+            let Some(key) = path.parse::<ObjectKey>().ok().filter(|key| key.name.lease.incarnation <= incarnation_max)
+            else {
+                continue;
+            };
+            self.roots.incarnation = self.roots.incarnation.max(key.name.lease.incarnation);
+            let ObjectPrefix::Snapshot(client) = key.prefix else { continue };
+            let Some(&enrollment) = self.clients.get(&client) else {
+                self.roots.unknown.insert(client);
+                continue;
+            };
+            if self.known.contains(&key) {
+                continue;
+            }
+            if self.floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) {
+                self.roots.covered.push((client, key.name));
+            } else {
+                unrecorded.push((path, key.name, enrollment));
+            }
+        }
+        Ok(unrecorded)
+    }
+
+    /// Reads commit objects. Denied reads are retried once after a long pause, in case a setting is being fixed.
+    async fn read_commits(
+        &mut self,
+        store: &dyn ObjectStore,
+        clock: &dyn Clock,
+        mut unread: Vec<Unrecorded<'a>>,
+    ) -> Result<(), Failure> {
+        for is_last_attempt in [false, true] {
+            let mut denied = Vec::new();
+            let mut denial = None;
+            for batch in unread.chunks(READS_AT_ONCE) {
+                let results = join_all(batch.iter().map(|(path, ..)| objects::read(store, path, clock))).await;
+                for ((path, name, enrollment), result) in batch.iter().zip(results) {
+                    match result {
+                        Ok(bytes) => self.add_commit(enrollment, *name, &bytes),
+                        Err(failure) if failure.code == Code::Corrupt => self.roots.damaged.push(path.clone()),
+                        Err(failure) if failure.code == Code::Invalid => {
+                            denial = Some(failure);
+                            denied.push((path.clone(), *name, *enrollment));
+                        }
+                        Err(failure) => return Err(failure),
                     }
-                    Err(failure) if failure.code == Code::Invalid => {
-                        refused = Some(failure);
-                        again.push((path.clone(), *name, *enrollment));
-                        continue;
-                    }
-                    Err(failure) => return Err(failure),
-                };
-                known.insert(ObjectPrefix::Snapshot(enrollment.client).object(*name));
-                // Only a commit that its client signed is a snapshot.
-                let keys = earlier
-                    .get(&enrollment.client)
-                    .map_or(std::slice::from_ref(&enrollment.keys.commit), Vec::as_slice);
-                let Ok(body) = CommitObject::open(&bytes, keys) else {
-                    let later = CommitBody::with_key_certificate(&bytes, &enrollment.client);
-                    if later.is_ok_and(|(_, key_certificate)| key_certificate.number > enrollment.certificate_number) {
-                        roots.succeeded.insert(enrollment.name.clone());
-                    }
-                    continue;
-                };
-                let its = (enrollment.client, repository, enrollment.domain, name.lease);
-                // The ledger enforces the same rule.
-                let is_own = body.segments.iter().all(|segment| segment.lease == name.lease);
-                if (body.client, body.repository, body.domain, body.lease) == its && is_own {
-                    let found = SnapshotRecord {
-                        id: SnapshotId(name.hash.0),
-                        client: enrollment.client,
-                        repository,
-                        at: body.at,
-                        epoch: 0,
-                        commit: body.facts(*name),
-                        adopted: Vec::new(),
-                        more: Default::default(),
-                    };
-                    candidates.entry(enrollment.client).or_default().push(found.with_imported(body.imported()));
                 }
             }
+
+            unread = denied;
+            let Some(failure) = denial else { break };
+            // Single objects may be archived or re-encrypted. If all are denied, access must be fixed first.
+            if !gives_any(store, &self.known).await {
+                return Err(failure);
+            }
+            if !is_last_attempt {
+                clock.sleep(UNREAD_MIN).await;
+            }
         }
-        later = again;
-        let Some(failure) = refused else { break };
-        // Single objects may be archived or re-encrypted. If all are denied, access must be fixed first.
-        if !gives_any(store, &known).await {
-            return Err(failure);
-        }
-        if !is_last {
-            clock.sleep(UNREAD_MIN).await;
-        }
+        self.roots.damaged.extend(unread.into_iter().map(|(path, ..)| path));
+        Ok(())
     }
-    roots.damaged.extend(later.into_iter().map(|(path, ..)| path));
-    for (client, commits) in candidates {
-        let tip = tips.remove(&client);
-        let Some(domain) = clients.get(&client).map(|enrollment| enrollment.domain) else { continue };
-        let mut latest = tip.map(|tip| tip.at).unwrap_or_default();
-        for found in after(tip, commits, clock.now()) {
-            let own = found.commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
-            let own: Vec<Item> = own.collect();
-            // Uncommitted leases that ended after the backup are unknown.
-            let adopted = left.remove(&client).unwrap_or_default();
-            // The client's clock may have been wrong.
-            latest = latest.max(found.at).min(clock.now());
-            roots.items.push(Item::Snapshot(SnapshotRecord { at: latest, adopted, ..found }));
-            roots.items.extend(own);
-            roots.snapshots += 1;
-            roots.gained.insert((client, repository));
+
+    /// Makes a commit object a candidate, if its client has signed it for this repository and lease.
+    fn add_commit(&mut self, enrollment: &Enrollment, name: ObjectName, bytes: &[u8]) {
+        let client = enrollment.client;
+        self.known.insert(ObjectPrefix::Snapshot(client).object(name));
+        let keys = self.commit_keys.get(&client).map_or(std::slice::from_ref(&enrollment.keys.commit), Vec::as_slice);
+        let Ok(body) = CommitObject::open(bytes, keys) else {
+            let certified = CommitBody::with_key_certificate(bytes, &client);
+            if certified.is_ok_and(|(_, certificate)| certificate.number > enrollment.certificate_number) {
+                self.roots.succeeded.insert(enrollment.name.clone());
+            }
+            return;
+        };
+
+        let fits_name = body.client == client
+            && body.repository == self.repository
+            && body.domain == enrollment.domain
+            && body.lease == name.lease;
+        // The ledger enforces the same rule.
+        let has_own_segments = body.segments.iter().all(|segment| segment.lease == name.lease);
+        if !fits_name || !has_own_segments {
+            return;
         }
+        let record = SnapshotRecord {
+            id: SnapshotId(name.hash.0),
+            client,
+            repository: self.repository,
+            at: body.at,
+            epoch: 0,
+            commit: body.facts(name),
+            adopted: Vec::new(),
+            more: Default::default(),
+        };
+        self.candidates.entry(client).or_default().push(record.with_imported(body.imported()));
     }
-    Ok(roots)
+
+    /// Turns the candidates that continue each client's chain into items.
+    fn finish(self, clock: &dyn Clock) -> Roots {
+        let Self { repository, clients, tips, mut left, candidates, mut roots, .. } = self;
+        for (client, commits) in candidates {
+            let tip = tips.get(&client).copied();
+            let Some(domain) = clients.get(&client).map(|enrollment| enrollment.domain) else { continue };
+            let mut latest = tip.map(|tip| tip.at).unwrap_or_default();
+            for found in after(tip, commits, clock.now()) {
+                let own =
+                    found.commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
+                let own: Vec<Item> = own.collect();
+                // Uncommitted leases that ended after the backup are unknown.
+                let adopted = left.remove(&client).unwrap_or_default();
+                // The client's clock may have been wrong.
+                latest = latest.max(found.at).min(clock.now());
+                roots.items.push(Item::Snapshot(SnapshotRecord { at: latest, adopted, ..found }));
+                roots.items.extend(own);
+                roots.snapshots += 1;
+                roots.gained.insert((client, repository));
+            }
+        }
+        roots
+    }
 }
 
 /// The commits that come after the last snapshot in the backup, in their order. Some between may be lost.

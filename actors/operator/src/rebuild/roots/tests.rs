@@ -210,7 +210,9 @@ async fn commits_in_the_backup_are_not_read() {
     found.add_to(&mut items);
     assert!(matches!(items[..], [Item::Client { .. }, Item::Snapshot(_)]), "{items:?}");
     // Nobody could read it any more.
-    shelf.objects.values_mut().for_each(Vec::clear);
+    for bytes in shelf.objects.values_mut() {
+        bytes.clear();
+    }
     let again = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     assert_eq!((again.snapshots, again.damaged.len()), (0, 0));
 }
@@ -238,8 +240,18 @@ async fn commits_after_a_lost_one_are_recovered() {
     assert_eq!(sequences.collect::<Vec<_>>(), [(1, MADE + 1), (3, MADE + 3)], "as they were dated before");
 }
 
-/// A commit whose id consists of the byte `hash`, and which follows that of `previous`. It is dated by its id.
-fn commit(incarnation: u32, index: u64, sequence: u64, previous: u8, hash: u8) -> SnapshotRecord {
+/// The position of a commit in its chain. Each id consists of one repeated byte.
+struct Link {
+    incarnation: u32,
+    lease: u64,
+    sequence: u64,
+    previous: u8,
+    id: u8,
+}
+
+/// A commit that is dated by its id.
+fn commit(link: Link) -> SnapshotRecord {
+    let Link { incarnation, lease: index, sequence, previous, id: hash } = link;
     let lease = LeaseId { incarnation, index };
     let commit = CommitFacts {
         lease,
@@ -271,12 +283,12 @@ fn recovered(tip: &SnapshotRecord, commits: &[&SnapshotRecord]) -> Vec<u8> {
 
 #[test]
 fn newer_incarnation_wins_over_conflicting_commits() {
-    let tip = commit(1, 4, 4, 3, 4);
+    let tip = commit(Link { incarnation: 1, lease: 4, sequence: 4, previous: 3, id: 4 });
     // The first rebuild could not read 5 and 6, and the client went on from 4.
-    let fifth = commit(1, 5, 5, 4, 5);
-    let sixth = commit(1, 6, 6, 5, 6);
-    let new_fifth = commit(2, 1, 5, 4, 15);
-    let new_sixth = commit(2, 2, 6, 15, 16);
+    let fifth = commit(Link { incarnation: 1, lease: 5, sequence: 5, previous: 4, id: 5 });
+    let sixth = commit(Link { incarnation: 1, lease: 6, sequence: 6, previous: 5, id: 6 });
+    let new_fifth = commit(Link { incarnation: 2, lease: 1, sequence: 5, previous: 4, id: 15 });
+    let new_sixth = commit(Link { incarnation: 2, lease: 2, sequence: 6, previous: 15, id: 16 });
     assert_eq!(recovered(&tip, &[&fifth, &sixth]), [5, 6]);
     assert_eq!(recovered(&tip, &[&fifth, &sixth, &new_fifth]), [15]);
     assert_eq!(recovered(&tip, &[&new_sixth, &sixth, &fifth, &new_fifth]), [15, 16]);
@@ -286,10 +298,14 @@ fn newer_incarnation_wins_over_conflicting_commits() {
 
 #[test]
 fn history_after_a_rollback_wins_although_its_leases_are_lower() {
-    let tip = commit(1, 10, 1, 0, 1);
-    let abandoned = [commit(1, 50, 2, 1, 2), commit(1, 60, 3, 2, 3), commit(1, 70, 4, 3, 4)];
+    let tip = commit(Link { incarnation: 1, lease: 10, sequence: 1, previous: 0, id: 1 });
+    let abandoned = [
+        commit(Link { incarnation: 1, lease: 50, sequence: 2, previous: 1, id: 2 }),
+        commit(Link { incarnation: 1, lease: 60, sequence: 3, previous: 2, id: 3 }),
+        commit(Link { incarnation: 1, lease: 70, sequence: 4, previous: 3, id: 4 }),
+    ];
     let [second, third, fourth] = &abandoned;
-    let current = commit(1, 20, 2, 1, 12);
+    let current = commit(Link { incarnation: 1, lease: 20, sequence: 2, previous: 1, id: 12 });
     assert_eq!(recovered(&tip, &[second, third, fourth, &current]), [12]);
     assert!(recovered(&current, &[second, third, fourth]).is_empty(), "the fourth does not follow a gap");
 
@@ -369,7 +385,9 @@ async fn commits_below_the_floor_are_not_read_and_later_ones_are() {
     items.retain(|item| !matches!(item, Item::Snapshot(snapshot) if snapshot.commit.sequence != 4));
     let floor = Floor { lease: LeaseId { incarnation: 1, index: 3 }, at: UnixMillis(7), dropped: 3 };
     items.push(Item::Floor { client: member.id(), repository: REPOSITORY, floor });
-    shelf.objects.values_mut().take(3).for_each(Vec::clear);
+    for bytes in shelf.objects.values_mut().take(3) {
+        bytes.clear();
+    }
 
     let found = find(&shelf, REPOSITORY, &items, &FakeClock::at(9), 1000).await.unwrap();
     assert_eq!((found.snapshots, found.damaged.len()), (1, 0));
