@@ -52,7 +52,9 @@ where
             }
         }
     };
-    addresses.iter_mut().for_each(|address| address.set_port(port));
+    for address in &mut addresses {
+        address.set_port(port);
+    }
     Ok(addresses)
 }
 

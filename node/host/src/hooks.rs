@@ -196,8 +196,12 @@ impl Output {
     /// Reads what the hook has left in the pipes, and returns the end of its stderr.
     async fn finish(mut self) -> Vec<u8> {
         let _ = timeout(DRAIN_TIMEOUT, self.read()).await;
-        self.stdout.into_iter().for_each(discard_rest);
-        self.stderr.into_iter().for_each(discard_rest);
+        if let Some(stdout) = self.stdout {
+            discard_rest(stdout);
+        }
+        if let Some(stderr) = self.stderr {
+            discard_rest(stderr);
+        }
         self.tail
     }
 }

@@ -79,7 +79,9 @@ impl Records {
             let [user, group, other] = [6, 3, 0].map(|shift| permissions_text(mode >> shift));
             self.add("SCHILY.acl.access", format!("user::{user}\ngroup::{group}\nother::{other}\n"));
         }
-        xattrs.iter().for_each(|xattr| self.xattr(xattr));
+        for xattr in xattrs {
+            self.xattr(xattr);
+        }
     }
 
     fn xattr(&mut self, xattr: &Xattr) {

@@ -1,4 +1,4 @@
-//! Tests of the encoders. `tests/cli/mount.rs` checks whole archives with GNU tar.
+//! Tests of the encoders. `tests/cli/restore/mount.rs` checks whole archives with GNU tar.
 
 use std::{
     ffi::OsStr,
@@ -36,7 +36,9 @@ fn tar_keeps_names_of_every_length_and_large_ids() {
     // The lengths cross the end of the name field and the point where a record's length gains a digit.
     let names: Vec<Vec<u8>> = (95..105).chain(985..1000).map(|len| vec![0xff; len]).collect();
     let mut encoder = TarEncoder::new(&[], &[]);
-    names.iter().for_each(|name| add_hello(&mut encoder, name));
+    for name in &names {
+        add_hello(&mut encoder, name);
+    }
     encoder.finish().unwrap();
     let mut archive = ::tar::Archive::new(Cursor::new(encoder.take()));
     let read = archive.entries().unwrap().map(|entry| {
@@ -126,7 +128,9 @@ fn a_default_acl_comes_with_an_access_acl_that_repeats_the_mode() {
 #[test]
 fn backup_errors_count_at_and_below_the_exported_path() {
     let mut all = Problems::default();
-    ["/home/ann/secret", "/home/anna", "/etc/shadow"].iter().for_each(|path| all.add(Path::new(path), "denied"));
+    for path in ["/home/ann/secret", "/home/anna", "/etc/shadow"] {
+        all.add(Path::new(path), "denied");
+    }
     let count = |total, path: &str| omissions::backup_errors(&all.named, total, &[Path::new(path)]).count;
     assert_eq!(["/", "/home/ann", "/etc/shadow", "/srv"].map(|path| count(3, path)), [3, 1, 1, 0]);
     assert_eq!(count(5, "/srv"), 2, "errors that the manifest does not name may be anywhere");

@@ -35,12 +35,19 @@ pub struct Entries {
 impl Entries {
     /// Starts at the snapshot's root. Requests to the storage run on `runtime`.
     pub fn new(snapshot: &Snapshot, chunks: Arc<Mutex<Chunks>>, runtime: Handle) -> Self {
-        let (first_names, file, chunk) = Default::default();
-        Self { runtime, chunks, walk: Walk::new(snapshot), first_names, file, chunk }
+        Self {
+            runtime,
+            chunks,
+            walk: Walk::new(snapshot),
+            first_names: BTreeMap::new(),
+            file: None,
+            chunk: io::Cursor::default(),
+        }
     }
 
     async fn next(&mut self, chunks: &mut Chunks) -> Result<Option<ImportEntry>, RepoError> {
-        (self.file, self.chunk) = Default::default();
+        self.file = None;
+        self.chunk = io::Cursor::default();
         let Some((path, entry)) = self.walk.next(chunks).await? else { return Ok(None) };
         let first_name =
             identity(&entry).map(|file| self.first_names.entry(file).or_insert_with(|| path.clone()).clone());

@@ -66,7 +66,9 @@ fn convert_cluster(export: &Export) -> Converted {
     settings.extend(retention(&global, &mut findings));
     settings.extend(run_settings(&global, &mut findings));
     let exclude = patterns::convert(&files.ignore, Base::Unknown, &target, &mut findings);
-    settings.extend((!exclude.is_empty()).then(|| list("exclude", false, exclude)));
+    if !exclude.is_empty() {
+        settings.extend([list("exclude", false, exclude)]);
+    }
     findings.add(
         &target,
         "sources",
@@ -79,52 +81,99 @@ fn convert_cluster(export: &Export) -> Converted {
 fn convert_host(export: &Export, host: &str, cluster: &Settings, mode: Sources) -> Converted {
     let machine = Target::host(host);
     let mut findings = ReviewNotes::default();
-    let mut accounts = vec![&machine];
-    let mut paths = Vec::new();
-    let following = export.0.range(machine.clone()..);
-    for (target, policy) in following.take_while(|(target, _)| target.host == host) {
-        findings.add_unconverted(target, policy);
-        if target.path.is_empty() {
-            accounts.extend((*target != machine).then_some(target));
-        } else if policy::field("sources").and_then(|field| field.check(&target.path)).is_err() {
-            findings.add(target, "policy", "The policy was not converted, because this is not an absolute Unix path.");
-        } else {
-            paths.push(target);
-        }
-    }
-    let (sources, subdirectories): (Vec<&Target>, Vec<&Target>) =
-        paths.iter().partition(|target| is_source(export, target, &paths, &mut findings));
+    let HostTargets { accounts, sources, subdirectories } = HostTargets::find(export, &machine, &mut findings);
 
     let files = export.effective(&machine).files;
-    let mut settings = file_settings(&files, &machine, &mut findings);
-    let inherited = settings.clone();
+    let inherited = file_settings(&files, &machine, &mut findings);
+    let mut settings = inherited.clone();
     let host_paths =
         HostPaths { machine: &machine, accounts: &accounts, sources: &sources, subdirectories: &subdirectories };
     settings.extend(host_paths.backup_settings(export, mode, &mut findings));
     settings.retain(|name, setting| cluster.get(name) != Some(setting));
-    let global = added_exclusions(cluster);
-    let mut remove = Vec::<String>::new();
-    let mut add = Vec::<String>::new();
-    if files.ignore != export.effective(&Target::default()).files.ignore {
-        // In Kopia the host's rules replace the global ones.
-        add = patterns::convert(&files.ignore, Base::Unknown, &machine, &mut findings);
-        remove.extend(global.iter().filter(|rule| !add.contains(rule)).cloned());
-    }
-    let in_force: Vec<String> = global.iter().chain(&add).filter(|rule| !remove.contains(rule)).cloned().collect();
+
+    let mut exclusions = HostExclusions::convert(export, &machine, cluster, &mut findings);
     if !sources.is_empty() {
-        // Kopia backed up what Nuthatch excludes by default.
-        let defaults = Layers::default().resolve().texts("exclude");
-        remove.extend(defaults.into_iter().filter(|rule| rule != OWN_DATA && !in_force.contains(rule)));
+        exclusions.remove_defaults();
     }
-    settings.extend(change_exclusions(remove, add));
+    settings.extend(change_exclusions(exclusions.remove, exclusions.add));
+
     for user in accounts.iter().skip(1).filter(|user| export.effective(user).files != files) {
         let message = "A policy cannot select a user, so these rules apply only to the user's sources in this file.";
         findings.add(user, "files", message);
     }
     let mut paths = path_sections(export, &sources, &subdirectories, &inherited, &mut findings);
-    keep_other_exclusions(&mut paths, &in_force);
+    keep_other_exclusions(&mut paths, &exclusions.in_force);
     findings.0.sort_by(|one, other| one.target.cmp(&other.target));
     Converted { host: Some(host.into()), layer: Layer { settings, paths }, findings }
+}
+
+/// The targets of one host's policies, by kind.
+struct HostTargets<'a> {
+    /// The host itself, and then its users.
+    accounts: Vec<&'a Target>,
+    sources: Vec<&'a Target>,
+    /// The paths that are backed up as part of a source.
+    subdirectories: Vec<&'a Target>,
+}
+
+impl<'a> HostTargets<'a> {
+    /// Also reports the settings of these targets that cannot be converted.
+    fn find(export: &'a Export, machine: &'a Target, findings: &mut ReviewNotes) -> Self {
+        let mut accounts = vec![machine];
+        let mut paths = Vec::new();
+        let following = export.0.range(machine.clone()..);
+        for (target, policy) in following.take_while(|(target, _)| target.host == machine.host) {
+            findings.add_unconverted(target, policy);
+            if target == machine {
+                continue;
+            }
+            if target.path.is_empty() {
+                accounts.push(target);
+            } else if policy::field("sources").and_then(|field| field.check(&target.path)).is_err() {
+                findings.add(
+                    target,
+                    "policy",
+                    "The policy was not converted, because this is not an absolute Unix path.",
+                );
+            } else {
+                paths.push(target);
+            }
+        }
+        let (sources, subdirectories) = paths.iter().partition(|target| is_source(export, target, &paths, findings));
+        Self { accounts, sources, subdirectories }
+    }
+}
+
+/// The changes that a host makes to the cluster's `exclude`.
+struct HostExclusions {
+    add: Vec<String>,
+    remove: Vec<String>,
+    /// The converted rules that apply to the host after these changes.
+    in_force: Vec<String>,
+}
+
+impl HostExclusions {
+    fn convert(export: &Export, machine: &Target, cluster: &Settings, findings: &mut ReviewNotes) -> Self {
+        let global = added_exclusions(cluster);
+        let ignore = export.effective(machine).files.ignore;
+        if ignore == export.effective(&Target::default()).files.ignore {
+            return Self { add: Vec::new(), remove: Vec::new(), in_force: global.to_vec() };
+        }
+        // In Kopia the host's rules replace the global ones.
+        let add = patterns::convert(&ignore, Base::Unknown, machine, findings);
+        let remove: Vec<String> = global.iter().filter(|rule| !add.contains(rule)).cloned().collect();
+        let in_force = global.iter().chain(&add).filter(|rule| !remove.contains(rule)).cloned().collect();
+        Self { add, remove, in_force }
+    }
+
+    /// Kopia backed up what Nuthatch excludes by default.
+    fn remove_defaults(&mut self) {
+        for rule in Layers::default().resolve().texts("exclude") {
+            if rule != OWN_DATA && !self.in_force.contains(&rule) {
+                self.remove.push(rule);
+            }
+        }
+    }
 }
 
 /// The export does not say whether a path inside another is backed up separately. It is taken to be if it has a
@@ -164,7 +213,9 @@ fn path_sections(
         let base = if is_source { Base::Source(&target.path) } else { Base::Subdirectory(&target.path) };
         let exclude = patterns::convert(&files.ignore, base, target, findings);
         let mut settings = file_settings(&files, target, findings);
-        settings.extend((is_source || !exclude.is_empty()).then(|| list("exclude", is_source, exclude)));
+        if is_source || !exclude.is_empty() {
+            settings.extend([list("exclude", is_source, exclude)]);
+        }
         if sections.get(&target.path).is_some_and(|other| *other != settings) {
             let message = "Another user has different rules for this path, so nothing is excluded there.";
             findings.add(target, "files", message);

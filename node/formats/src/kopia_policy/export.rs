@@ -153,52 +153,81 @@ impl Export {
 
     /// Resolves a target as Kopia does: the most specific value wins, also for lists, and only times of day accumulate.
     pub fn effective(&self, target: &Target) -> Effective {
-        let mut chain = Vec::new();
         let defaults = defaults();
+        let mut policies = Vec::new();
         for policy in target.ancestors().iter().filter_map(|target| self.0.get(target)).chain([&defaults]) {
-            chain.push(policy);
+            policies.push(policy);
             if policy.no_parent {
                 break;
             }
         }
-        let flag = |get: fn(&Policy) -> Option<bool>| chain.iter().find_map(|policy| get(policy));
-        let number = |get: fn(&Policy) -> u64| chain.iter().map(|policy| get(policy)).find(|n| *n != 0).unwrap_or(0);
-        let list = |get: fn(&Policy) -> &Vec<String>| {
-            chain.iter().map(|policy| get(policy)).find(|list| !list.is_empty()).cloned().unwrap_or_default()
-        };
-        let mut keep: [u64; 6] =
-            std::array::from_fn(|rule| chain.iter().find_map(|policy| policy.retention.counts()[rule]).unwrap_or(0));
-        if keep == [0; 6] {
-            keep[0] = u64::MAX;
+
+        let chain = Chain(policies);
+        Effective {
+            keep: chain.retention_counts(),
+            files: chain.files(),
+            scheduling: chain.scheduling(),
+            ignores_errors: [
+                chain.first_set(|policy| policy.error_handling.ignore_file_errors).unwrap_or(false),
+                chain.first_set(|policy| policy.error_handling.ignore_directory_errors).unwrap_or(false),
+            ],
         }
+    }
+}
+
+/// The policies that apply to a target, the most specific first.
+struct Chain<'a>(Vec<&'a Policy>);
+
+impl Chain<'_> {
+    fn first_set<T>(&self, setting: impl Fn(&Policy) -> Option<T>) -> Option<T> {
+        self.0.iter().copied().find_map(setting)
+    }
+
+    fn first_nonzero(&self, setting: fn(&Policy) -> u64) -> u64 {
+        self.0.iter().copied().map(setting).find(|number| *number != 0).unwrap_or(0)
+    }
+
+    fn first_nonempty(&self, setting: fn(&Policy) -> &Vec<String>) -> Vec<String> {
+        self.0.iter().copied().map(setting).find(|list| !list.is_empty()).cloned().unwrap_or_default()
+    }
+
+    fn retention_counts(&self) -> [u64; 6] {
+        let mut counts = [0; 6];
+        for (rule, count) in counts.iter_mut().enumerate() {
+            *count = self.first_set(|policy| policy.retention.counts()[rule]).unwrap_or(0);
+        }
+        // Without any rule, Kopia keeps every snapshot.
+        if counts == [0; 6] {
+            counts[0] = u64::MAX;
+        }
+        counts
+    }
+
+    fn files(&self) -> Files {
+        Files {
+            ignore: self.first_nonempty(|policy| &policy.files.ignore),
+            ignore_dot_files: self.first_nonempty(|policy| &policy.files.ignore_dot_files),
+            ignore_cache_dirs: self.first_set(|policy| policy.files.ignore_cache_dirs),
+            max_file_size: self.first_nonzero(|policy| policy.files.max_file_size),
+            one_file_system: self.first_set(|policy| policy.files.one_file_system),
+            other: Other::new(),
+        }
+    }
+
+    fn scheduling(&self) -> Scheduling {
         let mut time_of_day = Vec::new();
-        for policy in &chain {
+        for policy in &self.0 {
             time_of_day.extend(policy.scheduling.time_of_day.iter().cloned());
             if policy.scheduling.no_parent_time_of_day {
                 break;
             }
         }
-        Effective {
-            keep,
-            files: Files {
-                ignore: list(|policy| &policy.files.ignore),
-                ignore_dot_files: list(|policy| &policy.files.ignore_dot_files),
-                ignore_cache_dirs: flag(|policy| policy.files.ignore_cache_dirs),
-                max_file_size: number(|policy| policy.files.max_file_size),
-                one_file_system: flag(|policy| policy.files.one_file_system),
-                other: Other::new(),
-            },
-            scheduling: Scheduling {
-                interval_seconds: number(|policy| policy.scheduling.interval_seconds),
-                time_of_day,
-                manual: chain.iter().any(|policy| policy.scheduling.manual),
-                cron: list(|policy| &policy.scheduling.cron),
-                ..Scheduling::default()
-            },
-            ignores_errors: [
-                flag(|policy| policy.error_handling.ignore_file_errors).unwrap_or(false),
-                flag(|policy| policy.error_handling.ignore_directory_errors).unwrap_or(false),
-            ],
+        Scheduling {
+            interval_seconds: self.first_nonzero(|policy| policy.scheduling.interval_seconds),
+            time_of_day,
+            manual: self.0.iter().any(|policy| policy.scheduling.manual),
+            cron: self.first_nonempty(|policy| &policy.scheduling.cron),
+            ..Scheduling::default()
         }
     }
 }

@@ -38,7 +38,9 @@ impl ReviewNotes {
             ("scheduling.", &policy.scheduling.other),
             ("", &policy.other),
         ] {
-            other.iter().for_each(|(name, value)| self.add_value(target, &format!("{section}{name}"), value));
+            for (name, value) in other {
+                self.add_value(target, &format!("{section}{name}"), value);
+            }
         }
     }
 
@@ -53,7 +55,9 @@ impl ReviewNotes {
                  /etc/nuthatch/actions, and name it in the field `before` or `after`.",
             ),
             Value::Object(fields) => {
-                fields.iter().for_each(|(name, value)| self.add_value(target, &format!("{setting}.{name}"), value));
+                for (name, value) in fields {
+                    self.add_value(target, &format!("{setting}.{name}"), value);
+                }
             }
             Value::Null => {}
             Value::String(name) if setting.ends_with(".compressorName") && name.starts_with("zstd") => {}

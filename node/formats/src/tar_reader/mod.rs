@@ -43,8 +43,14 @@ pub struct Archive {
 impl Archive {
     /// An archive that a user gave. One without entries is an error, because its creation has probably failed.
     pub fn new(input: impl Read + Send + 'static) -> Self {
-        let (global, owners, queued) = Default::default();
-        Self { blocks: Blocks::new(Box::new(input)), global, owners, queued, count: 0, listed: None }
+        Self {
+            blocks: Blocks::new(Box::new(input)),
+            global: Records::default(),
+            owners: Owners::default(),
+            queued: Vec::new(),
+            count: 0,
+            listed: None,
+        }
     }
 
     /// The export of a snapshot, which must have at least `listed` entries. A program may end its export properly and

@@ -29,54 +29,28 @@ pub fn quote(text: &str) -> String {
 
 pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) -> io::Result<String> {
     let needed = inventory.system_mounts(sources);
-    // The disk of the root file system comes first.
-    let mut disks: Vec<&Device> = Vec::new();
-    for disk in needed.iter().flat_map(|(_, device)| inventory.disks_below(device)) {
-        if !disks.iter().any(|known| known.path == disk.path) {
-            disks.push(disk);
-        }
-    }
-    let variable = |index: usize| format!("\"$disk{}\"", index + 1);
+    let disks = disks_of(inventory, &needed);
     let mut steps = Steps::new(machine, inventory);
     for (index, disk) in disks.iter().enumerate() {
-        steps.add_disk(disk, &variable(index))?;
+        steps.add_disk(disk, &disk_variable(index))?;
     }
 
-    let mut unsupported: Vec<String> = needed
-        .iter()
-        .filter(|(_, device)| !steps.file_systems.contains_key(device.path.as_str()))
-        .map(|(mount, _)| safe_path(&mount.point))
-        .collect();
-    if !needed.iter().any(|(mount, _)| mount.point == Path::new("/")) {
-        unsupported.insert(0, "/".into());
+    let mut mount_commands = Vec::new();
+    let mut own_mounts: Vec<&Mount> = Vec::new();
+    for (mount, device) in inventory.mounts() {
+        if !mount.point.starts_with("/run")
+            && let Some(new_device) = steps.file_systems.get(device.path.as_str())
+        {
+            mount_commands.push(mount_command(mount, new_device));
+            own_mounts.push(mount);
+        }
     }
-    let mut checks: Vec<String> = unsupported.iter().map(|point| format!("unsupported {}", quote(point))).collect();
-    checks.push(format!("check_programs {}", Vec::from_iter(steps.programs.iter().map(String::as_str)).join(" ")));
-    checks.extend(steps.checks.iter().cloned());
+    own_mounts.extend(needed.iter().map(|(mount, _)| *mount));
+    let other_mounts = OtherMounts::find(machine, inventory, &own_mounts, sources);
 
-    let mounts = inventory.mounts();
-    let created: Vec<(&Mount, &String)> = mounts
-        .iter()
-        .filter(|(mount, _)| !mount.point.starts_with("/run"))
-        .filter_map(|(mount, device)| Some((*mount, steps.file_systems.get(device.path.as_str())?)))
-        .collect();
-    let mount_commands: Vec<String> = created.iter().map(|(mount, device)| mount_command(mount, device)).collect();
-    let own: Vec<&Mount> =
-        created.iter().map(|(mount, _)| *mount).chain(needed.iter().map(|(mount, _)| *mount)).collect();
-    let other_mounts = OtherMounts::find(machine, inventory, &own, sources);
-
-    let below_boot = inventory.boot_device().map(|device| inventory.disks_below(device)).unwrap_or_default();
-    let holds_boot =
-        |index: &usize| below_boot.is_empty() || below_boot.iter().any(|disk| disk.path == disks[*index].path);
     // Even a layout that is not understood needs a disk for its boot loader.
     let count = disks.len().max(1);
-    // GRUB finds no space on a disk without a partition table.
-    let has_table = |index: &usize| !inventory.children(disks[*index], "part").is_empty();
-    let mut boot_disks: Vec<String> = (0..disks.len()).filter(holds_boot).filter(has_table).map(variable).collect();
-    if boot_disks.is_empty() {
-        boot_disks.push(variable(0));
-    }
-    let boot = Boot::find(machine, inventory, &boot_disks);
+    let boot = Boot::find(machine, inventory, &boot_disk_variables(inventory, &disks));
     let mut last_commands = boot.commands.clone();
     last_commands.extend(steps.encrypted.iter().map(|(name, device)| format!("add_key_file {name} {device}")));
 
@@ -84,7 +58,7 @@ pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) 
     Ok([
         head(inventory, &disks, count),
         format!("# The boot loader was {}.\nfirmware={firmware}\ndisks={count}\n", boot.loader),
-        function("check_layout", &checks),
+        function("check_layout", &layout_checks(&needed, &steps)),
         function("create_layout", &steps.commands),
         function("mount_layout", &mount_commands),
         function("make_bootable", &last_commands),
@@ -95,6 +69,57 @@ pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) 
         COMMON.join("\n"),
     ]
     .join("\n"))
+}
+
+/// The disks below these mounts, each once. The disk of the root file system comes first.
+fn disks_of<'a>(inventory: &'a Inventory, mounts: &[(&Mount, &'a Device)]) -> Vec<&'a Device> {
+    let mut disks: Vec<&Device> = Vec::new();
+    for disk in mounts.iter().flat_map(|(_, device)| inventory.disks_below(device)) {
+        if !disks.iter().any(|known| known.path == disk.path) {
+            disks.push(disk);
+        }
+    }
+    disks
+}
+
+/// The script's variable for the replacement of a disk.
+fn disk_variable(index: usize) -> String {
+    format!("\"$disk{}\"", index + 1)
+}
+
+/// The commands that check whether the script can create the needed mounts.
+fn layout_checks(needed: &[(&Mount, &Device)], steps: &Steps<'_>) -> Vec<String> {
+    let mut checks = Vec::new();
+    if !needed.iter().any(|(mount, _)| mount.point == Path::new("/")) {
+        checks.push("unsupported /".to_owned());
+    }
+    for (mount, device) in needed {
+        if !steps.file_systems.contains_key(device.path.as_str()) {
+            checks.push(format!("unsupported {}", quote(&safe_path(&mount.point))));
+        }
+    }
+    let programs: Vec<&str> = steps.programs.iter().map(String::as_str).collect();
+    checks.push(format!("check_programs {}", programs.join(" ")));
+    checks.extend(steps.checks.iter().cloned());
+    checks
+}
+
+/// The variables of the disks that get a boot loader. There is at least one.
+fn boot_disk_variables(inventory: &Inventory, disks: &[&Device]) -> Vec<String> {
+    let below_boot = inventory.boot_device().map(|device| inventory.disks_below(device)).unwrap_or_default();
+    let mut variables = Vec::new();
+    for (index, disk) in disks.iter().enumerate() {
+        let holds_boot = below_boot.is_empty() || below_boot.iter().any(|other| other.path == disk.path);
+        // GRUB finds no space on a disk without a partition table.
+        let has_table = !inventory.children(disk, "part").is_empty();
+        if holds_boot && has_table {
+            variables.push(disk_variable(index));
+        }
+    }
+    if variables.is_empty() {
+        variables.push(disk_variable(0));
+    }
+    variables
 }
 
 fn head(inventory: &Inventory, disks: &[&Device], count: usize) -> String {
@@ -149,8 +174,10 @@ fn mount_command(mount: &Mount, device: &str) -> String {
 }
 
 fn function(name: &str, commands: &[String]) -> String {
+    let mut body: Vec<&str> = commands.iter().map(String::as_str).collect();
     // The body of a function needs a command.
-    let filler = commands.iter().all(|line| line.starts_with('#')).then_some(":");
-    let body: Vec<&str> = commands.iter().map(String::as_str).chain(filler).collect();
+    if commands.iter().all(|line| line.starts_with('#')) {
+        body.push(":");
+    }
     format!("{name}() {{\n    {}\n}}\n", body.join("\n    "))
 }

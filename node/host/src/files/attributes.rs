@@ -29,21 +29,21 @@ const NO_ID: u32 = u32::MAX;
 /// FAT rounds times to this many seconds, which is the coarsest step of any file system.
 const TIME_STEP_SECS: u64 = 2;
 
-/// The way in which system calls address a file.
+/// A file whose attributes are read or changed. The variants differ in how system calls address it.
 #[derive(Debug)]
-pub enum Of<'a> {
+pub enum Inode<'a> {
     /// An open file or directory, by its descriptor.
     Open(BorrowedFd<'a>),
     /// An `O_PATH` descriptor, by its path in `/proc/self/fd`.
-    Pointed(BorrowedFd<'a>),
+    PathOnly(BorrowedFd<'a>),
 }
 
 /// The path of a descriptor in `/proc/self/fd`.
-pub fn pointed(fd: BorrowedFd<'_>) -> String {
+pub fn proc_path(fd: BorrowedFd<'_>) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }
 
-impl Of<'_> {
+impl Inode<'_> {
     /// All extended attributes, by name.
     pub fn xattrs(&self) -> io::Result<Vec<Xattr>> {
         xattrs::read(self)
@@ -54,29 +54,32 @@ impl Of<'_> {
         let mut unsupported = Unsupported::default();
 
         // `chown` clears setuid, setgid and capabilities, so it comes first.
-        let owned = wanted.owner.map_or(Ok(()), |owner| self.set_owner(owner));
-        let lacks_id = wanted.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
+        let owner_result = wanted.owner.map_or(Ok(()), |owner| self.set_owner(owner));
+        let has_invalid_id = wanted.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
         let before = self.try_group(wanted.group)?;
         let fitted = wanted.for_group(before.st_gid);
+
         // The times precede the ACL and the mode, which remove the mark of an unfinished entry.
         let times = times_of(wanted, &before);
-        let timed = self.set_times(&times);
-        let flagged = if wanted.flags == 0 { Ok(()) } else { self.set_flags(wanted.flags) };
+        let times_result = self.set_times(&times);
+        let flags_result = if wanted.flags == 0 { Ok(()) } else { self.set_flags(wanted.flags) };
+        let xattrs_result = xattrs::write(self, wanted.kind, &fitted.xattrs, &mut unsupported);
 
         // The mode follows the ACL, and agrees with it.
-        let labelled = xattrs::write(self, wanted.kind, &fitted.xattrs, &mut unsupported);
-        let may_lack_list = labelled.is_err() || unsupported.limitations.contains(&Limitation::AccessList);
-        let lacks_list = may_lack_list && access_list(&self.xattrs().unwrap_or_default()).is_none();
-        let mode = if lacks_list { fitted.mode_without_access_list() } else { fitted.mode };
-        let mode = if owned.is_ok() && !lacks_id { mode } else { mode & !SET_IDS };
-        let has_mode = wanted.kind != Kind::Symlink;
-        let moded = if has_mode { self.chmod(stat::mode_of(mode)) } else { Ok(()) };
-
-        for result in [timed, owned, moded] {
-            result.or_else(|error| if limitations::is_refusal(self.fd(), error) { Ok(()) } else { Err(error) })?;
+        let acl_may_have_failed = xattrs_result.is_err() || unsupported.limitations.contains(&Limitation::AccessList);
+        let is_acl_missing = acl_may_have_failed && access_list(&self.xattrs().unwrap_or_default()).is_none();
+        let mut mode = if is_acl_missing { fitted.mode_without_access_list() } else { fitted.mode };
+        if owner_result.is_err() || has_invalid_id {
+            mode &= !SET_IDS;
         }
-        flagged?;
-        labelled?;
+        let has_mode = wanted.kind != Kind::Symlink;
+        let mode_result = if has_mode { self.chmod(stat::mode_of(mode)) } else { Ok(()) };
+
+        self.ignore_refusal(times_result)?;
+        self.ignore_refusal(owner_result)?;
+        self.ignore_refusal(mode_result)?;
+        flags_result?;
+        xattrs_result?;
 
         // Some file systems report success for a change that they ignore, so only the result counts.
         let mut after = stat::of(self.fd())?;
@@ -84,23 +87,34 @@ impl Of<'_> {
         if after.mtime != wanted.mtime && !fitted.xattrs.is_empty() && self.set_times(&times).is_ok() {
             after = stat::of(self.fd())?;
         }
-        let compared_bits = if moded.is_ok() { 0o777 } else { 0o7777 };
-        let lacks_mode = has_mode && (after.mode ^ mode) & compared_bits != 0;
-        let checks = [
-            (Limitation::Owner, owned.is_err()),
-            (Limitation::GroupAccess, !lacks_mode && *fitted != *wanted),
-            (Limitation::Mode, lacks_mode),
-            (Limitation::Time, after.mtime.secs.abs_diff(wanted.mtime.secs) > TIME_STEP_SECS),
-        ];
-        unsupported.limitations.extend(checks.into_iter().filter_map(|(kind, applies)| applies.then_some(kind)));
-        if lacks_id {
+        if owner_result.is_err() {
+            unsupported.limitations.push(Limitation::Owner);
+        }
+        let compared_bits = if mode_result.is_ok() { 0o777 } else { 0o7777 };
+        if has_mode && after.mode & compared_bits != mode & compared_bits {
+            unsupported.limitations.push(Limitation::Mode);
+        } else if *fitted != *wanted {
+            unsupported.limitations.push(Limitation::GroupAccess);
+        }
+        if after.mtime.secs.abs_diff(wanted.mtime.secs) > TIME_STEP_SECS {
+            unsupported.limitations.push(Limitation::Time);
+        }
+        if has_invalid_id {
             unsupported.attribute.get_or_insert_with(|| format!("the owner or group {NO_ID}"));
         }
         unsupported.into_result()
     }
 
+    /// A change that the file system refuses is a limitation of the target, and no failure.
+    fn ignore_refusal(&self, result: rustix::io::Result<()>) -> rustix::io::Result<()> {
+        match result {
+            Err(error) if limitations::is_refusal(self.fd(), error) => Ok(()),
+            other => other,
+        }
+    }
+
     fn fd(&self) -> BorrowedFd<'_> {
-        let (Self::Open(fd) | Self::Pointed(fd)) = self;
+        let (Self::Open(fd) | Self::PathOnly(fd)) = self;
         *fd
     }
 
@@ -123,7 +137,7 @@ impl Of<'_> {
     fn set_flags(&self, wanted: u32) -> io::Result<()> {
         match self {
             Self::Open(fd) => Ok(stat::set_flags(fd, FLAGS, wanted)?),
-            Self::Pointed(fd) => Ok(stat::set_flags(opened(*fd)?, FLAGS, wanted)?),
+            Self::PathOnly(fd) => Ok(stat::set_flags(reopen(*fd)?, FLAGS, wanted)?),
         }
     }
 
@@ -131,21 +145,21 @@ impl Of<'_> {
     pub fn lock(&self, wanted: u32) -> io::Result<()> {
         match self {
             Self::Open(fd) => stat::lock(fd, wanted),
-            Self::Pointed(fd) => stat::lock(opened(*fd)?, wanted),
+            Self::PathOnly(fd) => stat::lock(reopen(*fd)?, wanted),
         }
     }
 
     fn chown(&self, uid: Option<Uid>, gid: Option<Gid>) -> rustix::io::Result<()> {
         match self {
             Self::Open(fd) => rustix::fs::fchown(fd, uid, gid),
-            Self::Pointed(fd) => rustix::fs::chown(pointed(*fd), uid, gid),
+            Self::PathOnly(fd) => rustix::fs::chown(proc_path(*fd), uid, gid),
         }
     }
 
     fn chmod(&self, mode: Mode) -> rustix::io::Result<()> {
         match self {
             Self::Open(fd) => rustix::fs::fchmod(fd, mode),
-            Self::Pointed(fd) => rustix::fs::chmod(pointed(*fd), mode),
+            Self::PathOnly(fd) => rustix::fs::chmod(proc_path(*fd), mode),
         }
     }
 
@@ -157,42 +171,42 @@ impl Of<'_> {
     fn set_times(&self, times: &Timestamps) -> rustix::io::Result<()> {
         match self {
             Self::Open(fd) => rustix::fs::futimens(fd, times),
-            Self::Pointed(fd) => rustix::fs::utimensat(CWD, pointed(*fd), times, AtFlags::empty()),
+            Self::PathOnly(fd) => rustix::fs::utimensat(CWD, proc_path(*fd), times, AtFlags::empty()),
         }
     }
 
-    pub(super) fn list(&self, buffer: &mut [u8]) -> rustix::io::Result<usize> {
+    pub(super) fn list_xattrs(&self, buffer: &mut [u8]) -> rustix::io::Result<usize> {
         match self {
             Self::Open(fd) => flistxattr(fd, buffer),
-            Self::Pointed(fd) => listxattr(pointed(*fd), buffer),
+            Self::PathOnly(fd) => listxattr(proc_path(*fd), buffer),
         }
     }
 
-    pub(super) fn value(&self, xattr: &[u8], buffer: &mut [u8]) -> rustix::io::Result<usize> {
+    pub(super) fn get_xattr(&self, xattr: &[u8], buffer: &mut [u8]) -> rustix::io::Result<usize> {
         match self {
             Self::Open(fd) => fgetxattr(fd, xattr, buffer),
-            Self::Pointed(fd) => getxattr(pointed(*fd), xattr, buffer),
+            Self::PathOnly(fd) => getxattr(proc_path(*fd), xattr, buffer),
         }
     }
 
-    pub(super) fn label(&self, xattr: &[u8], value: &[u8]) -> rustix::io::Result<()> {
+    pub(super) fn set_xattr(&self, xattr: &[u8], value: &[u8]) -> rustix::io::Result<()> {
         match self {
             Self::Open(fd) => fsetxattr(fd, xattr, value, XattrFlags::empty()),
-            Self::Pointed(fd) => setxattr(pointed(*fd), xattr, value, XattrFlags::empty()),
+            Self::PathOnly(fd) => setxattr(proc_path(*fd), xattr, value, XattrFlags::empty()),
         }
     }
 
-    pub(super) fn unlabel(&self, xattr: &[u8]) -> rustix::io::Result<()> {
+    pub(super) fn remove_xattr(&self, xattr: &[u8]) -> rustix::io::Result<()> {
         match self {
             Self::Open(fd) => fremovexattr(fd, xattr),
-            Self::Pointed(fd) => removexattr(pointed(*fd), xattr),
+            Self::PathOnly(fd) => removexattr(proc_path(*fd), xattr),
         }
     }
 }
 
 /// Opens a file or directory, for its flags.
-fn opened(fd: BorrowedFd<'_>) -> rustix::io::Result<OwnedFd> {
-    rustix::fs::open(pointed(fd), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
+fn reopen(fd: BorrowedFd<'_>) -> rustix::io::Result<OwnedFd> {
+    rustix::fs::open(proc_path(fd), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
 }
 
 /// Refuses attributes of a different file type.

@@ -14,7 +14,7 @@ use std::{
 
 use rustix::process::Resource;
 
-use super::{attributes::Of, directory::Opened};
+use super::{attributes::Inode, directory::Opened};
 
 /// The most open directories: as many as the waves of a restore can touch.
 const OPEN_MAX: u64 = 8192;
@@ -50,9 +50,9 @@ impl Descriptor {
     }
 
     /// Gives access to its attributes.
-    pub fn of(&self) -> Of<'_> {
+    pub fn inode(&self) -> Inode<'_> {
         let needs_proc = self.only_points && cfg!(target_os = "linux");
-        if needs_proc { Of::Pointed(self.fd()) } else { Of::Open(self.fd()) }
+        if needs_proc { Inode::PathOnly(self.fd()) } else { Inode::Open(self.fd()) }
     }
 }
 

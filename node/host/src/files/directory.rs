@@ -177,16 +177,16 @@ impl Handle for HostDirectory {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        self.0.descriptor()?.of().xattrs()
+        self.0.descriptor()?.inode().xattrs()
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
         attributes::expect(Kind::Directory, wanted)?;
-        self.0.descriptor()?.of().set(wanted)
+        self.0.descriptor()?.inode().set(wanted)
     }
 
     fn lock(&self, flags: u32) -> io::Result<()> {
-        self.0.descriptor()?.of().lock(flags)
+        self.0.descriptor()?.inode().lock(flags)
     }
 }
 

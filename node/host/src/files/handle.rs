@@ -11,7 +11,7 @@ use ::env::files::{Attributes, Handle, Kind, Metadata, Name, Xattr};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 
 use super::{
-    attributes::{self, Of},
+    attributes::{self, Inode},
     stat,
 };
 
@@ -28,7 +28,7 @@ impl HostHandle {
     /// Creates a hard link to it.
     pub fn link(&self, at: BorrowedFd<'_>, name: Name<'_>) -> io::Result<()> {
         // Only the link in /proc is followed. If the file is itself a symlink, that is not.
-        let existing = attributes::pointed(self.0.as_fd());
+        let existing = attributes::proc_path(self.0.as_fd());
         Ok(rustix::fs::linkat(CWD, existing, at, name.as_os(), AtFlags::SYMLINK_FOLLOW)?)
     }
 }
@@ -39,12 +39,12 @@ impl Handle for HostHandle {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        Of::Pointed(self.0.as_fd()).xattrs()
+        Inode::PathOnly(self.0.as_fd()).xattrs()
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
         attributes::expect(self.metadata()?.kind, wanted)?;
-        Of::Pointed(self.0.as_fd()).set(wanted)
+        Inode::PathOnly(self.0.as_fd()).set(wanted)
     }
 
     fn lock(&self, flags: u32) -> io::Result<()> {
@@ -52,6 +52,6 @@ impl Handle for HostHandle {
         if self.metadata()?.kind != Kind::File {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        Of::Pointed(self.0.as_fd()).lock(flags)
+        Inode::PathOnly(self.0.as_fd()).lock(flags)
     }
 }

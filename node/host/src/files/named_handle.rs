@@ -13,7 +13,7 @@ use ::env::files::{Attributes, Handle, Kind, Metadata, Name, Xattr};
 use rustix::fs::{AtFlags, OFlags};
 
 use super::{
-    attributes::{self, Of},
+    attributes::{self, Inode},
     directory::moved,
     stat, system,
 };
@@ -77,7 +77,7 @@ impl Handle for NamedHandle {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        if self.is_special() { Ok(Vec::new()) } else { Of::Open(self.open()?.as_fd()).xattrs() }
+        if self.is_special() { Ok(Vec::new()) } else { Inode::Open(self.open()?.as_fd()).xattrs() }
     }
 
     fn set_attributes(&self, wanted: &Attributes) -> io::Result<()> {
@@ -85,7 +85,7 @@ impl Handle for NamedHandle {
         if self.is_special() && self.found.kind != Kind::Fifo {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "sockets and devices are not changed on macOS"));
         }
-        Of::Open(self.open()?.as_fd()).set(wanted)
+        Inode::Open(self.open()?.as_fd()).set(wanted)
     }
 }
 

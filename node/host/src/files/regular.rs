@@ -14,7 +14,7 @@ use rustix::{
 };
 
 use super::{
-    attributes::Of,
+    attributes::Inode,
     limitations, open_path, stat,
     system::{self, FLAGS},
 };
@@ -106,7 +106,7 @@ impl SourceFile for HostSource {
     }
 
     fn xattrs(&self) -> io::Result<Vec<Xattr>> {
-        Of::Open(self.file.as_fd()).xattrs()
+        Inode::Open(self.file.as_fd()).xattrs()
     }
 
     fn flags(&self) -> u32 {
@@ -234,7 +234,7 @@ impl TargetFile for HostTarget {
     }
 
     fn set_attributes(&mut self, attributes: &Attributes) -> io::Result<()> {
-        Of::Open(self.file.as_fd()).set(attributes)
+        Inode::Open(self.file.as_fd()).set(attributes)
     }
 }
 

@@ -9,7 +9,7 @@ use protocol::{codec::blob::Blob, limits};
 use rustix::io::Errno;
 
 use super::{
-    attributes::Of,
+    attributes::Inode,
     system::{NO_XATTR, SKIPPED_XATTRS, XATTR_PREFIX},
 };
 
@@ -20,8 +20,8 @@ const LARGE_BYTES: usize = 64 << 10;
 
 /// Reads all of them, by name. Too many of them are an error: nothing bounds what a
 /// file system allows.
-pub fn read(of: &Of<'_>) -> io::Result<Vec<Xattr>> {
-    let names = match grown(|buffer| of.list(buffer)) {
+pub fn read(inode: &Inode<'_>) -> io::Result<Vec<Xattr>> {
+    let names = match with_growing_buffer(|buffer| inode.list_xattrs(buffer)) {
         Err(Errno::NOTSUP | Errno::NOSYS) => return Ok(Vec::new()),
         // macOS refuses the call for a type of file that has no attributes.
         Err(Errno::PERM) if cfg!(target_os = "macos") => return Ok(Vec::new()),
@@ -32,7 +32,7 @@ pub fn read(of: &Of<'_>) -> io::Result<Vec<Xattr>> {
     let mut xattrs: Vec<Xattr> = Vec::new();
     let mut len = 0;
     for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && !SKIPPED_XATTRS.contains(name)) {
-        match grown(|buffer| of.value(name, buffer)) {
+        match with_growing_buffer(|buffer| inode.get_xattr(name, buffer)) {
             // It went meanwhile, or is not for this process to see.
             Err(NO_XATTR | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
             value => {
@@ -63,7 +63,7 @@ fn too_many() -> io::Error {
     )
 }
 
-fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix::io::Result<Vec<u8>> {
+fn with_growing_buffer(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix::io::Result<Vec<u8>> {
     let mut small = [0; SMALL_BYTES];
     match read(&mut small) {
         Err(Errno::RANGE) => {}
@@ -79,36 +79,38 @@ fn grown(mut read: impl FnMut(&mut [u8]) -> rustix::io::Result<usize>) -> rustix
 /// afterwards, because this may add the owner's write permission.
 ///
 /// An attribute that can never be stored there is no failure. It is recorded in `unsupported`.
-pub fn write(of: &Of<'_>, kind: Kind, wanted: &[Xattr], unsupported: &mut Unsupported) -> io::Result<()> {
-    let current = read(of)?;
+pub fn write(inode: &Inode<'_>, kind: Kind, wanted: &[Xattr], unsupported: &mut Unsupported) -> io::Result<()> {
+    let current = read(inode)?;
     let mut current: BTreeMap<Blob, Blob> = current.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
-    let mut failed = None;
-    let mut lacks_list = false;
+    let mut first_failure = None;
+    let mut is_acl_unsupported = false;
     for xattr @ Xattr { name, value } in wanted {
         if current.remove(name).is_some_and(|there| there == *value) {
             continue;
         }
-        if let Err(error) = as_writer(of, || of.label(host_name(name)?, &value.0)) {
+        if let Err(error) = as_writer(inode, || inode.set_xattr(host_name(name)?, &value.0)) {
             if is_unsupported(kind, xattr, error) {
                 unsupported.attribute.get_or_insert_with(|| format!("the extended attribute {name:?}"));
             } else if is_access_list(xattr) && [Errno::NOTSUP, Errno::NOSYS].contains(&error) {
-                lacks_list = true;
+                is_acl_unsupported = true;
             } else {
-                failed.get_or_insert_with(|| describe(name, error));
+                first_failure.get_or_insert_with(|| describe(name, error));
             }
         }
     }
     for name in current.into_keys().filter(|name| !is_preserved_xattr(name)) {
-        match as_writer(of, || of.unlabel(host_name(&name)?)) {
+        match as_writer(inode, || inode.remove_xattr(host_name(&name)?)) {
             // A label that the system itself keeps is not for us to take away.
             Ok(()) | Err(NO_XATTR | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
             Err(error) => {
-                failed.get_or_insert_with(|| describe(&name, error));
+                first_failure.get_or_insert_with(|| describe(&name, error));
             }
         }
     }
-    unsupported.limitations.extend(lacks_list.then_some(Limitation::AccessList));
-    failed.map_or(Ok(()), Err)
+    if is_acl_unsupported {
+        unsupported.limitations.push(Limitation::AccessList);
+    }
+    first_failure.map_or(Ok(()), Err)
 }
 
 /// Whether an error means that neither privileges nor free space would let this kind of file have the attribute.
@@ -124,9 +126,9 @@ fn is_unsupported(kind: Kind, xattr: &Xattr, error: Errno) -> bool {
 
 /// Runs `change`, and again with the owner's write permission if it is denied. Linux requires that permission for
 /// `user.*` attributes, and a file lacks it if it is read-only or has just received a read-only ACL.
-fn as_writer(of: &Of<'_>, change: impl Fn() -> rustix::io::Result<()>) -> rustix::io::Result<()> {
+fn as_writer(inode: &Inode<'_>, change: impl Fn() -> rustix::io::Result<()>) -> rustix::io::Result<()> {
     match change() {
-        Err(Errno::ACCESS) if of.allow_owner_write().is_ok() => change(),
+        Err(Errno::ACCESS) if inode.allow_owner_write().is_ok() => change(),
         done => done,
     }
 }

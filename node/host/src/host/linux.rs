@@ -1,9 +1,6 @@
 //! Battery power and priority on Linux.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 use rustix::process::{Pid, setpriority_process};
 
@@ -17,23 +14,31 @@ pub fn set_nice(nice: u8) {
     // The nice value, which also determines I/O priority, is per thread.
     for thread in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
         let id = thread.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
-        // Only root may become less nice.
-        id.into_iter().for_each(|id| _ = setpriority_process(Some(id), nice.into()));
+        if let Some(id) = id {
+            // Only root may become less nice.
+            let _ = setpriority_process(Some(id), nice.into());
+        }
     }
 }
 
 /// The charge of the fullest battery, if the machine runs on batteries. Peripherals' batteries are ignored.
 fn charge(supplies: &Path) -> Option<u8> {
-    let said = |supply: &Path, what: &str| fs::read_to_string(supply.join(what)).unwrap_or_default().trim().to_owned();
-    let all: Vec<PathBuf> = fs::read_dir(supplies).ok()?.flatten().map(|supply| supply.path()).collect();
-    let own = || all.iter().filter(|supply| said(supply, "scope") != "Device");
-    let batteries = || own().filter(|supply| said(supply, "type") == "Battery");
-    let is_plugged_in = own().any(|supply| said(supply, "type") != "Battery" && said(supply, "online") == "1");
-    let is_drained = batteries().any(|battery| said(battery, "status") == "Discharging");
-    batteries()
-        .filter(|_| is_drained && !is_plugged_in)
-        .filter_map(|battery| said(battery, "capacity").parse().ok())
-        .max()
+    let mut is_plugged_in = false;
+    let mut is_discharging = false;
+    let mut fullest = None;
+    for supply in fs::read_dir(supplies).ok()?.flatten() {
+        let attribute = |name: &str| fs::read_to_string(supply.path().join(name)).unwrap_or_default().trim().to_owned();
+        if attribute("scope") == "Device" {
+            continue;
+        }
+        if attribute("type") == "Battery" {
+            is_discharging |= attribute("status") == "Discharging";
+            fullest = fullest.max(attribute("capacity").parse::<u8>().ok());
+        } else {
+            is_plugged_in |= attribute("online") == "1";
+        }
+    }
+    if is_discharging && !is_plugged_in { fullest } else { None }
 }
 
 #[cfg(test)]

@@ -73,7 +73,9 @@ fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Deletes the replaced versions of a program that no longer run.
 pub fn remove_retired(path: &Path) {
-    retired_paths(path).for_each(|retired| _ = fs::remove_file(retired));
+    for retired in retired_paths(path) {
+        let _ = fs::remove_file(retired);
+    }
 }
 
 fn retired_paths(path: &Path) -> impl Iterator<Item = PathBuf> {

@@ -91,7 +91,10 @@ impl ThisProgram {
         let path = std::env::current_exe()?;
         let config = std::path::absolute(config)?;
         let this = Self { path, replaced: CancellationToken::new(), config, data: data.into() };
-        [Form::Program, Form::Package].into_iter().for_each(|form| drop(Directory(this.staging(form))));
+        for form in [Form::Program, Form::Package] {
+            // Dropping a directory removes it.
+            drop(Directory(this.staging(form)));
+        }
         if cfg!(windows) {
             remove_retired(&this.path);
         }

@@ -31,7 +31,7 @@ pub async fn find(program: &Path) -> Result<Option<Package>, String> {
     match query.stdin(Stdio::null()).output().await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Ok(answer) if answer.status.code() == Some(1) => Ok(None),
-        answer => Ok(match said("dpkg-query", answer)?.split_once(' ') {
+        answer => Ok(match stdout_of("dpkg-query", answer)?.split_once(' ') {
             None | Some(("not-installed" | "config-files", _)) => None,
             Some((status, it)) => Some(Package { architecture: it.into(), is_configured: status == "installed" }),
         }),
@@ -43,12 +43,12 @@ pub async fn unpack(package: &Path, directory: &Path) -> Result<PathBuf, String>
     let root = directory.join("root");
     let mut unpack = Command::new("dpkg-deb");
     unpack.arg("--extract").arg(package).arg(&root).stdin(Stdio::null()).kill_on_drop(true);
-    said("dpkg-deb", unpack.output().await).map(|_| root.join(PROGRAM))
+    stdout_of("dpkg-deb", unpack.output().await).map(|_| root.join(PROGRAM))
 }
 
 /// Installs a package, keeping the existing configuration files.
 pub async fn install(package: &Path) -> Result<(), String> {
-    said("dpkg", apart("dpkg").args(["--force-confold", "--install"]).arg(package).output().await).map(drop)
+    stdout_of("dpkg", apart("dpkg").args(["--force-confold", "--install"]).arg(package).output().await).map(drop)
 }
 
 /// Starts `dpkg --configure`, which restarts this node. It does nothing while another dpkg is running.
@@ -61,9 +61,9 @@ pub fn configure() {
 
 /// Replaces one of its files by a copy of another. dpkg goes on to list the version that it has installed.
 pub async fn replace_file(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
-    said("install", apart("install").args([from, beside]).output().await)?;
-    said("sync", apart("sync").arg(beside).output().await)?;
-    said("mv", apart("mv").args([beside, to]).output().await).map(drop)
+    stdout_of("install", apart("install").args([from, beside]).output().await)?;
+    stdout_of("sync", apart("sync").arg(beside).output().await)?;
+    stdout_of("mv", apart("mv").args([beside, to]).output().await).map(drop)
 }
 
 /// A command that may write to /usr, and goes on when this node is stopped.
@@ -80,13 +80,15 @@ fn apart(program: &str) -> Command {
 }
 
 /// Returns a program's stdout, or an error if it failed.
-fn said(name: &str, ended: io::Result<Output>) -> Result<String, String> {
+fn stdout_of(name: &str, ended: io::Result<Output>) -> Result<String, String> {
     let Output { status, stdout, stderr } = ended.map_err(|error| format!("cannot run {name}: {error}"))?;
     if status.success() {
         return Ok(String::from_utf8_lossy(&stdout).into());
     }
     let complaints = String::from_utf8_lossy(&stderr);
     let mut lines: Vec<&str> = complaints.lines().collect();
-    lines.extend(lines.is_empty().then_some("see `journalctl -t nuthatch-upgrade`"));
+    if lines.is_empty() {
+        lines.push("see `journalctl -t nuthatch-upgrade`");
+    }
     Err(format!("{name} failed ({status}): {}", lines[lines.len().saturating_sub(LINES_MAX)..].join(" ")))
 }

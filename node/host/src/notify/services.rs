@@ -210,7 +210,9 @@ mod tests {
         let text = "The machine has not been backed up for a long time. ".repeat(5);
         let eight = body(&DISCORD, &alerts(8, "office-pc-", &text));
         assert!(eight.contains(&text) && !eight.contains("nuthatch alert list"), "{eight}");
-        (0..8).for_each(|number| assert!(eight.contains(&format!("office-pc-{number} is late")), "{eight}"));
+        for number in 0..8 {
+            assert!(eight.contains(&format!("office-pc-{number} is late")), "{eight}");
+        }
 
         let many = read(&SLACK, &alerts(100, "office-pc-", &text));
         let (_title, many) = many["text"].as_str().unwrap().split_once('\n').unwrap();

@@ -28,7 +28,8 @@ impl Group {
     pub async fn terminate(&mut self, child: &mut Child) {
         let Some(group) = self.0 else { return };
         // A stopped process handles SIGTERM only once it continues.
-        [Signal::TERM, Signal::CONT].into_iter().for_each(|signal| _ = kill_process_group(group, signal));
+        let _ = kill_process_group(group, Signal::TERM);
+        let _ = kill_process_group(group, Signal::CONT);
         let _ = child.wait().await;
         // The hook's own children may still be cleaning up.
         let mut poll = interval(TERMINATION_POLL);
@@ -41,6 +42,8 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        self.0.into_iter().for_each(|group| _ = kill_process_group(group, Signal::KILL));
+        if let Some(group) = self.0 {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 }

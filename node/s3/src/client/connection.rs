@@ -222,7 +222,9 @@ impl StorageConnection {
 
             let unanswered = self.failover.as_ref().map(|failover| Unanswered::new(failover, &route));
             let answer = self.soon(what, &route, Box::pin(request.send_response_stream())).await;
-            unanswered.into_iter().for_each(Unanswered::end);
+            if let Some(unanswered) = unanswered {
+                unanswered.end();
+            }
 
             let (result, should_repeat) = match answer {
                 Ok(Ok(stream)) => {

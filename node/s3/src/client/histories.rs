@@ -127,7 +127,9 @@ impl<'a> Histories<'a> {
         let mut query = vec![("versions", ""), ("max-keys", &max_keys), ("prefix", prefix)];
         if let Some((key, version)) = &self.after {
             query.push(("key-marker", key));
-            query.extend((!version.is_empty()).then_some(("version-id-marker", version.as_str())));
+            if !version.is_empty() {
+                query.push(("version-id-marker", version.as_str()));
+            }
         }
         let response = store.ask(what, Method::GET, "", &query, STORE_LIST_BYTES_MAX as u64).await?;
         let body = body_of(&store.line, what, store.well(what, response).await?, STORE_LIST_BYTES_MAX).await?;

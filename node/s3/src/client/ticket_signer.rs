@@ -80,9 +80,15 @@ impl TicketSigner {
         let checksum = data_encoding::BASE64.encode(&hash.0);
         // Clients do not send `host` themselves, but those of 0.1.0 refuse a ticket that lacks it.
         let mut given = vec![("host", self.location.host.as_str()), ("content-length", len_text.as_str())];
-        given.extend(form.conditional.then_some(("if-none-match", "*")));
-        given.extend(form.acl.then_some(("x-amz-acl", "private")));
-        given.extend(form.checksum.then_some(("x-amz-checksum-sha256", checksum.as_str())));
+        if form.conditional {
+            given.push(("if-none-match", "*"));
+        }
+        if form.acl {
+            given.push(("x-amz-acl", "private"));
+        }
+        if form.checksum {
+            given.push(("x-amz-checksum-sha256", checksum.as_str()));
+        }
         let body = SignableBody::Precomputed(hash.to_string());
         let signed = self.sign("s3", ("PUT", &url), &given, body, &self.in_headers, now)?;
         // x-amz-date, x-amz-content-sha256, authorization, and a session token if there is one

@@ -153,16 +153,7 @@ impl S3TicketedStore {
         let Some(what) = self.0.location.path_of(&ticket.path) else {
             return invalid(format!("the ticket for {:?} is not for this repository", ticket.path));
         };
-        let header =
-            |name: &str| ticket.headers.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str());
-        let signed: Vec<&str> = header("authorization")
-            .and_then(|value| value.split_once("SignedHeaders="))
-            .and_then(|(_, rest)| rest.split(',').next())
-            .map(|names| names.split(';').collect())
-            .unwrap_or_default();
-        if let Some((name, _)) =
-            ticket.headers.iter().find(|(name, _)| name != "authorization" && !signed.contains(&name.as_str()))
-        {
+        if let Some(name) = unsigned_header(ticket) {
             return invalid(format!("the ticket for {what} does not sign its header {name}"));
         }
         if body.is_empty() || body.len() as u64 != ticket.len {
@@ -173,8 +164,10 @@ impl S3TicketedStore {
             ("content-length", ticket.len.to_string()),
             ("x-amz-content-sha256", ticket.hash.to_string()),
         ];
-        required.extend(self.0.location.form.conditional.then(|| ("if-none-match", "*".into())));
-        match required.iter().find(|(name, value)| header(name) != Some(value)) {
+        if self.0.location.form.conditional {
+            required.push(("if-none-match", "*".into()));
+        }
+        match required.iter().find(|(name, value)| header(ticket, name) != Some(value)) {
             Some((name, _)) => invalid(format!("the ticket for {what} has no matching header {name}")),
             None => Ok(what),
         }
@@ -194,6 +187,21 @@ impl S3TicketedStore {
             )),
         }
     }
+}
+
+fn header<'a>(ticket: &'a PutTicket, name: &str) -> Option<&'a str> {
+    ticket.headers.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+}
+
+/// The name of a header of the ticket that its signature does not cover.
+fn unsigned_header(ticket: &PutTicket) -> Option<&str> {
+    let signed: Vec<&str> = header(ticket, "authorization")
+        .and_then(|value| value.split_once("SignedHeaders="))
+        .and_then(|(_, rest)| rest.split(',').next())
+        .map(|names| names.split(';').collect())
+        .unwrap_or_default();
+    let mut names = ticket.headers.iter().map(|(name, _)| name.as_str());
+    names.find(|name| *name != "authorization" && !signed.contains(name))
 }
 
 #[async_trait]

@@ -127,8 +127,8 @@ pub struct Page {
 pub struct Directory {
     buckets: PathBuf,
     /// The directories that temporary files take in turn.
-    drafts: Vec<PathBuf>,
-    drafts_made: AtomicU64,
+    temp_directories: Vec<PathBuf>,
+    next_temp_number: AtomicU64,
     /// Whether it is on a mount of sshfs or rclone.
     is_remote: bool,
     /// The free space that backups may not use.
@@ -146,14 +146,22 @@ impl Directory {
         private_dir(path)?;
         let lock = lock_file(&path.join("lock"))?;
         let buckets = path.join(BUCKETS);
-        let drafts = path.join("drafts");
+        let temp_root = path.join("drafts");
         private_dir(&buckets)?;
-        private_dir(&drafts)?;
+        private_dir(&temp_root)?;
         let is_remote = remote_fs::is_remote(path);
-        let drafts_made = AtomicU64::new(remove_drafts(&drafts)?);
-        let drafts = if is_remote { remote::draft_directories(&drafts)? } else { vec![drafts] };
+        let next_temp_number = AtomicU64::new(remove_temp_files(&temp_root)?);
+        let temp_directories = if is_remote { remote::temp_directories(&temp_root)? } else { vec![temp_root] };
         let disk = ServedDisk::of(path);
-        Ok(Self { buckets, drafts, drafts_made, is_remote, reserve: Reserve::of(path), disk, _lock: lock })
+        Ok(Self {
+            buckets,
+            temp_directories,
+            next_temp_number,
+            is_remote,
+            reserve: Reserve::of(path),
+            disk,
+            _lock: lock,
+        })
     }
 
     /// Makes a bucket; false if it exists.
@@ -172,9 +180,9 @@ impl Directory {
     }
 
     /// Creates the temporary file for an upload.
-    pub fn draft(&self) -> io::Result<TempFile> {
-        let number = self.drafts_made.fetch_add(1, Relaxed);
-        let directory = &self.drafts[(number % self.drafts.len() as u64) as usize];
+    pub fn create_temp_file(&self) -> io::Result<TempFile> {
+        let number = self.next_temp_number.fetch_add(1, Relaxed);
+        let directory = &self.temp_directories[(number % self.temp_directories.len() as u64) as usize];
         TempFile::create(directory.join(number.to_string()))
     }
 
@@ -194,17 +202,17 @@ impl Directory {
     }
 
     /// Publishes a temporary file as an object. Fails with `AlreadyExists` instead of overwriting.
-    pub fn publish(&self, mut draft: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
+    pub fn publish(&self, mut temp_file: TempFile, bucket: &str, key: &Key) -> io::Result<()> {
         let path = self.object(bucket, key)?;
         let directory = parent(&path)?;
-        draft.finish()?;
+        temp_file.finish()?;
         // Uploads that were admitted together may have used the reserve between them.
         self.reserve.admit(key, 0)?;
-        match draft.link(&path) {
+        match temp_file.link(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => {
                 private_dir(directory)?;
                 // A missing temporary file must not reach the client as `NoSuchKey`.
-                draft
+                temp_file
                     .link(&path)
                     .map_err(|error| io::Error::other(format!("its temporary file cannot be linked: {error}")))?;
             }
@@ -256,13 +264,13 @@ impl Directory {
 }
 
 /// Removes the temporary files below a directory. Returns a number above those of all that stay.
-fn remove_drafts(directory: &Path) -> io::Result<u64> {
+fn remove_temp_files(directory: &Path) -> io::Result<u64> {
     let mut next = 0;
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.starts_with(remote::DRAFT_DIRECTORY_PREFIX) && path.is_dir() {
-            next = next.max(remove_drafts(&path)?);
+        if name.starts_with(remote::TEMP_DIRECTORY_PREFIX) && path.is_dir() {
+            next = next.max(remove_temp_files(&path)?);
         } else if let Err(error) = fs::remove_file(&path) {
             // A leftover must not prevent startup.
             tracing::warn!(target: "node::s3_server::directory", path = %path.display(), %error, "an unfinished object cannot be removed");
@@ -358,9 +366,9 @@ mod tests {
     use super::*;
 
     fn put(directory: &Directory, key: &str) -> io::Result<()> {
-        let mut draft = directory.draft()?;
-        draft.write(&[bytes::Bytes::copy_from_slice(key.as_bytes())])?;
-        directory.publish(draft, "bucket", &Key::parse(key).unwrap())
+        let mut temp_file = directory.create_temp_file()?;
+        temp_file.write(&[bytes::Bytes::copy_from_slice(key.as_bytes())])?;
+        directory.publish(temp_file, "bucket", &Key::parse(key).unwrap())
     }
 
     #[test]
@@ -387,16 +395,16 @@ mod tests {
         let root = tempfile::TempDir::new().unwrap();
         let directory = Directory::open(root.path()).unwrap();
         directory.create_bucket("bucket").unwrap();
-        let draft = directory.draft().unwrap();
-        fs::remove_file(directory.drafts[0].join("0")).unwrap();
-        let error = directory.publish(draft, "bucket", &Key::parse("a").unwrap()).unwrap_err();
+        let temp_file = directory.create_temp_file().unwrap();
+        fs::remove_file(directory.temp_directories[0].join("0")).unwrap();
+        let error = directory.publish(temp_file, "bucket", &Key::parse("a").unwrap()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Other, "{error}");
     }
 
     #[test]
     fn a_start_removes_the_temporary_files_of_a_remote_too() {
         let root = tempfile::TempDir::new().unwrap();
-        let leftover = remote::draft_directories(&root.path().join("drafts")).unwrap()[1].join("5");
+        let leftover = remote::temp_directories(&root.path().join("drafts")).unwrap()[1].join("5");
         std::mem::forget(TempFile::create(leftover.clone()).unwrap());
         Directory::open(root.path()).unwrap();
         assert!(!leftover.exists());

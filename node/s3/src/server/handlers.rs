@@ -142,8 +142,8 @@ impl S3 for Handlers {
             }
         };
         self.with(&input.bucket, admit).await?;
-        let draft = self.receive(body).await?;
-        self.with(&input.bucket, move |directory, bucket| directory.publish(draft, bucket, &key)).await?;
+        let temp_file = self.receive(body).await?;
+        self.with(&input.bucket, move |directory, bucket| directory.publish(temp_file, bucket, &key)).await?;
         Ok(S3Response::new(PutObjectOutput::default()))
     }
 
@@ -260,14 +260,14 @@ impl S3 for Handlers {
 impl Handlers {
     /// Writes a body to a temporary file, receiving the next bytes during each write.
     async fn receive(&self, mut body: StreamingBlob) -> S3Result<TempFile> {
-        let mut writing: Pending<io::Result<TempFile>> = self.start(Directory::draft);
+        let mut writing: Pending<io::Result<TempFile>> = self.start(Directory::create_temp_file);
         loop {
             let pieces = gather(&mut body).await?;
-            let mut draft = writing.await.map_err(failure)?;
+            let mut temp_file = writing.await.map_err(failure)?;
             if pieces.is_empty() {
-                return Ok(draft);
+                return Ok(temp_file);
             }
-            writing = self.start(move |_| draft.write(&pieces).map(|()| draft));
+            writing = self.start(move |_| temp_file.write(&pieces).map(|()| temp_file));
         }
     }
 }

@@ -17,9 +17,9 @@ pub const READ_AHEAD_DIRECTORIES: usize = 32;
 const FEW_ENTRIES: usize = 4;
 const READ_AHEAD_DEPTH_MAX: usize = 2;
 /// The directories for temporary files. The kernel locks one for five round trips of each upload.
-const DRAFT_DIRECTORIES: usize = 4;
+const TEMP_DIRECTORIES: usize = 4;
 /// The start of their names.
-pub const DRAFT_DIRECTORY_PREFIX: &str = "part-";
+pub const TEMP_DIRECTORY_PREFIX: &str = "part-";
 /// The time for which an answer of the remote is reused.
 const REUSE: Duration = Duration::from_secs(5);
 
@@ -52,10 +52,10 @@ impl<T: Clone> Recent<T> {
 }
 
 /// Creates the directories for temporary files below `drafts`, so that uploads do not wait for each other.
-pub fn draft_directories(drafts: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn temp_directories(temp_root: &Path) -> io::Result<Vec<PathBuf>> {
     let mut directories = Vec::new();
-    for number in 0..DRAFT_DIRECTORIES {
-        let directory = drafts.join(format!("{DRAFT_DIRECTORY_PREFIX}{number}"));
+    for number in 0..TEMP_DIRECTORIES {
+        let directory = temp_root.join(format!("{TEMP_DIRECTORY_PREFIX}{number}"));
         if !directory.is_dir() {
             private_dir(&directory)?;
         }

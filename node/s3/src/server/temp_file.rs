@@ -91,13 +91,13 @@ mod tests {
     fn renaming_in_place_of_linking_never_overwrites() {
         let root = tempfile::TempDir::new().unwrap();
         let object = root.path().join("object");
-        let draft = |name: &'static str| {
-            let mut draft = TempFile::create(root.path().join(name)).unwrap();
-            draft.write(&[name.into()]).unwrap();
-            draft
+        let temp_file = |name: &'static str| {
+            let mut temp_file = TempFile::create(root.path().join(name)).unwrap();
+            temp_file.write(&[name.into()]).unwrap();
+            temp_file
         };
-        draft("first").rename(&object).unwrap();
-        assert_eq!(draft("second").rename(&object).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        temp_file("first").rename(&object).unwrap();
+        assert_eq!(temp_file("second").rename(&object).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::metadata(&object).unwrap().len(), 5);
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 1);
     }

@@ -63,48 +63,73 @@ fn take_below(job: &mut Job<'_>, candidate: &Candidate<'_>, uuid: String, top: &
     let holder_path = top.join(job.workspace.directory_name());
     keeping_mtime(top, || Ok(rustix::fs::mkdir(&holder_path, Mode::RWXU)?))?;
     let holder = open_holder(&job.workspace, top)?;
-    let holder_location = Path::new(DESCRIPTORS).join(holder.as_raw_fd().to_string());
-    let swap_files = swap_files();
 
     let visible = visible_paths(job, candidate, &subvolumes);
-    job.volumes.extend(visible.iter().map(|it| (it.path.clone(), Volume::Unneeded)));
+    for view in &visible {
+        job.volumes.insert(view.path.clone(), Volume::Unneeded);
+    }
+    let mut snapshotter =
+        Snapshotter { workspace: &job.workspace, top, holder: &holder, swap_files: swap_files(), attempts: 0 };
+    let mut taken: BTreeMap<&Path, Volume> = BTreeMap::new();
+    for subvolume in needed_subvolumes(job, &visible) {
+        taken.entry(subvolume).or_insert_with(|| snapshotter.snapshot(subvolume).unwrap_or_else(failed));
+    }
+
+    for view in &visible {
+        let Some(mut volume) = taken.get(view.subvolume).cloned() else { continue };
+        if let Volume::Snapshot { location, .. } = &mut volume {
+            location.extend(&view.inside);
+        }
+        job.volumes.insert(view.path.clone(), volume);
+    }
+    job.descriptors.push(holder);
+    Ok(())
+}
+
+/// The subvolumes that the backup reads, the most important first. One that is visible twice is listed twice.
+fn needed_subvolumes<'a>(job: &Job<'_>, visible: &[Visible<'a>]) -> Vec<&'a Path> {
     let with_sources = with_sources(&job.volumes, job.scope);
-    let mut needed: Vec<&Visible<'_>> =
-        visible.iter().filter(|it| with_sources.contains(&it.path) || (job.scope.enters)(&it.path)).collect();
+    let mut needed: Vec<&Visible<'a>> =
+        visible.iter().filter(|view| with_sources.contains(&view.path) || (job.scope.enters)(&view.path)).collect();
     // The limit must not cost the sources their snapshots.
-    needed.sort_by_key(|it| (!with_sources.contains(&it.path), it.path.iter().count()));
-    let mut numbers = 0..SNAPSHOTS_MAX;
-    let mut snapshot = |subvolume: &Path| -> io::Result<Volume> {
-        let source = open_below(top, subvolume)?;
+    needed.sort_by_key(|view| (!with_sources.contains(&view.path), view.path.iter().count()));
+    needed.iter().map(|view| view.subvolume).collect()
+}
+
+/// Takes numbered snapshots of the subvolumes of one file system.
+struct Snapshotter<'a> {
+    workspace: &'a Workspace,
+    /// The mount of the top level.
+    top: &'a Path,
+    /// The directory that receives the snapshots.
+    holder: &'a File,
+    swap_files: BTreeMap<u64, PathBuf>,
+    attempts: usize,
+}
+
+impl Snapshotter<'_> {
+    fn snapshot(&mut self, subvolume: &Path) -> io::Result<Volume> {
+        let source = open_below(self.top, subvolume)?;
         if rustix::fs::access(descriptor_path(&source), Access::WRITE_OK) == Err(Errno::ROFS) {
             return Ok(READ_ONLY);
         }
-        if let Some(swap_file) = swap_files.get(&source.metadata()?.dev()) {
+        if let Some(swap_file) = self.swap_files.get(&source.metadata()?.dev()) {
             let path = swap_file.display();
             return Ok(Volume::Unsupported(format!(
                 "the active swap file {path} keeps its subvolume from having a snapshot"
             )));
         }
-        let too_many = || io::Error::other(format!("the backup has more than {SNAPSHOTS_MAX} subvolumes"));
-        let name = format!("{}-{}", job.workspace.snapshot_name(), numbers.next().ok_or_else(too_many)?);
-        let paths = [descriptor_path(&source), descriptor_path(&holder).join(&name)];
-        job.workspace.run(command("btrfs").args(["subvolume", "snapshot", "-r"]).args(paths))?;
-        Ok(Volume::Snapshot { method: "btrfs", location: holder_location.join(name) })
-    };
-    let mut taken: BTreeMap<&Path, Volume> = BTreeMap::new();
-    for it in needed {
-        let take = || snapshot(it.subvolume).unwrap_or_else(failed);
-        taken.entry(it.subvolume).or_insert_with(take);
-    }
-    for it in &visible {
-        let Some(mut volume) = taken.get(it.subvolume).cloned() else { continue };
-        if let Volume::Snapshot { location, .. } = &mut volume {
-            location.extend(&it.inside);
+        if self.attempts == SNAPSHOTS_MAX {
+            return Err(io::Error::other(format!("the backup has more than {SNAPSHOTS_MAX} subvolumes")));
         }
-        job.volumes.insert(it.path.clone(), volume);
+
+        let name = format!("{}-{}", self.workspace.snapshot_name(), self.attempts);
+        self.attempts += 1;
+        let paths = [descriptor_path(&source), descriptor_path(self.holder).join(&name)];
+        self.workspace.run(command("btrfs").args(["subvolume", "snapshot", "-r"]).args(paths))?;
+        let location = Path::new(DESCRIPTORS).join(self.holder.as_raw_fd().to_string()).join(name);
+        Ok(Volume::Snapshot { method: "btrfs", location })
     }
-    job.descriptors.push(holder);
-    Ok(())
 }
 
 /// The active swap files by their device numbers. Each subvolume has a number of its own.

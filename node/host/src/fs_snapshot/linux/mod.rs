@@ -62,7 +62,9 @@ pub fn take(disk: &dyn Disk, scope: Scope<'_>) -> Snapshots {
     let (journal, workspace) = match Journal::begin(disk) {
         Ok(begun) => begun,
         Err(error) => {
-            candidates.iter().for_each(|candidate| candidate.fail(&error, &mut volumes));
+            for candidate in &candidates {
+                candidate.fail(&error, &mut volumes);
+            }
             return Snapshots { volumes, guard: None };
         }
     };

@@ -83,7 +83,9 @@ pub(super) fn take<'a>(job: &mut Job<'_>, datasets: impl Iterator<Item = &'a Can
     for (pool, datasets) in pools {
         let snapshots: Vec<String> = datasets.iter().map(|it| format!("{}@{name}", it.mount.source)).collect();
         if let Err(error) = create(job, pool, &snapshots) {
-            datasets.iter().for_each(|dataset| dataset.fail(&error, &mut job.volumes));
+            for dataset in &datasets {
+                dataset.fail(&error, &mut job.volumes);
+            }
             continue;
         }
         for (dataset, snapshot) in datasets.iter().zip(&snapshots) {

@@ -169,7 +169,9 @@ impl Site {
 
         let endpoint = format!("{}://localhost:{}", if tls { "https" } else { "http" }, addresses[0].port());
         let mut storage = Bucket { endpoint, name: "bucket".into(), ..Bucket::default() }.storage("main");
-        storage.ca_certificates.extend(tls.then_some(certificate));
+        if tls {
+            storage.ca_certificates.push(certificate);
+        }
         let location = Arc::new(BucketLocation::of(&storage).unwrap());
         let clock = Arc::new(SkippingClock { clock: SystemClock::new(), skipped_secs: AtomicU64::new(0) });
         let mut connection = StorageConnection::new(location.clone(), clock.clone(), 4).unwrap();

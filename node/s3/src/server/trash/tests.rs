@@ -30,9 +30,9 @@ impl Storage {
     }
 
     fn put(&self, key: &str, body: &'static str) {
-        let mut draft = self.directory.draft().unwrap();
-        draft.write(&[body.into()]).unwrap();
-        self.directory.publish(draft, "bucket", &Key::parse(key).unwrap()).unwrap();
+        let mut temp_file = self.directory.create_temp_file().unwrap();
+        temp_file.write(&[body.into()]).unwrap();
+        self.directory.publish(temp_file, "bucket", &Key::parse(key).unwrap()).unwrap();
     }
 
     fn put_and_delete(&self, key: &str, body: &'static str) {
@@ -117,7 +117,9 @@ fn keys_of_every_length_are_restored() {
     // The lengths around 223 put the end of the name, and its dots, at the boundary between two pieces.
     let mut keys: Vec<String> = (218..228).map(|len| format!("{}..", "a".repeat(len))).collect();
     keys.extend(["a".into(), "a/b".into(), vec!["b".repeat(254); 4].join("/")]);
-    keys.iter().for_each(|key| storage.put_and_delete(key, "body"));
+    for key in &keys {
+        storage.put_and_delete(key, "body");
+    }
     let stats = restore(storage.root.path(), UnixMillis(0), false).unwrap();
     assert_eq!(stats.restored, TrashStats { objects: 13, bytes: 52 });
     assert!(keys.iter().all(|key| storage.get(key).as_deref() == Some("body")));
@@ -148,7 +150,9 @@ fn restore_prefers_the_copy_that_matches_its_name() {
     for name_is_taken in [false, true] {
         // All these deletes happen in the same millisecond.
         let storage = Storage::new();
-        ["other", "original", "other"].into_iter().for_each(|body| storage.put_and_delete(&key, body));
+        for body in ["other", "original", "other"] {
+            storage.put_and_delete(&key, body);
+        }
         assert_eq!(storage.run_for(0), 3);
         if name_is_taken {
             storage.put(&key, "other");

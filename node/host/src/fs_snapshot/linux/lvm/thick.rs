@@ -72,7 +72,7 @@ pub struct Demands {
     pub own_bytes: u64,
     /// The size of the origin's largest snapshot that has overflowed.
     pub overflowed_bytes: Option<u64>,
-    /// Whether the backup fails without the snapshot, so that a doubtful one is better than none.
+    /// Whether the backup fails without the snapshot, so that one that may overflow is better than none.
     pub is_required: bool,
 }
 
