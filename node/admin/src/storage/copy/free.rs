@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 
 use control::advice::sentences::is_copy_full;
-use node_host::{human, text::word};
+use node_host::human;
 use node_session::{
+    advice::Command,
+    command,
     error::CliError,
     lookup::choose::{self, Preview},
     options::args::HomeArgs,
@@ -74,7 +76,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let name = &args.name;
     let (storage, copy) = super::named(session, name).await?;
-    let free_primary = format!("`nuthatch storage free {}`", word(&storage.name));
+    let free_primary = command!("nuthatch storage free {}", storage.name);
     if copy.slot == storage.primary().slot {
         return Err(CliError::invalid(format!("{name:?} is the primary")).hint(format!("Run {free_primary}.")));
     }
@@ -82,26 +84,24 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     let mut disk = LocalDisk::find(session, &home, &copy).await?;
     let trash = Trash::find(&copy, args.config.as_deref().or(disk.config()), &home)?;
     let options = PruneOptions::default();
-    let measured = measure_safely(session, storage.repository, options, !args.irreversible, output).await?;
+    let stops_at_damage = !args.irreversible;
+    let measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
     let needed = total(&measured, |usage| usage.stored);
     let capacity = trash.as_ref().map(Trash::capacity).transpose()?.flatten();
 
     // A copy that cannot become complete keeps the snapshots that it has.
-    let too_small = capacity.filter(|capacity| *capacity < needed).map(|capacity| {
-        let sizes =
-            format!("the primary keeps {}, and the disk can hold {}", human::bytes(needed), human::bytes(capacity));
-        let enlarge = match disk.adopt_command(name) {
-            Some(adopt) => format!("mount a larger disk and run {adopt}"),
-            None => "enlarge the disk".into(),
-        };
-        CliError::invalid(format!("the copy {name:?} is too small: {sizes}"))
-            .hint(format!("Remove other files from the disk, keep less with {free_primary}, or {enlarge}."))
-    });
+    let too_small = match capacity {
+        Some(capacity) if capacity < needed => Some(too_small_error(name, &disk, needed, capacity, &free_primary)),
+        _ => None,
+    };
+    let may_waive_delay = too_small.is_none();
     let mut report =
         Report { acted: true, name: name.clone(), bytes_needed: needed, bytes_capacity: capacity, bytes_freed: 0 };
-    let would = describe_steps(name, trash.as_ref(), too_small.is_none().then_some(needed)).await?;
+    let would = describe_steps(name, trash.as_ref(), may_waive_delay, needed).await?;
     if !choose::decided(output, args.yes, &would, &report) {
-        too_small.iter().for_each(|error| output.note(&format!("Warning: This will not be enough, because {error}")));
+        if let Some(error) = &too_small {
+            output.note(&format!("Warning: This will not be enough, because {error}"));
+        }
         if trash.is_none() {
             output.note(&format!("Note: {TRASH_ELSEWHERE}"));
         }
@@ -109,9 +109,9 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     }
 
     let mut freeing = Freeing { session, copy: &copy, trash: trash.as_ref(), output, freed: 0 };
-    let steps = freeing.take_steps(too_small.is_none());
+    let steps = freeing.take_steps(may_waive_delay);
     let Some(state) = disk.serve(session, Box::pin(steps)).await? else {
-        return Err(too_small.unwrap_or_else(|| still_full(name, &disk, trash.is_some())));
+        return Err(too_small.unwrap_or_else(|| still_full_error(name, &disk, trash.is_some())));
     };
     report.bytes_freed = freeing.freed;
     disk.warn(output);
@@ -123,31 +123,53 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     Ok(())
 }
 
-/// The preview. `needed` is None if the second step is ruled out.
-async fn describe_steps(name: &str, trash: Option<&Trash>, needed: Option<u64>) -> Result<Vec<String>, CliError> {
+/// The preview. `needed` is the size of the repository in the primary.
+async fn describe_steps(
+    name: &str,
+    trash: Option<&Trash>,
+    may_waive_delay: bool,
+    needed: u64,
+) -> Result<Vec<String>, CliError> {
     let mut would = vec![format!("delete the pruned data whose delay has passed from {name:?}")];
     if let Some(trash) = trash {
         let size = human::bytes(trash.contents().await?.own);
         would.push(format!("empty its trash, which holds {size}, so that no deletion there can be undone"));
     }
-    would.extend(needed.map(|needed| {
-        format!(
+    if may_waive_delay {
+        would.push(format!(
             "if that is not enough, give up the snapshots and the data that the primary has pruned, without any delay; \
              a machine may then have no snapshot in the copy until it holds the primary's {}",
             human::bytes(needed)
-        )
-    }));
+        ));
+    }
     would.push("bring the copy up to date".into());
     Ok(would)
 }
 
-fn still_full(name: &str, disk: &LocalDisk, has_trash: bool) -> CliError {
+fn too_small_error(name: &str, disk: &LocalDisk, needed: u64, capacity: u64, free_primary: &Command) -> CliError {
+    let sizes = format!("the primary keeps {}, and the disk can hold {}", human::bytes(needed), human::bytes(capacity));
+    let enlarge = match disk.adopt_command(name) {
+        Some(adopt) => format!("mount a larger disk and run {adopt}"),
+        None => "enlarge the disk".into(),
+    };
+    CliError::invalid(format!("the copy {name:?} is too small: {sizes}"))
+        .hint(format!("Remove other files from the disk, keep less with {free_primary}, or {enlarge}."))
+}
+
+fn still_full_error(name: &str, disk: &LocalDisk, has_trash: bool) -> CliError {
     let hint = match disk.adopt_command(name) {
         Some(adopt) => format!("Remove other files from the disk, or format it and fill it again with {adopt}."),
         None if has_trash => "Remove other files from its disk, or enlarge it. Then run this command again.".into(),
         None => format!("{TRASH_ELSEWHERE} Or enlarge the copy. Then run this command again."),
     };
     CliError::invalid(format!("the copy {name:?} is still full")).hint(hint)
+}
+
+/// The time for which a copy keeps the data that the primary has pruned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delay {
+    Kept,
+    Waived,
 }
 
 /// The work on a copy whose storage is running.
@@ -162,34 +184,40 @@ struct Freeing<'a> {
 
 impl Freeing<'_> {
     /// Returns the state of the complete copy, or None if it is still full.
-    async fn take_steps(&mut self, may_waive: bool) -> Result<Option<LocationState>, CliError> {
+    async fn take_steps(&mut self, may_waive_delay: bool) -> Result<Option<LocationState>, CliError> {
         if let Some(trash) = self.trash {
             self.freed += trash.empty().await?;
         }
-        let state = self.sweep_until_complete(false).await?;
+        let state = self.sweep_until_complete(Delay::Kept).await?;
+        // Deleted objects keep their space in a trash that is out of reach, so deleting more may be needless.
         let awaits_trash = self.trash.is_none() && self.freed > 0;
-        if state.is_some() || awaits_trash || !may_waive {
+        if state.is_some() || awaits_trash || !may_waive_delay {
             return Ok(state);
         }
-        let state = self.sweep_until_complete(true).await;
+
+        // The waiver is withdrawn even if the sweeps fail.
+        let state = self.sweep_until_complete(Delay::Waived).await;
         let withdrawn = self.set_waiver(None).await;
         let state = state?;
-        withdrawn.map(|()| state)
+        withdrawn?;
+        Ok(state)
     }
 
     /// Sweeps and empties the trash in turn. Each round brings repacked data, after which more old packs can go.
-    async fn sweep_until_complete(&mut self, needs_waiver: bool) -> Result<Option<LocationState>, CliError> {
+    async fn sweep_until_complete(&mut self, delay: Delay) -> Result<Option<LocationState>, CliError> {
         for _ in 0..RUNS_MAX {
-            if needs_waiver {
-                self.set_waiver(Some(self.session.env().clock.now().plus_secs(WAIVER_SECS))).await?;
+            if delay == Delay::Waived {
+                let until = self.session.env().clock.now().plus_secs(WAIVER_SECS);
+                self.set_waiver(Some(until)).await?;
             }
-            let before = self.state().await?.sweep;
-            let ran = follow(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
+            let previous_sweep = self.state().await?.sweep;
+            let round = follow(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
             let after = self.state().await?;
             let is_full = after.answer.is_some_and(|error| is_copy_full(&self.copy.storage.name, &error));
-            let complete = if is_full { ran.ok() } else { Some(ran?) };
+            let complete = if is_full { round.ok() } else { Some(round?) };
 
-            let deleted = after.sweep.filter(|sweep| Some(sweep) != before.as_ref()).map_or(0, |sweep| sweep.bytes);
+            let new_sweep = after.sweep.filter(|sweep| Some(sweep) != previous_sweep.as_ref());
+            let deleted = new_sweep.map_or(0, |sweep| sweep.bytes);
             self.freed += match self.trash {
                 Some(trash) => trash.empty().await?,
                 None => deleted,
@@ -208,10 +236,7 @@ impl Freeing<'_> {
     async fn set_waiver(&self, until: Option<UnixMillis>) -> Result<(), CliError> {
         let _guard = self.session.home.lock()?;
         let (storage, current) = super::named(self.session, &self.copy.storage.name).await?;
-        Ok(self
-            .session
-            .operator
-            .set_copy(storage.repository, self.copy.slot, current.settings.with_waiver(until))
-            .await?)
+        let settings = current.settings.with_waiver(until);
+        Ok(self.session.operator.set_copy(storage.repository, self.copy.slot, settings).await?)
     }
 }

@@ -1,15 +1,17 @@
 //! `storage free`, which purges, prunes and empties the trash in one go.
 
 mod account;
+mod plan;
 mod survey;
 pub(crate) mod trash;
 mod unfinished;
 
 use std::path::PathBuf;
 
-use control::prune::freeing::{Step, last_step};
-use node_host::{human, text::word};
+use control::prune::freeing::Step;
+use node_host::human;
 use node_session::{
+    command,
     error::{CliError, Exit},
     options::args::HomeArgs,
     render::space::{self, SpaceJson},
@@ -28,6 +30,7 @@ use serde::Serialize;
 
 use self::{
     account::Account,
+    plan::{Plan, StepReport},
     survey::{Largest, NAMED_MAX, Purge, Survey},
     trash::{Contents, Trash},
     unfinished::Unfinished,
@@ -94,14 +97,6 @@ struct Report {
     largest: Largest,
 }
 
-#[derive(Serialize, JsonSchema)]
-struct StepReport {
-    step: &'static str,
-    bytes: u64,
-    action: String,
-    loss: String,
-}
-
 /// Runs `storage free`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     OperatorSession::with(&args.home, async |session| Box::pin(free(session, &args, output)).await).await
@@ -110,81 +105,77 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<Exit, CliError> {
     let storage = choose(&storage::storages(session).await?, args.name.as_deref())?;
     let trash = Trash::find(&storage.primary(), args.config.as_deref(), &args.home.path()?)?;
+    if storage.has(StorageFlag::Archive) {
+        return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so no space can be freed"));
+    }
     let options = PruneOptions {
         now: true,
         irreversible: args.irreversible,
         ignore_unknown: false,
         max_unused: MAX_UNUSED_PERCENT,
     };
-    if storage.has(StorageFlag::Archive) {
-        return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so no space can be freed"));
-    }
-    let minds_damage = trash.is_some() && !args.irreversible;
-    let mut measured = measure_safely(session, storage.repository, options, minds_damage, output).await?;
-    let Survey { purges, parts, largest } = survey::survey(session, storage.repository).await?;
-    let mut in_trash = contents(trash.as_ref()).await?;
-    let estimates = [
-        (Step::EmptyTrash, in_trash.own),
-        (Step::Prune, total(&measured, |usage| usage.freeable)),
-        (Step::Purge, total(&measured, |usage| usage.forgotten)),
-    ];
-    let last = last_step(&estimates, total(&measured, |usage| usage.stored), args.need);
-    let taken =
-        estimates.into_iter().filter(|(step, _)| Some(*step) <= last && (*step != Step::EmptyTrash || trash.is_some()));
-    let steps = taken.map(|(step, bytes)| describe(step, bytes, &purges)).collect();
 
-    let last = last.filter(|_| args.yes);
+    let stops_at_damage = trash.is_some() && !args.irreversible;
+    let mut measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
+    let Survey { purges, partial_snapshots, largest } = survey::survey(session, storage.repository).await?;
+    let mut in_trash = trash_contents(trash.as_ref()).await?;
+    let plan = Plan::new(&measured, &in_trash, args.need);
+    let steps = plan.describe(trash.is_some(), &purges);
+
+    let acts = args.yes && plan.last_step.is_some();
     let mut bytes_freed = 0;
-    if last == Some(Step::Purge) {
-        for Purge { client, review, snapshots, .. } in &purges {
-            session.operator.change_dispositions((*client, review), DispositionAction::ForgetNow, snapshots).await?;
+    if acts {
+        if plan.includes(Step::Purge) {
+            purge_snapshots(session, &purges).await?;
         }
-    }
-    if let (Some(trash), Some(_)) = (&trash, last) {
-        bytes_freed += trash.empty().await?;
-    }
-    if last >= Some(Step::Prune) {
-        bytes_freed += prune_fully(session, &mut measured, options, trash.as_ref(), output).await?;
-    }
-    if last.is_some() {
-        in_trash = contents(trash.as_ref()).await?;
+        if let Some(trash) = &trash {
+            bytes_freed += trash.empty().await?;
+        }
+        if plan.includes(Step::Prune) {
+            bytes_freed += prune_fully(session, &mut measured, options, trash.as_ref(), output).await?;
+        }
+        in_trash = trash_contents(trash.as_ref()).await?;
     }
 
-    let state = usage::current_space(session, storage.repository).await?;
-    let is_enough = bytes_freed >= args.need.unwrap_or(1) && !state.as_ref().is_some_and(|state| state.is_full);
+    let health = usage::current_space(session, storage.repository).await?;
+    let is_full = health.as_ref().is_some_and(|health| health.is_full);
     let trash_remains = trash.is_none() && !args.irreversible;
-    let ok = is_enough && !trash_remains || !args.yes;
-    let space = state.as_ref().map(SpaceJson::of);
+    let has_succeeded = bytes_freed >= args.need.unwrap_or(1) && !is_full && !trash_remains;
     let report = Report {
-        ok,
+        ok: has_succeeded || !args.yes,
         storage: storage.name,
-        acted: last.is_some(),
+        acted: acts,
         steps,
         bytes_freed,
         trash_remains,
-        space,
-        bytes_used: Account::new(&measured, &in_trash, state.as_ref()),
-        unfinished: unfinished::find(session, storage.repository, &parts).await?,
+        space: health.as_ref().map(SpaceJson::of),
+        bytes_used: Account::new(&measured, &in_trash, health.as_ref()),
+        unfinished: unfinished::find(session, storage.repository, &partial_snapshots).await?,
         largest,
     };
-    output.result_with_advice(&report, || text(&report, state.as_ref()));
-    if let Some(trash) = trash.filter(|_| in_trash.foreign > 0) {
-        output.note(&foreign_trash_note(&trash, &in_trash));
+
+    output.result_with_advice(&report, || text(&report, health.as_ref()));
+    if let Some(trash) = &trash
+        && in_trash.foreign > 0
+    {
+        output.note(&foreign_trash_note(trash, &in_trash));
     }
     if trash_remains {
         output.note(TRASH_ELSEWHERE);
     }
-    Ok(if ok { Exit::Success } else { Exit::Failed })
+    Ok(if report.ok { Exit::Success } else { Exit::Failed })
 }
 
 fn choose(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
-    storage::chosen(known, name).map_err(|error| match name.filter(|name| copy::among(known, name).is_some()) {
-        Some(name) => error.hint(format!("For a copy, run `nuthatch storage copy free {}`.", word(name))),
-        None => error,
+    storage::chosen(known, name).map_err(|error| match name {
+        Some(name) if copy::among(known, name).is_some() => {
+            error.hint(format!("For a copy, run {}.", command!("nuthatch storage copy free {}", name)))
+        }
+        _ => error,
     })
 }
 
-async fn contents(trash: Option<&Trash>) -> Result<Contents, CliError> {
+async fn trash_contents(trash: Option<&Trash>) -> Result<Contents, CliError> {
     match trash {
         Some(trash) => trash.contents().await,
         None => Ok(Contents::default()),
@@ -195,10 +186,10 @@ fn foreign_trash_note(trash: &Trash, contents: &Contents) -> String {
     let named: Vec<&str> = contents.foreign_locations.iter().take(NAMED_MAX).map(String::as_str).collect();
     format!(
         "Note: The trash also holds {} of other repositories ({}), which this command leaves alone. If their owners \
-         agree, `nuthatch node empty-trash --config {}` removes them.",
+         agree, {} removes them.",
         human::bytes(contents.foreign),
         named.join(", "),
-        word(&trash.config().to_string_lossy())
+        command!("nuthatch node empty-trash --config {}", trash.config().display())
     )
 }
 
@@ -207,10 +198,10 @@ pub(super) async fn measure_safely(
     session: &OperatorSession,
     repository: RepositoryId,
     options: PruneOptions,
-    minds_damage: bool,
+    stops_at_damage: bool,
     output: Output,
 ) -> Result<StoragePruning, CliError> {
-    check_trash_is_unneeded(session, minds_damage).await?;
+    check_trash_is_unneeded(session, stops_at_damage).await?;
     let measured = usage::measure(session, repository, options, output).await?;
     if let Some(why) = measured.domains.iter().find_map(|domain| domain.usage.as_ref()?.blocked.as_ref()) {
         return Err(CliError::invalid(format!("no space can be freed safely, because a prune would stop: {why}"))
@@ -220,21 +211,33 @@ pub(super) async fn measure_safely(
 }
 
 /// The trash is the only way to undo a wrongful deletion, so it must stay while an orchestrator reports one.
-async fn check_trash_is_unneeded(session: &OperatorSession, minds_damage: bool) -> Result<(), CliError> {
+async fn check_trash_is_unneeded(session: &OperatorSession, stops_at_damage: bool) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
     let mut issues = roster.statuses().flat_map(|(_, status)| status.health_issues());
     if let Some(issue) = issues.find(|issue| matches!(issue.kind, IssueKind::Integrity | IssueKind::Unfounded)) {
         return Err(CliError::invalid(format!("no space can be freed safely. {}", issue.text)).hint(issue.advice));
     }
-    if minds_damage && roster.statuses().any(|(_, status)| status.suspect_objects > 0) {
-        return Err(CliError::invalid("some stored objects are missing or damaged, and the trash may hold them")
-            .hint("`nuthatch node restore-trash` brings deleted objects back. To give them up, add --irreversible."));
+    if stops_at_damage && roster.statuses().any(|(_, status)| status.suspect_objects > 0) {
+        return Err(CliError::invalid("some stored objects are missing or damaged, and the trash may hold them").hint(
+            format!(
+                "{} brings deleted objects back. To give them up, add --irreversible.",
+                command!("nuthatch node restore-trash")
+            ),
+        ));
     }
     Ok(())
 }
 
+/// The sum of one figure over all measured domains of a storage.
 pub(super) fn total(storage: &StoragePruning, figure: impl Fn(&Usage) -> u64) -> u64 {
     storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).map(figure).fold(0, u64::saturating_add)
+}
+
+async fn purge_snapshots(session: &OperatorSession, purges: &[Purge]) -> Result<(), CliError> {
+    for Purge { client, review, snapshots, .. } in purges {
+        session.operator.change_dispositions((*client, review), DispositionAction::ForgetNow, snapshots).await?;
+    }
+    Ok(())
 }
 
 /// Prunes and empties the trash in turn, for as long as that helps. Updates `state`, and returns the bytes that were
@@ -252,76 +255,62 @@ async fn prune_fully(
         let done = prune::work_between(state, &after);
         *state = after;
         freed += done.bytes_freed();
+
         let Some(trash) = trash.filter(|_| done.objects > 0) else {
-            return prune::check_finished(state, freed).map(|()| freed);
+            prune::check_finished(state, freed)?;
+            return Ok(freed);
         };
         trash.empty().await?;
-        let left = [(Step::Prune, total(state, |usage| usage.freeable))];
+
         let is_finished = prune::check_finished(state, freed).is_ok();
-        if is_finished && last_step(&left, total(state, |usage| usage.stored), None).is_none() {
+        if is_finished && !plan::is_prune_worthwhile(state) {
             break;
         }
     }
     Ok(freed)
 }
 
-fn describe(step: Step, bytes: u64, purges: &[Purge]) -> StepReport {
-    let (name, action, loss) = match step {
-        Step::EmptyTrash => {
-            ("empty_trash", "Empty the trash.".to_owned(), "No prune up to now can be undone any more.".to_owned())
-        }
-        Step::Prune => (
-            "prune",
-            "Prune without waiting a day.".to_owned(),
-            "Interrupted backups upload their data again, and running restores may have to be repeated.".to_owned(),
-        ),
-        Step::Purge => {
-            let count = purges.iter().map(|purge| purge.snapshots.len() as u64).sum();
-            let mut names: Vec<String> = purges.iter().take(NAMED_MAX).map(|it| format!("{:?}", it.name)).collect();
-            names.extend((purges.len() > NAMED_MAX).then(|| format!("and {} more", purges.len() - NAMED_MAX)));
-            let mut loss = "Purged snapshots cannot be undeleted.".to_owned();
-            for purge in purges.iter().filter(|purge| purge.leaves_nothing) {
-                loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);
-            }
-            let snapshots = human::counted(count, "forgotten or expired snapshot");
-            ("purge", format!("Purge {snapshots} of {}.", names.join(", ")), loss)
-        }
-    };
-    StepReport { step: name, bytes, action, loss }
-}
-
-fn text(report: &Report, state: Option<&StorageHealth>) -> String {
-    let mut lines: Vec<String> = state.map(space::line).into_iter().collect();
+fn text(report: &Report, health: Option<&StorageHealth>) -> String {
+    let mut lines = Vec::new();
+    lines.extend(health.map(space::line));
     lines.extend(report.bytes_used.text());
-    if report.acted && report.trash_remains {
-        lines.insert(0, format!("Deleted {}, but that space is not free yet.", human::bytes(report.bytes_freed)));
-    } else if report.acted {
-        lines.insert(0, format!("Freed {}.", human::bytes(report.bytes_freed)));
-        lines.push(if report.ok {
-            "Backups that wait for space continue by themselves.".into()
-        } else {
-            format!("That is not enough yet. {}", advice(report))
-        });
-    } else if report.steps.is_empty() {
-        lines.push(format!("No step would free a useful amount of space. {}", advice(report)));
+
+    let freed = human::bytes(report.bytes_freed);
+    if !report.acted {
+        lines.push(preview(report));
+    } else if report.trash_remains {
+        lines.insert(0, format!("Deleted {freed}, but that space is not free yet."));
     } else {
-        let mut rows = Vec::new();
-        for step in &report.steps {
-            rows.push(vec![String::new(), human::bytes(step.bytes), step.action.clone()]);
-            rows.push(vec![String::new(), String::new(), step.loss.clone()]);
+        lines.insert(0, format!("Freed {freed}."));
+        if report.ok {
+            lines.push("Backups that wait for space continue by themselves.".into());
+        } else {
+            lines.push(format!("That is not enough yet. {}", advice(report)));
         }
-        let total = human::bytes(report.steps.iter().map(|step| step.bytes).fold(0, u64::saturating_add));
-        let table = human::columns(&rows, &[1]);
-        lines.push(format!("This would free about {total}:\n{table}Nothing was changed. Add --yes to do it."));
     }
     lines.join("\n")
 }
 
+fn preview(report: &Report) -> String {
+    if report.steps.is_empty() {
+        return format!("No step would free a useful amount of space. {}", advice(report));
+    }
+    let mut rows = Vec::new();
+    for step in &report.steps {
+        rows.push(vec![String::new(), human::bytes(step.bytes), step.action.clone()]);
+        rows.push(vec![String::new(), String::new(), step.loss.clone()]);
+    }
+    let total = human::bytes(report.steps.iter().map(|step| step.bytes).fold(0, u64::saturating_add));
+    let table = human::columns(&rows, &[1]);
+    format!("This would free about {total}:\n{table}Nothing was changed. Add --yes to do it.")
+}
+
 /// The ways to free more than the steps do. Snapshots come last, and only if they hold more than unfinished backups.
 fn advice(report: &Report) -> String {
-    let in_parts = report.unfinished.iter().map(|backup| backup.bytes_in_parts).fold(0, u64::saturating_add);
-    let in_snapshots = report.bytes_used.kept.saturating_sub(in_parts);
-    let in_unfinished = report.bytes_used.unfinished.saturating_add(in_parts);
+    let in_partial_snapshots =
+        report.unfinished.iter().map(|backup| backup.bytes_in_parts).fold(0, u64::saturating_add);
+    let in_snapshots = report.bytes_used.kept.saturating_sub(in_partial_snapshots);
+    let in_unfinished = report.bytes_used.unfinished.saturating_add(in_partial_snapshots);
     let mut paragraphs = Vec::new();
     if in_unfinished > in_snapshots / UNFINISHED_DIVISOR {
         paragraphs.extend(report.unfinished.iter().map(|backup| backup.advice(&report.storage)));

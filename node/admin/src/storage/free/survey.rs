@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 
 use control::snapshots::{ForgetSelection, leaves_no_complete_snapshot};
 use node_host::human;
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     ids::{ClientId, RepositoryId, SnapshotId},
+    replicated::SnapshotRecord,
     time::UnixMillis,
-    wire::SnapshotReview,
+    wire::{NamedUsage, ReviewedSnapshot, SnapshotReview},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -22,11 +23,11 @@ pub struct Purge {
     pub name: String,
     pub review: SnapshotReview,
     pub snapshots: Vec<SnapshotId>,
-    pub leaves_nothing: bool,
+    pub leaves_no_complete_snapshot: bool,
 }
 
 /// The partial snapshots that a client has made since its last complete one.
-pub struct Parts {
+pub struct PartialSnapshots {
     pub client: ClientId,
     pub snapshots: Vec<SnapshotId>,
     pub bytes: u64,
@@ -35,7 +36,7 @@ pub struct Parts {
 /// The findings about the snapshots in a repository.
 pub struct Survey {
     pub purges: Vec<Purge>,
-    pub parts: Vec<Parts>,
+    pub partial_snapshots: Vec<PartialSnapshots>,
     pub largest: Largest,
 }
 
@@ -65,46 +66,86 @@ struct LargeSnapshot {
 pub async fn survey(session: &OperatorSession, repository: RepositoryId) -> Result<Survey, CliError> {
     let mut clients = session.operator.usage(repository).await?;
     clients.sort_by_key(|client| Reverse(client.usage.own.saturating_add(client.usage.shared)));
-    let mut purges = Vec::new();
-    let mut parts = Vec::new();
-    let mut largest = Largest::default();
-    for user in clients {
-        let mut review = session.operator.review_snapshots(user.client, None).await?;
-        let mut all = std::mem::take(&mut review.snapshots.items);
-        all.retain(|it| it.record.repository == repository);
-        let kept = all.iter().filter(|it| it.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
-        let complete = all.iter().filter(|it| it.record.commit.complete).map(|it| it.record.commit.sequence).max();
-        let partial: Vec<_> = kept.clone().filter(|it| Some(it.record.commit.sequence) > complete).collect();
-        if !partial.is_empty() {
-            parts.push(Parts {
-                client: user.client,
-                snapshots: partial.iter().map(|it| it.record.id).collect(),
-                bytes: partial.iter().map(|it| it.record.commit.bytes_stored).fold(0, u64::saturating_add),
-            });
-        }
-        largest.snapshots.extend(kept.map(|it| LargeSnapshot {
-            id: it.record.id.to_string(),
-            client_name: user.name.clone(),
-            taken_ms: it.record.taken_at().0,
-            bytes_stored: it.record.commit.bytes_stored,
-        }));
-        largest.snapshots.sort_by_key(|it| Reverse(it.bytes_stored));
-        largest.snapshots.truncate(NAMED_MAX);
-        let bytes_own = user.usage.own;
-        let bytes_shared = user.usage.shared;
-        largest.clients.push(LargeClient { name: user.name.clone(), bytes_own, bytes_shared });
-        let chosen = ForgetSelection { forgotten: true, now: true, ..ForgetSelection::default() }.apply(&all);
-        if !chosen.is_empty() {
-            let leaves_nothing = leaves_no_complete_snapshot(&all, &chosen);
-            let snapshots = chosen.iter().map(|snapshot| snapshot.id).collect();
-            purges.push(Purge { client: user.client, name: user.name, review, snapshots, leaves_nothing });
-        }
+
+    let mut survey = Survey { purges: Vec::new(), partial_snapshots: Vec::new(), largest: Largest::default() };
+    for client in &clients {
+        let mut review = session.operator.review_snapshots(client.client, None).await?;
+        let mut snapshots = std::mem::take(&mut review.snapshots.items);
+        snapshots.retain(|snapshot| snapshot.record.repository == repository);
+
+        survey.largest.add(client, &snapshots);
+        survey.partial_snapshots.extend(PartialSnapshots::find(client.client, &snapshots));
+        survey.purges.extend(Purge::find(client, review, &snapshots));
     }
-    largest.clients.truncate(NAMED_MAX);
-    Ok(Survey { purges, parts, largest })
+    Ok(survey)
+}
+
+/// The records of the snapshots that are neither forgotten nor expired.
+fn kept(snapshots: &[ReviewedSnapshot]) -> impl Iterator<Item = &SnapshotRecord> {
+    snapshots
+        .iter()
+        .filter(|snapshot| snapshot.disposition.is_none_or(|disposition| disposition.forgotten().is_none()))
+        .map(|snapshot| &snapshot.record)
+}
+
+impl Purge {
+    /// None if the client has nothing to purge.
+    fn find(client: &NamedUsage, review: SnapshotReview, snapshots: &[ReviewedSnapshot]) -> Option<Self> {
+        let selection = ForgetSelection { forgotten: true, now: true, ..ForgetSelection::default() };
+        let selected = selection.apply(snapshots);
+        if selected.is_empty() {
+            return None;
+        }
+        Some(Self {
+            client: client.client,
+            name: client.name.clone(),
+            review,
+            snapshots: selected.iter().map(|snapshot| snapshot.id).collect(),
+            leaves_no_complete_snapshot: leaves_no_complete_snapshot(snapshots, &selected),
+        })
+    }
+}
+
+impl PartialSnapshots {
+    /// None if the client has none.
+    fn find(client: ClientId, snapshots: &[ReviewedSnapshot]) -> Option<Self> {
+        let commits = snapshots.iter().map(|snapshot| &snapshot.record.commit);
+        let last_complete = commits.filter(|commit| commit.complete).map(|commit| commit.sequence).max();
+        let partial: Vec<&SnapshotRecord> =
+            kept(snapshots).filter(|record| last_complete.is_none_or(|last| record.commit.sequence > last)).collect();
+        if partial.is_empty() {
+            return None;
+        }
+        Some(Self {
+            client,
+            snapshots: partial.iter().map(|record| record.id).collect(),
+            bytes: partial.iter().map(|record| record.commit.bytes_stored).fold(0, u64::saturating_add),
+        })
+    }
 }
 
 impl Largest {
+    /// Takes a client and its snapshots into account. The largest clients must be added first.
+    fn add(&mut self, client: &NamedUsage, snapshots: &[ReviewedSnapshot]) {
+        if self.clients.len() < NAMED_MAX {
+            self.clients.push(LargeClient {
+                name: client.name.clone(),
+                bytes_own: client.usage.own,
+                bytes_shared: client.usage.shared,
+            });
+        }
+        for record in kept(snapshots) {
+            self.snapshots.push(LargeSnapshot {
+                id: record.id.to_string(),
+                client_name: client.name.clone(),
+                taken_ms: record.taken_at().0,
+                bytes_stored: record.commit.bytes_stored,
+            });
+        }
+        self.snapshots.sort_by_key(|snapshot| Reverse(snapshot.bytes_stored));
+        self.snapshots.truncate(NAMED_MAX);
+    }
+
     /// Two tables, and the commands that make space.
     pub fn text(&self) -> String {
         if self.snapshots.is_empty() {
@@ -112,21 +153,23 @@ impl Largest {
                 .into();
         }
         let mut clients = vec![["CLIENT", "OWN", "SHARED"].map(String::from).to_vec()];
-        for it in &self.clients {
-            clients.push(vec![it.name.clone(), human::bytes(it.bytes_own), human::bytes(it.bytes_shared)]);
+        for client in &self.clients {
+            clients.push(vec![client.name.clone(), human::bytes(client.bytes_own), human::bytes(client.bytes_shared)]);
         }
         let mut snapshots = vec![["SNAPSHOT", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];
-        for it in &self.snapshots {
-            let id = format!("{:.8}", it.id);
-            let time = human::time(UnixMillis(it.taken_ms));
-            snapshots.push(vec![id, time, human::bytes(it.bytes_stored), it.client_name.clone()]);
+        for snapshot in &self.snapshots {
+            let id = format!("{:.8}", snapshot.id);
+            let time = human::time(UnixMillis(snapshot.taken_ms));
+            snapshots.push(vec![id, time, human::bytes(snapshot.bytes_stored), snapshot.client_name.clone()]);
         }
         format!(
             "Retention keeps the remaining snapshots. These use the most space:\n\n{}\n{}\n\
-             Data stays until every snapshot that has it is gone. Enlarge the storage, keep fewer snapshots with \
-             `nuthatch policy set`, or run `nuthatch forget --client NAME SNAPSHOT`. Then run this command again.",
+             Data stays until every snapshot that has it is gone. Enlarge the storage, keep fewer snapshots with {}, \
+             or run {}. Then run this command again.",
             human::columns(&clients, &[1, 2]),
             human::columns(&snapshots, &[2]),
+            command!("nuthatch policy set"),
+            command!("nuthatch forget --client NAME SNAPSHOT")
         )
     }
 }

@@ -13,9 +13,9 @@ use node_session::{error::CliError, settings::Settings};
 use protocol::record::{Location, Storage};
 use serde_json::Value;
 
-/// The files that `setup` writes: without systemd in the operator's directory, and otherwise for the service.
+/// The configuration that `setup` writes into the operator's directory on a machine without systemd.
 pub const HOME_CONFIG: &str = "server.toml";
-/// The latter.
+/// The configuration that `setup` writes for the storage's service.
 pub const SERVICE_CONFIG: &str = "/etc/nuthatch/storage.toml";
 
 /// The trash of the storage that a configuration file describes.
@@ -28,20 +28,20 @@ pub struct Trash {
 /// The bytes in a trash.
 #[derive(Default)]
 pub struct Contents {
-    /// Those of this location.
+    /// The bytes of this location's objects.
     pub own: u64,
-    /// Those of all others.
+    /// The bytes of all other locations' objects.
     pub foreign: u64,
-    /// The buckets and prefixes of the others.
+    /// The buckets and prefixes of the other locations.
     pub foreign_locations: Vec<String>,
 }
 
 impl Trash {
     /// Finds the configuration whose directory holds this location. None if the storage is elsewhere.
-    pub fn find(wanted: &Location, given: Option<&Path>, home: &Path) -> Result<Option<Self>, CliError> {
+    pub fn find(wanted: &Location, given_config: Option<&Path>, home: &Path) -> Result<Option<Self>, CliError> {
         let storage = &wanted.storage;
         let location = format!("{}/{}", storage.bucket, storage.prefix).trim_matches('/').to_owned();
-        if let Some(config) = given {
+        if let Some(config) = given_config {
             return if serves(Settings::load(config)?, storage)? {
                 Ok(Some(Self { config: config.into(), location }))
             } else {
@@ -72,7 +72,8 @@ impl Trash {
     /// Measures the trash.
     pub async fn contents(&self) -> Result<Contents, CliError> {
         let mut contents = Contents::default();
-        for share in self.run(&[]).await?["locations"].as_array().into_iter().flatten() {
+        let preview = self.run_empty_trash(&[]).await?;
+        for share in preview["locations"].as_array().into_iter().flatten() {
             let location = share["location"].as_str().unwrap_or_default();
             let bytes = share["bytes"].as_u64().unwrap_or(0);
             if location == self.location {
@@ -87,20 +88,21 @@ impl Trash {
 
     /// Removes the objects of this location, and returns their size.
     pub async fn empty(&self) -> Result<u64, CliError> {
-        Ok(self.run(&["--only", &self.location, "--yes"]).await?["bytes"].as_u64().unwrap_or(0))
+        let result = self.run_empty_trash(&["--only", &self.location, "--yes"]).await?;
+        Ok(result["bytes"].as_u64().unwrap_or(0))
     }
 
     /// `node empty-trash` gives up root's rights for good, so it runs in a process of its own.
-    async fn run(&self, flags: &[&str]) -> Result<Value, CliError> {
+    async fn run_empty_trash(&self, flags: &[&str]) -> Result<Value, CliError> {
         let failed = |error: io::Error| CliError::file("run", Path::new("nuthatch"), &error);
         let mut command = tokio::process::Command::new(std::env::current_exe().map_err(failed)?);
         command.args(["node", "empty-trash", "--json", "--config"]).arg(&self.config).args(flags);
-        let done = command.output().await.map_err(failed)?;
-        let answer: Value = serde_json::from_slice(&done.stdout).unwrap_or_default();
-        if done.status.success() && answer["bytes"].is_u64() {
+        let finished = command.output().await.map_err(failed)?;
+        let answer: Value = serde_json::from_slice(&finished.stdout).unwrap_or_default();
+        if finished.status.success() && answer["bytes"].is_u64() {
             return Ok(answer);
         }
-        Err(CliError::new("internal", answer["message"].as_str().unwrap_or("the trash could not be emptied"))
+        Err(CliError::internal(answer["message"].as_str().unwrap_or("the trash could not be emptied"))
             .hint("Run this as root or as the storage's user. It is safe to repeat the command."))
     }
 }
@@ -110,14 +112,15 @@ fn serves(_: Settings, _: &Storage) -> Result<bool, CliError> {
     Err(CliError::linux_only("the built-in storage"))
 }
 
+/// Whether these settings are those of the built-in storage that holds `storage`.
 #[cfg(target_os = "linux")]
 fn serves(settings: Settings, storage: &Storage) -> Result<bool, CliError> {
     let Some(role) = settings.storage else { return Ok(false) };
     // All locations hold the same repository, but each built-in storage has a CA of its own.
     let ca_file = node_s3::server::Access::of(&role.dir).ca_file();
-    let own = node_session::storage::read_ca_certificates(&ca_file).unwrap_or_default();
-    let is_another = !own.is_empty() && !storage.ca_certificates.is_empty() && own != storage.ca_certificates;
-    if is_another {
+    let own_ca = node_session::storage::read_ca_certificates(&ca_file).unwrap_or_default();
+    let has_another_ca = !own_ca.is_empty() && !storage.ca_certificates.is_empty() && own_ca != storage.ca_certificates;
+    if has_another_ca {
         return Ok(false);
     }
     trash::holds(&role.dir, storage)

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use node_host::{human, text::word};
-use node_session::{error::CliError, session::OperatorSession};
+use node_host::human;
+use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     ids::{ClientId, RepositoryId},
     replicated::Cause,
+    wire::ClientStatus,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::survey::{NAMED_MAX, Parts};
+use super::survey::{NAMED_MAX, PartialSnapshots};
 
 /// A backup that is running, or that has left partial snapshots.
 #[derive(Serialize, JsonSchema)]
@@ -29,42 +30,48 @@ pub struct Unfinished {
 pub async fn find(
     session: &OperatorSession,
     repository: RepositoryId,
-    parts: &[Parts],
+    partial_snapshots: &[PartialSnapshots],
 ) -> Result<Vec<Unfinished>, CliError> {
-    let users = session.operator.usage(repository).await?;
+    let usages = session.operator.usage(repository).await?;
     let clients = session.operator.clients().await?;
     let clients: BTreeMap<ClientId, _> = clients.iter().map(|client| (client.enrollment.client, client)).collect();
+
     let mut found = Vec::new();
-    for user in users {
-        let status = clients.get(&user.client);
-        let progress = status.and_then(|status| status.health()?.running());
-        let running = status.is_some_and(|status| status.lease.is_some());
-        let parts = parts.iter().find(|parts| parts.client == user.client);
-        if running || parts.is_some() {
-            found.push(Unfinished {
-                client_name: user.name,
-                running,
-                waits_for_space: progress
-                    .and_then(|it| it.waits)
-                    .is_some_and(|(cause, _)| cause == Cause::STORAGE_FULL),
-                bytes_uploaded: progress.map_or(0, |progress| progress.uploaded),
-                bytes_in_parts: parts.map_or(0, |parts| parts.bytes),
-                parts: parts.iter().flat_map(|parts| &parts.snapshots).map(ToString::to_string).collect(),
-            });
+    for usage in usages {
+        let status = clients.get(&usage.client).copied();
+        let partial = partial_snapshots.iter().find(|partial| partial.client == usage.client);
+        let backup = Unfinished::new(usage.name, status, partial);
+        if backup.running || partial.is_some() {
+            found.push(backup);
         }
     }
-    found.sort_by_key(|backup| std::cmp::Reverse(backup.bytes_uploaded.max(backup.bytes_in_parts)));
+    found.sort_by_key(|backup| std::cmp::Reverse(backup.size()));
     found.truncate(NAMED_MAX);
     Ok(found)
 }
 
 impl Unfinished {
-    /// The steps that free its space. `storage` is the name of the storage.
+    fn new(client_name: String, status: Option<&ClientStatus>, partial: Option<&PartialSnapshots>) -> Self {
+        let progress = status.and_then(|status| status.health()?.running());
+        let wait = progress.and_then(|progress| progress.waits);
+        Self {
+            client_name,
+            running: status.is_some_and(|status| status.lease.is_some()),
+            waits_for_space: wait.is_some_and(|(cause, _)| cause == Cause::STORAGE_FULL),
+            bytes_uploaded: progress.map_or(0, |progress| progress.uploaded),
+            bytes_in_parts: partial.map_or(0, |partial| partial.bytes),
+            parts: partial.iter().flat_map(|partial| &partial.snapshots).map(ToString::to_string).collect(),
+        }
+    }
+
+    fn size(&self) -> u64 {
+        self.bytes_uploaded.max(self.bytes_in_parts)
+    }
+
+    /// Says what the backup is doing, and how to free its space. `storage` is the name of the storage.
     pub fn advice(&self, storage: &str) -> String {
         let name = &self.client_name;
-        let selector = format!("client:{name}");
-        let who = word(&selector);
-        let size = human::bytes(self.bytes_uploaded.max(self.bytes_in_parts));
+        let size = human::bytes(self.size());
         let state = if self.waits_for_space {
             "is waiting for space"
         } else if self.running {
@@ -72,24 +79,40 @@ impl Unfinished {
         } else {
             "was interrupted"
         };
-        let mut steps = Vec::new();
-        if self.running {
-            steps.push(format!("Stop it with `nuthatch order pause {who}`, or with Ctrl-C if it was started by hand."));
+        let mut steps = String::new();
+        for (number, step) in (1..).zip(self.steps_to_give_up(storage)) {
+            steps += &format!("\n  {number}. {step}");
         }
-        steps.push(format!("Leave the unwanted files out with `nuthatch policy set {who} exclude+=PATTERN`."));
-        if !self.parts.is_empty() {
-            let ids: Vec<String> = self.parts.iter().map(|id| format!("{id:.8}")).collect();
-            let forget = format!("nuthatch forget --client {} {} --yes", word(name), ids.join(" "));
-            steps.push(format!("Give up its partial snapshots with `{forget}`."));
-        }
-        steps.push(format!("Run `nuthatch storage free {} --yes`.", word(storage)));
-        if self.running {
-            steps.push(format!("Run `nuthatch order resume {who}`."));
-        }
-        let steps: String = (1..).zip(steps).map(|(number, step)| format!("\n  {number}. {step}")).collect();
         format!(
             "The unfinished backup of {name:?} {state}, and has uploaded {size}. If all of its files are wanted, \
              enlarge the storage. Otherwise:{steps}"
         )
+    }
+
+    fn steps_to_give_up(&self, storage: &str) -> Vec<String> {
+        let name = &self.client_name;
+        let selector = format!("client:{name}");
+
+        let mut steps = Vec::new();
+        if self.running {
+            steps.push(format!(
+                "Stop it with {}, or with Ctrl-C if it was started by hand.",
+                command!("nuthatch order pause {}", selector)
+            ));
+        }
+        steps.push(format!(
+            "Leave the unwanted files out with {}.",
+            command!("nuthatch policy set {} exclude+=PATTERN", selector)
+        ));
+        if !self.parts.is_empty() {
+            let ids: Vec<String> = self.parts.iter().map(|id| format!("{id:.8}")).collect();
+            let forget = command!("nuthatch forget --client {}", name).args(ids).words("--yes");
+            steps.push(format!("Give up its partial snapshots with {forget}."));
+        }
+        steps.push(format!("Run {}.", command!("nuthatch storage free {} --yes", storage)));
+        if self.running {
+            steps.push(format!("Run {}.", command!("nuthatch order resume {}", selector)));
+        }
+        steps
     }
 }

@@ -1,0 +1,99 @@
+//! The steps that `storage free` takes, with an estimate and a description of each.
+
+use control::prune::freeing::{Step, last_step};
+use node_host::human;
+use protocol::wire::StoragePruning;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    survey::{NAMED_MAX, Purge},
+    total,
+    trash::Contents,
+};
+
+pub struct Plan {
+    /// The bytes that each step would free.
+    estimates: [(Step, u64); 3],
+    /// The plan consists of this step and the milder ones before it. None if no step helps.
+    pub last_step: Option<Step>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub struct StepReport {
+    step: &'static str,
+    pub bytes: u64,
+    pub action: String,
+    pub loss: String,
+}
+
+impl Plan {
+    pub fn new(measured: &StoragePruning, in_trash: &Contents, bytes_needed: Option<u64>) -> Self {
+        let estimates = [
+            (Step::EmptyTrash, in_trash.own),
+            (Step::Prune, total(measured, |usage| usage.freeable)),
+            (Step::Purge, total(measured, |usage| usage.forgotten)),
+        ];
+        let stored = total(measured, |usage| usage.stored);
+        Self { estimates, last_step: last_step(&estimates, stored, bytes_needed) }
+    }
+
+    pub fn includes(&self, step: Step) -> bool {
+        self.last_step.is_some_and(|last| step <= last)
+    }
+
+    /// Describes the planned steps that this machine can take.
+    pub fn describe(&self, has_trash: bool, purges: &[Purge]) -> Vec<StepReport> {
+        let mut reports = Vec::new();
+        for (step, bytes) in self.estimates {
+            let is_possible = step != Step::EmptyTrash || has_trash;
+            if self.includes(step) && is_possible {
+                reports.push(describe_step(step, bytes, purges));
+            }
+        }
+        reports
+    }
+}
+
+/// Whether another prune would free enough to be worth its cost.
+pub fn is_prune_worthwhile(measured: &StoragePruning) -> bool {
+    let freeable = total(measured, |usage| usage.freeable);
+    let stored = total(measured, |usage| usage.stored);
+    last_step(&[(Step::Prune, freeable)], stored, None).is_some()
+}
+
+fn describe_step(step: Step, bytes: u64, purges: &[Purge]) -> StepReport {
+    match step {
+        Step::EmptyTrash => StepReport {
+            step: "empty_trash",
+            bytes,
+            action: "Empty the trash.".into(),
+            loss: "No prune up to now can be undone any more.".into(),
+        },
+        Step::Prune => StepReport {
+            step: "prune",
+            bytes,
+            action: "Prune without waiting a day.".into(),
+            loss: "Interrupted backups upload their data again, and running restores may have to be repeated.".into(),
+        },
+        Step::Purge => StepReport { step: "purge", bytes, action: purge_action(purges), loss: purge_loss(purges) },
+    }
+}
+
+fn purge_action(purges: &[Purge]) -> String {
+    let count = purges.iter().map(|purge| purge.snapshots.len() as u64).sum();
+    let snapshots = human::counted(count, "forgotten or expired snapshot");
+    let mut names: Vec<String> = purges.iter().take(NAMED_MAX).map(|purge| format!("{:?}", purge.name)).collect();
+    if purges.len() > NAMED_MAX {
+        names.push(format!("and {} more", purges.len() - NAMED_MAX));
+    }
+    format!("Purge {snapshots} of {}.", names.join(", "))
+}
+
+fn purge_loss(purges: &[Purge]) -> String {
+    let mut loss = "Purged snapshots cannot be undeleted.".to_owned();
+    for purge in purges.iter().filter(|purge| purge.leaves_no_complete_snapshot) {
+        loss += &format!(" No complete snapshot of {:?} is left here.", purge.name);
+    }
+    loss
+}
