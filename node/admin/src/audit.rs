@@ -141,7 +141,7 @@ impl Log {
     }
 }
 
-/// Looks up the names of the things that entries identify only by id.
+/// Looks up the names of the objects that entries identify only by id.
 async fn labels(session: &OperatorSession) -> Result<BTreeMap<String, String>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let clients = session.operator.clients().await?;
@@ -205,7 +205,7 @@ impl<'a> Entry<'a> {
                 let verified = opened.as_ref().map(Result::is_ok);
                 let is_first = seen.insert(*subject);
                 let (act, about) = match opened {
-                    Some(Ok(record)) => described(&record, is_first),
+                    Some(Ok(record)) => describe_record(&record, is_first),
                     _ => subject_only(subject),
                 };
                 Self { who: name.clone(), act, about, verified, ..blank }
@@ -334,25 +334,14 @@ impl<'a> Entry<'a> {
     }
 }
 
-fn described(record: &Record, first: bool) -> (&'static str, String) {
+fn describe_record(record: &Record, is_first: bool) -> (&'static str, String) {
     let because = |reason: &str| if reason.is_empty() { String::new() } else { format!(": {reason}") };
     match record.payload() {
-        Payload::Keyset(keyset) => {
-            let admins: Vec<&str> = keyset.admins.iter().map(|admin| admin.name.as_str()).collect();
-            let nodes: Vec<&str> = keyset.orchestrators.iter().map(|node| node.name.as_str()).collect();
-            let about = format!(
-                "keyset {}: admins {}; orchestrators {}",
-                record.version().keyset,
-                admins.join(", "),
-                nodes.join(", ")
-            );
-            let root = keyset.later_root().map(|root| format!("; root key {}", root.short())).unwrap_or_default();
-            ("keyset signed", about + &root)
-        }
-        Payload::Domain(domain) if first => ("domain made", domain.name.clone()),
+        Payload::Keyset(keyset) => ("keyset signed", keyset_details(record.version().keyset, keyset)),
+        Payload::Domain(domain) if is_first => ("domain made", domain.name.clone()),
         Payload::Domain(domain) => ("domain changed", format!("{}, generation {}", domain.name, domain.generation)),
         Payload::Storage(storage) => (
-            if first { "storage added" } else { "storage changed" },
+            if is_first { "storage added" } else { "storage changed" },
             format!("{} ({})", storage.name, storage.endpoint),
         ),
         Payload::Secret(_) | Payload::AdminSecrets(_) | Payload::MemberSecrets(_) => subject_only(&record.subject()),
@@ -363,24 +352,27 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
                 None => format!("for {}", human::counted(terms.uses.into(), "client")),
             };
             let what = format!("{} ({}), {purpose}", terms.name, terms.token.short());
-            (if first { "token made" } else { "token changed" }, what)
+            (if is_first { "token made" } else { "token changed" }, what)
         }
         Payload::TokenRevocation(ended) => ("token revoked", format!("{}{}", ended.id.short(), because(&ended.reason))),
         Payload::ClientName(named) => ("client renamed", format!("{} to {}", named.client.short(), named.name)),
-        Payload::Silence(it) if it.until.0 == 0 => ("silence ended", it.client.short()),
-        Payload::Silence(it) => {
-            ("alerts silenced", format!("{} until {}{}", it.client.short(), it.until.utc(), because(&it.reason)))
+        Payload::Silence(silence) if silence.until.0 == 0 => ("silence ended", silence.client.short()),
+        Payload::Silence(silence) => (
+            "alerts silenced",
+            format!("{} until {}{}", silence.client.short(), silence.until.utc(), because(&silence.reason)),
+        ),
+        Payload::AcceptedImports(accepted) => ("imports accepted", accepted.client.short()),
+        Payload::EscrowExport(export) => {
+            ("escrow used", export.client.map_or("all clients".into(), |client| client.short()))
         }
-        Payload::AcceptedImports(it) => ("imports accepted", it.client.short()),
-        Payload::EscrowExport(it) => ("escrow used", it.client.map_or("all clients".into(), |client| client.short())),
-        Payload::ReleasedHolds(it) => ("holds released", it.client.short()),
+        Payload::ReleasedHolds(released) => ("holds released", released.client.short()),
         Payload::ClientRevocation(ended) => {
             ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
         }
         Payload::Policies(index) => ("policies changed", format!("number {}{}", index.number, because(&index.message))),
         Payload::Target(target) if target.channel.is_none() => ("target removed", target.name.clone()),
         Payload::Target(target) => ("target set", target.name.clone()),
-        Payload::Person(it) => ("role given", format!("{}: {}", it.name, person::role(it))),
+        Payload::Person(member) => ("role given", format!("{}: {}", member.name, person::role(member))),
         Payload::Order(order) => match (&order.to, order.restore_source()) {
             (protocol::record::Selector::Client(client), Some(source)) => {
                 let path = String::from_utf8_lossy(&source.path.0);
@@ -390,6 +382,16 @@ fn described(record: &Record, first: bool) -> (&'static str, String) {
         },
         Payload::Address(_) | Payload::Policy(_) | Payload::Unknown(..) => subject_only(&record.subject()),
     }
+}
+
+fn keyset_details(number: u64, keyset: &protocol::record::Keyset) -> String {
+    let admins: Vec<&str> = keyset.admins.iter().map(|admin| admin.name.as_str()).collect();
+    let nodes: Vec<&str> = keyset.orchestrators.iter().map(|node| node.name.as_str()).collect();
+    let mut details = format!("keyset {number}: admins {}; orchestrators {}", admins.join(", "), nodes.join(", "));
+    if let Some(root) = keyset.later_root() {
+        details += &format!("; root key {}", root.short());
+    }
+    details
 }
 
 /// Describes a record that is not kept, or whose content is encrypted.

@@ -4,7 +4,7 @@
 
 use control::health::verdict::{Grade, MachineVerdict};
 use node_host::{human, text};
-use node_session::{error::CliError, home::sheet::Sheet, session::OperatorSession};
+use node_session::{command, error::CliError, home::sheet::Sheet, session::OperatorSession};
 use protocol::{
     replicated::IssueKind,
     wire::{ClientStatus, NodeStatus, StorageHealth},
@@ -88,32 +88,47 @@ pub async fn gather(session: &OperatorSession) -> Result<Vec<Missing>, CliError>
 pub fn find(facts: &Facts<'_>) -> Vec<Missing> {
     let is_judged =
         |client: &&ClientStatus| !matches!(MachineVerdict::of_client(client).grade, Grade::Revoked | Grade::Unknown);
-    let machines = |lacks: fn(&ClientStatus) -> bool| {
-        let lacking = facts.clients.iter().filter(is_judged).filter(|client| lacks(client));
-        names(lacking.map(|client| client.enrollment.name.as_str()).collect())
+    let machines_that = |matches: fn(&ClientStatus) -> bool| {
+        let matching = facts.clients.iter().filter(is_judged).filter(|client| matches(client));
+        names(matching.map(|client| client.enrollment.name.as_str()).collect())
     };
     let mut missing = Vec::new();
     let mut add = |safeguard, step: String| missing.push(Missing { safeguard, step });
 
     let uncopied = facts.storages.iter().filter(|storage| storage.copies.is_empty());
     if let Some(names) = names(uncopied.map(|storage| storage.name.as_str()).collect()) {
-        let step =
-            format!("To copy the storage {names} to a disk or a bucket, see `nuthatch storage copy add --help`.");
+        let step = format!(
+            "To copy the storage {names} to a disk or a bucket, see {}.",
+            command!("nuthatch storage copy add --help").as_written()
+        );
         add(Safeguard::Copy, step);
     }
-    if let Some(names) = machines(lacks_kit) {
-        add(Safeguard::Kit, format!("On {names}, run `nuthatch key export`, then `nuthatch key check`."));
+    if let Some(names) = machines_that(lacks_kit) {
+        add(
+            Safeguard::Kit,
+            format!(
+                "On {names}, run {}, then {}.",
+                command!("nuthatch key export").as_written(),
+                command!("nuthatch key check").as_written()
+            ),
+        );
     }
     if facts.lacks_sheet {
-        let step = "Without the root key, a lost server cannot be rebuilt. Run `nuthatch sheet --page \
-            sheet.html`, print that page, and confirm it as it says.";
-        add(Safeguard::Sheet, step.into());
+        let step = format!(
+            "Without the root key, a lost server cannot be rebuilt. Run {}, print that page, and confirm it as it \
+             says.",
+            command!("nuthatch sheet --page sheet.html").as_written()
+        );
+        add(Safeguard::Sheet, step);
     }
     if facts.has_alert_target == Some(false) {
-        let step = "To hear of failed backups by email or chat, see `nuthatch alert add --help`.";
-        add(Safeguard::AlertTarget, step.into());
+        let step = format!(
+            "To hear of failed backups by email or chat, see {}.",
+            command!("nuthatch alert add --help").as_written()
+        );
+        add(Safeguard::AlertTarget, step);
     }
-    if let Some(names) = machines(|client| client.last_passed_check().is_none()) {
+    if let Some(names) = machines_that(|client| client.last_passed_check().is_none()) {
         let step = format!("No check has proved yet that {names} can be restored. One follows the first backup.");
         add(Safeguard::Check, step);
     }

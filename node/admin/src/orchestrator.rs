@@ -7,6 +7,7 @@ use control::cluster_health::{
 };
 use node_host::{human, text};
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::{choose, choose::Preview},
     options::{
@@ -130,10 +131,11 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
         None => format!("Added {name}. {}", size(voters)),
     });
     if voters == 2 {
-        output.note_verbatim(
-            "Note: With two orchestrators, backups stop while either is down. Add a third: run `nuthatch setup --join` \
-             on another machine, and then the command that it prints.",
-        );
+        output.note_verbatim(&format!(
+            "Note: With two orchestrators, backups stop while either is down. Add a third: run {} on another machine, \
+             and then the command that it prints.",
+            command!("nuthatch setup --join").as_written()
+        ));
     } else if voters > 2 && voters.is_multiple_of(2) {
         output.note(&format!(
             "Note: {voters} orchestrators tolerate {}, the same as {}. With {}, the cluster would tolerate {}.",
@@ -146,9 +148,14 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
     if voters > 2 {
         // The node has been added, so a failure here only costs the advice.
         if let Ok(storages) = storages(session).await {
-            single_points(&roster.view(), &storages).iter().for_each(|point| output.note(&single_point_advice(point)));
+            for point in &single_points(&roster.view(), &storages) {
+                output.note(&single_point_advice(point));
+            }
         }
-        output.note("Run `nuthatch cluster status` to see whether an orchestrator can be stopped.");
+        output.note(&format!(
+            "Run {} to see whether an orchestrator can be stopped.",
+            command!("nuthatch cluster status")
+        ));
     }
     if let Some(removed) = &changed.replaced {
         output.note(&credential_advice(removed));
@@ -239,15 +246,16 @@ fn size(voters: usize) -> String {
 fn credential_advice(removed: &Orchestrator) -> String {
     format!(
         "{} still has the storage credentials. If its disk may be in other hands, create new credentials at the \
-         storage and set them with `nuthatch storage add --adopt`.",
-        text::safe(&removed.name)
+         storage and set them with {}.",
+        text::safe(&removed.name),
+        command!("nuthatch storage add --adopt")
     )
 }
 
 fn find<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, CliError> {
     roster.find(name).ok_or_else(|| {
         CliError::not_found(format!("there is no orchestrator {name:?}"))
-            .hint("Run `nuthatch orchestrator list` to see them all.")
+            .hint(format!("Run {} to see them all.", command!("nuthatch orchestrator list")))
     })
 }
 

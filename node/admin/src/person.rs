@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use node_host::{human, text};
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::{choose, clients},
     options::{args::HomeArgs, value_parsers},
@@ -99,7 +100,7 @@ async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
         }
         if session.operator.people().await?.iter().any(|other| other.name == args.name && other.key != args.key) {
             return Err(CliError::invalid(format!("a person with another key is already called {:?}", args.name))
-                .hint("Choose another name, or run `nuthatch person remove` first."));
+                .hint(format!("Choose another name, or run {} first.", command!("nuthatch person remove"))));
         }
         let expires = session.env().clock.now().plus_secs(args.expires.as_secs());
         let person =
@@ -141,8 +142,11 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
         let (_, keyset) = session.operator.keyset().await?;
         let admin = format!("{}-admin", person.name);
         if keyset.admins.iter().any(|known| known.name == admin) {
-            let admin = text::word(&admin);
-            output.note(&format!("Note: The admin key {admin} stays valid until `nuthatch admin remove {admin}`."));
+            let quoted = text::word(&admin);
+            output.note(&format!(
+                "Note: The admin key {quoted} stays valid until {}.",
+                command!("nuthatch admin remove {}", admin)
+            ));
         }
         Ok(person.clone())
     })
@@ -173,7 +177,10 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     all.sort_by(|one, other| one.name.cmp(&other.name));
     output.result(Listing { people: all.iter().map(Listed::of).collect() }, || {
         if all.is_empty() {
-            return "Nobody has a role. To see the admins, run `nuthatch admin list`.".into();
+            return format!(
+                "Nobody has a role. To see the admins, run {}.",
+                command!("nuthatch admin list").as_written()
+            );
         }
         let mut rows = vec![["NAME", "KEY", "ROLE", "EXPIRES"].map(String::from).to_vec()];
         rows.extend(all.iter().map(|it| vec![it.name.clone(), it.key.short(), role(it), human::time(it.expires)]));

@@ -8,6 +8,7 @@ use std::path::Path;
 use actors_net::Trust;
 use node_host::{human, text};
 use node_session::{
+    command,
     error::{CliError, Exit},
     home::Home,
     options::{
@@ -91,11 +92,12 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     output.result(Created { name: &args.name, key: key.to_string(), home: &path }, || {
         format!(
             "Created a key for {} in {}.\n\
-             To make this person an admin, the holder of the root key runs: nuthatch admin add {word} {key}\n\
-             To give them a role instead, an admin runs: nuthatch person add {word} {key} --role viewer",
+             To make this person an admin, the holder of the root key runs: {}\n\
+             To give them a role instead, an admin runs: {}",
             text::safe(&args.name),
             path.display(),
-            word = text::word(&args.name)
+            command!("nuthatch admin add {} {}", args.name, key).as_written().line(),
+            command!("nuthatch person add {} {} --role viewer", args.name, key).as_written().line()
         )
     });
     Ok(())

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use node_host::text;
 use node_session::{
+    command,
     error::CliError,
     home::Home,
     keys::root::RootCopy,
@@ -102,8 +103,9 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     }
     if !others.is_empty() {
         output.note(&format!(
-            "Other admins: {}. Remove the one whose machine is lost with `nuthatch admin remove NAME`.",
-            text::safe(&others.join(", "))
+            "Other admins: {}. Remove the one whose machine is lost with {}.",
+            text::safe(&others.join(", ")),
+            command!("nuthatch admin remove NAME")
         ));
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use actors_operator::Leaving;
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     lookup::{choose, choose::Preview},
     options::args::RootChangeArgs,
@@ -103,19 +104,14 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let plan = Plan { name: &admin.name, key: admin.key.to_string(), signed: shown.collect(), policies };
     let (kept, dropped): (Vec<&Record>, Vec<&Record>) = signed.into_iter().partition(|record| is_kept(record));
     let name = text::safe(&admin.name);
-    let mut would = vec![format!("remove the admin {name}, and stop trusting their past and future signatures")];
-    would.extend(dropped.iter().map(|record| {
-        let effect = if leaving.has_other(record.subject()) { "an earlier version applies" } else { "it is deleted" };
-        format!("leave out {}: {effect}", listed(record))
-    }));
-    would.extend(kept.iter().take(SHOWN_MAX).map(|record| format!("sign again with your key: {}", listed(record))));
-    if let Some(more) = kept.len().checked_sub(SHOWN_MAX).filter(|more| *more > 0) {
-        would.push(format!("sign {} again (--json lists all)", human::counted(more as u64, "other record")));
-    }
+    let would = describe_steps(&name, &kept, &dropped, |record| leaving.has_other(record.subject()));
     if !choose::decided(output, args.change.yes, &would, &plan) {
-        reverted.iter().for_each(|consequences| consequences.note(output));
+        if let Some(consequences) = &reverted {
+            consequences.note(output);
+        }
         return Ok(());
     }
+
     // The admin may have signed more since the preview, so the result lists the records too.
     let listed: String = kept.iter().take(SHOWN_MAX).map(|record| format!("\n  {}", listed(record))).collect();
     let root = args.change.root.unlock(session)?;
@@ -125,13 +121,38 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
         let records = human::counted(changed.signed_again as u64, "record");
         format!("Removed the admin {name}, and signed {records} again.{listed}")
     });
-    reverted.iter().for_each(|consequences| consequences.note(output));
-    output.note(
-        "The removed admin still knows the domains' secrets. If the key may be in other hands, run `nuthatch domain \
-         rotate` for each domain. Also replace each storage credential that was on that machine, with `nuthatch \
-         storage add --adopt`.",
-    );
+    if let Some(consequences) = &reverted {
+        consequences.note(output);
+    }
+    output.note(&format!(
+        "The removed admin still knows the domains' secrets. If the key may be in other hands, run {} for each \
+         domain. Also replace each storage credential that was on that machine, with {}.",
+        command!("nuthatch domain rotate"),
+        command!("nuthatch storage add --adopt")
+    ));
     Ok(())
+}
+
+/// The preview. The `kept` records are signed again, and the `dropped` ones are not.
+fn describe_steps(
+    name: &str,
+    kept: &[&Record],
+    dropped: &[&Record],
+    has_earlier_version: impl Fn(&Record) -> bool,
+) -> Vec<String> {
+    let mut would = vec![format!("remove the admin {name}, and stop trusting their past and future signatures")];
+    for &record in dropped {
+        let effect = if has_earlier_version(record) { "an earlier version applies" } else { "it is deleted" };
+        would.push(format!("leave out {}: {effect}", listed(record)));
+    }
+    for &record in kept.iter().take(SHOWN_MAX) {
+        would.push(format!("sign again with your key: {}", listed(record)));
+    }
+    if kept.len() > SHOWN_MAX {
+        let others = human::counted((kept.len() - SHOWN_MAX) as u64, "other record");
+        would.push(format!("sign {others} again (--json lists all)"));
+    }
+    would
 }
 
 /// Previews the return to the policies that another admin has signed. A failure does not prevent the removal.
@@ -215,7 +236,7 @@ fn what(record: &Record) -> String {
             SecretId::DomainIndex(_) => "the index key of a domain".into(),
         },
         Payload::Policies(index) => {
-            format!("policy revision {}; see `nuthatch policy history`", index.number)
+            format!("policy revision {}; see {}", index.number, command!("nuthatch policy history").as_written())
         }
         Payload::Target(target) => format!("the alert target {}", text::safe(&target.name)),
         Payload::Person(it) => format!("{} as {}", text::safe(&it.name), person::role(it)),

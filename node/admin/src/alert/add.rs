@@ -8,6 +8,7 @@ use std::{
 use clap::ArgGroup;
 use node_host::{notify, notify::services::SERVICES, text};
 use node_session::{
+    command,
     error::CliError,
     options::{
         args::HomeArgs,
@@ -159,8 +160,11 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| save(session, &target).await).await?;
     output.result_with_advice(TargetReport::new(&target), || {
         let name = text::safe(&target.name);
-        let argument = text::word(&target.name);
-        format!("Saved the alert target {name}: {to}.\nTo test it, run: nuthatch alert test {argument}")
+
+        format!(
+            "Saved the alert target {name}: {to}.\nTo test it, run: {}",
+            command!("nuthatch alert test {}", target.name).line()
+        )
     });
     Ok(())
 }
@@ -178,35 +182,55 @@ fn certificates(path: &Path, channel: &Channel) -> Result<Vec<Vec<u8>>, CliError
 }
 
 fn channel(args: &Args) -> Result<Channel, CliError> {
-    let secret = |path| input::read_secret(path).map(|secret| secret.to_string());
-    if let Some((server, from)) = args.smtp.clone().zip(args.from.clone()) {
-        let login = args.user.clone().zip(args.password_file.as_deref().map(secret).transpose()?);
+    if let Some(server) = args.smtp.clone()
+        && let Some(from) = args.from.clone()
+    {
+        let password = read_secret(args.password_file.as_deref())?;
+        let login = args.user.clone().zip(password);
         return Ok(Channel::Mail { server, login, from, to: args.mail.clone() });
     }
     if let Some(url) = args.heartbeat.clone() {
         return Ok(Channel::Heartbeat { url, every_secs: args.every.as_secs().try_into().unwrap_or(u32::MAX) });
     }
-    let Some(url) = args.webhook_file.as_deref().map(secret).transpose()?.or(args.webhook.clone()) else {
-        return Ok(Channel::Command(args.command.clone().unwrap_or_default()));
-    };
-    let template = match SERVICES.iter().find(|service| service.name == args.template) {
+    let url_in_file = read_secret(args.webhook_file.as_deref())?;
+    if let Some(url) = url_in_file.or(args.webhook.clone()) {
+        let template = read_template(&args.template)?;
+        let headers = read_headers(args.header_file.as_deref())?;
+        return Ok(Channel::Webhook { url, headers, template });
+    }
+    Ok(Channel::Command(args.command.clone().unwrap_or_default()))
+}
+
+fn read_secret(file: Option<&Path>) -> Result<Option<String>, CliError> {
+    let Some(file) = file else { return Ok(None) };
+    Ok(Some(input::read_secret(file)?.to_string()))
+}
+
+/// The built-in template with this name, or else the contents of the file with this name.
+fn read_template(name: &str) -> Result<String, CliError> {
+    let template = match SERVICES.iter().find(|service| service.name == name) {
         Some(service) => service.template.to_owned(),
-        None => input::read_list(args.template.as_ref()).map_err(|error| {
+        None => input::read_list(Path::new(name)).map_err(|error| {
             error.hint("The built-in templates are json, ntfy, gotify, slack, matrix, discord and telegram.")
         })?,
     };
     if template.len() > TEMPLATE_BYTES_MAX {
         return Err(CliError::invalid(format!("the template exceeds the limit of {TEMPLATE_BYTES_MAX} bytes")));
     }
-    let lines = args.header_file.as_deref().map(input::read_file).transpose()?.unwrap_or_default();
-    let header =
-        |line: &str| line.split_once(':').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
-    let headers: Option<Vec<_>> = lines.lines().filter(|line| !line.trim().is_empty()).map(header).collect();
-    Ok(Channel::Webhook {
-        url,
-        headers: headers.ok_or_else(|| CliError::invalid("each line of the header file must be `Name: value`"))?,
-        template,
-    })
+    Ok(template)
+}
+
+fn read_headers(file: Option<&Path>) -> Result<Vec<(String, String)>, CliError> {
+    let Some(file) = file else { return Ok(Vec::new()) };
+    let text = input::read_file(file)?;
+    let mut headers = Vec::new();
+    for line in text.lines().filter(|line| !line.trim().is_empty()) {
+        let Some((name, value)) = line.split_once(':') else {
+            return Err(CliError::invalid("each line of the header file must be `Name: value`"));
+        };
+        headers.push((name.trim().to_owned(), value.trim().to_owned()));
+    }
+    Ok(headers)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use node_host::{
     text,
 };
 use node_session::{
+    command,
     error::CliError,
     options::args::HomeArgs,
     session::OperatorSession,
@@ -55,9 +56,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             return "There are no alerts.".into();
         }
         if alerts.is_empty() {
-            return "There are no alerts. Alerts are raised only if a target exists; `nuthatch status` always shows \
-                    all health issues."
-                .into();
+            return format!(
+                "There are no alerts. Alerts are raised only if a target exists; {} always shows all health issues.",
+                command!("nuthatch status")
+            );
         }
         let mut rows = vec![["SINCE", "ABOUT", "KIND", "SEVERITY", "NOTIFIED", "MESSAGE"].map(String::from).to_vec()];
         for alert in &alerts {

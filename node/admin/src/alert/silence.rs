@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use control::alerts::never_silenced;
-use node_host::{human, text::word};
+use node_host::human;
 use node_session::{
+    command,
     error::CliError,
     lookup::clients,
     options::args::HomeArgs,
@@ -98,12 +99,13 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
         Report { client: client.client.to_string(), name: client.name.clone(), silenced_until_ms: Some(until.0) };
     output.result_with_advice(report, || {
         format!(
-            "Alerts about {:?} are silenced until {}.\nThese kinds are still sent: {}.\nTo end the silence earlier, run: \
-             nuthatch alert unsilence {}",
+            "Alerts about {:?} are silenced until {}.\n\
+             These kinds are still sent: {}.\n\
+             To end the silence earlier, run: {}",
             client.name,
             human::time(until),
             never_silenced().join(", "),
-            word(&client.name)
+            command!("nuthatch alert unsilence {}", client.name).line()
         )
     });
     Ok(())

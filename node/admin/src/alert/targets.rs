@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use node_host::{human, notify, text};
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::choose,
     options::args::HomeArgs,
@@ -69,9 +70,10 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     all.sort_by(|one, other| one.name.cmp(&other.name));
     output.result(ListReport { targets: all.iter().map(TargetReport::new).collect() }, || {
         if all.is_empty() {
-            return "There are no alert targets, so nobody is notified of failed or late backups.\n\
-                    To add one, see `nuthatch alert add --help`."
-                .into();
+            return format!(
+                "There are no alert targets, so nobody is notified of failed or late backups.\nTo add one, see {}.",
+                command!("nuthatch alert add --help").as_written()
+            );
         }
         let mut rows = vec![["NAME", "CHANNEL", "DESTINATION", "FILTER"].map(String::from).to_vec()];
         for target in &all {
@@ -90,8 +92,12 @@ fn filter_text(target: &Target) -> String {
     let matcher = &target.matcher;
     let mut parts = vec![format!("severity >= {}", matcher.severity.name())];
     parts.extend(matcher.kinds.iter().cloned().chain(matcher.tags.iter().map(|tag| format!("tag:{tag}"))));
-    parts.extend(matcher.only_named.then(|| "only if listed in `notify`".into()));
-    parts.extend(target.wants_weekly_report().then(|| "and the weekly report".into()));
+    if matcher.only_named {
+        parts.push("only if listed in `notify`".into());
+    }
+    if target.wants_weekly_report() {
+        parts.push("and the weekly report".into());
+    }
     parts.join(", ")
 }
 

@@ -2,7 +2,7 @@
 
 use control::snapshots::{NoMatch, find_reviewed};
 use node_host::human;
-use node_session::{error::CliError, selection::purged, session::OperatorSession};
+use node_session::{command, error::CliError, selection::purged, session::OperatorSession};
 use protocol::{
     ids::SnapshotId,
     replicated::{Disposition, DispositionAction, Enrollment},
@@ -22,7 +22,7 @@ pub async fn change(
         let ReviewedSnapshot { record, disposition, .. } = find(&review, client, wanted)?;
         if action == DispositionAction::Undelete && disposition.is_none() {
             return Err(CliError::invalid(format!("snapshot {} is not forgotten", record.id.short()))
-                .hint("`nuthatch snapshot pin` keeps it from expiring."));
+                .hint(format!("{} keeps it from expiring.", command!("nuthatch snapshot pin"))));
         }
         if action == DispositionAction::Unpin && *disposition != Some(Disposition::Pinned) {
             return Err(CliError::invalid(format!("snapshot {} is not pinned", record.id.short())));
@@ -44,7 +44,10 @@ pub fn result_text(client: &Enrollment, ids: &[SnapshotId], action: DispositionA
     let what = format!("{} of {:?}", human::counted(ids.len() as u64, "snapshot"), client.name);
     match action {
         DispositionAction::Undelete => {
-            format!("Undeleted and pinned {what}. `nuthatch snapshot unpin` hands a snapshot back to retention.")
+            format!(
+                "Undeleted and pinned {what}. {} hands a snapshot back to retention.",
+                command!("nuthatch snapshot unpin").as_written()
+            )
         }
         DispositionAction::Unpin => format!("Unpinned {what}. The retention policy applies again."),
         _ => format!("Pinned {what}. A pinned snapshot never expires, and cannot be forgotten."),
@@ -57,7 +60,7 @@ pub fn find<'a>(
     client: &Enrollment,
     wanted: &str,
 ) -> Result<&'a ReviewedSnapshot, CliError> {
-    let hint = format!("`nuthatch snapshot retention {}` lists its snapshots.", client.client.short());
+    let hint = format!("{} lists its snapshots.", command!("nuthatch snapshot retention {}", client.client.short()));
     find_reviewed(&review.snapshots.items, wanted).map_err(|reason| match reason {
         NoMatch::UnknownId(_) => {
             CliError::not_found(format!("the client {:?} has no snapshot {wanted:?}", client.name))

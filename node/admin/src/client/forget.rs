@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use control::snapshots::{ForgetSelection, JobNames, is_of_job, leaves_no_complete_snapshot};
 use node_host::human;
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     ids::SnapshotId,
     job::JobName,
@@ -84,39 +84,69 @@ impl Choice {
 
     /// The consequences that a person may not expect.
     pub fn warnings(&self, request: &Request<'_>) -> Vec<String> {
-        let Self { client, jobs, review, chosen, .. } = self;
-        let name = &client.name;
-        let all = &review.snapshots.items;
+        let name = &self.client.name;
         let mut warnings = Vec::new();
-        warnings.extend(review.hold.iter().map(|hold| format!("Nothing of {name:?} expires at present: {hold}.")));
-        if request.expired {
-            warnings.extend(comparisons::warning(review).map(|warning| format!("{name:?}: {warning}")));
+        if let Some(hold) = &self.review.hold {
+            warnings.push(format!("Nothing of {name:?} expires at present: {hold}."));
         }
-        let in_job = all.iter().filter(|it| request.job.is_none_or(|job| is_of_job(&it.record, job)));
-        let pinned = in_job.filter(|it| it.disposition == Some(Disposition::Pinned)).count() as u64;
+        if request.expired
+            && let Some(warning) = comparisons::warning(&self.review)
+        {
+            warnings.push(format!("{name:?}: {warning}"));
+        }
+        let pinned = self.count_pinned(request.job);
         if request.all && pinned > 0 {
             warnings.push(format!("{name:?} keeps {}.", human::counted(pinned, "pinned snapshot")));
         }
-        if chosen.is_empty() {
-            return warnings;
+        if !self.chosen.is_empty() {
+            warnings.extend(self.warnings_about_losses());
+            warnings.extend(self.warnings_about_readers(request));
         }
-        for held in all.iter().filter(|it| is_held(it) && chosen.contains(&it.record)) {
-            warnings
-                .push(format!("Snapshot {} is held: it has files that later backups lack.", held.record.id.short()));
-        }
-        if leaves_no_complete_snapshot(all, chosen) {
-            warnings.push(format!("No complete snapshot of {name:?} is left after this."));
-        } else {
-            for job in jobs.iter().filter(|job| chosen.iter().any(|snapshot| is_of_job(snapshot, job))) {
-                let of_job: Vec<ReviewedSnapshot> =
-                    all.iter().filter(|it| is_of_job(&it.record, job)).cloned().collect();
-                if leaves_no_complete_snapshot(&of_job, chosen) {
-                    warnings.push(format!(
-                        "{name:?} still has the job {job}, and no complete snapshot of it is left after this."
-                    ));
-                }
+        warnings
+    }
+
+    /// The number of pinned snapshots of one job, or of all jobs.
+    fn count_pinned(&self, job: Option<&JobName>) -> u64 {
+        let all = &self.review.snapshots.items;
+        let in_job = all.iter().filter(|snapshot| job.is_none_or(|job| is_of_job(&snapshot.record, job)));
+        in_job.filter(|snapshot| snapshot.disposition == Some(Disposition::Pinned)).count() as u64
+    }
+
+    /// Warns of held snapshots, and of a client or a job that would have no complete snapshot left.
+    fn warnings_about_losses(&self) -> Vec<String> {
+        let name = &self.client.name;
+        let all = &self.review.snapshots.items;
+        let mut warnings = Vec::new();
+        for snapshot in all {
+            if is_held(snapshot) && self.chosen.contains(&snapshot.record) {
+                let id = snapshot.record.id.short();
+                warnings.push(format!("Snapshot {id} is held: it has files that later backups lack."));
             }
         }
+        if leaves_no_complete_snapshot(all, &self.chosen) {
+            warnings.push(format!("No complete snapshot of {name:?} is left after this."));
+            return warnings;
+        }
+        for job in self.jobs.iter().filter(|job| self.takes_last_complete_snapshot(job)) {
+            warnings
+                .push(format!("{name:?} still has the job {job}, and no complete snapshot of it is left after this."));
+        }
+        warnings
+    }
+
+    fn takes_last_complete_snapshot(&self, job: &JobName) -> bool {
+        let all = &self.review.snapshots.items;
+        let of_job: Vec<ReviewedSnapshot> =
+            all.iter().filter(|snapshot| is_of_job(&snapshot.record, job)).cloned().collect();
+        let is_affected = self.chosen.iter().any(|snapshot| is_of_job(snapshot, job));
+        is_affected && leaves_no_complete_snapshot(&of_job, &self.chosen)
+    }
+
+    /// Warns of the shares and the separated machines that may still read the chosen snapshots.
+    fn warnings_about_readers(&self, request: &Request<'_>) -> Vec<String> {
+        let name = &self.client.name;
+        let review = &self.review;
+        let mut warnings = Vec::new();
         if review.shares > 0 && !request.expired {
             let shares = human::counted(review.shares, "open share");
             warnings
@@ -149,8 +179,10 @@ fn choose(
         if *disposition == Some(Disposition::Pinned) {
             let id = record.id.short();
             let client = client.client.short();
-            return Err(CliError::invalid(format!("snapshot {id} is pinned"))
-                .hint(format!("Remove the pin first: nuthatch snapshot unpin --client {client} {id}")));
+            return Err(CliError::invalid(format!("snapshot {id} is pinned")).hint(format!(
+                "Remove the pin first: {}",
+                command!("nuthatch snapshot unpin --client {} {}", client, id).line()
+            )));
         }
         if let Some(job) = request.job.filter(|job| !is_of_job(record, job)) {
             return Err(CliError::invalid(format!("snapshot {} does not belong to the job {job}", record.id.short()))

@@ -3,6 +3,7 @@
 use control::{cluster_health::shared_names, policy::reported_system};
 use node_host::human;
 use node_session::{
+    command,
     error::CliError,
     keys::custody,
     options::args::HomeArgs,
@@ -47,42 +48,53 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
             .await?;
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
     // With thousands of clients, building the summaries takes longer than building the table.
-    let summaries = clients.iter().filter(|_| output.is_json()).map(Summary::of).collect();
+    let summaries = if output.is_json() { clients.iter().map(Summary::of).collect() } else { Vec::new() };
     output.result(Report { clients: summaries }, || list_text(&clients, now));
-    protection::issues(&clients).iter().for_each(|issue| output.note(&issue.line()));
+    for issue in &protection::issues(&clients) {
+        output.note(&issue.line());
+    }
     let present = clients.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
     let named = present.map(|enrollment| (enrollment.name.as_str(), enrollment.client.to_string()));
-    let shared = shared_names("client", named, "Rename one with `nuthatch client rename ID NAME`.");
-    shared.iter().for_each(|note| output.note(note));
+    let advice = format!("Rename one with {}.", command!("nuthatch client rename ID NAME"));
+    for note in &shared_names("client", named, &advice) {
+        output.note(note);
+    }
     Ok(())
 }
 
 /// The table and summary that `client list` prints.
 pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
     if clients.is_empty() {
-        return "No machine is enrolled yet. To enroll one, start with `nuthatch token create`.".into();
+        return format!(
+            "No machine is enrolled yet. To enroll one, start with {}.",
+            command!("nuthatch token create").as_written()
+        );
     }
     let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "CHECKED", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
     let mut rows = vec![head.map(String::from).to_vec()];
     rows.extend(clients.iter().map(|client| row(client, now)));
-    if clients.iter().filter_map(reported_system).any(|system| system != System::Linux) {
-        let cells = clients.iter().map(|client| summary::system(client).unwrap_or_else(|| "-".into()));
-        for (row, cell) in rows.iter_mut().zip(["SYSTEM".to_owned()].into_iter().chain(cells)) {
-            row.insert(head.len() - 1, cell);
-        }
+
+    let has_other_systems = clients.iter().filter_map(reported_system).any(|system| system != System::Linux);
+    if has_other_systems {
+        insert_column(&mut rows, head.len() - 1, "SYSTEM", clients.iter().map(summary::system).collect());
     }
     let copied: Vec<_> = clients.iter().map(|client| summary::copied_cell(client, now)).collect();
     let has_copies = copied.iter().any(Option::is_some);
     if has_copies {
-        for (row, cell) in rows.iter_mut().zip([Some("COPIED".to_owned())].into_iter().chain(copied)) {
-            row.insert(4, cell.unwrap_or_else(|| "-".into()));
-        }
+        insert_column(&mut rows, 4, "COPIED", copied);
     }
-    format!(
-        "{}\n{}",
-        human::columns(&rows, &[7 + usize::from(has_copies)]),
-        protection::summary(&protection::counts(clients))
-    )
+
+    let snapshots_column = if has_copies { 8 } else { 7 };
+    let table = human::columns(&rows, &[snapshots_column]);
+    format!("{table}\n{}", protection::summary(&protection::counts(clients)))
+}
+
+/// Inserts a column into a table whose first row has the headings. A missing cell becomes a dash.
+fn insert_column(rows: &mut [Vec<String>], position: usize, heading: &str, cells: Vec<Option<String>>) {
+    rows[0].insert(position, heading.to_owned());
+    for (row, cell) in rows[1..].iter_mut().zip(cells) {
+        row.insert(position, cell.unwrap_or_else(|| "-".into()));
+    }
 }
 
 fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {

@@ -2,6 +2,7 @@
 
 use node_host::{human, text};
 use node_session::{
+    command,
     create::tokens,
     error::CliError,
     lookup::{choose, choose::Preview, clients},
@@ -12,7 +13,7 @@ use node_session::{
 use protocol::{
     ids::ClientId,
     limits::{PUT_TICKET_SECS, READ_TICKET_SECS},
-    wire::ClientStatus,
+    wire::{ClientStatus, TokenStatus},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -67,9 +68,10 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let client = clients::find(session, &args.client).await?;
     let id = client.enrollment.client;
     let called = called(&client);
-    if client.is_ended() || client.revoked && args.keys_only {
+    if client.is_ended() || (client.revoked && args.keys_only) {
         return Err(CliError::invalid(format!("{called} is already revoked")));
     }
+
     let now = session.env().clock.now();
     let token = session.operator.tokens().await?.into_iter().find(|token| token.token == client.enrollment.token);
     let token = token.filter(|token| tokens::left(token, now) > 0);
@@ -82,26 +84,15 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
         token_left: token.as_ref().map_or(0, |token| tokens::left(token, now)),
     };
     let uses_left = human::counted(report.token_left.into(), "more machine");
-    let mut would = vec![
-        if args.keys_only {
-            format!("revoke the keys of {called}; its recovery kit lets another machine take over")
-        } else {
-            format!("revoke {called} permanently; no machine can take over (--keys-only allows that)")
-        },
-        format!("keep its {}", human::counted(client.snapshots, "snapshot")),
-    ];
-    would.extend(token.as_ref().map(tokens::called).map(|token| {
-        if args.with_token {
-            format!("revoke its token {token}, which could enroll {uses_left}")
-        } else {
-            format!("keep its token {token}, with which anyone can enroll again (--with-token revokes it)")
-        }
-    }));
+    let would = describe_steps(args, &client, token.as_ref(), &uses_left);
     if !choose::decided(output, args.yes, &would, &report) {
         return Ok(());
     }
+
     // Revoke the token first, so that nobody can enroll again between the two steps.
-    if let Some(token) = token.as_ref().filter(|_| args.with_token) {
+    if let Some(token) = &token
+        && args.with_token
+    {
         session.operator.revoke_token(token.token, &args.reason).await?;
     }
     if args.keys_only {
@@ -109,37 +100,65 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
     } else {
         session.operator.revoke_client(id, &args.reason).await?
     }
+
     output.result(report, || format!("Revoked {}{called}.", if args.keys_only { "the keys of " } else { "" }));
     if args.keys_only {
-        output.note(
-            "Its owner can continue on another machine with `nuthatch recover`. Unless `nuthatch key check` had \
-             removed the recovery kit from its disk, anyone with that disk can do the same. In that case, recover \
-             soon and use --new-kit.",
-        );
-    }
-    if let Some(token) = token.filter(|_| !args.with_token) {
         output.note(&format!(
-            "Its token {} can enroll {uses_left}. If the token may be on the machine, run `nuthatch token revoke {} \
-             --yes`.",
+            "Its owner can continue on another machine with {}. Unless {} had removed the recovery kit from its disk, \
+             anyone with that disk can do the same. In that case, recover soon and use --new-kit.",
+            command!("nuthatch recover"),
+            command!("nuthatch key check")
+        ));
+    }
+    if let Some(token) = token
+        && !args.with_token
+    {
+        output.note(&format!(
+            "Its token {} can enroll {uses_left}. If the token may be on the machine, run {}.",
             tokens::called(&token),
-            token.token.short()
+            command!("nuthatch token revoke {} --yes", token.token.short())
         ));
     }
     warn_of_clones(&session.operator.clients().await?, id, output);
+    explain_remaining_access(&client, output);
+    Ok(())
+}
+
+/// The preview. `token` is the one that the client enrolled with, if that has uses left.
+fn describe_steps(args: &Args, client: &ClientStatus, token: Option<&TokenStatus>, uses_left: &str) -> Vec<String> {
+    let called = called(client);
+    let mut would = Vec::new();
+    if args.keys_only {
+        would.push(format!("revoke the keys of {called}; its recovery kit lets another machine take over"));
+    } else {
+        would.push(format!("revoke {called} permanently; no machine can take over (--keys-only allows that)"));
+    }
+    would.push(format!("keep its {}", human::counted(client.snapshots, "snapshot")));
+    if let Some(token) = token.map(tokens::called) {
+        if args.with_token {
+            would.push(format!("revoke its token {token}, which could enroll {uses_left}"));
+        } else {
+            would.push(format!("keep its token {token}, with which anyone can enroll again (--with-token revokes it)"));
+        }
+    }
+    would
+}
+
+fn explain_remaining_access(client: &ClientStatus, output: Output) {
     if client.snapshots > 0 {
-        output.note(
-            "Keep its recovery kit or its file `client`. With either, `nuthatch restore --from-storage` can still read \
-             its snapshots.",
-        );
+        output.note(&format!(
+            "Keep its recovery kit or its file `client`. With either, {} can still read its snapshots.",
+            command!("nuthatch restore --from-storage")
+        ));
     }
     output.note(&format!(
         "Its upload tickets expire within {} minutes, and its download tickets within {}. It still knows its domain's \
          secrets, so it can tell whether others have a chunk that it has, but it can decrypt no more than before. Run \
-         `nuthatch domain rotate` to prevent that for new data.",
+         {} to prevent that for new data.",
         PUT_TICKET_SECS / 60,
-        READ_TICKET_SECS / 60
+        READ_TICKET_SECS / 60,
+        command!("nuthatch domain rotate")
     ));
-    Ok(())
 }
 
 fn called(client: &ClientStatus) -> String {
@@ -157,11 +176,10 @@ fn warn_of_clones(all: &[ClientStatus], revoked: ClientId, output: Output) {
     };
     for other in all.iter().filter(|other| !other.revoked && is_clone(other)) {
         output.note(&format!(
-            "{} was a clone of it until {}, and is not revoked. If that machine is not yours, run `nuthatch client \
-             revoke {}`.",
+            "{} was a clone of it until {}, and is not revoked. If that machine is not yours, run {}.",
             called(other),
             human::time(other.enrollment.at),
-            other.enrollment.client.short()
+            command!("nuthatch client revoke {}", other.enrollment.client.short())
         ));
     }
 }

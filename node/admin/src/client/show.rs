@@ -22,7 +22,7 @@ use protocol::{
     ids::SnapshotId,
     replicated::{Severity, SnapshotRecord},
     time::UnixMillis,
-    wire::ClientStatus,
+    wire::{ClientStatus, Health},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -79,39 +79,59 @@ struct Listing {
     now: UnixMillis,
 }
 
-pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let Listing { client, snapshots, damaged, domain, now } = OperatorSession::with(&args.home, async |session| {
-        let client = clients::among(&session.operator.clients_anywhere().await?, &args.client)?.clone();
+impl Listing {
+    async fn fetch(session: &OperatorSession, wanted: &str) -> Result<Self, CliError> {
+        let all = session.operator.clients_anywhere().await?;
+        let client = clients::among(&all, wanted)?.clone();
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         let domain = domains(session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
-        let attests = match session.operator.clients_missing_data().await {
-            // The owner of one machine may not list them, and sees its damage as a health issue.
-            Err(failure) if failure.code == Code::Denied => Vec::new(),
-            attests => attests?,
-        };
-        let damaged = attests.iter().flat_map(|it| &it.attest.lacking).map(|lacking| lacking.snapshot).collect();
-        let domain = domain.map(|domain| domain.name);
-        Ok(Listing { client, snapshots, damaged, domain, now: session.env().clock.now() })
-    })
-    .await?;
-    let names = JobNames::of_client(&client);
-    let snapshot = |it: &SnapshotRecord| Snapshot {
-        id: it.id.to_string(),
-        at_ms: it.at.0,
-        taken_ms: it.taken_at().0,
-        job: names.name(it).map(|job| job.to_string()),
-        imported: it.imported().is_some(),
-        damaged: damaged.contains(&it.id),
-        complete: it.commit.complete,
-        bytes_stored: it.commit.bytes_stored,
+        let damaged = damaged_snapshots(session).await?;
+        Ok(Self {
+            client,
+            snapshots,
+            damaged,
+            domain: domain.map(|domain| domain.name),
+            now: session.env().clock.now(),
+        })
+    }
+}
+
+async fn damaged_snapshots(session: &OperatorSession) -> Result<BTreeSet<SnapshotId>, CliError> {
+    let clients = match session.operator.clients_missing_data().await {
+        // The owner of one machine may not list them, and sees its damage as a health issue.
+        Err(failure) if failure.code == Code::Denied => Vec::new(),
+        clients => clients?,
     };
+    let incomplete = clients.iter().flat_map(|client| &client.attest.lacking);
+    Ok(incomplete.map(|incomplete| incomplete.snapshot).collect())
+}
+
+impl Snapshot {
+    fn new(record: &SnapshotRecord, damaged: &BTreeSet<SnapshotId>, names: &JobNames) -> Self {
+        Self {
+            id: record.id.to_string(),
+            at_ms: record.at.0,
+            taken_ms: record.taken_at().0,
+            job: names.name(record).map(|job| job.to_string()),
+            imported: record.imported().is_some(),
+            damaged: damaged.contains(&record.id),
+            complete: record.commit.complete,
+            bytes_stored: record.commit.bytes_stored,
+        }
+    }
+}
+
+pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
+    let Listing { client, snapshots, damaged, domain, now } =
+        OperatorSession::with(&args.home, async |session| Listing::fetch(session, &args.client).await).await?;
+    let names = JobNames::of_client(&client);
     let report = Report {
         summary: Summary::of(&client),
         key: client.enrollment.keys.tls.to_string(),
         token: client.enrollment.token.to_string(),
         domain_name: domain.as_deref(),
         route: client.health().and_then(|health| health.report).map(|(_, report)| report.route().into()),
-        snapshot_list: snapshots.iter().map(snapshot).collect(),
+        snapshot_list: snapshots.iter().map(|record| Snapshot::new(record, &damaged, &names)).collect(),
     };
     output.result_with_advice(report, || {
         let health = client.health().unwrap_or_default();
@@ -123,61 +143,103 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 fn details(client: &ClientStatus, domain: Option<&str>, now: UnixMillis, is_verbose: bool) -> String {
-    let enrollment = &client.enrollment;
     let health = client.health().unwrap_or_default();
-    let [verdict, newest, next] = summary::health_cells(client, now);
-    let last_good = match MachineVerdict::of_client(client).last_good {
-        LastGood::BeforeChange(at) => at.map(human::time),
-        LastGood::Never | LastGood::Newest(_) | LastGood::Empty => None,
-    };
-    let late_after = health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)));
-    let report = health.report.as_ref();
-    let report = report.map(|(at, it)| format!("{}: {}, policy revision {}", human::time(*at), it.agent, it.policy));
-    let machines = client.machines.iter().map(|it| format!("{} (last seen at {})", it.host, human::time(it.seen)));
-    let checks = client.passed_checks();
-    let mut checks = checks.iter().map(check::line);
-    let mut rows: Vec<Vec<String>> = [
-        ("name", enrollment.name.clone()),
-        ("client", enrollment.client.to_string()),
-        ("health", verdict),
-        ("now", activity::of_client(client, now).unwrap_or_default()),
-        ("newest", if health.is_present { format!("{newest}; all its data was found in the storage") } else { newest }),
-        ("last good", last_good.unwrap_or_default()),
-        ("newest copied", summary::copied_cell(client, now).unwrap_or_default()),
-        ("check passed", checks.next().unwrap_or_else(|| "never".into())),
-        ("earlier checks", checks.collect::<Vec<_>>().join("; ")),
-        ("late after", late_after.unwrap_or_default()),
-        ("next run", next),
-        ("system", summary::system(client).unwrap_or_default()),
-        ("last report", report.unwrap_or_default()),
-        ("route", health.report.as_ref().map(|(_, it)| it.route().to_string()).unwrap_or_default()),
-        ("state", summary::state(client).into()),
-        ("machines", machines.collect::<Vec<_>>().join(", ")),
-        ("domain", domain.map_or_else(|| enrollment.domain.short(), String::from)),
-        ("tags", summary::tags(client).join(", ")),
-        ("enrolled", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short())),
-        ("owner", summary::owner(client).into()),
-        ("recovery", custody::recovery(client.custody(), client.health().as_ref()).into()),
-        ("snapshots", human::count(client.snapshots)),
-        ("separated from", enrollment.former.map(|former| former.client.to_string()).unwrap_or_default()),
-    ]
-    .map(|(label, value)| vec![label.to_owned(), value])
-    .to_vec();
-    let mut has_folded = false;
-    for issue in &health.issues {
-        let problem = Problem::from(issue);
-        rows.push(vec![issue.kind.to_string(), problem.short()]);
-        if is_verbose {
-            rows.push(vec![String::new(), problem.details()]);
-        } else {
-            has_folded |= issue.severity > Severity::Info && !problem.details().is_empty();
+    let mut rows = Rows::default();
+    rows.add("name", &client.enrollment.name);
+    rows.add("client", client.enrollment.client.to_string());
+    rows.add_backups(client, &health, now);
+    rows.add_machine(client, &health);
+    rows.add_enrollment(client, domain);
+    rows.add_issues(&health, is_verbose);
+    human::columns(&rows.0, &[])
+}
+
+/// The table of details, with a label and a value in each row.
+#[derive(Default)]
+struct Rows(Vec<Vec<String>>);
+
+impl Rows {
+    /// Adds a row, unless its value is empty.
+    fn add(&mut self, label: &str, value: impl Into<String>) {
+        let value = value.into();
+        if !value.is_empty() {
+            self.0.push(vec![label.to_owned(), value]);
         }
     }
-    if has_folded {
-        rows.push(vec![String::new(), FOLD_HINT.into()]);
+
+    fn add_backups(&mut self, client: &ClientStatus, health: &Health, now: UnixMillis) {
+        let [verdict, mut newest, next_run] = summary::health_cells(client, now);
+        if health.is_present {
+            newest += "; all its data was found in the storage";
+        }
+        self.add("health", verdict);
+        self.add("now", activity::of_client(client, now).unwrap_or_default());
+        self.add("newest", newest);
+        if let LastGood::BeforeChange(Some(at)) = MachineVerdict::of_client(client).last_good {
+            self.add("last good", human::time(at));
+        }
+        self.add("newest copied", summary::copied_cell(client, now).unwrap_or_default());
+
+        let checks: Vec<String> = client.passed_checks().iter().map(check::line).collect();
+        if let Some((last, earlier)) = checks.split_first() {
+            self.add("check passed", last);
+            self.add("earlier checks", earlier.join("; "));
+        } else {
+            self.add("check passed", "never");
+        }
+
+        if let Some(seconds) = health.overdue_secs {
+            self.add("late after", human::roughly(seconds.saturating_mul(1000)));
+        }
+        self.add("next run", next_run);
     }
-    rows.retain(|row| !row[1].is_empty());
-    human::columns(&rows, &[])
+
+    fn add_machine(&mut self, client: &ClientStatus, health: &Health) {
+        self.add("system", summary::system(client).unwrap_or_default());
+        if let Some((at, report)) = &health.report {
+            self.add(
+                "last report",
+                format!("{}: {}, policy revision {}", human::time(*at), report.agent, report.policy),
+            );
+            self.add("route", report.route().to_string());
+        }
+        self.add("state", summary::state(client));
+
+        let mut machines = Vec::new();
+        for machine in &client.machines {
+            machines.push(format!("{} (last seen at {})", machine.host, human::time(machine.seen)));
+        }
+        self.add("machines", machines.join(", "));
+    }
+
+    fn add_enrollment(&mut self, client: &ClientStatus, domain: Option<&str>) {
+        let enrollment = &client.enrollment;
+        self.add("domain", domain.map_or_else(|| enrollment.domain.short(), String::from));
+        self.add("tags", summary::tags(client).join(", "));
+        self.add("enrolled", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short()));
+        self.add("owner", summary::owner(client));
+        self.add("recovery", custody::recovery(client.custody(), client.health().as_ref()));
+        self.add("snapshots", human::count(client.snapshots));
+        if let Some(former) = enrollment.former {
+            self.add("separated from", former.client.to_string());
+        }
+    }
+
+    fn add_issues(&mut self, health: &Health, is_verbose: bool) {
+        let mut hides_details = false;
+        for issue in &health.issues {
+            let problem = Problem::from(issue);
+            self.add(&issue.kind.to_string(), problem.short());
+            if is_verbose {
+                self.add("", problem.details());
+            } else if issue.severity > Severity::Info && !problem.details().is_empty() {
+                hides_details = true;
+            }
+        }
+        if hides_details {
+            self.add("", FOLD_HINT);
+        }
+    }
 }
 
 fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>, names: &JobNames) -> String {
@@ -187,18 +249,36 @@ fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>, 
     let mut rows = vec![["SNAPSHOT", "TIME", "STORED", ""].map(String::from).to_vec()];
     let mut newest_first = control::snapshots::in_time_order(snapshots);
     newest_first.reverse();
-    rows.extend(newest_first.iter().map(|it| {
-        let notes = [
-            it.imported().map(|_| "imported"),
-            (!it.commit.complete).then_some("partial"),
-            damaged.contains(&it.id).then_some("damaged"),
-            it.is_held().then_some("held"),
-        ];
-        let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(", ");
-        vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), notes]
-    }));
-    let labels: Vec<String> = newest_first.iter().map(|it| names.label(it)).collect();
-    let shift = jobs::add_job_column(&mut rows, 2, &labels);
-    let table = human::columns(&rows, &[2 + shift]);
-    if snapshots.iter().all(|it| names.name(it).is_some()) { table } else { format!("{table}\n{}", jobs::UNNAMED) }
+    let mut job_labels = Vec::new();
+    for snapshot in &newest_first {
+        rows.push(snapshot_row(snapshot, damaged.contains(&snapshot.id)));
+        job_labels.push(names.label(snapshot));
+    }
+    let added_columns = jobs::add_job_column(&mut rows, 2, &job_labels);
+    let table = human::columns(&rows, &[2 + added_columns]);
+
+    let has_unnamed_job = snapshots.iter().any(|snapshot| names.name(snapshot).is_none());
+    if has_unnamed_job { format!("{table}\n{}", jobs::UNNAMED) } else { table }
+}
+
+fn snapshot_row(snapshot: &SnapshotRecord, is_damaged: bool) -> Vec<String> {
+    let mut notes = Vec::new();
+    if snapshot.imported().is_some() {
+        notes.push("imported");
+    }
+    if !snapshot.commit.complete {
+        notes.push("partial");
+    }
+    if is_damaged {
+        notes.push("damaged");
+    }
+    if snapshot.is_held() {
+        notes.push("held");
+    }
+    vec![
+        snapshot.id.short(),
+        human::time(snapshot.taken_at()),
+        human::bytes(snapshot.commit.bytes_stored),
+        notes.join(", "),
+    ]
 }

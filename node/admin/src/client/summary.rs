@@ -79,13 +79,10 @@ impl Summary {
         let health = health.as_ref();
         let verdict = MachineVerdict::of_client(client);
         let report = health.and_then(|health| health.report.as_ref());
-        let machine = |it: &Machine| MachineJson { host: it.host.clone(), since_ms: it.since.0, seen_ms: it.seen.0 };
-        let issue_json = |it: &HealthIssue| HealthIssueJson {
-            kind: it.kind.to_string(),
-            severity: it.severity.name(),
-            text: it.text.clone(),
-            advice: it.advice.clone(),
-        };
+        let reported_at = report.map(|(at, _)| *at);
+        let report = report.map(|(_, report)| report);
+        let issues = health.map(|health| health.issues.as_slice()).unwrap_or_default();
+        let jobs = health.map(Health::jobs).unwrap_or_default();
         Self {
             name: enrollment.name.clone(),
             client: enrollment.client.to_string(),
@@ -102,28 +99,49 @@ impl Summary {
             snapshots: client.snapshots,
             newest_ms: client.newest.map(|newest| newest.0),
             lease: client.lease.map(|lease| lease.to_string()),
-            machines: client.machines.iter().map(machine).collect(),
+            machines: client.machines.iter().map(MachineJson::of).collect(),
             was: enrollment.former.map(|former| former.client.to_string()),
             health: health.map(|_| verdict.word().to_owned()),
             protected: verdict.is_protected,
             last_good_ms: verdict.last_good.time().map(|at| at.0),
-            concerns: health.iter().flat_map(|health| &health.issues).map(issue_json).collect(),
+            concerns: issues.iter().map(HealthIssueJson::of).collect(),
             sure: health.and_then(assurance),
             snapshots_lacking: health.map(|health| health.lacking),
             overdue_secs: health.and_then(|health| health.overdue_secs),
             next_run_ms: health.and_then(|health| NextRun::of_health(health).at).map(|at| at.0),
-            reported_ms: report.map(|(at, _)| at.0),
-            policy: report.map(|(_, report)| report.policy),
-            agent: report.map(|(_, report)| report.agent.clone()),
-            system: report.and_then(|(_, report)| report.system()).map(|system| system.name().to_lowercase()),
+            reported_ms: reported_at.map(|at| at.0),
+            policy: report.map(|report| report.policy),
+            agent: report.map(|report| report.agent.clone()),
+            system: report.and_then(|report| report.system()).map(|system| system.name().to_lowercase()),
             silenced_until_ms: health.and_then(Health::silence).map(|silence| silence.until.0),
             newest_copied_ms: health.and_then(Health::newest_copied).flatten().map(|at| at.0),
             passed_checks: client.passed_checks().iter().map(CheckJson::from).collect(),
-            running: health.and_then(|health| Some(RunningJson::new(health.running()?, health.backup_rate()))),
+            running: health.and_then(running_backup),
             restoring: health.and_then(Health::restoring).map(RestoringJson::from),
-            jobs: health.map(Health::jobs).unwrap_or_default().iter().map(JobJson::from).collect(),
+            jobs: jobs.iter().map(JobJson::from).collect(),
         }
     }
+}
+
+impl MachineJson {
+    fn of(machine: &Machine) -> Self {
+        Self { host: machine.host.clone(), since_ms: machine.since.0, seen_ms: machine.seen.0 }
+    }
+}
+
+impl HealthIssueJson {
+    fn of(issue: &HealthIssue) -> Self {
+        Self {
+            kind: issue.kind.to_string(),
+            severity: issue.severity.name(),
+            text: issue.text.clone(),
+            advice: issue.advice.clone(),
+        }
+    }
+}
+
+fn running_backup(health: &Health) -> Option<RunningJson> {
+    Some(RunningJson::new(health.running()?, health.backup_rate()))
 }
 
 /// `present` if the newest snapshot was attested, and otherwise `stored`.
@@ -170,13 +188,18 @@ pub fn system(client: &ClientStatus) -> Option<String> {
 
 /// The state of the enrollment, as lists show it.
 pub fn state(client: &ClientStatus) -> &'static str {
-    match (client.revoked, client.lease, client.connected) {
-        (true, ..) if client.is_ended() => "revoked",
-        (true, ..) => "keys revoked",
-        _ if !client.machines.is_empty() => "several machines",
-        (_, Some(_), _) => "backing up",
-        (.., true) => "connected",
-        _ => "offline",
+    if client.revoked && client.is_ended() {
+        "revoked"
+    } else if client.revoked {
+        "keys revoked"
+    } else if !client.machines.is_empty() {
+        "several machines"
+    } else if client.lease.is_some() {
+        "backing up"
+    } else if client.connected {
+        "connected"
+    } else {
+        "offline"
     }
 }
 

@@ -6,6 +6,7 @@ use actors_operator::Candidate;
 use control::cluster_health::quorum;
 use node_host::human;
 use node_session::{
+    command,
     create::new_cluster::NewCluster,
     error::CliError,
     home::Home,
@@ -105,10 +106,11 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         format!(
             "Created the cluster {:?} with {}.\n\
              Its keys are in {}. Keep a copy of root.json and of its passphrase.\n\
-             Next: nuthatch storage add",
+             Next: {}",
             args.name,
             human::counted(keyset.orchestrators.len() as u64, "orchestrator"),
-            path.display()
+            path.display(),
+            command!("nuthatch storage add").line()
         )
     });
     if quorum::tolerated_failures(keyset.orchestrators.len()) == 0 {

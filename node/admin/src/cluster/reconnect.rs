@@ -2,6 +2,7 @@
 
 use node_host::text;
 use node_session::{
+    command,
     error::CliError,
     options::{args::HomeArgs, value_parsers},
     session::OperatorSession,
@@ -53,10 +54,12 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let lines: Vec<String> =
             found.iter().map(|node| format!("{} is at {}.", text::safe(&node.name), node.address)).collect();
         format!(
-            "{}\nThe orchestrators find each other within a minute. To check: nuthatch cluster status\n\
-             If all of them moved at once, run this on each client: nuthatch reconnect {}",
+            "{}\n\
+             The orchestrators find each other within a minute. To check: {}\n\
+             If all of them moved at once, run this on each client: {}",
             lines.join("\n"),
-            args.addresses.first().map_or("HOST:PORT", String::as_str)
+            command!("nuthatch cluster status").line(),
+            command!("nuthatch reconnect").words(args.addresses.first().map_or("HOST:PORT", String::as_str)).line()
         )
     });
     Ok(())

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use node_session::{
+    command,
     error::CliError,
     keys::retired,
     lookup::{choose, choose::Preview},
@@ -61,10 +62,12 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
         format!("leave ledger backups that only the old root.json opens in {copies}"),
         "lock out machines whose version is too old for root key rotation, until they are upgraded".into(),
     ];
-    would.extend(
-        release_key
-            .map(|key| format!("drop the release key; if it is yours, run `nuthatch release trust {key}` again")),
-    );
+    would.extend(release_key.map(|key| {
+        format!(
+            "drop the release key; if it is yours, run {} again",
+            command!("nuthatch release trust {}", key).as_written()
+        )
+    }));
     let plan = Plan { was: trust.newest_root().to_string() };
     if !choose::decided(output, args.change.yes, &would, &plan) {
         return Ok(());
@@ -86,9 +89,10 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
         )
     });
     output.note(&format!("Keep your copy of the old root.json too. Only it opens the ledger backups in {copies}."));
-    output.note(
-        "If the old key may have been stolen, run `nuthatch domain rotate` for each domain and give each storage a \
-         new credential. The old key decrypts earlier ledger backups, which contain both.",
-    );
+    output.note(&format!(
+        "If the old key may have been stolen, run {} for each domain and give each storage a new credential. The old \
+         key decrypts earlier ledger backups, which contain both.",
+        command!("nuthatch domain rotate")
+    ));
     Ok(())
 }

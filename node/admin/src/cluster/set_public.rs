@@ -5,6 +5,7 @@ use control::network::addresses;
 use node_host::text;
 use node_s3::client::S3Storages;
 use node_session::{
+    command,
     error::CliError,
     options::{
         args::{HomeArgs, RootKeyArgs},
@@ -154,7 +155,7 @@ fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a
             .and_then(|found| all.iter().find(|node| node.key == found.key))
             .ok_or_else(|| CliError::not_found(format!("there is no orchestrator {name:?}"))),
     };
-    chosen.map_err(|error| error.hint("Run `nuthatch orchestrator list` to see them all."))
+    chosen.map_err(|error| error.hint(format!("Run {} to see them all.", command!("nuthatch orchestrator list"))))
 }
 
 /// The named storage, or else the one that has its own CA and is on the host of one of the orchestrator's addresses.
@@ -165,7 +166,7 @@ fn choose_storage(all: &[Storage], own_addresses: &[String], args: &Args) -> Res
             return Err(CliError::invalid(format!(
                 "the storage {name:?} uses plain HTTP, and a public address needs TLS"
             ))
-            .hint("Give it a certificate, and update it with `nuthatch storage add --adopt`."));
+            .hint(format!("Give it a certificate, and update it with {}.", command!("nuthatch storage add --adopt"))));
         }
         return Ok(Some(storage.clone()));
     }
@@ -176,6 +177,6 @@ fn choose_storage(all: &[Storage], own_addresses: &[String], args: &Args) -> Res
         (Some(only), None) => Ok(Some(only.clone())),
         (None, _) if args.storage_address.is_none() => Ok(None),
         _ => Err(CliError::usage("it is not clear which storage gets the public address: name it with --storage")
-            .hint("Run `nuthatch storage list` to see them all.")),
+            .hint(format!("Run {} to see them all.", command!("nuthatch storage list")))),
     }
 }

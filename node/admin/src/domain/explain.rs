@@ -3,6 +3,7 @@
 use control::escrow::has_recovery_key;
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     keys::custody,
     options::args::HomeArgs,
@@ -10,6 +11,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
+    format::escrow::EscrowKey,
     record::{Domain, Trust},
     wire::ClientStatus,
 };
@@ -35,7 +37,7 @@ pub struct Args {
     home: HomeArgs,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Default, Serialize, JsonSchema)]
 struct Report<'a> {
     name: &'a str,
     trust: &'static str,
@@ -58,39 +60,65 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (domain, keyset, mut clients, root) = OperatorSession::with(&args.home, async |session| {
         let domain = session.domain(&args.name).await?;
         let (_, keyset) = session.operator.keyset().await?;
-        Ok((domain, keyset, session.operator.clients().await?, session.operator.trust().newest_root()))
+        let clients = session.operator.clients().await?;
+        Ok((domain, keyset, clients, session.operator.trust().newest_root()))
     })
     .await?;
     clients.retain(|client| client.enrollment.domain == domain.id);
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
-    let has_newest = |client: &ClientStatus| client.custody().unwrap_or_default().generation >= domain.generation;
+
     let escrow = domain.escrow(&root);
-    let key_of = |client: &ClientStatus| client.custody().and_then(|custody| custody.escrow);
-    // A machine keeps its key until it next connects, which a lost one never does.
-    let has_earlier_key = |client: &ClientStatus| key_of(client).zip(escrow).is_some_and(|(own, set)| own != set);
-    let is_recovery_key = domain.verified_escrow(&root).is_some_and(|terms| terms.binding().is_some());
-    let is_too_old = |client: &ClientStatus| client.health().is_some_and(|health| !has_recovery_key(&health));
-    let report = Report {
+    let mut report = Report {
         name: &domain.name,
         trust: trust_name(domain.trust),
         generation: domain.generation,
         escrow: escrow.map(|key| key.to_string()),
-        is_recovery_key,
+        is_recovery_key: domain.verified_escrow(&root).is_some_and(|terms| terms.binding().is_some()),
         admins: keyset.admins.iter().map(|admin| admin.name.as_str()).collect(),
-        members: names(&clients, |client| !client.revoked),
-        in_escrow: names(&clients, |client| key_of(client).is_some() && !has_earlier_key(client)),
-        in_earlier_escrow: names(&clients, has_earlier_key),
-        needs_cluster: names(&clients, |client| is_recovery_key && key_of(client) == escrow && is_too_old(client)),
-        no_kit: names(&clients, |it| !it.revoked && it.custody().is_none_or(|it| !it.kit_kept && it.escrow.is_none())),
-        behind: names(&clients, |client| !client.revoked && !has_newest(client)),
-        exposed: names(&clients, |client| client.revoked && has_newest(client)),
+        ..Report::default()
     };
+    for client in &clients {
+        report.add_to_member_lists(client);
+        report.add_to_escrow_lists(client, escrow);
+    }
     output.result_with_advice(&report, || [access(&report, &domain), advice(&report)].concat().join("\n\n"));
     Ok(())
 }
 
-fn names(clients: &[ClientStatus], is_wanted: impl Fn(&ClientStatus) -> bool) -> Vec<&str> {
-    clients.iter().filter(|client| is_wanted(client)).map(|client| client.enrollment.name.as_str()).collect()
+impl<'a> Report<'a> {
+    fn add_to_member_lists(&mut self, client: &'a ClientStatus) {
+        let name = client.enrollment.name.as_str();
+        let custody = client.custody().unwrap_or_default();
+        let has_newest_secrets = custody.generation >= self.generation;
+        if client.revoked {
+            if has_newest_secrets {
+                self.exposed.push(name);
+            }
+            return;
+        }
+        self.members.push(name);
+        if !has_newest_secrets {
+            self.behind.push(name);
+        }
+        if !custody.kit_kept && custody.escrow.is_none() {
+            self.no_kit.push(name);
+        }
+    }
+
+    fn add_to_escrow_lists(&mut self, client: &'a ClientStatus, domain_key: Option<EscrowKey>) {
+        let name = client.enrollment.name.as_str();
+        let client_key = client.custody().and_then(|custody| custody.escrow);
+        match (client_key, domain_key) {
+            // A machine keeps its key until it next connects, which a lost one never does.
+            (Some(own), Some(current)) if own != current => self.in_earlier_escrow.push(name),
+            (Some(_), _) => self.in_escrow.push(name),
+            (None, _) => {}
+        }
+        let is_too_old = client.health().is_some_and(|health| !has_recovery_key(&health));
+        if self.is_recovery_key && client_key == domain_key && is_too_old {
+            self.needs_cluster.push(name);
+        }
+    }
 }
 
 /// A paragraph for each party that has some access.
@@ -140,30 +168,31 @@ fn access(report: &Report<'_>, domain: &Domain) -> Vec<String> {
     ]
 }
 
-/// A paragraph for each thing that needs attention.
+/// A paragraph for each matter that needs attention.
 fn advice(report: &Report<'_>) -> Vec<String> {
-    let word = text::word(report.name);
     let mut advice = Vec::new();
     if !report.exposed.is_empty() {
         advice.push(format!(
-            "These revoked clients know the newest secrets: {}. Run `nuthatch domain rotate {word}` to protect new \
-             data from them.",
-            listed(&report.exposed)
+            "These revoked clients know the newest secrets: {}. Run {} to protect new data from them.",
+            listed(&report.exposed),
+            command!("nuthatch domain rotate {}", report.name)
         ));
     }
     if !report.behind.is_empty() {
         advice.push(format!(
             "These members lack the newest secrets: {}. Offline members receive them when they reconnect. If a \
-             connected member still lacks them, run `nuthatch domain deliver {word}`.",
-            listed(&report.behind)
+             connected member still lacks them, run {}.",
+            listed(&report.behind),
+            command!("nuthatch domain deliver {}", report.name)
         ));
     }
     if !report.in_earlier_escrow.is_empty() {
         advice.push(format!(
-            "These machines still use an earlier {}, so keep that key: {}. A company machine changes with its \
-             next backup. On a personal one, run `nuthatch escrow consent`.",
+            "These machines still use an earlier {}, so keep that key: {}. A company machine changes with its next \
+             backup. On a personal one, run {}.",
             custody::noun(report.is_recovery_key),
-            listed(&report.in_earlier_escrow)
+            listed(&report.in_earlier_escrow),
+            command!("nuthatch escrow consent")
         ));
     }
     if !report.needs_cluster.is_empty() {
@@ -176,8 +205,9 @@ fn advice(report: &Report<'_>) -> Vec<String> {
     if !report.no_kit.is_empty() {
         advice.push(format!(
             "These members have no recovery kit, recovery key or escrow, so their backups would be lost with the \
-             machine: {}. Run `nuthatch key export` on each.",
-            listed(&report.no_kit)
+             machine: {}. Run {} on each.",
+            listed(&report.no_kit),
+            command!("nuthatch key export")
         ));
     }
     advice

@@ -3,8 +3,9 @@
 mod explain;
 mod rotate;
 
-use node_host::{human, text};
+use node_host::human;
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::{choose, choose::Preview, domain::domains},
     options::{args::HomeArgs, value_parsers},
@@ -110,10 +111,9 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
         Created { name: &domain.name, domain: domain.id.to_string(), storage, trust: trust_name(trust) },
         || {
             format!(
-                "Created the domain {:?}. Its secrets are encrypted for the admins and the root key.\n\
-             Next: nuthatch token create --domain {}",
+                "Created the domain {:?}. Its secrets are encrypted for the admins and the root key.\nNext: {}",
                 domain.name,
-                text::word(&domain.name)
+                command!("nuthatch token create --domain {}", domain.name).line()
             )
         },
     );
@@ -168,7 +168,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     });
     output.result_with_advice(Listing { domains: listed.collect() }, || {
         if domains.is_empty() {
-            return "There are no domains yet. Create one with `nuthatch domain create NAME`.".into();
+            return format!("There are no domains yet. Create one with {}.", command!("nuthatch domain create NAME"));
         }
         let mut rows = vec![["NAME", "STORAGE", "TRUST", "CHUNK SIZE", "CODEC", "DOMAIN"].map(String::from).to_vec()];
         rows.extend(domains.iter().map(|domain| {
@@ -183,7 +183,9 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         }));
         human::columns(&rows, &[])
     });
-    control::cluster_health::shared_domain_names(&domains).iter().for_each(|warning| output.note(warning));
+    for warning in &control::cluster_health::shared_domain_names(&domains) {
+        output.note(warning);
+    }
     Ok(())
 }
 
@@ -222,7 +224,7 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
         if choose::decided(output, args.yes, &would, &report) {
             session.operator.remove_domain(domain).await?;
             output.result_with_advice(report, || {
-                format!("Removed the domain {name:?}. `nuthatch storage prune` frees its data.")
+                format!("Removed the domain {name:?}. {} frees its data.", command!("nuthatch storage prune"))
             });
         }
         Ok(())

@@ -3,6 +3,7 @@
 use actors_client::Client;
 use control::escrow::Consent;
 use node_session::{
+    command,
     error::CliError,
     keys::custody,
     lookup::choose,
@@ -79,14 +80,17 @@ async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(),
     client.deposit().await?;
     output.result_with_advice(report, || match escrow {
         Some(_) if is_recovery_key => {
-            "The recovery key now recovers this machine. It reads a disk or bucket once that \
-                                       has the machine's next backup: nuthatch snapshot create"
-                .into()
+            format!(
+                "The recovery key now recovers this machine. It reads a disk or bucket once that has the machine's \
+                 next backup: {}",
+                command!("nuthatch snapshot create").line()
+            )
         }
         Some(_) => "This machine's keys are in escrow.".into(),
         None => format!(
             "This machine no longer encrypts its keys for the {noun}.\n\
-             Its present keys also decrypt later backups, until you replace them: nuthatch key rotate"
+             Its present keys also decrypt later backups, until you replace them: {}",
+            command!("nuthatch key rotate").line()
         ),
     });
     Ok(())

@@ -9,6 +9,7 @@ use clap::value_parser;
 use env::Rng;
 use node_host::{OsRandom, human, text};
 use node_session::{
+    command,
     error::CliError,
     keys::kit::RecoveryKey,
     options::args::HomeArgs,
@@ -96,9 +97,12 @@ fn in_words(args: &Args, output: Output) -> Result<(), CliError> {
     let words = page.is_none().then(|| key.words.words());
     output.result(Report { key: public.clone(), parts: Vec::new(), needed: 1, words }, || text);
     output.note(&if home.is_some() {
-        format!("Next, on this machine: nuthatch escrow set DOMAIN {public}")
+        format!("Next, on this machine: {}", command!("nuthatch escrow set DOMAIN {}", public).line())
     } else {
-        "Next, type the words on the machine with the root key: nuthatch escrow set DOMAIN --kit-file -".into()
+        format!(
+            "Next, type the words on the machine with the root key: {}",
+            command!("nuthatch escrow set DOMAIN --kit-file -").line()
+        )
     });
     Ok(())
 }
@@ -119,18 +123,19 @@ fn in_parts(args: &Args, directory: &Path, output: Output) -> Result<(), CliErro
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
         let part = Zeroizing::new(PART.write(1, &KeyPart { key, needed, share: (&share).into() }));
         let about = format!(
-            "Part {number} of {count} of a Nuthatch escrow key. Any {needed} can decrypt backups: \
-             nuthatch escrow recover"
+            "Part {number} of {count} of a Nuthatch escrow key. Any {needed} can decrypt backups: {}",
+            command!("nuthatch escrow recover").as_written().line()
         );
         write_new(path, &Zeroizing::new(format!("{about}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
     }
     output.result(Report { key: key.to_string(), parts: paths, needed, words: None }, || key.to_string());
     output.note(&format!(
-        "That is the public key. The private key is in {}, in {}; using it takes {needed}. Store the parts separately, \
-         and never on a machine that is online.\n\
-         Next, on the machine with the root key: nuthatch escrow set DOMAIN KEY",
+        "That is the public key. The private key is in {}, in {}; using it takes {needed}. Store the parts \
+         separately, and never on a machine that is online.\n\
+         Next, on the machine with the root key: {}",
         text::safe_path(directory),
         human::counted(count.into(), "part"),
+        command!("nuthatch escrow set DOMAIN KEY").line()
     ));
     Ok(())
 }

@@ -10,6 +10,7 @@ use std::{
 use blahaj::{Share, Sharks};
 use node_host::{text, text_file};
 use node_session::{
+    command,
     error::CliError,
     keys::kit,
     lookup::choose,
@@ -87,34 +88,29 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
         parts => join(parts)?,
     };
     let name = text::safe(&client.name);
-    let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::of(ring.clone(), &secret)).collect();
-    if opened.is_empty() {
-        let boxes = client.rings.iter().flat_map(|ring| &ring.escrow);
-        let keys: BTreeSet<String> = boxes.map(|sealed| EscrowKey(sealed.to).to_string()).collect();
-        return Err(CliError::invalid(format!("the keys of {name} are encrypted for another escrow key"))
-            .hint(format!("Use the parts of this key: {}", Vec::from_iter(keys).join(" or "))));
-    }
-    let rings: Vec<OpenRing> = opened.into_iter().flatten().collect();
-    if rings.is_empty() {
-        return Err(CliError::new(
-            "corrupt",
-            format!("the keys that {name} put in escrow do not decrypt its key rings"),
-        ));
-    }
+    let rings = open_rings(client, &secret)?;
+
     let words: Vec<String> = rings.iter().map(|ring| ANSWER.write(1, ring)).collect();
-    let about =
-        format!("This file decrypts the backups of {name}, client {}: nuthatch restore --kit-file", client.client);
+    let about = format!(
+        "This file decrypts the backups of {name}, client {}: {}",
+        client.client,
+        command!("nuthatch restore --kit-file").as_written().line()
+    );
     write_new(&args.output, &Zeroizing::new(format!("{about}\n\n{}\n", words.join("\n\n"))))?;
+
     let id = client.client.short();
     let closed = client.rings.len() - rings.len();
     let report = Report { name: &client.name, client: client.client.to_string(), output: &args.output, closed };
     output.result(report, || {
         format!(
             "Wrote {}. Anyone who has it can decrypt the backups of {name} ({id}).\n\
-             To replace the machine, an admin runs `nuthatch token create --recover {id} --output token`.\n\
-             Then, on the replacement: nuthatch recover --token-file token --kit-file FILE --to DIRECTORY\n\
-             Without the cluster: nuthatch restore --kit-file FILE --from-storage",
+             To replace the machine, an admin runs {}.\n\
+             Then, on the replacement: {}\n\
+             Without the cluster: {}",
             text::safe_path(&args.output),
+            command!("nuthatch token create --recover {} --output token", id).as_written(),
+            command!("nuthatch recover --token-file token --kit-file FILE --to DIRECTORY").as_written().line(),
+            command!("nuthatch restore --kit-file FILE --from-storage").as_written().line()
         )
     });
     // A ring holds the secrets of the earlier ones, so only a later ring can hide snapshots.
@@ -126,6 +122,23 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
         ));
     }
     Ok(())
+}
+
+/// The key rings of a client that the escrow key decrypts. It is an error if there are none.
+fn open_rings(client: &Requested, secret: &DecryptionKey) -> Result<Vec<OpenRing>, CliError> {
+    let name = text::safe(&client.name);
+    let opened: Vec<_> = client.rings.iter().filter_map(|ring| OpenRing::of(ring.clone(), secret)).collect();
+    if opened.is_empty() {
+        let boxes = client.rings.iter().flat_map(|ring| &ring.escrow);
+        let keys: BTreeSet<String> = boxes.map(|sealed| EscrowKey(sealed.to).to_string()).collect();
+        return Err(CliError::invalid(format!("the keys of {name} are encrypted for another escrow key"))
+            .hint(format!("Use the parts of this key: {}", Vec::from_iter(keys).join(" or "))));
+    }
+    let rings: Vec<OpenRing> = opened.into_iter().flatten().collect();
+    if rings.is_empty() {
+        return Err(CliError::corrupt(format!("the keys that {name} put in escrow do not decrypt its key rings")));
+    }
+    Ok(rings)
 }
 
 fn certificate_number(ring: &WrappedRing) -> Option<u64> {
@@ -155,7 +168,7 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
     }
     if all.is_empty() {
         Err(CliError::invalid(format!("{} is not an escrow request", text::safe_path(path)))
-            .hint("An admin can create one: nuthatch escrow request"))
+            .hint(format!("An admin can create one: {}", command!("nuthatch escrow request").line())))
     } else {
         Ok(all)
     }
@@ -191,7 +204,7 @@ fn join(paths: &[PathBuf]) -> Result<DecryptionKey, CliError> {
     let shares: Vec<Share> = parts.iter().filter_map(|part| Share::try_from(&part.share[..]).ok()).collect();
     let seed = Sharks(needed).recover(&shares).ok().map(Zeroizing::new);
     let secret = seed.and_then(|seed| Some(DecryptionKey::from_seed(seed.as_slice().try_into().ok()?)));
-    secret.filter(|secret| secret.public() == key.0).ok_or_else(|| {
-        CliError::new("corrupt", "the parts do not combine into their escrow key: at least one is damaged")
-    })
+    secret
+        .filter(|secret| secret.public() == key.0)
+        .ok_or_else(|| CliError::corrupt("the parts do not combine into their escrow key: at least one is damaged"))
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     lookup::clients,
     options::args::HomeArgs,
@@ -77,15 +78,15 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if names.is_empty() {
         let who = args.client.map_or("no client has".into(), |name| format!("{} has never", text::safe(&name)));
         return Err(CliError::not_found(format!("{who} put keys in escrow"))
-            .hint("`nuthatch client list` shows which clients use escrow."));
+            .hint(format!("{} shows which clients use escrow.", command!("nuthatch client list"))));
     }
     write_new(&args.output, &text)?;
     output.result(Report { clients: &names, output: &args.output }, || {
         format!(
-            "Wrote {} for {}. Only the escrow key can decrypt it.\n\
-             Next, on the machine with the key's parts: nuthatch escrow recover",
+            "Wrote {} for {}. Only the escrow key can decrypt it.\nNext, on the machine with the key's parts: {}",
             text::safe_path(&args.output),
-            human::counted(names.len() as u64, "client")
+            human::counted(names.len() as u64, "client"),
+            command!("nuthatch escrow recover").as_written().line()
         )
     });
     Ok(())

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     keys::{custody::noun, kit, retired},
     lookup::choose,
@@ -13,6 +14,7 @@ use node_session::{
 };
 use protocol::{
     format::{escrow::EscrowKey, recovery_key::BindingKey},
+    record::Domain,
     replicated::Ownership,
 };
 use schemars::JsonSchema;
@@ -71,81 +73,119 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.change.home, async |session| set(session, &args, output).await).await
 }
 
+/// The request, compared with the domain's present key.
+struct Change {
+    /// None removes the domain's key.
+    key: Option<EscrowKey>,
+    /// Makes `key` a recovery key.
+    binding_key: Option<BindingKey>,
+    old_key: Option<EscrowKey>,
+    was_recovery_key: bool,
+}
+
+impl Change {
+    fn new(session: &OperatorSession, args: &Args, domain: &Domain) -> Result<Self, CliError> {
+        let (key, binding_key) = wanted_key(session, args)?;
+        let old = domain.verified_escrow(&session.operator.trust().newest_root());
+        let was_recovery_key = old.as_ref().is_some_and(|old| old.binding().is_some());
+        Ok(Self { key, binding_key, old_key: old.map(|old| old.key), was_recovery_key })
+    }
+
+    fn keeps_key(&self) -> bool {
+        self.key.is_some() && self.key == self.old_key
+    }
+
+    fn replaces_key(&self) -> bool {
+        self.key.is_some() && self.old_key.is_some() && self.key != self.old_key
+    }
+
+    /// Whether the domain has a recovery key afterwards.
+    fn is_recovery_key(&self) -> bool {
+        self.binding_key.is_some() || (self.keeps_key() && self.was_recovery_key)
+    }
+}
+
 async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let domain = session.domain(&args.domain).await?;
     let members = session.members(&domain).await?;
-    let company =
-        members.iter().filter(|member| member.custody().is_some_and(|one| one.ownership == Ownership::Company)).count();
-    let (company, personal) = (company as u64, (members.len() - company) as u64);
-    let name = text::safe(&domain.name);
-    let (key, binding_key) = wanted_key(session, args)?;
-    let old = domain.verified_escrow(&session.operator.trust().newest_root());
-    let is_same = old.as_ref().is_some_and(|old| Some(old.key) == key);
-    let was_recovery_key = old.as_ref().is_some_and(|old| old.binding().is_some());
-    let is_recovery_key = binding_key.is_some() || is_same && was_recovery_key;
-
-    let mut would = match key {
-        Some(_) if is_same => vec![format!("keep this key for {name}, with the machines that have accepted it")],
-        Some(_) => vec![
-            format!(
-                "let the holders of this key decrypt all backups of {} in {name}",
-                human::counted(company, "company machine")
-            ),
-            format!(
-                "request the same from {}, where the owner must run `nuthatch escrow consent`",
-                human::counted(personal, "personal machine")
-            ),
-            "apply the key to every machine that enrolls later, unless its owner declines".into(),
-        ],
-        None => vec![
-            format!("stop the machines in {name} from encrypting their keys for its {}", noun(was_recovery_key)),
-            "leave the keys that they have encrypted, which decrypt a machine's backups until it \
-             runs `nuthatch key rotate`"
-                .into(),
-        ],
-    };
-    would.extend(is_recovery_key.then(|| UNAUDITED.into()));
+    let change = Change::new(session, args, &domain)?;
     let copies = retired::copy_names(session).await?;
+
+    let custodies = members.iter().filter_map(|member| member.custody());
+    let company_machines = custodies.filter(|custody| custody.ownership == Ownership::Company).count() as u64;
     let report = Report {
         acted: args.change.yes,
         domain: &domain.name,
-        key: key.map(|key| key.to_string()),
-        company,
-        personal,
-        is_recovery_key,
+        key: change.key.map(|key| key.to_string()),
+        company: company_machines,
+        personal: members.len() as u64 - company_machines,
+        is_recovery_key: change.is_recovery_key(),
     };
-    if !choose::decided(output, args.change.yes, &would, &report) {
+    if !choose::decided(output, args.change.yes, &describe_steps(&change, &report), &report) {
         return Ok(());
     }
 
     let root = args.change.root.unlock(session)?;
-    match key.zip(binding_key) {
-        Some((key, binding_key)) => kit::set_recovery_key(session, &domain.id, key, &binding_key, &root).await?,
-        None => session.operator.set_escrow(&domain.id, key, &root).await?,
+    match (change.key, &change.binding_key) {
+        (Some(key), Some(binding_key)) => kit::set_recovery_key(session, &domain.id, key, binding_key, &root).await?,
+        _ => session.operator.set_escrow(&domain.id, change.key, &root).await?,
     }
-    output.result(report, || match key {
+    print_result(&change, &report, &copies, output);
+    Ok(())
+}
+
+fn describe_steps(change: &Change, report: &Report<'_>) -> Vec<String> {
+    let name = text::safe(report.domain);
+    let mut would = Vec::new();
+    if change.key.is_none() {
+        let noun = noun(change.was_recovery_key);
+        would.push(format!("stop the machines in {name} from encrypting their keys for its {noun}"));
+        would.push(format!(
+            "leave the keys that they have encrypted, which decrypt a machine's backups until it runs {}",
+            command!("nuthatch key rotate").as_written()
+        ));
+    } else if change.keeps_key() {
+        would.push(format!("keep this key for {name}, with the machines that have accepted it"));
+    } else {
+        let company = human::counted(report.company, "company machine");
+        let personal = human::counted(report.personal, "personal machine");
+        would.push(format!("let the holders of this key decrypt all backups of {company} in {name}"));
+        would.push(format!(
+            "request the same from {personal}, where the owner must run {}",
+            command!("nuthatch escrow consent").as_written()
+        ));
+        would.push("apply the key to every machine that enrolls later, unless its owner declines".into());
+    }
+    if change.is_recovery_key() {
+        would.push(UNAUDITED.into());
+    }
+    would
+}
+
+fn print_result(change: &Change, report: &Report<'_>, copies: &[String], output: Output) {
+    let name = text::safe(report.domain);
+    output.result(report, || match change.key {
         Some(_) => format!(
-            "Set the {} of {name}. `nuthatch domain explain {}` shows which machines use it.",
-            noun(is_recovery_key),
-            text::word(&domain.name)
+            "Set the {} of {name}. {} shows which machines use it.",
+            noun(change.is_recovery_key()),
+            command!("nuthatch domain explain {}", report.domain).as_written()
         ),
-        None => format!("The domain {name} now has no {}.", noun(was_recovery_key)),
+        None => format!("The domain {name} now has no {}.", noun(change.was_recovery_key)),
     });
-    if is_recovery_key {
+    if change.is_recovery_key() {
         output.note(
             "The words read a machine from a disk or bucket once that has the machine's next backup. No log records \
              such a read. Machines with release 0.4.0 or earlier must be upgraded first.",
         );
     }
-    if old.is_some() && key.is_some() && !is_same {
+    if change.replaces_key() {
         output.note(&format!(
             "Keep the old {}. Only it decrypts a machine that has not accepted the new one, such as a lost machine, \
              and the escrowed keys in {}.",
-            noun(was_recovery_key),
-            retired::lagging_copies(&copies)
+            noun(change.was_recovery_key),
+            retired::lagging_copies(copies)
         ));
     }
-    Ok(())
 }
 
 /// The key to set, and its binding key if it is to become a recovery key.

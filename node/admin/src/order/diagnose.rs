@@ -2,6 +2,7 @@
 
 use node_host::text;
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::clients,
     session::OperatorSession,
@@ -17,7 +18,7 @@ pub async fn find_run(session: &OperatorSession, client: &ClientStatus, number: 
     let (runs, _) = session.operator.runs(id).await?;
     let Some(listed) = runs.iter().find(|listed| listed.number == Some(number)) else {
         return Err(CliError::not_found(format!("{} has no run {number}", text::safe(&client.enrollment.name)))
-            .hint(format!("`nuthatch client runs {}` lists its runs.", id.short())));
+            .hint(format!("{} lists its runs.", command!("nuthatch client runs {}", id.short()))));
     };
     // An older client would answer with its last run.
     if listed.record.duration_ms.is_none() {

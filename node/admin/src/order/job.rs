@@ -3,6 +3,7 @@
 use control::policy::{Member, is_older};
 use node_host::text;
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::selectors::Names,
     session::OperatorSession,
@@ -33,7 +34,7 @@ pub(super) async fn give(
             |client: &&ClientStatus| client.health().is_some_and(|it| it.jobs().iter().any(|it| it.name == *job));
         if !selected.iter().any(has_job) {
             return Err(CliError::not_found(format!("no machine in {:?} has a job {job}", args.who))
-                .hint("`nuthatch client show NAME` lists the jobs of a machine."));
+                .hint(format!("{} lists the jobs of a machine.", command!("nuthatch client show NAME"))));
         }
         // An older client would run its plain backup, and answer that the order is done.
         if let Some(old) = selected.iter().find(|client| is_too_old(client)) {

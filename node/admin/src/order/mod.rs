@@ -12,6 +12,7 @@ use clap::Subcommand;
 use control::{policy::written_percent, run_outcome::RunOutcome};
 use node_host::{human, text};
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::{choose, selectors::Names},
     options::args::HomeArgs,
@@ -251,7 +252,8 @@ impl OrderReport {
     ) -> Self {
         let running = machines.running(order, status);
         let clients = status.clients.iter().map(|(client, name, answer)| {
-            let (answer, run) = (answer.as_ref(), answer.as_ref().map(|answer| answer.run));
+            let answer = answer.as_ref();
+            let run = answer.map(|answer| answer.run);
             ClientReport {
                 name: name.clone(),
                 client: client.to_string(),
@@ -343,7 +345,7 @@ async fn await_results(
         })?;
         if status.done + status.failed + status.waiting == 0 {
             return Err(CliError::not_found(format!("no client matches {who:?}"))
-                .hint("`nuthatch client list` lists the clients and their tags."));
+                .hint(format!("{} lists the clients and their tags.", command!("nuthatch client list"))));
         }
         if status.waiting == 0 || clock.monotonic() >= give_up {
             return Ok(print_results(session, order, &status, output).await);
@@ -416,39 +418,59 @@ async fn print_results(session: &OperatorSession, order: &Order, status: &OrderS
     let report =
         ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status, &authors, &machines) };
     let unstarted = status.waiting - report.order.running;
-    output.result_with_advice(&report, || {
-        let OrderReport { task, by, done, failed, running, clients, restore, .. } = &report.order;
-        let activities = machines.activities();
-        let rows = status.clients.iter().zip(clients).map(|((id, name, answer), client)| {
-            let outcome = answer.as_ref().map(|answer| answer_text(order.task, answer));
-            let outcome = outcome.or_else(|| activities.get(id).cloned()).unwrap_or_default();
-            vec![text::safe(name).into(), if client.running { "running" } else { client.state }.into(), outcome]
-        });
-        let table = human::columns(&rows.collect::<Vec<_>>(), &[]);
-        let details = clients.iter().filter_map(|client| client.details.as_deref()).flat_map(str::lines);
-        let details: String = details.map(|line| format!("\n{}", text::safe(line))).collect();
-        let restore = restore.as_ref().map(|restore| restore.text(status)).unwrap_or_default();
-        let running = if *running > 0 { format!(" {running} running,") } else { String::new() };
-        let counts = format!("{done} done, {failed} failed,{running} {unstarted} waiting");
-        format!("Order {id} ({task}) by {}: {counts}.\n{table}{details}{restore}", text::safe(by))
-    });
-    if order.task == Task::Restore {
-        restore::advice(status).iter().for_each(|advice| output.note(advice));
+    output.result_with_advice(&report, || results_text(&report.order, order, status, &machines));
+
+    if order.task == Task::Restore
+        && let Some(advice) = restore::advice(status)
+    {
+        output.note(&advice);
     }
     if unstarted > 0 && session.env().clock.now() < order.expires {
         let expires = if output.is_json() { order.expires.to_string() } else { human::time(order.expires) };
         output.note(&format!(
-            "Clients that are busy or offline can start this order until {expires}. To see their results, run: \
-             nuthatch order show {id}"
+            "Clients that are busy or offline can start this order until {expires}. To see their results, run: {}",
+            command!("nuthatch order show {}", id).line()
         ));
     } else if report.order.running > 0 {
-        output.note(&format!("The order is still running. To see its result, run: nuthatch order show {id}"));
+        output.note(&format!(
+            "The order is still running. To see its result, run: {}",
+            command!("nuthatch order show {}", id).line()
+        ));
     }
     if !report.ok {
         return Exit::Failed;
     }
     let outcomes = status.clients.iter().filter_map(|(.., answer)| backup_outcome(order.task, answer.as_ref()));
     outcomes.map(Exit::from).find(|exit| *exit != Exit::Success).unwrap_or(Exit::Success)
+}
+
+fn results_text(report: &OrderReport, order: &Order, status: &OrderStatus, machines: &Machines) -> String {
+    let OrderReport { task, by, done, failed, .. } = report;
+    let running = if report.running > 0 { format!(" {} running,", report.running) } else { String::new() };
+    let unstarted = status.waiting - report.running;
+    let counts = format!("{done} done, {failed} failed,{running} {unstarted} waiting");
+    let mut results = format!("Order {} ({task}) by {}: {counts}.\n", order.id.short(), text::safe(by));
+
+    let activities = machines.activities();
+    let mut rows = Vec::new();
+    for ((id, name, answer), client) in status.clients.iter().zip(&report.clients) {
+        let state = if client.running { "running" } else { client.state };
+        let outcome = match answer {
+            Some(answer) => answer_text(order.task, answer),
+            None => activities.get(id).cloned().unwrap_or_default(),
+        };
+        rows.push(vec![text::safe(name).into(), state.into(), outcome]);
+    }
+    results += &human::columns(&rows, &[]);
+
+    let details = report.clients.iter().filter_map(|client| client.details.as_deref());
+    for line in details.flat_map(str::lines) {
+        results += &format!("\n{}", text::safe(line));
+    }
+    if let Some(restore) = &report.restore {
+        results += &restore.text(status);
+    }
+    results
 }
 
 /// The outcome of an answered order to back up.

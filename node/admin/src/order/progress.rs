@@ -39,7 +39,9 @@ impl Display {
             let activity = current.get(client).filter(|activity| self.shown.get(client) != Some(*activity))?;
             Some(format!("{}: {activity}", safe(name)))
         });
-        changed.take(SHOWN_MAX).for_each(|line| output.status(&line));
+        for line in changed.take(SHOWN_MAX) {
+            output.status(&line);
+        }
         self.shown = current;
     }
 }

@@ -13,6 +13,7 @@ use control::{
 };
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     lookup::selectors::Names,
     options::{args::HomeArgs, value_parsers::reason},
@@ -155,7 +156,7 @@ impl<'a> Amendment<'a> {
             policy::check_job_names(before, &after).map_err(Failure::invalid)?;
             Ok(after)
         };
-        Box::pin(self.make(Revision::Of(&mut checked))).await
+        Box::pin(self.make(Revision::Derived(&mut checked))).await
     }
 
     /// Replaces all policies, even if the current ones cannot be read. Returns whether the new ones differ.
@@ -243,7 +244,7 @@ impl<'a> Amendment<'a> {
 /// The policies that a revision leads to.
 fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, Failure> {
     let mut after = match revision {
-        Revision::Of(change) => change(before)?,
+        Revision::Derived(change) => change(before)?,
         Revision::All(all) => all.clone(),
     };
     after.retain(|_, layer| !layer.is_empty());
@@ -268,7 +269,8 @@ fn check(before: &Policies, after: &Policies, known: &Known, clients: &[ClientSt
         let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));
         if let Some(name) = new.find(|name| !known.targets.contains(name)) {
             return Err(Failure::not_found(format!(
-                "there is no target {name:?}: `nuthatch alert targets` lists the alert targets"
+                "there is no target {name:?}: {} lists the alert targets",
+                command!("nuthatch alert targets").as_written()
             )));
         }
     }
@@ -290,7 +292,7 @@ fn repeat(failure: Failure) -> CliError {
     let again = format!("nuthatch {}", words.join(" "));
     match failure.code {
         Code::Unavailable => {
-            CliError::new("retry", failure.message).hint(format!("When the cluster has a quorum again, run: {again}"))
+            CliError::retry(failure.message).hint(format!("When the cluster has a quorum again, run: {again}"))
         }
         Code::Retry => {
             CliError::from(failure).hint(format!("The change may have been saved. It is safe to repeat: {again}"))

@@ -67,5 +67,7 @@ impl Consequences {
 
 /// Shows warnings to the user.
 pub(super) fn warn(warnings: &[String], output: Output) {
-    warnings.iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
+    for warning in warnings {
+        output.note(&format!("Warning: {}", text::safe(warning)));
+    }
 }

@@ -8,7 +8,8 @@ use std::{
 use control::policy::{self, Policies};
 use node_host::{human, text};
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     lookup::{choose, choose::Preview, selectors::Names},
     options::args::HomeArgs,
     render::policy_text,
@@ -169,7 +170,7 @@ async fn read_files(
         let layer = policy_text::read(&input::read_list(&path)?).map_err(wrong)?;
         let selector = match names.parse(&who).await {
             Ok(selector) => selector,
-            Err(error) if error.code == "not_found" && who.starts_with("client:") => {
+            Err(error) if error.code == ErrorCode::NotFound && who.starts_with("client:") => {
                 // A mistake in the file must not wait for the day on which the machine enrolls.
                 policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(wrong)?;
                 not_enrolled.push(who);
@@ -211,9 +212,9 @@ impl Unapplied {
         for who in &self.kept {
             output.note(&format!(
                 "Warning: {} has no file, but its policy stays, because a skipped file may be meant for that machine. \
-                 To remove the policy, run `nuthatch policy set {} --clear`.",
+                 To remove the policy, run {}.",
                 text::safe(who),
-                text::word(who)
+                command!("nuthatch policy set {} --clear", who)
             ));
         }
     }
@@ -264,41 +265,53 @@ async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Outp
     for (selector, layer) in &policies {
         wanted.push((args.dir.join(file_of(&names.show(selector).await)), layer));
     }
-    let mut folded = std::collections::BTreeSet::new();
-    if protocol::system::System::CURRENT.ignores_case()
-        && let Some((path, _)) = wanted.iter().find(|(path, _)| !folded.insert(path.to_string_lossy().to_lowercase()))
-    {
-        return Err(CliError::invalid(format!("two policies would share the file {}", path.display()))
-            .hint("Their names differ only in letter case. Export them on Linux."));
+    if protocol::system::System::CURRENT.ignores_case() {
+        refuse_case_collisions(&wanted)?;
     }
-    let there = if args.dir.exists() { files_in(&args.dir, &mut Vec::new())? } else { Vec::new() };
-    let mut stale = Vec::new();
-    let mut same = Vec::new();
-    for (path, _) in there {
-        let layer = input::read_list(&path).ok().and_then(|text| policy_text::read(&text).ok());
+
+    let existing = if args.dir.exists() { files_in(&args.dir, &mut Vec::new())? } else { Vec::new() };
+    let mut unchanged = Vec::new();
+    let mut obsolete = Vec::new();
+    let mut would = Vec::new();
+    for (path, _) in existing {
         // A file with the same settings is left alone, so that it keeps its comments.
-        if wanted.iter().any(|(file, now)| *file == path && Some(*now) == layer.as_ref()) {
-            same.push(path)
+        let layer = input::read_list(&path).ok().and_then(|text| policy_text::read(&text).ok());
+        if layer.is_some_and(|layer| wanted.contains(&(path.clone(), &layer))) {
+            unchanged.push(path);
+        } else if wanted.iter().any(|(file, _)| *file == path) {
+            would.push(format!("replace {}", path.display()));
         } else {
-            stale.push(path)
+            would.push(format!("remove {}", path.display()));
+            obsolete.push(path);
         }
     }
     let files = wanted.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
     let report = ExportReport { acted: true, number, files };
-    let verb = |path: &PathBuf| if wanted.iter().any(|(file, _)| file == path) { "replace" } else { "remove" };
-    let would: Vec<String> = stale.iter().map(|path| format!("{} {}", verb(path), path.display())).collect();
-    if !choose::decided(output, args.yes || stale.is_empty(), &would, &report) {
+    if !choose::decided(output, args.yes || would.is_empty(), &would, &report) {
         return Ok(());
     }
+
     // Removal comes first, because a new name may differ from an old one only in letter case.
-    for path in stale.iter().filter(|path| verb(path) == "remove") {
+    for path in &obsolete {
         fs::remove_file(path).map_err(|error| CliError::file("remove", path, &error))?;
     }
-    for (path, layer) in wanted.iter().filter(|(path, _)| !same.contains(path)) {
+    for (path, layer) in wanted.iter().filter(|(path, _)| !unchanged.contains(path)) {
         replace(path, &policy_text::write(layer)).map_err(|error| CliError::file("write", path, &error))?;
     }
     let files = human::counted(wanted.len() as u64, "file");
     output.result(report, || format!("Exported policy revision {number} to {} ({files}).", args.dir.display()));
+    Ok(())
+}
+
+/// Fails if two of the files would be the same one on a system that ignores letter case.
+fn refuse_case_collisions(files: &[(PathBuf, &protocol::record::Layer)]) -> Result<(), CliError> {
+    let mut seen = std::collections::BTreeSet::new();
+    for (path, _) in files {
+        if !seen.insert(path.to_string_lossy().to_lowercase()) {
+            return Err(CliError::invalid(format!("two policies would share the file {}", path.display()))
+                .hint("Their names differ only in letter case. Export them on Linux."));
+        }
+    }
     Ok(())
 }
 

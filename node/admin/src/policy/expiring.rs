@@ -8,7 +8,7 @@ use control::{
     snapshots::RetentionState,
 };
 use node_host::human;
-use node_session::session::OperatorSession;
+use node_session::{command, session::OperatorSession};
 use protocol::wire::SnapshotReview;
 
 /// Evaluating a client reads from the storage. The clients that are not reached in this time are counted.
@@ -79,9 +79,9 @@ impl Expiring {
             (0, _) => "\nThe new rules make no snapshot expire now.".into(),
             (_, true) => format!("\n{} would expire.", self.counted()),
             (_, false) => format!(
-                "\n{} will expire now; see `nuthatch snapshot retention CLIENT`. To undo that, change the policy back \
-                 within seven days.",
-                self.counted()
+                "\n{} will expire now; see {}. To undo that, change the policy back within seven days.",
+                self.counted(),
+                command!("nuthatch snapshot retention CLIENT").as_written()
             ),
         };
         if self.unchecked > 0 {

@@ -8,6 +8,7 @@ use control::{
 };
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     lookup::{clients, selectors::Names},
     options::args::HomeArgs,
@@ -182,31 +183,64 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let client = ClientPolicies::load(&args.home, wanted).await?;
     let job = args.job.clone().unwrap_or_default();
     let resolved = client.layers_of(&job)?.resolve_at(&absolute(path.unwrap_or("/"))?);
-    let values = |field: &str, items: &[Item]| -> Vec<ValueReport> {
-        let from = |item: &Item| client.origin_in(&job, field, &item.origin, Some(&item.text));
-        items.iter().map(|item| ValueReport { value: item.text.clone(), from: from(item), fixed: item.fixed }).collect()
-    };
-    let ignored = resolved.unheeded.iter().map(|setting| IgnoredSetting {
-        field: setting.field.clone(),
-        from: client.origin(&setting.origin),
-        fixed_by: setting.fixed_by.as_ref().map(|by| client.origin(by)),
-    });
-    let report = Report {
-        name: client.name.clone(),
-        number: client.number,
-        system: client.layers.system.name().to_lowercase(),
-        job: job.to_string(),
-        jobs: client.jobs().iter().map(JobName::to_string).collect(),
-        layers: client.who.clone(),
-        paths: client.layers.paths().iter().map(|path| text::safe(&path.to_string_lossy()).into_owned()).collect(),
-        fields: FIELDS.iter().map(|it| (it.name, values(it.name, resolved.items(it.name)))).collect(),
-        unheeded: ignored.collect(),
-        foreign_sources: values("sources", &resolved.foreign_sources),
-    };
+
+    let report = Report::new(&client, &job, &resolved);
     output.result(&report, || {
         let jobs = if args.job.is_none() { jobs_table(&client) } else { String::new() };
         table(&client, &job, &resolved).trim_end().to_owned() + &jobs
     });
+
+    note_ignored_settings(&report, output);
+    if path.is_none() && !report.paths.is_empty() {
+        let paths: Vec<String> = report.paths.iter().map(|path| shown_value(path)).collect();
+        let explain = command!("nuthatch policy explain {}:PATH", wanted).line();
+        output.note(&format!("These paths have their own settings: {}. To see them, run: {explain}", paths.join(", ")));
+    }
+    if args.job.is_none() && report.jobs != [job.as_str()] {
+        let explain = command!("nuthatch policy explain {} --job NAME", wanted).line();
+        output.note(&format!("To see the settings of a job, run: {explain}"));
+    }
+    let beyond_limit = client.layers.named_jobs().into_iter().skip(JOBS_MAX);
+    for job in beyond_limit {
+        output
+            .note(&format!("Warning: the job {} does not run, because the limit is {JOBS_MAX} named jobs.", job.name));
+    }
+    Ok(())
+}
+
+impl Report {
+    fn new(client: &ClientPolicies, job: &JobName, resolved: &Resolved) -> Self {
+        let values = |field: &str, items: &[Item]| -> Vec<ValueReport> {
+            items.iter().map(|item| ValueReport::new(client, job, field, item)).collect()
+        };
+        let ignored = resolved.unheeded.iter().map(|setting| IgnoredSetting {
+            field: setting.field.clone(),
+            from: client.origin(&setting.origin),
+            fixed_by: setting.fixed_by.as_ref().map(|by| client.origin(by)),
+        });
+        Self {
+            name: client.name.clone(),
+            number: client.number,
+            system: client.layers.system.name().to_lowercase(),
+            job: job.to_string(),
+            jobs: client.jobs().iter().map(JobName::to_string).collect(),
+            layers: client.who.clone(),
+            paths: client.layers.paths().iter().map(|path| text::safe(&path.to_string_lossy()).into_owned()).collect(),
+            fields: FIELDS.iter().map(|field| (field.name, values(field.name, resolved.items(field.name)))).collect(),
+            unheeded: ignored.collect(),
+            foreign_sources: values("sources", &resolved.foreign_sources),
+        }
+    }
+}
+
+impl ValueReport {
+    fn new(client: &ClientPolicies, job: &JobName, field: &str, item: &Item) -> Self {
+        let from = client.origin_in(job, field, &item.origin, Some(&item.text));
+        Self { value: item.text.clone(), from, fixed: item.fixed }
+    }
+}
+
+fn note_ignored_settings(report: &Report, output: Output) {
     for IgnoredSetting { field, from, fixed_by } in &report.unheeded {
         let why = match fixed_by {
             Some(by) => format!("{by} has fixed that field"),
@@ -221,25 +255,6 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
             "Note: these sources from {from} are for another system, and are ignored: {paths}"
         )));
     }
-    if path.is_none() && !report.paths.is_empty() {
-        output.note(&format!(
-            "These paths have their own settings: {}. To see them, run: nuthatch policy explain {}:PATH",
-            Vec::from_iter(report.paths.iter().map(|path| shown_value(path))).join(", "),
-            text::word(wanted)
-        ));
-    }
-    if args.job.is_none() && report.jobs != [job.as_str()] {
-        output.note(&format!(
-            "To see the settings of a job, run: nuthatch policy explain {} --job NAME",
-            text::word(wanted)
-        ));
-    }
-    let beyond_limit = client.layers.named_jobs().into_iter().skip(JOBS_MAX);
-    for job in beyond_limit {
-        output
-            .note(&format!("Warning: the job {} does not run, because the limit is {JOBS_MAX} named jobs.", job.name));
-    }
-    Ok(())
 }
 
 /// Lists the jobs of a client that has named ones.

@@ -3,6 +3,7 @@
 use control::policy::Policies;
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     lookup::selectors::Names,
     options::args::HomeArgs,
@@ -146,8 +147,11 @@ pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), C
         // Without this check, an orchestrator could forge the policies that an admin is about to sign.
         if author.is_some_and(|author| keyset.admins.iter().all(|admin| admin.key != author)) {
             let message = format!("policy revision {} was not signed by a current admin", args.number);
-            return Err(CliError::invalid(message)
-                .hint("Review it with `nuthatch policy diff`, and repeat its settings with `nuthatch policy set`."));
+            return Err(CliError::invalid(message).hint(format!(
+                "Review it with {}, and repeat its settings with {}.",
+                command!("nuthatch policy diff"),
+                command!("nuthatch policy set")
+            )));
         }
         amendment.replace(policies, output).await.map(drop)
     })
@@ -160,6 +164,6 @@ pub async fn revision(session: &OperatorSession, number: u64) -> Result<(Policie
         Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),
         None if number == 0 => Ok((Policies::new(), None)),
         None => Err(CliError::not_found(format!("policy revision {number} is not in the history"))
-            .hint("`nuthatch policy history` lists the available revisions.")),
+            .hint(format!("{} lists the available revisions.", command!("nuthatch policy history")))),
     }
 }

@@ -2,6 +2,7 @@
 
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     lookup::selectors::Names,
     options::args::HomeArgs,
@@ -47,9 +48,11 @@ pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     .await?;
     output.result(&report, || {
         if report.policies.is_empty() {
-            return "No policy is set, so clients back up daily with the defaults in `nuthatch policy fields`.\n\
-                    To set one, see `nuthatch policy set --help`."
-                .into();
+            return format!(
+                "No policy is set, so clients back up daily with the defaults in {}.\nTo set one, see {}.",
+                command!("nuthatch policy fields").as_written(),
+                command!("nuthatch policy set --help").as_written()
+            );
         }
         let mut rows = vec![["POLICY", "SETTINGS"].map(String::from).to_vec()];
         for PolicyReport { who, settings } in &report.policies {

@@ -2,6 +2,7 @@
 
 use control::policy::{self, Change, Field, JobKey};
 use node_session::{
+    command,
     error::CliError,
     options::value_parsers::keyword,
     render::policy_text,
@@ -91,17 +92,9 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
         if !job.is_main() && only_removes && section.is_empty() {
             return Err(no_such_job(layer, &job));
         }
-        let settings = path.as_ref().map_or(Some(&section.settings), |path| section.paths.get(path));
-        let unknown = args.unset.iter().filter(|field| Field::spelled(field).is_none());
-        let mut absent = unknown.filter(|field| settings.is_none_or(|settings| !settings.contains_key(*field)));
-        absent.try_for_each(|field| policy::field(field).map(drop)).map_err(Failure::invalid)?;
-
-        match &path {
-            _ if !args.clear => {}
-            Some(path) => _ = section.paths.remove(path),
-            // The section of main is the whole layer, in which the other jobs and the paths stay.
-            None if args.job == Some(JobName::main()) => section.settings.retain(|key, _| JobKey::is_one(key)),
-            None => section = Layer::default(),
+        check_unset_fields(&args.unset, &section, path.as_deref())?;
+        if args.clear {
+            clear(&mut section, path.as_deref(), args.job.as_ref());
         }
         policy::apply_preset(&preset, &mut section);
         Change::apply_all(&changes, &mut section, path.as_deref(), args.fixed);
@@ -115,6 +108,33 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
         output.note(&format!("Note: a job cannot have these settings of the preset, so they are left out: {settings}"));
     }
     Ok(())
+}
+
+/// Refuses to unset a field that this version does not know, unless the section has it.
+fn check_unset_fields(fields: &[String], section: &Layer, path: Option<&str>) -> Result<(), Failure> {
+    let settings = match path {
+        Some(path) => section.paths.get(path),
+        None => Some(&section.settings),
+    };
+    for field in fields {
+        let is_set = settings.is_some_and(|settings| settings.contains_key(field));
+        if !is_set && Field::spelled(field).is_none() {
+            policy::field(field).map_err(Failure::invalid)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the settings of a path, or else those of the section.
+fn clear(section: &mut Layer, path: Option<&str>, named_job: Option<&JobName>) {
+    if let Some(path) = path {
+        section.paths.remove(path);
+    } else if named_job.is_some_and(JobName::is_main) {
+        // The section of main is the whole layer, in which the other jobs and the paths stay.
+        section.settings.retain(|key, _| JobKey::is_one(key));
+    } else {
+        *section = Layer::default();
+    }
 }
 
 /// Returns the settings that a preset gives to a job, and those that the job cannot have.
@@ -136,6 +156,7 @@ fn no_such_job(layer: &Layer, job: &JobName) -> Failure {
     let jobs = Vec::from_iter(JobKey::jobs_in(layer).iter().map(JobName::to_string)).join(", ");
     let others = if jobs.is_empty() { String::new() } else { format!(", only for {jobs}") };
     Failure::not_found(format!(
-        "this policy has no settings for the job {job}{others}: `nuthatch policy list` shows the jobs of all policies"
+        "this policy has no settings for the job {job}{others}: {} shows the jobs of all policies",
+        command!("nuthatch policy list").as_written()
     ))
 }

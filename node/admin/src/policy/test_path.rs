@@ -54,53 +54,74 @@ struct Report {
 /// One job's decision about a path that is in its sources.
 struct Verdict {
     job: JobName,
-    included: bool,
-    rule: String,
+    rule: Rule,
+}
+
+/// The setting that decides whether a path is backed up.
+struct Rule {
+    includes: bool,
+    /// The setting, as `FIELD=VALUE`.
+    text: String,
     origin: Origin,
+}
+
+impl Rule {
+    fn including(field: &str, item: &Item) -> Self {
+        Self { includes: true, text: format!("{field}={}", shown_value(&item.text)), origin: item.origin.clone() }
+    }
+
+    fn excluding(field: &str, item: &Item) -> Self {
+        Self { includes: false, ..Self::including(field, item) }
+    }
+}
+
+impl Report {
+    /// `sources` are those of all tested jobs.
+    fn new(client: &ClientPolicies, verdicts: &[Verdict], sources: &[String]) -> Self {
+        let including: Vec<&Verdict> = verdicts.iter().filter(|verdict| verdict.rule.includes).collect();
+        let deciding = including.first().copied().or(verdicts.first());
+        Self {
+            included: !including.is_empty(),
+            rule: match deciding {
+                Some(verdict) => verdict.rule.text.clone(),
+                None => format!("it is in none of the sources ({})", sources.join(" ")),
+            },
+            from: deciding.map(|verdict| client.origin(&verdict.rule.origin)),
+            job: deciding.map(|verdict| verdict.job.to_string()),
+            jobs: including.iter().map(|verdict| verdict.job.to_string()).collect(),
+        }
+    }
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let client = ClientPolicies::load(&args.home, &args.client).await?;
     let path = absolute(&args.path)?;
     let is_dir = args.path.ends_with('/') || (client.layers.system == System::Windows && args.path.ends_with('\\'));
-    let all = client.jobs();
-    let has_jobs = all != [JobName::main()];
+    let jobs = match args.job {
+        Some(job) => vec![job],
+        None => client.jobs(),
+    };
 
     let mut verdicts = Vec::new();
     let mut sources = Vec::new();
-    for job in args.job.clone().map_or(all, |job| vec![job]) {
+    for job in jobs {
         let layers = client.layers_of(&job)?;
         sources.extend(layers.resolve().texts("sources").iter().map(|source| shown_value(source)));
-        if let Some((included, rule, origin)) = evaluate(&layers, &path, is_dir, args.size)? {
-            verdicts.push(Verdict { job, included, rule, origin });
+        if let Some(rule) = deciding_rule(&layers, &path, is_dir, args.size)? {
+            verdicts.push(Verdict { job, rule });
         }
     }
-    let jobs: Vec<String> = verdicts.iter().filter(|it| it.included).map(|it| it.job.to_string()).collect();
-    let included = !jobs.is_empty();
-    let deciding = verdicts.iter().find(|verdict| verdict.included == included);
-    let in_no_source = || format!("it is in none of the sources ({})", sources.join(" "));
-    let report = Report {
-        included,
-        rule: deciding.map_or_else(in_no_source, |verdict| verdict.rule.clone()),
-        from: deciding.map(|verdict| client.origin(&verdict.origin)),
-        job: deciding.map(|verdict| verdict.job.to_string()),
-        jobs,
-    };
 
+    let report = Report::new(&client, &verdicts, &sources);
     output.result(&report, || {
         let path = text::safe_path(&path);
-        let line = |Verdict { job, included, rule, origin }: &Verdict| {
-            let verdict = if *included { "backed up" } else { "excluded" };
-            let by = if has_jobs { format!(" by the job {job}") } else { String::new() };
-            format!("{path} is {verdict}{by}: {rule}, from {}.", client.origin(origin))
-        };
-        let mut lines: Vec<String> = verdicts.iter().map(line).collect();
-        if lines.is_empty() {
-            lines.push(format!("{path} is excluded: {}.", report.rule));
+        if verdicts.is_empty() {
+            return text::safe(&format!("{path} is excluded: {}.", report.rule)).into_owned();
         }
-        Vec::from_iter(lines.iter().map(|line| text::safe(line))).join("\n")
+        let lines: Vec<String> = verdicts.iter().map(|verdict| verdict_line(&client, &path, verdict)).collect();
+        lines.join("\n")
     });
-    if included {
+    if report.included {
         output.note(
             "The machine may still exclude it: by a .nuthatchignore, a marker file, a mount point, or as part of the \
              client's data directory.",
@@ -109,41 +130,77 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns whether a path is backed up, the deciding rule, and the origin of that rule. None if it is in no source.
-fn evaluate(
-    layers: &Layers,
-    path: &Path,
-    is_dir: bool,
-    size: Option<u64>,
-) -> Result<Option<(bool, String, Origin)>, CliError> {
+/// The sentence about one job.
+fn verdict_line(client: &ClientPolicies, path: &str, Verdict { job, rule }: &Verdict) -> String {
+    let outcome = if rule.includes { "backed up" } else { "excluded" };
+    let has_jobs = client.jobs() != [JobName::main()];
+    let by_job = if has_jobs { format!(" by the job {job}") } else { String::new() };
+    let line = format!("{path} is {outcome}{by_job}: {}, from {}.", rule.text, client.origin(&rule.origin));
+    text::safe(&line).into_owned()
+}
+
+/// None if the path is in no source.
+fn deciding_rule(layers: &Layers, path: &Path, is_dir: bool, size: Option<u64>) -> Result<Option<Rule>, CliError> {
     let resolved = layers.resolve_at(path);
-    let wildcard =
-        |source: &Item| Wildcard::parse_on(&source.text, layers.system).filter(|wildcard| wildcard.covers(path));
-    let ignores_case = layers.system.ignores_case();
-    let is_below =
-        |source: &Path| path.starts_with(source) || (ignores_case && starts_with_ignoring_case(path, source));
-    let covers = |source: &&Item| is_below(Path::new(&source.text)) || wildcard(source).is_some();
-    let sources = resolved.items("sources").iter().filter(covers);
+    let sources = resolved.items("sources").iter().filter(|source| covers(source, path, layers.system));
     let Some(source) = sources.max_by_key(|source| source.text.len()) else { return Ok(None) };
-    let by_rule = |field: &str, item: &Item, included| {
-        (included, format!("{field}={}", shown_value(&item.text)), item.origin.clone())
-    };
-    let rules = Rules { path_rules: path_rules(layers, |resolved| resolved), ignores_case, ..Rules::default() };
+    let base = base_of(source, path, layers.system);
+
+    let pattern = matching_pattern(layers, base, path, is_dir)?;
+    if pattern.as_ref().is_some_and(|pattern| !pattern.includes) {
+        return Ok(pattern);
+    }
+    let exceeds_limit = size.zip(resolved.values().largest_file).is_some_and(|(size, limit)| size > limit);
+    if exceeds_limit
+        && path != base
+        && let Some(limit) = resolved.items("largest_file").first()
+    {
+        return Ok(Some(Rule::excluding("largest_file", limit)));
+    }
+    Ok(Some(pattern.unwrap_or_else(|| Rule::including("sources", source))))
+}
+
+/// Whether a path is in a source.
+fn covers(source: &Item, path: &Path, system: System) -> bool {
+    let source_path = Path::new(&source.text);
+    path.starts_with(source_path)
+        || (system.ignores_case() && starts_with_ignoring_case(path, source_path))
+        || covering_wildcard(source, path, system).is_some()
+}
+
+/// The source as a wildcard, if it is one and matches the path.
+fn covering_wildcard(source: &Item, path: &Path, system: System) -> Option<Wildcard> {
+    Wildcard::parse_on(&source.text, system).filter(|wildcard| wildcard.covers(path))
+}
+
+/// The ancestor of `path` at which the backup of its source begins.
+fn base_of<'a>(source: &Item, path: &'a Path, system: System) -> &'a Path {
     // The source may differ from the path in letter case, so only their depths are compared.
     let depth = |path: &Path| path.components().count();
-    let source_depth = depth(Path::new(&source.text));
-    let base_depth = wildcard(source).map_or(source_depth, |wildcard| depth(wildcard.base()));
-    let base = path.ancestors().find(|above| depth(above) == base_depth).unwrap_or(path);
-    let by_pattern = rules.pattern_on(base, path, is_dir)?.and_then(|(is_out, pattern)| {
-        path.ancestors().map(|above| layers.resolve_at(above)).find_map(|there| {
-            let index = there.values().exclude.iter().rposition(|known| *known == pattern)?;
-            Some(by_rule("exclude", there.items("exclude").get(index)?, !is_out))
-        })
-    });
-    let is_too_large = size.zip(resolved.values().largest_file).is_some_and(|(size, most)| size > most) && path != base;
-    Ok(Some(match (by_pattern, resolved.items("largest_file").first()) {
-        (Some(out @ (false, ..)), _) => out,
-        (_, Some(limit)) if is_too_large => by_rule("largest_file", limit, false),
-        (included_again, _) => included_again.unwrap_or_else(|| by_rule("sources", source, true)),
-    }))
+    let base_depth = match covering_wildcard(source, path, system) {
+        Some(wildcard) => depth(wildcard.base()),
+        None => depth(Path::new(&source.text)),
+    };
+    path.ancestors().find(|ancestor| depth(ancestor) == base_depth).unwrap_or(path)
+}
+
+/// The pattern in `exclude` that excludes the path, or includes it again.
+fn matching_pattern(layers: &Layers, base: &Path, path: &Path, is_dir: bool) -> Result<Option<Rule>, CliError> {
+    let ignores_case = layers.system.ignores_case();
+    let rules = Rules { path_rules: path_rules(layers, |resolved| resolved), ignores_case, ..Rules::default() };
+    let Some((excludes, pattern)) = rules.pattern_on(base, path, is_dir)? else { return Ok(None) };
+
+    // The pattern may come from the settings of any directory above the path.
+    for ancestor in path.ancestors() {
+        let resolved = layers.resolve_at(ancestor);
+        let index = resolved.values().exclude.iter().rposition(|known| *known == pattern);
+        if let Some(item) = index.and_then(|index| resolved.items("exclude").get(index)) {
+            return Ok(Some(if excludes {
+                Rule::excluding("exclude", item)
+            } else {
+                Rule::including("exclude", item)
+            }));
+        }
+    }
+    Ok(None)
 }

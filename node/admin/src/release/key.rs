@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use ::env::Rng;
 use node_session::{
+    command,
     error::CliError,
     home::{EncryptedKeyFile, KeyKind},
     lookup::{choose, choose::Preview},
@@ -47,11 +48,14 @@ pub fn create(args: &CreateArgs, rng: &dyn Rng, output: Output) -> Result<(), Cl
     let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), KEY_NAME)?;
     let encrypted = EncryptedKeyFile::seal(KeyKind::Release, &Zeroizing::new(rng.array()), None, &passphrase, rng)?;
     let contents = serde_json::to_value(&encrypted)
-        .map_err(|error| CliError::new("internal", format!("cannot encode the release key: {error}")))?;
+        .map_err(|error| CliError::internal(format!("cannot encode the release key: {error}")))?;
     write_new(&args.file, &format!("{contents:#}\n"))?;
     let report = CreateReport { key: encrypted.public()?.to_string(), file: args.file.to_string_lossy().into_owned() };
     output.result(&report, || {
-        output.note("Next, on the machine that has the root key, run: nuthatch release trust KEY");
+        output.note(&format!(
+            "Next, on the machine that has the root key, run: {}",
+            command!("nuthatch release trust KEY").line()
+        ));
         report.key.clone()
     });
     Ok(())
@@ -100,7 +104,11 @@ pub async fn trust(args: &TrustArgs, output: Output) -> Result<(), CliError> {
             let root = args.change.root.unlock(session)?;
             session.operator.set_release_key(args.key, &root).await?;
             output.result(report, || match args.key {
-                Some(key) => format!("The release key is now {}.\nNext: nuthatch release sign", key.short()),
+                Some(key) => format!(
+                    "The release key is now {}.\nNext: {}",
+                    key.short(),
+                    command!("nuthatch release sign").as_written().line()
+                ),
                 None => "No release key is trusted now, so upgrades by policy are disabled.".into(),
             });
         }

@@ -8,6 +8,7 @@ use std::{
 
 use node_host::text;
 use node_session::{
+    command,
     error::CliError,
     home::{EncryptedKeyFile, KeyKind},
     terminal::{input, json_help, output::Output},
@@ -60,7 +61,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     let files = files(&args.dir, &version)?;
     let encrypted: EncryptedKeyFile = serde_json::from_str(&input::read_file(&args.key)?).map_err(|_| {
         CliError::invalid(format!("{} is not a release key file", text::safe_path(&args.key)))
-            .hint("Create one with `nuthatch release key`.")
+            .hint(format!("Create one with {}.", command!("nuthatch release key")))
     })?;
     let key = encrypted.open(KeyKind::Release, &input::passphrase(args.passphrase_file.as_deref(), KEY_NAME)?)?;
     let path = args.dir.join(Release::name(&version));

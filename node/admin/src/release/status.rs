@@ -3,6 +3,7 @@
 use control::policy::{Layers, Policies, version_of};
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     options::args::HomeArgs,
     render::cause::CauseText,
@@ -97,7 +98,9 @@ pub async fn run(args: &Args, output: Output) -> Result<(), CliError> {
     output.result(&report, || {
         let heading = match &report.key {
             Some(key) => format!("Release key: {key}"),
-            None => "No release key is set. Create one with `nuthatch release key`.".into(),
+            None => {
+                format!("No release key is set. Create one with {}.", command!("nuthatch release key").as_written())
+            }
         };
         let mut rows = vec![["NAME", "INSTALLED", "WANTED", "UPGRADE"].map(String::from).to_vec()];
         rows.extend(report.clients.iter().map(ClientUpgrade::row));

@@ -5,7 +5,7 @@ mod json;
 use control::report::{Change, Document, Table, csv};
 use node_host::human;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, ErrorCode, Exit},
     options::{args::HomeArgs, report_period},
     session::OperatorSession,
     terminal::{json_help, output::Output},
@@ -69,7 +69,7 @@ impl Report {
         let fleet = fleet?;
         let changes = match log {
             Ok(log) => Some(log.changes(period)),
-            Err(error) if error.code == "denied" => None,
+            Err(error) if error.code == ErrorCode::Denied => None,
             Err(error) => return Err(error),
         };
         Ok(Self { fleet, changes })

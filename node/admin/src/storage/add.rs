@@ -1,8 +1,8 @@
 //! `storage add`, which adds a bucket to the cluster or updates a known storage.
 
-use node_host::text::word;
 use node_s3::client::PLAIN_HTTP_RISK;
 use node_session::{
+    command,
     error::CliError,
     lookup::choose,
     options::{args::HomeArgs, value_parsers::label},
@@ -96,72 +96,26 @@ struct StartOver<'a> {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let mut storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
+    let storage = location::read_storage(&args.location.endpoint, &args.location.options, &args.name)?;
     let keys = Keys::read(&args.location.options, &args.provision)?;
-    let would = [
-        format!("restart the storage {:?} as empty, at {}/{}", storage.name, storage.bucket, storage.prefix),
-        "make every client upload everything again in its next backup".into(),
-        "give up all earlier snapshots, whose data exists only on what is left of the old disk".into(),
-    ];
-    if args.start_over && !choose::decided(output, args.yes, &would, StartOver { name: &storage.name }) {
+    if args.start_over && !confirm_start_over(&storage, args.yes, output) {
         return Ok(());
     }
-    let added = OperatorSession::with(&args.home, async |session| {
-        // No bucket or key is created for a storage that cannot be added.
-        let may_exist = args.adopt || args.start_over || args.refill;
-        if let Some(same) = storages(session).await?.iter().find(|known| known.name == args.name && !may_exist) {
-            return Err(name_taken(same));
-        }
-        let credential = keys.prepare(&mut storage, &args.location.options, output).await?;
-        let adopt = args.adopt || args.refill;
-        let refill = args.refill;
-        let start_over = args.start_over;
-        let allow_archive = args.allow_archive;
-        let added = NewStorage { storage, credential, adopt, start_over, refill, allow_archive }.add(session).await?;
-        if refill {
-            await_ledger_backup(session, output).await;
-        }
-        let is_archive = added.is_known && added.storage.has(StorageFlag::Archive);
-        let was_pruned = is_archive
-            && end_pruning(session, &added.storage).await.map_err(|error| {
-                error.hint(
-                    "The storage was updated, but its pruning may still be on. Run `nuthatch storage prune --disable`.",
-                )
-            })?;
+
+    let (Added { storage, is_known, findings }, was_pruned) = OperatorSession::with(&args.home, async |session| {
+        let added = add(session, &args, storage, keys, output).await?;
+        let was_pruned = end_pruning_of_archive(session, &added).await?;
         Ok((added, was_pruned))
-    });
-    let (Added { storage, is_known, findings }, was_pruned) = added.await?;
+    })
+    .await?;
+
     let report = Report {
         name: &storage.name,
         repository: storage.repository.to_string(),
         warnings: dangers(&findings).collect(),
         checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
-    output.result_with_advice(report, || {
-        if args.start_over {
-            return format!(
-                "The storage {:?} has started over and is empty.\nEvery client uploads everything again in its next \
-                 backup. Earlier snapshots can no longer be restored.",
-                storage.name
-            );
-        }
-        if args.refill {
-            return refill_text(&storage);
-        }
-        if is_known {
-            return format!(
-                "Updated the storage {:?}: repository {}.\nClients receive the change automatically. If you replaced \
-                 a credential, you can disable the old one now.",
-                storage.name, storage.repository
-            );
-        }
-        format!(
-            "Added the storage {:?}: repository {}.\nNext: nuthatch domain create NAME --storage {}",
-            storage.name,
-            storage.repository,
-            word(&storage.name)
-        )
-    });
+    output.result_with_advice(report, || result_text(&args, &storage, is_known));
     for danger in dangers(&findings) {
         output.note(&format!("Note: {danger}"));
     }
@@ -174,11 +128,92 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
+fn confirm_start_over(storage: &Storage, yes: bool, output: Output) -> bool {
+    let would = [
+        format!("restart the storage {:?} as empty, at {}/{}", storage.name, storage.bucket, storage.prefix),
+        "make every client upload everything again in its next backup".into(),
+        "give up all earlier snapshots, whose data exists only on what is left of the old disk".into(),
+    ];
+    choose::decided(output, yes, &would, StartOver { name: &storage.name })
+}
+
+async fn add(
+    session: &OperatorSession,
+    args: &Args,
+    mut storage: Storage,
+    keys: Keys,
+    output: Output,
+) -> Result<Added, CliError> {
+    // No bucket or key is created for a storage that cannot be added.
+    let may_exist = args.adopt || args.start_over || args.refill;
+    let known = storages(session).await?;
+    if !may_exist && let Some(same) = known.iter().find(|other| other.name == args.name) {
+        return Err(name_taken(same));
+    }
+
+    let credential = keys.prepare(&mut storage, &args.location.options, output).await?;
+    let new_storage = NewStorage {
+        storage,
+        credential,
+        adopt: args.adopt || args.refill,
+        start_over: args.start_over,
+        refill: args.refill,
+        allow_archive: args.allow_archive,
+    };
+    let added = new_storage.add(session).await?;
+    if args.refill {
+        await_ledger_backup(session, output).await;
+    }
+    Ok(added)
+}
+
+/// Turns pruning off if a known storage now allows archived objects. Returns whether pruning was on.
+async fn end_pruning_of_archive(session: &OperatorSession, added: &Added) -> Result<bool, CliError> {
+    if !added.is_known || !added.storage.has(StorageFlag::Archive) {
+        return Ok(false);
+    }
+    end_pruning(session, &added.storage).await.map_err(|error| {
+        error.hint(format!(
+            "The storage was updated, but its pruning may still be on. Run {}.",
+            command!("nuthatch storage prune --disable")
+        ))
+    })
+}
+
+fn result_text(args: &Args, storage: &Storage, is_known: bool) -> String {
+    if args.start_over {
+        return format!(
+            "The storage {:?} has started over and is empty.\nEvery client uploads everything again in its next \
+             backup. Earlier snapshots can no longer be restored.",
+            storage.name
+        );
+    }
+    if args.refill {
+        return refill_text(storage);
+    }
+    if is_known {
+        return format!(
+            "Updated the storage {:?}: repository {}.\nClients receive the change automatically. If you replaced \
+             a credential, you can disable the old one now.",
+            storage.name, storage.repository
+        );
+    }
+    format!(
+        "Added the storage {:?}: repository {}.\nNext: {}",
+        storage.name,
+        storage.repository,
+        command!("nuthatch domain create NAME --storage {}", storage.name).line()
+    )
+}
+
 /// Advises a round of every copy, because each may have snapshots that the others lack.
 fn refill_text(storage: &Storage) -> String {
     let mut text = format!("The storage {:?} is filled again from its copies. Run a round of each.", storage.name);
     for copy in storage.copies() {
-        text += &format!("\nTo start now and follow it: nuthatch storage copy run {}", word(&copy.storage.name));
+        text += &format!(
+            "\nTo start now and follow it: {}",
+            command!("nuthatch storage copy run {}", copy.storage.name).line()
+        );
     }
     text
 }

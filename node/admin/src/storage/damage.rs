@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use control::{advice::Cure, damage::Rescue};
 use node_host::human;
-use node_session::{error::CliError, session::OperatorSession, storage::storages};
+use node_session::{command, error::CliError, session::OperatorSession, storage::storages};
 use protocol::{ids::RepositoryId, record::Location, wire::StorageCopies};
 
 /// The time that the leader gets to repair the objects from a copy, in polls.
@@ -55,14 +55,14 @@ impl DamageWatch {
         }
 
         let objects = human::counted(count, "missing or damaged object");
-        let error = CliError::new("corrupt", format!("the storage has {objects} that could not be repaired"));
+        let error = CliError::corrupt(format!("the storage has {objects} that could not be repaired"));
         if let Some((storage, read)) = storage.as_ref().zip(read)
             && read.slot != storage.primary().slot
         {
             return Ok(Some(error.hint(advice_after_round(session, read).await?)));
         }
         let rescue = status(session, self.repository).await?.as_ref().map(Rescue::of_status).unwrap_or_default();
-        Ok(Some(error.hint(format!("{rescue} `nuthatch status` names the affected machines."))))
+        Ok(Some(error.hint(format!("{rescue} {} names the affected machines.", command!("nuthatch status")))))
     }
 
     async fn count(&self, session: &OperatorSession, counts_known: bool) -> Result<u64, CliError> {

@@ -2,6 +2,7 @@
 
 use node_host::human;
 use node_session::{
+    command,
     error::CliError,
     options::args::HomeArgs,
     session::OperatorSession,
@@ -31,13 +32,18 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let found = OperatorSession::with(&args.home, storages).await?;
     output.result(Report { storages: found.iter().map(object).collect() }, || {
         if found.is_empty() {
-            return "There is no storage yet. To add one, see `nuthatch storage add --help`.".into();
+            return format!(
+                "There is no storage yet. To add one, see {}.",
+                command!("nuthatch storage add --help").as_written()
+            );
         }
         let mut rows = vec![["NAME", "ENDPOINT", "BUCKET", "PREFIX", "REPOSITORY"].map(String::from).to_vec()];
         rows.extend(found.iter().map(row));
         human::columns(&rows, &[])
     });
-    control::cluster_health::shared_storage_names(&found).iter().for_each(|warning| output.note(warning));
+    for warning in &control::cluster_health::shared_storage_names(&found) {
+        output.note(warning);
+    }
     Ok(())
 }
 

@@ -80,6 +80,6 @@ pub async fn status(
 }
 
 /// The latest end of the lock of an object that is deleted at this time.
-pub fn free_by(status: &LockStatus, deleted_at: UnixMillis) -> UnixMillis {
+pub fn unlocked_by(status: &LockStatus, deleted_at: UnixMillis) -> UnixMillis {
     deleted_at.plus_secs(period_secs(status))
 }

@@ -8,6 +8,7 @@ use control::{
 };
 use node_host::human;
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::choose::choose,
     options::args::HomeArgs,
@@ -125,10 +126,10 @@ pub async fn named(session: &OperatorSession, name: Option<&str>) -> Result<Stor
                 .cloned()
         }
         (None, [only]) => Ok(only.clone()),
-        (None, []) => Err(CliError::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
-        (None, _) => {
-            Err(CliError::usage("there are several storages, so name one").hint("`nuthatch storage list` shows them."))
-        }
+        (None, []) => Err(CliError::not_found("there is no storage yet")
+            .hint(format!("Add one: {}", command!("nuthatch storage add").line()))),
+        (None, _) => Err(CliError::usage("there are several storages, so name one")
+            .hint(format!("{} shows them.", command!("nuthatch storage list")))),
     }
 }
 
@@ -140,7 +141,7 @@ pub(super) async fn follow(
     is_busy: impl Fn(&DomainPruning) -> bool,
 ) -> Result<StoragePruning, CliError> {
     let clock = &session.env().clock;
-    let mut said = BTreeMap::<DomainId, (String, Duration)>::new();
+    let mut printed = BTreeMap::<DomainId, (String, Duration)>::new();
     let mut pause = POLL_FIRST;
     loop {
         let storage = named(session, Some(&repository.to_string())).await?;
@@ -150,15 +151,16 @@ pub(super) async fn follow(
         for domain in storage.domains.iter().filter(|domain| is_busy(domain) && !output.is_json()) {
             let Some((activity, count)) = activity(domain) else { continue };
             let now = clock.monotonic();
-            if said
-                .get(&domain.domain)
-                .is_none_or(|(last, at)| *last != activity || !count.is_empty() && now >= *at + REPEAT)
-            {
+            let is_due = match printed.get(&domain.domain) {
+                Some((last, at)) if *last == activity => !count.is_empty() && now >= *at + REPEAT,
+                _ => true,
+            };
+            if is_due {
                 say(&format!("{}: {activity}{count}", domain.name));
                 if domain.wait.is_some_and(|wait| wait.until.is_none() && wait.backups > 0) {
                     say(STUCK_BACKUPS);
                 }
-                said.insert(domain.domain, (activity, now));
+                printed.insert(domain.domain, (activity, now));
             }
         }
         clock.sleep(pause).await;
@@ -178,24 +180,52 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         if args.enable || args.disable {
             return schedule(session, &args, &before, options, output).await.map(|()| Exit::Success);
         }
-        let damage = super::damage::DamageWatch::begin(session, before.repository).await?;
-        let records_before = session.operator.record_counts(before.repository).await?;
-        let after = run_once(session, before.repository, options, output).await?;
-        let records_after = session.operator.record_counts(before.repository).await?;
-        let records = records_before
-            .zip(records_after)
-            .map(|(before, after)| RecordCounts { dropped: after.dropped.saturating_sub(before.dropped), ..after });
-        let waiting = after.domains.iter().filter_map(|domain| domain.wait?.until).max();
-        let deleted_at = waiting.unwrap_or(session.env().clock.now());
-        let has_deletes = waiting.is_some() || work_between(&before, &after).objects > 0;
-        let status = if has_deletes { locks::status(session, before.repository, None).await? } else { None };
-        let locked_until = status.map(|status| locks::free_by(&status, deleted_at));
-        report(&before, &after, records, locked_until, options, output)?;
-        let Some(found) = damage.found(session).await? else { return Ok(Exit::Success) };
-        output.note(&format!("Warning: The prune has finished, but {found}"));
-        Ok(Exit::FileErrors)
+        prune(session, &before, options, output).await
     })
     .await
+}
+
+async fn prune(
+    session: &OperatorSession,
+    before: &StoragePruning,
+    options: PruneOptions,
+    output: Output,
+) -> Result<Exit, CliError> {
+    let repository = before.repository;
+    let damage = super::damage::DamageWatch::begin(session, repository).await?;
+    let records_before = session.operator.record_counts(repository).await?;
+    let after = run_once(session, repository, options, output).await?;
+    let records_after = session.operator.record_counts(repository).await?;
+
+    let records = records_before
+        .zip(records_after)
+        .map(|(before, after)| RecordCounts { dropped: after.dropped.saturating_sub(before.dropped), ..after });
+    let locked_until = end_of_locks(session, before, &after).await?;
+    report(before, &after, records, locked_until, options, output)?;
+
+    let Some(found) = damage.found(session).await? else { return Ok(Exit::Success) };
+    output.note(&format!("Warning: The prune has finished, but {found}"));
+    Ok(Exit::FileErrors)
+}
+
+/// The time until which a run waits before it deletes.
+fn waits_until(storage: &StoragePruning) -> Option<UnixMillis> {
+    storage.domains.iter().filter_map(|domain| domain.wait?.until).max()
+}
+
+/// The time by which the objects that a run deletes are unlocked. None if it deletes nothing, or no locks are renewed.
+async fn end_of_locks(
+    session: &OperatorSession,
+    before: &StoragePruning,
+    after: &StoragePruning,
+) -> Result<Option<UnixMillis>, CliError> {
+    let deleted_at = match waits_until(after) {
+        Some(until) => until,
+        None if work_between(before, after).objects > 0 => session.env().clock.now(),
+        None => return Ok(None),
+    };
+    let status = locks::status(session, before.repository, None).await?;
+    Ok(status.map(|status| locks::unlocked_by(&status, deleted_at)))
 }
 
 /// Starts a run, and follows it until it has ended, keeps failing or waits for its day to pass.
@@ -235,11 +265,15 @@ pub(super) fn check_finished(after: &StoragePruning, freed: u64) -> Result<(), C
     let mut problems = Vec::new();
     for domain in &after.domains {
         let error = domain.progress.as_ref().and_then(|progress| progress.error.as_ref());
-        let stopped = domain.last.as_ref().and_then(|last| last.problem.as_ref()).filter(|_| !domain.is_pruning);
-        problems.extend(
-            error.map(|error| format!("in the domain {:?} it keeps failing, and is retried: {error}", domain.name)),
-        );
-        problems.extend(stopped.map(|problem| format!("in the domain {:?} it stopped: {problem}", domain.name)));
+        let last_problem = domain.last.as_ref().and_then(|last| last.problem.as_ref());
+        if let Some(error) = error {
+            problems.push(format!("in the domain {:?} it keeps failing, and is retried: {error}", domain.name));
+        }
+        if !domain.is_pruning
+            && let Some(problem) = last_problem
+        {
+            problems.push(format!("in the domain {:?} it stopped: {problem}", domain.name));
+        }
     }
     if problems.is_empty() {
         return Ok(());
@@ -257,9 +291,8 @@ async fn schedule(
 ) -> Result<(), CliError> {
     let operator = &session.operator;
     let name = &storage.name;
-    operator
-        .order_prune(storage.repository, if args.enable { PruneAction::Enable(options) } else { PruneAction::Disable })
-        .await?;
+    let action = if args.enable { PruneAction::Enable(options) } else { PruneAction::Disable };
+    operator.order_prune(storage.repository, action).await?;
     if args.reindex {
         operator.order_prune(storage.repository, PruneAction::Reindex).await?;
         follow(session, storage.repository, output, |domain| domain.is_reindexing).await?;
@@ -268,17 +301,20 @@ async fn schedule(
     output.result_with_advice(ScheduleReport { storage: name.clone(), scheduled: args.enable }, || {
         match (args.enable, args.reindex) {
             (true, _) => {
-                format!("{name:?} is pruned every week from now on. `nuthatch cluster status` shows the last run.")
+                format!(
+                    "{name:?} is pruned every week from now on. {} shows the last run.",
+                    command!("nuthatch cluster status")
+                )
             }
             (false, false) => format!("Pruning of {name:?} is off. A run that has not begun to delete is cancelled."),
             (false, true) => format!("Pruning of {name:?} is off, and its index was rebuilt from the packs."),
         }
     });
     if args.enable && !has_retention {
-        output.note(
-            "No retention is set, so only snapshots that you forget by hand will be deleted. To set one: nuthatch \
-             policy set cluster --preset retention",
-        );
+        output.note(&format!(
+            "No retention is set, so only snapshots that you forget by hand will be deleted. To set one: {}",
+            command!("nuthatch policy set cluster --preset retention").line()
+        ));
     }
     Ok(())
 }
@@ -294,8 +330,7 @@ fn report(
 ) -> Result<(), CliError> {
     let sum = work_between(before, after);
     check_finished(after, sum.bytes_freed())?;
-    let mut lines: Vec<String> = after.domains.iter().map(|it| domain_text(it, work_since(before, it))).collect();
-    let waiting = after.domains.iter().filter_map(|domain| domain.wait?.until).max();
+
     let report = Report {
         storage: StorageUsageJson::new(after),
         snapshots_purged: sum.snapshots,
@@ -304,36 +339,48 @@ fn report(
         bytes_copied: sum.bytes_copied,
         bytes_downloaded: repack_download(sum.bytes_copied),
         bytes_freed: sum.bytes_freed(),
-        waiting_until_ms: waiting.map(|until| until.0),
+        waiting_until_ms: waits_until(after).map(|until| until.0),
         records_dropped: records.map(|records| records.dropped),
         records: records.map(|records| records.records),
         locked_until_ms: locked_until.map(|until| until.0),
     };
-    output.result_with_advice(report, || {
-        lines.extend(after.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", after.name)));
-        lines.extend(
-            waiting.map(|_| "The leader continues automatically. It waits so that running restores can finish.".into()),
-        );
-        if let Some(RecordCounts { dropped, .. }) = records.filter(|records| records.dropped > 0) {
-            let dropped = human::counted(dropped, "record");
-            lines.push(format!("The cluster dropped {dropped} of snapshots that were purged over 15 days ago."));
-        }
-        if let Some(until) = locked_until.map(human::time) {
-            lines.push(format!(
-                "The deleted objects stay locked until {until} at the latest. The bucket's lifecycle rule then frees \
-                 their space."
-            ));
-        } else if sum.objects > 0 && !options.irreversible && !after.schedule.is_some_and(|it| it.irreversible) {
-            lines.push(
-                "The storage keeps deleted objects for a while, so that a prune can be undone, and frees their space \
-                 afterwards. If you cannot wait for the space, `nuthatch storage free` on the built-in \
-                 storage, or removing the old versions at your provider, makes all recent prunes final."
-                    .into(),
-            );
-        }
-        lines.join("\n")
-    });
+    let is_irreversible = options.irreversible || after.schedule.is_some_and(|schedule| schedule.irreversible);
+    output.result_with_advice(&report, || text(&report, before, after, is_irreversible));
     Ok(())
+}
+
+fn text(report: &Report, before: &StoragePruning, after: &StoragePruning, is_irreversible: bool) -> String {
+    let mut lines = Vec::new();
+    for domain in &after.domains {
+        lines.push(domain_text(domain, work_since(before, domain)));
+    }
+    if after.domains.is_empty() {
+        lines.push(format!("Nothing is stored in {:?} yet.", after.name));
+    }
+    if report.waiting_until_ms.is_some() {
+        lines.push("The leader continues automatically. It waits so that running restores can finish.".into());
+    }
+    if let Some(dropped) = report.records_dropped
+        && dropped > 0
+    {
+        let dropped = human::counted(dropped, "record");
+        lines.push(format!("The cluster dropped {dropped} of snapshots that were purged over 15 days ago."));
+    }
+    if let Some(until_ms) = report.locked_until_ms {
+        let until = human::time(UnixMillis(until_ms));
+        lines.push(format!(
+            "The deleted objects stay locked until {until} at the latest. The bucket's lifecycle rule then frees \
+             their space."
+        ));
+    } else if report.objects_deleted > 0 && !is_irreversible {
+        lines.push(format!(
+            "The storage keeps deleted objects for a while, so that a prune can be undone, and frees their space \
+             afterwards. If you cannot wait for the space, {} on the built-in storage, or removing the old versions \
+             at your provider, makes all recent prunes final.",
+            command!("nuthatch storage free")
+        ));
+    }
+    lines.join("\n")
 }
 
 fn domain_text(domain: &DomainPruning, done: PruneTotals) -> String {

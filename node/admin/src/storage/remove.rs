@@ -48,9 +48,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             format!("stop using the storage {name:?}, so that its forgotten snapshots can no longer be undeleted"),
             format!("leave all objects at {location}"),
         ];
-        would.extend(
-            (known.len() == 1).then(|| "leave the cluster without a storage for its ledger backups".to_owned()),
-        );
+        if known.len() == 1 {
+            would.push("leave the cluster without a storage for its ledger backups".to_owned());
+        }
         if choose::decided(output, args.yes, &would, &report) {
             session.operator.remove_storage(storage.clone()).await?;
             output.result(report, || {

@@ -1,9 +1,10 @@
 //! `storage undelete`, which brings back the deleted and overwritten objects of a versioned bucket.
 
 use env::{Clock as _, store::StoreError};
-use node_host::{SystemClock, human, text::word};
+use node_host::{SystemClock, human};
 use node_s3::client::{S3Storages, UndeleteError, UndeleteStats};
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::{choose, choose::Preview},
     options::{args::HomeArgs, since::SinceArgs, value_parsers::label},
@@ -66,8 +67,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let options = &args.options;
     if let Some(endpoint) = &args.endpoint {
         let (storage, credential) = read_location(endpoint, options, endpoint).await?;
-        let next = "Next, restore files with --from-storage, or run `nuthatch cluster rebuild`.";
-        return undelete_in(&storage, &credential, &args, next, output).await;
+        let next = format!("Next, restore files with --from-storage, or run {}.", command!("nuthatch cluster rebuild"));
+        return undelete_in(&storage, &credential, &args, &next, output).await;
     }
     if options.bucket.is_some() || !options.prefix.is_empty() || options.region.is_some() || options.ca_file.is_some() {
         return Err(CliError::usage("--bucket, --prefix, --region and --ca-file need --endpoint"));
@@ -77,13 +78,16 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let known = known.map_err(|error| error.hint("Without a cluster, give the bucket's address with --endpoint."))?;
     let storage = match args.name.as_deref().and_then(|name| super::copy::among(&known, name)) {
         Some((storage, copy)) if copy.slot != storage.primary().slot => {
-            let next = format!("Next, bring it up to date: nuthatch storage copy run {}", word(&copy.storage.name));
+            let next = format!(
+                "Next, bring it up to date: {}",
+                command!("nuthatch storage copy run {}", copy.storage.name).line()
+            );
             return undelete_in(&copy.storage, &credential, &args, &next, output).await;
         }
         Some((storage, primary)) if primary.storage.name != storage.name => storage,
         _ => chosen(&known, args.name.as_deref())?,
     };
-    undelete_in(&storage, &credential, &args, &reindex_advice(&word(&storage.name)), output).await
+    undelete_in(&storage, &credential, &args, &reindex_advice(&storage.name), output).await
 }
 
 /// Undeletes in one location. `next` is the advice that follows a success.
@@ -149,14 +153,17 @@ fn explain(error: UndeleteError, name: &str) -> CliError {
         UndeleteError::BuiltIn => CliError::invalid(format!(
             "{name:?} is the built-in storage, whose trash cannot be reached over the network"
         ))
-        .hint("On the storage's machine, run: nuthatch node restore-trash --config FILE --since TIME"),
+        .hint(format!(
+            "On the storage's machine, run: {}",
+            command!("nuthatch node restore-trash --config FILE --since TIME").line()
+        )),
         UndeleteError::NotVersioned => {
             CliError::invalid(format!("the bucket of {name:?} is not versioned, so deleted objects cannot be restored"))
                 .hint("If the provider has bucket versioning, turn it on to be able to undo future deletes.")
         }
         UndeleteError::NoMarkers => {
             CliError::invalid(format!("the bucket of {name:?} keeps deleted objects without delete markers"))
-                .hint(format!("Restore their old versions with the provider's tools. {}", reindex_advice(&word(name))))
+                .hint(format!("Restore their old versions with the provider's tools. {}", reindex_advice(name)))
         }
         UndeleteError::Store(error @ StoreError::Refused { .. }) => CliError::from(error).hint(
             "Give the credential of the bucket's owner. It needs s3:ListBucketVersions and s3:DeleteObjectVersion.",

@@ -3,7 +3,7 @@
 use control::prune::repack_download;
 use node_host::human;
 use node_session::{
-    error::CliError,
+    error::{CliError, ErrorCode},
     options::args::HomeArgs,
     render::space::{self, SpaceJson},
     session::OperatorSession,
@@ -104,7 +104,7 @@ pub(super) async fn show(
 ) -> Result<(), CliError> {
     if let Some(options) = options {
         match measure(session, storage.repository, options, output).await {
-            Err(error) if error.code == "denied" => {
+            Err(error) if error.code == ErrorCode::Denied => {
                 output.note("Only an admin can start a new measurement. These figures are from the last one.")
             }
             measured => storage = measured?,
@@ -121,7 +121,9 @@ pub(super) async fn show(
     output.result(report, || {
         let mut parts: Vec<String> =
             storage.domains.iter().map(|it| domain_text(&storage.name, it, &clients)).collect();
-        parts.extend(storage.domains.is_empty().then(|| format!("Nothing is stored in {:?} yet.", storage.name)));
+        if storage.domains.is_empty() {
+            parts.push(format!("Nothing is stored in {:?} yet.", storage.name));
+        }
         parts.extend(state.as_ref().map(space::line));
         parts.join("\n")
     });

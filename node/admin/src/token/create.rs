@@ -7,6 +7,7 @@ use std::{
 
 use node_host::human;
 use node_session::{
+    command,
     create::tokens::{NewToken, loopback_warning},
     error::CliError,
     lookup::{choose, domain::domains},
@@ -150,7 +151,9 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if !output.is_json() && args.output.is_none() {
         line(&created.text);
     }
-    created.notes.iter().for_each(|note| output.note(note));
+    for note in &created.notes {
+        output.note(note);
+    }
     Ok(())
 }
 
@@ -161,9 +164,10 @@ async fn for_enrollment(session: &OperatorSession, args: &Args, output: Output) 
     let new = NewToken { domain: &domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name };
     let (token, expires_ms) = new.make(session).await?;
     let next = format!(
-        "The token can enroll {} until {}. On the machine, run: nuthatch enroll",
+        "The token can enroll {} until {}. On the machine, run: {}",
         human::counted(args.uses.into(), "machine"),
-        human::time(UnixMillis(expires_ms))
+        human::time(UnixMillis(expires_ms)),
+        command!("nuthatch enroll").as_written().line()
     );
     let notes = if output.is_json() { Vec::new() } else { vec![next] };
     Ok(Created { id: token.id(), text: token.to_text(), name: name.into(), domain, expires_ms, client: None, notes })

@@ -5,6 +5,7 @@ pub mod recovery;
 
 use node_host::human;
 use node_session::{
+    command,
     create::tokens::{called, left},
     error::{CliError, Exit},
     lookup::{choose, choose::Preview, domain::domains},
@@ -12,7 +13,7 @@ use node_session::{
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
-use protocol::{time::UnixMillis, wire::TokenStatus};
+use protocol::{record::Domain, time::UnixMillis, wire::TokenStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -74,43 +75,62 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     })
     .await?;
     tokens.sort_by_key(|token| (token.expires, token.token));
-    let domain = |token: &TokenStatus| {
-        let domain = domains.iter().find(|domain| domain.id == token.domain);
-        domain.map_or_else(|| token.domain.short(), |domain| domain.name.clone())
-    };
-    let listed = tokens.iter().map(|token| Listed {
-        name: &token.name,
-        id: token.token.to_string(),
-        domain: domain(token),
-        uses: token.uses,
-        used: token.redeemed,
-        left: left(token, now),
-        expires_ms: token.expires.0,
-        state: state(token, now),
-        refused: token.refused.as_ref().map_or(0, |refused| refused.count),
-        refused_last_ms: token.refused.as_ref().map(|refused| refused.last_at.0),
-        refused_last_name: token.refused.as_ref().map(|refused| refused.last_name.as_str()),
-    });
-    output.result(Listing { tokens: listed.collect() }, || {
-        if tokens.is_empty() {
-            return "There are no tokens yet. Create one with `nuthatch token create`.".into();
+
+    let listed = tokens.iter().map(|token| Listed::new(token, &domains, now)).collect();
+    output.result(Listing { tokens: listed }, || table(&tokens, &domains, now));
+    warn_of_refusals(&tokens, output);
+    Ok(())
+}
+
+impl<'a> Listed<'a> {
+    fn new(token: &'a TokenStatus, domains: &[Domain], now: UnixMillis) -> Self {
+        let refused = token.refused.as_ref();
+        Self {
+            name: &token.name,
+            id: token.token.to_string(),
+            domain: domain_name(token, domains),
+            uses: token.uses,
+            used: token.redeemed,
+            left: left(token, now),
+            expires_ms: token.expires.0,
+            state: state(token, now),
+            refused: refused.map_or(0, |refused| refused.count),
+            refused_last_ms: refused.map(|refused| refused.last_at.0),
+            refused_last_name: refused.map(|refused| refused.last_name.as_str()),
         }
-        let head = ["NAME", "TOKEN", "DOMAIN", "USED", "LEFT", "EXPIRES", "STATE", "REFUSED"];
-        let mut rows = vec![head.map(String::from).to_vec()];
-        rows.extend(tokens.iter().map(|token| {
-            vec![
-                token.name.clone(),
-                token.token.short(),
-                domain(token),
-                human::count(token.redeemed.into()),
-                human::count(left(token, now).into()),
-                human::time(token.expires),
-                state(token, now).into(),
-                token.refused.as_ref().map_or_else(|| "-".into(), |refused| human::count(refused.count)),
-            ]
-        }));
-        human::columns(&rows, &[3, 4, 7])
-    });
+    }
+}
+
+/// The name of a token's domain, or its id if the domain was removed.
+fn domain_name(token: &TokenStatus, domains: &[Domain]) -> String {
+    match domains.iter().find(|domain| domain.id == token.domain) {
+        Some(domain) => domain.name.clone(),
+        None => token.domain.short(),
+    }
+}
+
+fn table(tokens: &[TokenStatus], domains: &[Domain], now: UnixMillis) -> String {
+    if tokens.is_empty() {
+        return format!("There are no tokens yet. Create one with {}.", command!("nuthatch token create").as_written());
+    }
+    let head = ["NAME", "TOKEN", "DOMAIN", "USED", "LEFT", "EXPIRES", "STATE", "REFUSED"];
+    let mut rows = vec![head.map(String::from).to_vec()];
+    for token in tokens {
+        rows.push(vec![
+            token.name.clone(),
+            token.token.short(),
+            domain_name(token, domains),
+            human::count(token.redeemed.into()),
+            human::count(left(token, now).into()),
+            human::time(token.expires),
+            state(token, now).into(),
+            token.refused.as_ref().map_or_else(|| "-".into(), |refused| human::count(refused.count)),
+        ]);
+    }
+    human::columns(&rows, &[3, 4, 7])
+}
+
+fn warn_of_refusals(tokens: &[TokenStatus], output: Output) {
     for token in tokens.iter().filter(|token| !token.revoked) {
         let Some(refused) = &token.refused else { continue };
         output.note(&format!(
@@ -122,7 +142,6 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
             refused.last_name
         ));
     }
-    Ok(())
 }
 
 /// Revoke a token, so that it can no longer be used.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use actors_operator::NewRecoveryToken;
 use node_host::{human, text::safe};
 use node_session::{
+    command,
     create::tokens::expiry,
     error::CliError,
     lookup::{clients, domain::domains},
@@ -121,13 +122,15 @@ fn instructions(client: &ClientStatus, is_read_only: bool, expires: &str) -> Str
         );
     }
     let replacement = if client.custody().is_some_and(|custody| custody.escrow.is_some()) {
-        "If the machine is lost, on its replacement: nuthatch recover --token-file FILE --to DIRECTORY"
+        let recover = command!("nuthatch recover --token-file FILE --to DIRECTORY").as_written().line();
+        format!("If the machine is lost, on its replacement: {recover}")
     } else {
-        "It uses no recovery key or escrow, so the token cannot replace the machine itself."
+        "It uses no recovery key or escrow, so the token cannot replace the machine itself.".into()
     };
     format!(
         "Until {expires}, the token can give {name} new keys once. Hand it only to the machine's owner.\n\
-         If only the kit is lost, on that machine: nuthatch key rotate --new-kit --token-file FILE\n\
-         {replacement}"
+         If only the kit is lost, on that machine: {}\n\
+         {replacement}",
+        command!("nuthatch key rotate --new-kit --token-file FILE").as_written().line()
     )
 }

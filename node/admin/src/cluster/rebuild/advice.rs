@@ -3,7 +3,7 @@
 use actors_operator::Remains;
 use control::damage::Rescue;
 use node_host::{human, text};
-use node_session::terminal::output::Output;
+use node_session::{command, terminal::output::Output};
 
 use super::{location, other_locations};
 
@@ -46,8 +46,9 @@ pub fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
     let number = remains.keyset.0;
     if number < known_keyset {
         note(&format!(
-            "The ledger backup has keyset {number}, but this machine knows keyset {known_keyset}. Run `nuthatch admin \
-             list` to check that no removed admin is back."
+            "The ledger backup has keyset {number}, but this machine knows keyset {known_keyset}. Run {} to check \
+             that no removed admin is back.",
+            command!("nuthatch admin list")
         ));
     }
     note(&format!(
@@ -58,24 +59,27 @@ pub fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
     ));
     if let Some(moved) = &remains.moved {
         note(&format!(
-            "The storage {} has moved, and all machines now use {}. If that is another provider, run `nuthatch \
-             storage add` with --adopt to detect the upload headers that it needs.",
+            "The storage {} has moved, and all machines now use {}. If that is another provider, run {} with --adopt \
+             to detect the upload headers that it needs.",
             moved.name,
-            location(moved)
+            location(moved),
+            command!("nuthatch storage add")
         ));
     }
     if remains.promoted.is_some() {
-        note(
-            "After a rebuild from a copy, add a new one with `nuthatch storage copy add`, and print the recovery kits \
-             again. Turn pruning on with `nuthatch storage prune --enable` only when you have recovered the lost \
-             machines and found their newest files.",
-        );
+        note(&format!(
+            "After a rebuild from a copy, add a new one with {}, and print the recovery kits again. Turn pruning on \
+             with {} only when you have recovered the lost machines and found their newest files.",
+            command!("nuthatch storage copy add"),
+            command!("nuthatch storage prune --enable")
+        ));
     }
     if remains.is_unmarked {
-        note(
-            "The storage's marker is missing or damaged, so the storage counts as unavailable. Run `nuthatch storage \
-             add --adopt` to write it again, or to see what prevents that.",
-        );
+        note(&format!(
+            "The storage's marker is missing or damaged, so the storage counts as unavailable. Run {} to write it \
+             again, or to see what prevents that.",
+            command!("nuthatch storage add --adopt")
+        ));
     }
     if !remains.unknown.is_empty() {
         note(&format!(
@@ -88,17 +92,20 @@ pub fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
     if !remains.succeeded.is_empty() {
         note(&format!(
             "These clients got new keys after the ledger backup and now have their old keys again: {}. For each, run \
-             `nuthatch token create --recover NAME --output token` here, and `nuthatch key rotate --new-kit \
-             --token-file token` on the machine that had the new keys. Then back it up. Snapshots made with the new keys can \
-             only be read by id, with `nuthatch restore --from-storage`.",
-            remains.succeeded.join(", ")
+             {} here, and {} on the machine that had the new keys. Then back it up. Snapshots made with the new keys \
+             can only be read by id, with {}.",
+            remains.succeeded.join(", "),
+            command!("nuthatch token create --recover NAME --output token"),
+            command!("nuthatch key rotate --new-kit --token-file token"),
+            command!("nuthatch restore --from-storage")
         ));
     }
     if remains.same_credential {
-        note(
-            "The lost orchestrators had this credential too. Create a new one at the storage, set it with `nuthatch \
-             storage add --adopt`, and disable the old one.",
-        );
+        note(&format!(
+            "The lost orchestrators had this credential too. Create a new one at the storage, set it with {}, and \
+             disable the old one.",
+            command!("nuthatch storage add --adopt")
+        ));
     }
 }
 

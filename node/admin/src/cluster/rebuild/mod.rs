@@ -10,6 +10,7 @@ use actors_operator::{Candidate, Rebuilt, Remains, Without};
 use env::Env;
 use node_host::{human, text};
 use node_session::{
+    command,
     error::{CliError, Exit},
     home::Home,
     keys::root::{self, RootCopy},
@@ -81,7 +82,12 @@ pub struct Args {
 /// Parses the name of a ledger backup, with or without its prefix in the storage.
 fn ledger_backup(text: &str) -> Result<ObjectName, String> {
     let name = text.rsplit('/').next().unwrap_or(text);
-    name.parse().map_err(|_| format!("{text:?} is not a backup's name: `nuthatch cluster rebuild` shows the names"))
+    name.parse().map_err(|_| {
+        format!(
+            "{text:?} is not a backup's name: {} shows the names",
+            command!("nuthatch cluster rebuild").as_written()
+        )
+    })
 }
 
 /// A rebuild in JSON output.
@@ -173,19 +179,19 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
     let remains = Remains::read(env, &storage, &credential, root, &without, &trust).await?;
     let exit = if remains.damaged.is_empty() { Exit::Success } else { Exit::FileErrors };
     if args.rehearse {
-        return rehearse(&remains, &trust, output).map(|()| exit);
+        rehearse(&remains, &trust, output)?;
+        return Ok(exit);
     }
+
     // The storage may know of addresses that this directory has not learned.
     let mut unchecked = remains.addresses();
     unchecked.retain(|entry| !trust.addresses.contains(entry));
     check_lost(env, probe_seed, &Trust { addresses: unchecked, ..trust.clone() }).await?;
     refuse_stale(&remains, "--endpoint")?;
+
     let plan = Plan::of(&remains, trust.keyset_floor);
-    let would = [
-        would(&remains, &args.orchestrators.iter().map(|it| it.name.as_str()).collect::<Vec<_>>()),
-        would_move(&remains),
-    ]
-    .concat();
+    let names: Vec<&str> = args.orchestrators.iter().map(|orchestrator| orchestrator.name.as_str()).collect();
+    let would = [would(&remains, &names), would_move(&remains)].concat();
     let explain = || {
         findings(&remains, output);
         next_steps(&remains, trust.keyset_floor, output);
@@ -245,11 +251,12 @@ fn rehearse(remains: &Remains, trust: &Trust, output: Output) -> Result<(), CliE
     output.result(Report { acted: false, plan, keyset: remains.keyset.0, voters: 0 }, || {
         format!(
             "The cluster {:?} can be rebuilt from this location as of {}, with {} and {}. Nothing was changed.\n\
-             To test the data too, run `nuthatch verify --read-data` with --from-storage and a recovery kit.",
+             To test the data too, run {} with --from-storage and a recovery kit.",
             remains.keyset.1.name,
             human::time(remains.at),
             human::counted(remains.clients() as u64, "client"),
             human::counted(remains.snapshots() as u64, "snapshot"),
+            command!("nuthatch verify --read-data").as_written()
         )
     });
     findings(remains, output);
@@ -260,10 +267,14 @@ fn rehearse(remains: &Remains, trust: &Trust, output: Output) -> Result<(), CliE
 pub async fn check_lost(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<(), CliError> {
     let Some(address) = actors_operator::survivor(env, admin_seed, trust).await? else { return Ok(()) };
     Err(CliError::invalid(format!("the orchestrator at {address} is still running, so this cluster is not lost")).hint(
-        "Replace lost orchestrators with `nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME`; if you are \
-         not an admin, run `nuthatch admin recover` first. If the remaining orchestrators can never regain a quorum, \
-         stop them and try again. If an interrupted rebuild started this one, the rebuild has finished: run `nuthatch \
-         cluster status`. To practice a rebuild, use --rehearse in place of --orchestrator.",
+        format!(
+            "Replace lost orchestrators with {}; if you are not an admin, run {} first. If the remaining \
+             orchestrators can never regain a quorum, stop them and try again. If an interrupted rebuild started this \
+             one, the rebuild has finished: run {}. To practice a rebuild, use --rehearse in place of --orchestrator.",
+            command!("nuthatch orchestrator add NAME=HOST:PORT#CODE --replace NAME"),
+            command!("nuthatch admin recover"),
+            command!("nuthatch cluster status")
+        ),
     ))
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use actors_operator::Roster;
 use control::cluster_health::{ClusterIssue, redundancy::SinglePoint, time};
 use node_session::{
+    error::ErrorCode,
     render::{
         protection::Issue,
         space::{LockJson, SpaceJson},
@@ -122,7 +123,7 @@ impl<'a> Report<'a> {
         let causes = if problems.is_empty() { &concerns } else { &problems };
         Self {
             ok: !is_failure,
-            error: is_failure.then(|| Error { code: "retry", message: causes.join(" ") }),
+            error: is_failure.then(|| Error { code: ErrorCode::Retry.as_str(), message: causes.join(" ") }),
             // The operator's directory of an admin who was added later does not have the name.
             name: &status.roster.keyset.name,
             cluster: status.cluster.to_string(),

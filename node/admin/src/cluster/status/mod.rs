@@ -96,9 +96,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     output.result_with_advice(json::Report::of(&status), || text::render(&status, args.verbose));
     // The text already lists the issues.
     if output.is_json() {
-        status.cluster_issues.problems().for_each(|it| output.note(&Issue::new("Problem: ", &it.problem()).line()));
-        status.cluster_issues.warnings().for_each(|it| output.note(&Issue::new("Note: ", &it.problem()).line()));
-        status.client_issues.iter().for_each(|issue| output.note(&issue.line()));
+        for issue in status.cluster_issues.problems() {
+            output.note(&Issue::new("Problem: ", &issue.problem()).line());
+        }
+        for issue in status.cluster_issues.warnings() {
+            output.note(&Issue::new("Note: ", &issue.problem()).line());
+        }
+        for issue in &status.client_issues {
+            output.note(&issue.line());
+        }
     }
     Ok(if status.verdict().stops_backups() { Exit::Failed } else { Exit::Success })
 }

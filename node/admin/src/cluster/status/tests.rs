@@ -33,8 +33,17 @@ fn client(health: Health) -> ClientStatus {
         former: None,
         more: Default::default(),
     };
-    let (revoked, connected, snapshots, newest, lease, machines, more) = Default::default();
-    let mut status = ClientStatus { enrollment, revoked, connected, snapshots, newest, lease, machines, more };
+
+    let mut status = ClientStatus {
+        enrollment,
+        revoked: false,
+        connected: false,
+        snapshots: 0,
+        newest: None,
+        lease: None,
+        machines: Vec::new(),
+        more: Default::default(),
+    };
     status.more.set(ClientStatus::HEALTH, &Health { newest: Some(NOW), ..health });
     status
 }

@@ -7,6 +7,7 @@ use control::{
 };
 use node_host::{human, text::safe};
 use node_session::{
+    command,
     render::{
         protection::{self, FOLD_HINT, Issue},
         space,
@@ -59,8 +60,9 @@ pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>)
             let mut text = format!("Cluster {name:?} {health}; it protects {protected} of {total}.");
             if manual > 0 {
                 text += &format!(
-                    "\nNo backup is scheduled on {}; see `nuthatch client list`.",
-                    human::counted(manual, "machine")
+                    "\nNo backup is scheduled on {}; see {}.",
+                    human::counted(manual, "machine"),
+                    command!("nuthatch client list")
                 );
             }
             text
@@ -88,7 +90,11 @@ pub(super) fn issues(
     if cluster_issues.verdict(coverage) == Verdict::Healthy && coverage.is_some_and(|coverage| coverage.total == 0) {
         lines.insert(
             0,
-            "To enroll a machine, run `nuthatch token create` here, then `nuthatch enroll` on the machine.".into(),
+            format!(
+                "To enroll a machine, run {} here, then {} on the machine.",
+                command!("nuthatch token create"),
+                command!("nuthatch enroll")
+            ),
         );
     }
     lines.join("\n")
@@ -116,16 +122,23 @@ fn orchestrators(roster: &Roster, verbose: bool) -> String {
         }
         rows.push(row);
     }
-    rows.iter_mut().for_each(|row| row.truncate(width));
+    for row in &mut rows {
+        row.truncate(width);
+    }
     human::columns(&rows, &[3, 4, 5, 6])
 }
 
 fn details(status: &Status, verbose: bool) -> String {
     // The owner of a single server has no choice to make about it, and a failing ledger backup is an issue.
     let shows_upkeep = verbose || status.roster.nodes.len() > 1;
-    let mut lines = Vec::from_iter(shows_upkeep.then(|| safe(&status.maintenance_advice).into_owned()));
-    let ledger_backup = status.answers.ledger_backup().filter(|_| shows_upkeep);
-    if let Some((at, backup)) = ledger_backup.and_then(|backup| Some((backup.at?, backup))) {
+    let mut lines = Vec::new();
+    if shows_upkeep {
+        lines.push(safe(&status.maintenance_advice).into_owned());
+    }
+    if shows_upkeep
+        && let Some(backup) = status.answers.ledger_backup()
+        && let Some(at) = backup.at
+    {
         let clients = human::counted(backup.clients, "client");
         let snapshots = human::counted(backup.snapshots, "snapshot");
         lines.push(format!("The ledger was last backed up at {}, with {clients} and {snapshots}.", human::time(at)));

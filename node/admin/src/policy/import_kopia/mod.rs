@@ -9,6 +9,7 @@ use control::policy;
 use node_formats::kopia_policy::{Converted, Export, ReviewNote, Sources, convert};
 use node_host::{human, text};
 use node_session::{
+    command,
     error::CliError,
     render::policy_text,
     terminal::{
@@ -105,7 +106,7 @@ fn summary(report: &Report, args: &Args) -> String {
         lines.push(format!("\n{}", text::safe(&findings[0].target)));
         lines.extend(findings.iter().map(|it| format!("  {}: {}", text::safe(&it.setting), text::safe(&it.message))));
     }
-    lines.push(format!("\nNext: nuthatch policy apply {} --dry-run", text::word(&directory.to_string_lossy())));
+    lines.push(format!("\nNext: {}", command!("nuthatch policy apply {} --dry-run", directory.display()).line()));
     if !args.as_tags && report.files.len() > 1 {
         lines.push("That needs the machines enrolled under these names. If they are not yet, use --as-tags.".into());
     }

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use node_host::text::word;
 use node_s3::client::{Address, PLAIN_HTTP_RISK, ProbeResult, Verdict};
 #[cfg(target_os = "linux")]
 use node_session::remote::SavedLogin;
 use node_session::{
+    command,
     error::CliError,
     home::sheet::Sheet,
     options::{args::HomeArgs, value_parsers::label},
@@ -282,8 +282,10 @@ impl NewCopy {
         let name = &self.name;
         match super::among(known, name) {
             Some((storage, location)) if location.slot == storage.primary().slot => {
-                return Err(CliError::invalid(format!("{name:?} is the name of a primary"))
-                    .hint("Choose another name for the copy. `nuthatch storage add --adopt` updates a primary."));
+                return Err(CliError::invalid(format!("{name:?} is the name of a primary")).hint(format!(
+                    "Choose another name for the copy. {} updates a primary.",
+                    command!("nuthatch storage add --adopt")
+                )));
             }
             Some((storage, location)) if self.adopt => return Ok((storage, Some(location))),
             Some(_) => {
@@ -299,7 +301,7 @@ impl NewCopy {
         let storage = chosen(known, self.storage.as_deref())?;
         if storage.copies().len() >= limits::COPIES_MAX {
             return Err(CliError::invalid(format!("a storage can have at most {} copies", limits::COPIES_MAX))
-                .hint("Remove one with `nuthatch storage copy remove`."));
+                .hint(format!("Remove one with {}.", command!("nuthatch storage copy remove"))));
         }
         if storage.has(StorageFlag::Archive) {
             return Err(CliError::invalid(format!(
@@ -327,7 +329,7 @@ impl NewCopy {
             error.hint("Check the address, and that the credential may put, get and list. Nothing was added.")
         })?;
         if let Some(broken) = findings.iter().find(|it| it.check == "read_after_write" && it.verdict == Verdict::Bad) {
-            return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
+            return Err(CliError::denied(format!("{} {} Nothing was added.", broken.found, broken.follows)));
         }
         // A sheet whose locations are unknown gets those of today recorded, which must not include this one.
         Sheet::is_missing(session).await?;
@@ -348,15 +350,16 @@ impl NewCopy {
         if location.settings.has_write_cache() {
             risks.push(super::write_cache_warning(&self.name));
         }
-        risks.iter().for_each(|risk| output.note(&format!("Note: {risk}")));
+        for risk in &risks {
+            output.note(&format!("Note: {risk}"));
+        }
         let summary = format!(
-            "{} the copy {:?} of the storage {:?}, at {}.\nThe leader is copying now. To follow it: nuthatch storage \
-             copy run {}",
+            "{} the copy {:?} of the storage {:?}, at {}.\nThe leader is copying now. To follow it: {}",
             if self.adopt { "Updated" } else { "Added" },
             self.name,
             storage.name,
             location.settings.remote().unwrap_or_else(|| location.storage.url()),
-            word(&self.name)
+            command!("nuthatch storage copy run {}", self.name).as_written().line()
         );
         Ok(Added { location, findings, summary, risks })
     }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use node_host::{remote_fs, text::word};
-use node_session::{error::CliError, remote::Mount, session::OperatorSession, terminal::output::Output};
+use node_host::remote_fs;
+use node_session::{command, error::CliError, remote::Mount, session::OperatorSession, terminal::output::Output};
 use protocol::{
     record::{Location, LocationSettings, Storage},
     replicated::CopyRequest,
@@ -66,15 +66,17 @@ impl NewCopy {
             return Ok(added);
         }
 
-        let again = format!("`nuthatch storage copy run {}`", word(&self.name));
+        let again = command!("nuthatch storage copy run {}", self.name).as_written();
         let verb = if self.adopt { "Updated" } else { "Added" };
         output.status(&format!("{verb} the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
         let state = follow(session, &added.location, CopyRequest::default(), output).await;
         service.stop().await;
         let state = state.map_err(|error| error.hint(format!("The copy was added. Run {again} to fill it.")))?;
         let next = if disk.remote.is_some() {
-            let config = service.config().to_string_lossy();
-            format!("To update it, run {again}, or keep `nuthatch node run --config {}` running.", word(&config))
+            format!(
+                "To update it, run {again}, or keep {} running.",
+                command!("nuthatch node run --config {}", service.config().display()).as_written()
+            )
         } else if added.location.settings.has_write_cache() {
             format!("Leave it mounted until its write cache is empty. To update the copy, run {again}.")
         } else {

@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use node_host::text::word;
 use node_s3::server::{Access, trash};
-use node_session::{error::CliError, remote, storage::read_ca_certificates};
+use node_session::{advice::Command, command, error::CliError, remote, storage::read_ca_certificates};
 use protocol::record::{Location, Storage};
 
 use super::disk::is_mount_point;
@@ -67,11 +66,11 @@ pub(super) fn check_remote(directory: &Path, copy: &Location, address: &str) -> 
     Ok(())
 }
 
-fn run_command(name: &str) -> String {
-    format!("`nuthatch storage copy run {}`", word(name))
+fn run_command(name: &str) -> Command {
+    command!("nuthatch storage copy run {}", name)
 }
 
 /// The command that makes the disk at this mount point the copy `name`, and fills it.
 pub(super) fn adopt_command(name: &str, mount_point: &Path) -> String {
-    format!("`nuthatch storage copy add {} --dir {} --adopt`", word(name), word(&mount_point.to_string_lossy()))
+    command!("nuthatch storage copy add {} --dir {} --adopt", name, mount_point.display()).to_string()
 }

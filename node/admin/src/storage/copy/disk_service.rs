@@ -148,7 +148,7 @@ impl DiskService {
             units.stop().await?;
         }
         if self.is_listening() {
-            return Err(CliError::new("busy", "the disk's storage is still running")
+            return Err(CliError::busy("the disk's storage is still running")
                 .hint(format!("Stop the node that uses {}, and run this command again.", self.config.display())));
         }
         Ok(())
@@ -274,8 +274,7 @@ impl DiskService {
             }
             session.env().clock.sleep(START_PAUSE).await;
         }
-        Err(CliError::new("internal", "the disk's storage has not started")
-            .hint(format!("`journalctl -u {unit}` says why.")))
+        Err(CliError::internal("the disk's storage has not started").hint(format!("`journalctl -u {unit}` says why.")))
     }
 
     /// The location and the credential of the started storage.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use control::copies::{age_secs, is_incomplete, is_late};
 use node_host::{human, text::safe};
 use node_session::{
+    command,
     error::CliError,
     home::sheet::Sheet,
     options::args::HomeArgs,
@@ -167,7 +168,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             sections.extend([&storage.primary].into_iter().chain(&storage.copies).map(|it| section(storage, it, now)));
         }
         if report.copies.is_empty() {
-            sections.push("There is no copy yet. To add one, see `nuthatch storage copy add --help`.".into());
+            sections.push(format!(
+                "There is no copy yet. To add one, see {}.",
+                command!("nuthatch storage copy add --help").as_written()
+            ));
         }
         output.result(report, || instead.unwrap_or_else(|| sections.join("\n\n")));
         Ok(())
@@ -189,43 +193,77 @@ fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -
 }
 
 fn section(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -> String {
-    let state = &location.state;
     let is_primary = location.slot == storage.primary.slot;
-    let ago = |at: UnixMillis| format!("{} ago", human::roughly(now.0.saturating_sub(at.0)));
+    let role = if is_primary { "the primary" } else { "a copy" };
+    let mut text = format!("{}: {role} of the storage {:?}", safe(&location.name), storage.name);
+    for (label, value) in section_rows(location, is_primary, now) {
+        text += &format!("\n  {label:<9} {}", safe(&value));
+    }
+    text
+}
+
+fn section_rows(location: &LocationStatus, is_primary: bool, now: UnixMillis) -> Vec<(&'static str, String)> {
+    let state = &location.state;
     let mut rows = vec![("Location", location.url.clone())];
-    rows.extend(location.settings.remote().map(|address| ("Remote", address)));
+    if let Some(address) = location.settings.remote() {
+        rows.push(("Remote", address));
+    }
     if !is_primary {
-        let late = if is_late(location, now) { ", which is too old" } else { "" };
-        let copied = state.round.map(|round| match round.stored {
-            0 => format!("nothing, because there was no backup {}{late}", ago(round.began)),
-            stored if is_incomplete(state) => {
-                let omitted = omission_text(state);
-                format!("{}, without {omitted}, as of {}{late}", human::bytes(stored), ago(round.began))
-            }
-            stored => format!("{}, as of {}{late}", human::bytes(stored), ago(round.began)),
-        });
-        rows.push(("Copied", copied.unwrap_or_else(|| "the first round has not finished".into())));
-        let checked = state.sweep.as_ref().map(|sweep| match &sweep.problem {
-            Some(problem) => format!("failed {}: {problem}", ago(sweep.at)),
-            None => format!("{}, {}", human::counted(sweep.snapshots, "snapshot"), ago(sweep.at)),
-        });
-        rows.push(("Checked", checked.unwrap_or_else(|| "not yet".into())));
+        rows.push(("Copied", copied_text(location, now)));
+        rows.push(("Checked", checked_text(state, now)));
     }
     if location.settings.has_write_cache() {
         rows.push(("Warning", super::write_cache_warning(&location.name)));
     }
-    rows.extend(state.progress.map(|progress| ("Now", progress_text(&progress))));
-    rows.extend(state.error.as_ref().map(|it| ("Error", format!("since {}: {}", human::time(it.since), it.message))));
-    rows.extend(state.scrub.completed.map(|at| ("Read", format!("all objects, {}", ago(at)))));
-    if let Some(repairs) = state.repairs {
-        rows.push(("Repaired", format!("{}, the last {}", human::counted(repairs.total, "object"), ago(repairs.at))));
+    if let Some(progress) = &state.progress {
+        rows.push(("Now", progress_text(progress)));
     }
-    rows.extend(protection(state, &location.settings).map(|protection| ("Deletion", protection_text(&protection))));
-    rows.extend(crate::storage::locks::row(location, now).map(|text| ("Locked", text)));
+    if let Some(error) = &state.error {
+        rows.push(("Error", format!("since {}: {}", human::time(error.since), error.message)));
+    }
+    if let Some(at) = state.scrub.completed {
+        rows.push(("Read", format!("all objects, {}", ago(at, now))));
+    }
+    if let Some(repairs) = state.repairs {
+        let objects = human::counted(repairs.total, "object");
+        rows.push(("Repaired", format!("{objects}, the last {}", ago(repairs.at, now))));
+    }
+    if let Some(protection) = protection(state, &location.settings) {
+        rows.push(("Deletion", protection_text(&protection)));
+    }
+    if let Some(text) = crate::storage::locks::row(location, now) {
+        rows.push(("Locked", text));
+    }
     rows.push(("Settings", set::text(&location.settings, is_primary)));
-    let role = if is_primary { "the primary" } else { "a copy" };
-    let heading = format!("{}: {role} of the storage {:?}", safe(&location.name), storage.name);
-    rows.iter().fold(heading, |text, (label, value)| format!("{text}\n  {label:<9} {}", safe(value)))
+    rows
+}
+
+/// The result of a copy's last round.
+fn copied_text(copy: &LocationStatus, now: UnixMillis) -> String {
+    let Some(round) = copy.state.round else { return "the first round has not finished".into() };
+    let size = human::bytes(round.stored);
+    let began = ago(round.began, now);
+    let late = if is_late(copy, now) { ", which is too old" } else { "" };
+    if round.stored == 0 {
+        format!("nothing, because there was no backup {began}{late}")
+    } else if is_incomplete(&copy.state) {
+        format!("{size}, without {}, as of {began}{late}", omission_text(&copy.state))
+    } else {
+        format!("{size}, as of {began}{late}")
+    }
+}
+
+/// The result of a copy's last sweep.
+fn checked_text(state: &LocationState, now: UnixMillis) -> String {
+    let Some(sweep) = &state.sweep else { return "not yet".into() };
+    match &sweep.problem {
+        Some(problem) => format!("failed {}: {problem}", ago(sweep.at, now)),
+        None => format!("{}, {}", human::counted(sweep.snapshots, "snapshot"), ago(sweep.at, now)),
+    }
+}
+
+fn ago(at: UnixMillis, now: UnixMillis) -> String {
+    format!("{} ago", human::roughly(now.0.saturating_sub(at.0)))
 }
 
 /// The damage of an incomplete copy, such as `1 damaged object, which 2 snapshots need`.

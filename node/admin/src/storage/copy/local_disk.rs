@@ -4,9 +4,12 @@ use std::path::Path;
 
 #[cfg(target_os = "linux")]
 use node_host::remote_fs;
-#[cfg(target_os = "linux")]
-use node_session::remote::{self, Login, Remote};
 use node_session::{error::CliError, session::OperatorSession, terminal::output::Output};
+#[cfg(target_os = "linux")]
+use node_session::{
+    error::ErrorCode,
+    remote::{self, Login, Remote},
+};
 use protocol::record::Location;
 
 #[cfg(target_os = "linux")]
@@ -111,7 +114,7 @@ impl LocalDisk {
         }
         service.stop().await;
         match ended? {
-            Err(error) if error.code == "retry" => Err(Box::pin(self.explain(error)).await),
+            Err(error) if error.code == ErrorCode::Retry => Err(Box::pin(self.explain(error)).await),
             done => done,
         }
     }

@@ -24,9 +24,9 @@ mod run;
 mod set;
 
 use clap::Subcommand;
-use node_host::text::word;
 use node_session::{
-    error::CliError, remote::adopt_command, session::OperatorSession, storage::storages, terminal::output::Output,
+    command, error::CliError, remote::adopt_command, session::OperatorSession, storage::storages,
+    terminal::output::Output,
 };
 use protocol::record::{Location, Storage};
 
@@ -95,21 +95,22 @@ pub(crate) fn adoption_note(copy: &Location) -> String {
         );
     }
     format!(
-        "If the lost server had the disk of the copy {name:?}, mount it on the new one, and run `nuthatch storage copy \
-         add {} --dir DIR --adopt` there with its mount point.",
-        word(name)
+        "If the lost server had the disk of the copy {name:?}, mount it on the new one, and run {} there with its \
+         mount point.",
+        command!("nuthatch storage copy add {} --dir DIR --adopt", name)
     )
 }
 
 /// The warning that accompanies every result about a copy on a mount with a write cache.
 fn write_cache_warning(name: &str) -> String {
     format!(
-        "The copy {name:?} is on a mount with a write cache, so backups that it has confirmed may not have reached the \
-         remote. Mount it with `rclone mount --vfs-cache-mode off`, and run `nuthatch storage copy run {}`.",
-        word(name)
+        "The copy {name:?} is on a mount with a write cache, so backups that it has confirmed may not have reached \
+         the remote. Mount it with `rclone mount --vfs-cache-mode off`, and run {}.",
+        command!("nuthatch storage copy run {}", name).as_written()
     )
 }
 
 fn unknown(name: &str) -> CliError {
-    CliError::not_found(format!("there is no copy {name:?}")).hint("`nuthatch storage copy list` lists the copies.")
+    CliError::not_found(format!("there is no copy {name:?}"))
+        .hint(format!("{} lists the copies.", command!("nuthatch storage copy list")))
 }

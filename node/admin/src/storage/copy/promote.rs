@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use control::copies::{Holdings, Restorable};
-use node_host::{human, text::word};
+use node_host::human;
 use node_session::{
-    error::CliError,
+    command,
+    error::{CliError, ErrorCode},
     lookup::choose::{self, Preview},
     options::args::HomeArgs,
     session::OperatorSession,
@@ -85,8 +86,39 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     if !args.force {
         check(&storage, &copy, runs_round || state.round.is_some())?;
     }
+
     let old = &primary.storage.name;
     let not_copied = not_copied(session, &storage, &state).await?;
+    let would = describe_steps(&not_copied, runs_round, &url, old);
+    warn_of_drawbacks(name, &copy, output);
+    let mut report = Report { acted: true, name: name.clone(), url: url.clone(), old_primary: old.clone(), not_copied };
+    if !choose::decided(output, args.yes, &would, &report) {
+        return Ok(());
+    }
+
+    if runs_round {
+        bring_up_to_date(session, args, &copy, output).await?;
+        report.not_copied.clear();
+    }
+    session.operator.promote_copy(storage.repository, copy.slot).await?;
+
+    output.result_with_advice(&report, || {
+        let remove = command!("nuthatch storage copy remove {} --yes", old).line();
+        let next = if runs_round {
+            format!("{} && {remove}", command!("nuthatch storage copy run {}", old).line())
+        } else {
+            remove
+        };
+        format!("{name:?} is now the primary, at {url}, and {old:?} is a copy.\nTo stop using {old:?}: {next}")
+    });
+    if !report.not_copied.is_empty() {
+        output.note(&missing_snapshots_warning(&report.not_copied, &storage, &copy));
+    }
+    output.note(super::SHEETS_OUTDATED);
+    Ok(())
+}
+
+fn describe_steps(not_copied: &[NotCopied], runs_round: bool, url: &str, old_primary: &str) -> Vec<String> {
     let mut would = Vec::new();
     if !not_copied.is_empty() {
         let verb = if !runs_round {
@@ -96,9 +128,15 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
         } else {
             "first copy"
         };
-        would.push(format!("{verb} {}", describe(&not_copied)));
+        would.push(format!("{verb} {}", describe(not_copied)));
     }
-    would.extend([format!("make all machines store their backups at {url}"), format!("keep {old:?} as a copy")]);
+    would.push(format!("make all machines store their backups at {url}"));
+    would.push(format!("keep {old_primary:?} as a copy"));
+    would
+}
+
+/// Warns of the properties that make a copy a poor primary.
+fn warn_of_drawbacks(name: &str, copy: &Location, output: Output) {
     if copy.storage.needs_new_clients() {
         output.note("Warning: Machines with nuthatch 0.1.0 cannot use this location. Upgrade them.");
     }
@@ -110,49 +148,38 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     } else if copy.settings.is_removable {
         output.note("Warning: This is a disk. Backups work only while it is mounted and its storage is running.");
     }
-    let mut report = Report { acted: true, name: name.clone(), url: url.clone(), old_primary: old.clone(), not_copied };
-    if !choose::decided(output, args.yes, &would, &report) {
-        return Ok(());
-    }
-    if runs_round {
-        if let Err(error) = follow(session, &copy, CopyRequest::default(), output).await {
-            let advice = if copy.settings.is_removable && error.code == "retry" {
-                let disk = LocalDisk::find(session, &args.home.path()?, &copy).await?;
-                serve_advice(disk.config())
-            } else {
-                "Fix the cause, or add --force to promote it as it is.".into()
-            };
-            return Err(error.hint(format!("Nothing was promoted. {advice}")));
-        }
-        report.not_copied.clear();
-    }
-    session.operator.promote_copy(storage.repository, copy.slot).await?;
-    output.result_with_advice(&report, || {
-        let next = if runs_round {
-            format!("nuthatch storage copy run {0} && nuthatch storage copy remove {0} --yes", word(old))
-        } else {
-            format!("nuthatch storage copy remove {} --yes", word(old))
-        };
-        format!("{name:?} is now the primary, at {url}, and {old:?} is a copy.\nTo stop using {old:?}: {next}")
-    });
-    if !report.not_copied.is_empty() {
-        output.note(&format!(
-            "Warning: The new primary may lack {}. {} Otherwise back up again, and give those snapshots up with \
-             `nuthatch snapshot forget --now`.",
-            describe(&report.not_copied),
-            control::damage::Rescue::Copies(
-                storage.locations().into_iter().filter(|it| it.slot != copy.slot).map(|it| it.storage.name).collect()
-            )
-        ));
-    }
-    output.note(super::SHEETS_OUTDATED);
-    Ok(())
+}
+
+async fn bring_up_to_date(
+    session: &OperatorSession,
+    args: &Args,
+    copy: &Location,
+    output: Output,
+) -> Result<(), CliError> {
+    let Err(error) = follow(session, copy, CopyRequest::default(), output).await else { return Ok(()) };
+    let advice = if copy.settings.is_removable && error.code == ErrorCode::Retry {
+        let disk = LocalDisk::find(session, &args.home.path()?, copy).await?;
+        serve_advice(disk.config())
+    } else {
+        "Fix the cause, or add --force to promote it as it is.".into()
+    };
+    Err(error.hint(format!("Nothing was promoted. {advice}")))
+}
+
+fn missing_snapshots_warning(not_copied: &[NotCopied], storage: &Storage, new_primary: &Location) -> String {
+    let others = storage.locations().into_iter().filter(|location| location.slot != new_primary.slot);
+    let rescue = control::damage::Rescue::Copies(others.map(|location| location.storage.name).collect());
+    format!(
+        "Warning: The new primary may lack {}. {rescue} Otherwise back up again, and give those snapshots up with {}.",
+        describe(not_copied),
+        command!("nuthatch snapshot forget --now")
+    )
 }
 
 /// The advice for a disk whose round has failed. It omits --force, because an unserved primary stops all backups.
 fn serve_advice(config: Option<&Path>) -> String {
     let start = match config {
-        Some(config) => format!("with `nuthatch node run --config {}`", word(&config.to_string_lossy())),
+        Some(config) => format!("with {}", command!("nuthatch node run --config {}", config.display())),
         None => "on the machine that has the disk".into(),
     };
     format!(
@@ -205,7 +232,9 @@ fn describe(snapshots: &[NotCopied]) -> String {
         format!("{:.8} of {:?} from {}{remark}", it.snapshot, it.client, human::time(UnixMillis(it.at_ms)))
     };
     let mut named: Vec<String> = snapshots.iter().take(NAMED_MAX).map(name).collect();
-    named.extend((snapshots.len() > NAMED_MAX).then(|| "and more".to_owned()));
+    if snapshots.len() > NAMED_MAX {
+        named.push("and more".to_owned());
+    }
     format!("{}: {}", human::counted(snapshots.len() as u64, "snapshot"), named.join(", "))
 }
 

@@ -8,7 +8,7 @@ use std::{
 use node_host::{sockets::tcp_listener, text_file};
 use node_s3::server::Access;
 use node_session::{
-    error::CliError,
+    error::{CliError, ErrorCode},
     session::OperatorSession,
     storage::{read_ca_certificates, storages},
     terminal::output::Output,
@@ -61,7 +61,7 @@ pub async fn reattach(
         match Box::pin(adopt(session, server, copy, mount_point, output)).await {
             Ok(()) => {}
             // The disk is adopted, and only its first round has met damage.
-            Err(error) if error.code == "corrupt" => output.note(&format!("Warning: {}.", error.message)),
+            Err(error) if error.code == ErrorCode::Corrupt => output.note(&format!("Warning: {}.", error.message)),
             Err(error) => {
                 output.note(&format!("Warning: The copy {name:?} is not ready: {error}\n{}", adoption_note(copy)));
                 all_work = false;

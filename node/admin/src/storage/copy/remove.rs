@@ -1,7 +1,7 @@
 //! `storage copy remove`, which makes the cluster stop using a copy.
 
-use node_host::text::word;
 use node_session::{
+    command,
     error::CliError,
     lookup::choose::{self, Preview},
     options::args::HomeArgs,
@@ -50,22 +50,22 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             return Err(CliError::invalid(format!(
                 "{name:?} is the primary, in which the machines store their backups"
             ))
-            .hint("Make a copy the primary first, with `nuthatch storage copy promote`."));
+            .hint(format!("Make a copy the primary first, with {}.", command!("nuthatch storage copy promote"))));
         }
         let mut would = vec![
             format!("stop updating the copy {name:?}"),
             format!("leave all objects at {}", copy.settings.remote().unwrap_or_else(|| url.clone())),
         ];
-        would.extend(
-            (storage.copies().len() == 1).then(|| format!("leave the storage {:?} without a copy", storage.name)),
-        );
+        if storage.copies().len() == 1 {
+            would.push(format!("leave the storage {:?} without a copy", storage.name));
+        }
         // A promotion gives both locations the same date.
         let round = session.operator.location_state(storage.repository, copy.slot).await?.round;
         if copy.since == primary.since && round.is_none_or(|round| round.ended < copy.since) {
             output.note(&format!(
                 "Warning: No round has finished since {name:?} was the primary, so it may have backups that are \
-                 nowhere else. While it is a copy, `nuthatch storage copy run {}` fetches them.",
-                word(name)
+                 nowhere else. While it is a copy, {} fetches them.",
+                command!("nuthatch storage copy run {}", name)
             ));
         }
         let report = Report { acted: true, name: name.clone(), url: url.clone() };

@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use control::copies::{is_incomplete, returned};
-use node_host::{
-    human,
-    text::{safe, word},
-};
+use node_host::{human, text::safe};
 use node_session::{
-    error::CliError,
+    command,
+    error::{CliError, ErrorCode},
     options::args::HomeArgs,
     remote::adopt_command,
     render::trash::amount,
@@ -64,51 +62,72 @@ struct Report {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| {
-        let name = &args.name;
-        let (storage, location) = super::named(session, name).await?;
-        let is_primary = location.slot == storage.primary().slot;
-        if is_primary && (args.prune || !args.read) {
-            return Err(CliError::invalid(format!("{name:?} is the primary, so only --read applies"))
-                .hint("`nuthatch storage copy list` lists the copies."));
-        }
-        let before = session.operator.location_state(storage.repository, location.slot).await?;
-        let damage = if args.read { Some(DamageWatch::begin(session, storage.repository).await?) } else { None };
-        let mut disk = LocalDisk::find(session, &args.home.path()?, &location).await?;
-        let request = CopyRequest { prune: args.prune, read: args.read };
-        let state = disk.serve(session, Box::pin(follow(session, &location, request, output))).await;
-        let lacks_service = location.settings.is_removable && !is_primary && disk.config().is_none();
-        let state = state.map_err(|error| if lacks_service { advise_adoption(error, &location) } else { error })?;
+    OperatorSession::with(&args.home, async |session| run_round(session, &args, output).await).await
+}
 
-        let mut lines = Vec::from_iter((!is_primary).then(|| round_text(name, &state)));
-        if let Some(sweep) = state.sweep.as_ref().filter(|_| args.prune) {
-            if let Some(problem) = &sweep.problem {
-                return Err(CliError::new("corrupt", format!("the copy {name:?} failed its check: {problem}")));
-            }
-            let checked = human::counted(sweep.snapshots, "snapshot");
-            let deleted = amount(sweep.objects, sweep.bytes);
-            lines.push(format!("Checked {checked}, and deleted {deleted} of pruned data."));
+async fn run_round(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
+    let name = &args.name;
+    let (storage, location) = super::named(session, name).await?;
+    let is_primary = location.slot == storage.primary().slot;
+    if is_primary && (args.prune || !args.read) {
+        return Err(CliError::invalid(format!("{name:?} is the primary, so only --read applies"))
+            .hint(format!("{} lists the copies.", command!("nuthatch storage copy list"))));
+    }
+
+    let before = session.operator.location_state(storage.repository, location.slot).await?;
+    let damage = if args.read { Some(DamageWatch::begin(session, storage.repository).await?) } else { None };
+    let mut disk = LocalDisk::find(session, &args.home.path()?, &location).await?;
+    let request = CopyRequest { prune: args.prune, read: args.read };
+    let round = disk.serve(session, Box::pin(follow(session, &location, request, output))).await;
+    let has_no_service = location.settings.is_removable && !is_primary && disk.config().is_none();
+    let state = match round {
+        Err(error) if has_no_service => return Err(advise_adoption(error, &location)),
+        round => round?,
+    };
+
+    let mut lines = Vec::new();
+    if !is_primary {
+        lines.push(round_text(name, &state));
+    }
+    if args.prune {
+        lines.extend(sweep_text(name, &state)?);
+    }
+    if let Some(damage) = damage {
+        if let Some(error) = damage.remaining(session, &location).await? {
+            return Err(error);
         }
-        if let Some(damage) = damage {
-            damage.remaining(session, &location).await?.map_or(Ok(()), Err)?;
-            let total = |state: &LocationState| state.repairs.map_or(0, |repairs| repairs.total);
-            let repaired = human::counted(total(&state).saturating_sub(total(&before)), "object");
-            lines.push(format!("Read all objects of {name:?}, and repaired {repaired}."));
-        }
-        lines.extend(disk.parting_line().filter(|_| !is_primary).map(str::to_owned));
-        disk.warn(output);
-        output.result(Report { name: name.clone(), state: StateJson::new(&state, &location.settings) }, || {
-            lines.join("\n")
-        });
-        Ok(())
-    })
-    .await
+        let repaired = repair_count(&state).saturating_sub(repair_count(&before));
+        lines.push(format!("Read all objects of {name:?}, and repaired {}.", human::counted(repaired, "object")));
+    }
+    if !is_primary && let Some(line) = disk.parting_line() {
+        lines.push(line.to_owned());
+    }
+
+    disk.warn(output);
+    let report = Report { name: name.clone(), state: StateJson::new(&state, &location.settings) };
+    output.result(report, || lines.join("\n"));
+    Ok(())
+}
+
+/// Describes the copy's last sweep, if it has had one. It is an error if that sweep found a problem.
+fn sweep_text(name: &str, state: &LocationState) -> Result<Option<String>, CliError> {
+    let Some(sweep) = &state.sweep else { return Ok(None) };
+    if let Some(problem) = &sweep.problem {
+        return Err(CliError::corrupt(format!("the copy {name:?} failed its check: {problem}")));
+    }
+    let checked = human::counted(sweep.snapshots, "snapshot");
+    let deleted = amount(sweep.objects, sweep.bytes);
+    Ok(Some(format!("Checked {checked}, and deleted {deleted} of pruned data.")))
+}
+
+fn repair_count(state: &LocationState) -> u64 {
+    state.repairs.map_or(0, |repairs| repairs.total)
 }
 
 /// Explains the failed round of a disk for which this machine has no service.
 fn advise_adoption(error: CliError, copy: &Location) -> CliError {
     let name = &copy.storage.name;
-    if error.code != "retry" {
+    if error.code != ErrorCode::Retry {
         return error;
     }
     if let Some(address) = copy.settings.remote() {
@@ -120,8 +139,8 @@ fn advise_adoption(error: CliError, copy: &Location) -> CliError {
     }
     error.hint(format!(
         "This machine is not set up to serve that disk, so run this command on the one that is. If this machine has \
-         replaced it, run `nuthatch storage copy add {} --dir DIR --adopt` with the disk's mount point.",
-        word(name)
+         replaced it, run {} with the disk's mount point.",
+        command!("nuthatch storage copy add {} --dir DIR --adopt", name)
     ))
 }
 
@@ -139,7 +158,8 @@ pub(super) async fn follow(
     let print = |progress: Option<&CopyProgress>| {
         let phase = progress.map(|progress| progress.phase);
         let now = clock.monotonic();
-        if phase.is_some() && phase != printed_phase || now.saturating_sub(printed_at) >= REPEAT {
+        let is_new_phase = phase.is_some() && phase != printed_phase;
+        if is_new_phase || now.saturating_sub(printed_at) >= REPEAT {
             let text = progress.map_or_else(|| "waiting for the storages to answer the leader".into(), progress_text);
             output.status(&format!("{name}: {text}"));
             printed_phase = phase;
@@ -150,7 +170,7 @@ pub(super) async fn follow(
     let before = session.operator.location_state(location.storage.repository, location.slot).await.unwrap_or_default();
     let state = session.operator.run_copy(location.storage.repository, location.slot, request, print).await;
     let state = state.map_err(|failure| match failure.code {
-        Code::Unavailable => CliError::new("retry", format!("the run of {name:?} failed: {}", failure.message))
+        Code::Unavailable => CliError::retry(format!("the run of {name:?} failed: {}", failure.message))
             .hint("The work so far is kept. Fix the cause, and run this command again."),
         _ => failure.into(),
     })?;
@@ -164,7 +184,7 @@ pub(super) async fn follow(
     if location.slot == storage.primary().slot || !is_incomplete(&state) {
         return Ok(state);
     }
-    let error = CliError::new("corrupt", format!("{name:?} has received everything except {}", omission_text(&state)));
+    let error = CliError::corrupt(format!("{name:?} has received everything except {}", omission_text(&state)));
     Err(error.hint(advice_after_round(session, location).await?))
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use control::units;
 use node_host::human;
 use node_session::{
+    command,
     error::CliError,
     lookup::choose,
     options::args::HomeArgs,
@@ -205,7 +206,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         session.operator.set_copy(storage.repository, location.slot, settings.clone()).await?;
         output.result(report, || format!("The settings of {:?} are now: {}.", args.name, text(&settings, is_primary)));
         if args.renew_locks {
-            output.note("The leader renews the locks in the background. `nuthatch storage copy list` shows their end.");
+            output.note(&format!(
+                "The leader renews the locks in the background. {} shows their end.",
+                command!("nuthatch storage copy list")
+            ));
         }
         args.settings.warn(output);
         Ok(())
