@@ -6,7 +6,10 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use env::store::StoreError;
-use node_session::{advice, error::CliError};
+use node_session::{
+    advice,
+    error::{CliError, ErrorCode},
+};
 use protocol::failure::Failure;
 use repo::RepoError;
 
@@ -90,16 +93,18 @@ impl IntoResponse for PageError {
 impl From<CliError> for PageError {
     fn from(mut error: CliError) -> Self {
         let (status, title) = match error.code {
-            "not_found" => (StatusCode::NOT_FOUND, "Not found"),
-            "denied" => (StatusCode::FORBIDDEN, "You are not allowed to do this"),
-            "invalid" | "usage" => (StatusCode::BAD_REQUEST, "That did not work"),
-            "retry" => (StatusCode::SERVICE_UNAVAILABLE, "The cluster did not answer"),
-            "busy" | "fenced" | "superseded" => (StatusCode::CONFLICT, "Something else changed this meanwhile"),
-            "corrupt" => (StatusCode::INTERNAL_SERVER_ERROR, "Stored data is damaged"),
+            ErrorCode::NotFound => (StatusCode::NOT_FOUND, "Not found"),
+            ErrorCode::Denied => (StatusCode::FORBIDDEN, "You are not allowed to do this"),
+            ErrorCode::Invalid | ErrorCode::Usage => (StatusCode::BAD_REQUEST, "That did not work"),
+            ErrorCode::Retry => (StatusCode::SERVICE_UNAVAILABLE, "The cluster did not answer"),
+            ErrorCode::Busy | ErrorCode::Fenced | ErrorCode::Superseded => {
+                (StatusCode::CONFLICT, "Something else changed this meanwhile")
+            }
+            ErrorCode::Corrupt => (StatusCode::INTERNAL_SERVER_ERROR, "Stored data is damaged"),
             _ => (StatusCode::INTERNAL_SERVER_ERROR, "Something went wrong"),
         };
         let hint = error.hint.take().or_else(|| {
-            (error.code == "denied")
+            (error.code == ErrorCode::Denied)
                 .then(|| "The role of this page's key does not allow it. Ask an administrator for help.".into())
         });
         let message = sentence(&error.to_string());

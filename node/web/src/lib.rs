@@ -21,6 +21,7 @@ use std::{
 };
 
 use node_session::{
+    command,
     error::{CliError, Exit},
     options::args::{DataArgs, HomeArgs},
     reader::KitArgs,
@@ -91,8 +92,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         None if is_for_user(&args) => Server::start_for_user(args.port, args.data.agent()).await?,
         None => Server::start(options(&args)?).await?,
     };
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut signals =
+        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
     if args.open {
         open(server, output, signals.next()).await?;
     } else {
@@ -142,7 +143,11 @@ fn options(args: &Args) -> Result<Options, CliError> {
             false if cfg!(windows) => "If this machine is enrolled, open the terminal with Run as administrator. ",
             false => "If root set up or enrolled this machine, run `sudo nuthatch web`. ",
         };
-        let demo = if cfg!(target_os = "linux") { " To try the page, run `nuthatch demo --web`." } else { "" };
+        let demo = if cfg!(target_os = "linux") {
+            format!(" To try the page, run {}.", command!("nuthatch demo --web"))
+        } else {
+            String::new()
+        };
         return Err(CliError::not_found(format!(
             "there is nothing to show: {home} holds no cluster, and no machine is enrolled in {data_dir}"
         ))

@@ -263,8 +263,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Page {
 
 /// Renders a template as the response.
 pub(super) fn render(template: &impl Template) -> Result<Response, PageError> {
-    let html =
-        template.render().map_err(|error| CliError::new("internal", format!("cannot render the page: {error}")))?;
+    let html = template.render().map_err(|error| CliError::internal(format!("cannot render the page: {error}")))?;
     Ok(Html(html).into_response())
 }
 

@@ -19,6 +19,7 @@ use axum::{
 use data_encoding::BASE64URL_NOPAD;
 use env::Rng;
 use node_host::OsRandom;
+use node_session::command;
 use tokio::time::Instant;
 
 use super::{
@@ -131,10 +132,11 @@ impl Gate {
 }
 
 fn signed_out(title: &'static str) -> PageError {
-    PageError::new(StatusCode::UNAUTHORIZED, title, "Each link opens one session, in one browser.").hint(
-        "Press Enter in the terminal where `nuthatch web` runs, and open the new link. If you came from the \
-             menu entry My backups, choose it again.",
-    )
+    PageError::new(StatusCode::UNAUTHORIZED, title, "Each link opens one session, in one browser.").hint(format!(
+        "Press Enter in the terminal where {} runs, and open the new link. If you came from the menu entry My \
+         backups, choose it again.",
+        command!("nuthatch web").as_written()
+    ))
 }
 
 /// All values of a cookie. Servers on other ports can set cookies of the same name, so each must be tried.

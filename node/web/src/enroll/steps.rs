@@ -6,7 +6,7 @@ use std::{io, path::Path, process::Stdio};
 
 use actors_client::{Profile, is_scheduled};
 use node_session::{
-    error::CliError,
+    error::{CliError, ErrorCode},
     keys::kit::{self, Sheet},
     session::{ClientSession, client_env},
     terminal::output::Output,
@@ -76,7 +76,7 @@ fn program() -> Result<Command, CliError> {
 }
 
 fn cannot_run(error: io::Error) -> CliError {
-    CliError::new("internal", format!("cannot run nuthatch: {error}"))
+    CliError::internal(format!("cannot run nuthatch: {error}"))
 }
 
 /// The JSON output of a failed command.
@@ -99,9 +99,9 @@ async fn run(command: &mut Command, input: &str) -> Result<(), CliError> {
         return Ok(());
     }
     let refusal: Refusal = serde_json::from_slice(&output.stdout)
-        .map_err(|_| CliError::new("internal", format!("the command has failed ({})", output.status)))?;
-    if refusal.code == "retry" {
-        return Err(CliError::new("retry", refusal.message).hint("Check the network connection, and try again."));
+        .map_err(|_| CliError::internal(format!("the command has failed ({})", output.status)))?;
+    if refusal.code == ErrorCode::Retry.as_str() {
+        return Err(CliError::retry(refusal.message).hint("Check the network connection, and try again."));
     }
     Err(CliError::invalid(refusal.message).hint(refusal.hint.unwrap_or_default()))
 }

@@ -8,7 +8,7 @@ use axum::{
     middleware::Next,
     response::Response,
 };
-use node_session::error::CliError;
+use node_session::{command, error::CliError};
 use protocol::{
     failure::Code,
     ids::PublicKey,
@@ -33,8 +33,8 @@ impl Fleet {
             Ok((_, keyset)) => keyset,
             Err(failure) if failure.code == Code::Denied && self.is_service => {
                 self.has_admin_key.store(false, Relaxed);
-                return Err(CliError::new("denied", "the web service has no role in the cluster")
-                    .hint("An admin can give it one again with `nuthatch web init`."));
+                return Err(CliError::denied("the web service has no role in the cluster")
+                    .hint(format!("An admin can give it one again with {}.", command!("nuthatch web init"))));
             }
             Err(failure) => return Err(failure.into()),
         };
@@ -45,8 +45,10 @@ impl Fleet {
         }
         if is_admin(operator.key()) {
             if self.is_service && !self.is_unlocked {
-                return Err(CliError::new("denied", "the web service refuses to work with an admin's key")
-                    .hint("Give it a key of its own: run `nuthatch web init` with an empty directory."));
+                return Err(CliError::denied("the web service refuses to work with an admin's key").hint(format!(
+                    "Give it a key of its own: run {} with an empty directory.",
+                    command!("nuthatch web init")
+                )));
             }
             return Ok(Access::Admin);
         }
@@ -86,11 +88,11 @@ impl Fleet {
         }
         // The service replaces this refusal by the unlock form wherever unlocking helps.
         if self.has_admin_key.load(Relaxed) {
-            let refusal = CliError::new("denied", format!("the web service cannot {action}, even when it is unlocked"));
+            let refusal = CliError::denied(format!("the web service cannot {action}, even when it is unlocked"));
             return Err(refusal.hint(format!("Do it in a terminal, with `{}`.", command.text())).into());
         }
         let hint = format!("An admin can do it with `{}`.", command.text());
-        Err(CliError::new("denied", format!("only admins can {action}")).hint(hint).into())
+        Err(CliError::denied(format!("only admins can {action}")).hint(hint).into())
     }
 }
 

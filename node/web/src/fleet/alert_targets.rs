@@ -176,7 +176,7 @@ async fn add(fleet: &Arc<Fleet>, page: &Page, form: &TargetForm) -> Result<Notic
     let (sender, receiver) = oneshot::channel();
     let shared = fleet.clone();
     fleet.tasks.spawn(async move { _ = sender.send(Box::pin(save_if_reachable(&shared, &target)).await) });
-    let notes = receiver.await.map_err(|_| CliError::new("internal", "the task that adds the target has ended"))??;
+    let notes = receiver.await.map_err(|_| CliError::internal("the task that adds the target has ended"))??;
     let text =
         shown(&format!("Added the alert target {name}: {destination}. Check that the test message has arrived."));
     Ok(Notice { notes, ..Notice::new(text, command) })

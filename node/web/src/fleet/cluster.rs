@@ -44,7 +44,7 @@ const UNREACHABLE_HINT: &str = "Start the orchestrators, and check that firewall
 pub(super) async fn check(fleet: &Fleet) -> Result<(Survey, Vec<Storage>), PageError> {
     // Any one orchestrator can send the keyset, even without a quorum. The checks would wait most of a minute for it.
     if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
-        return Err(CliError::new("retry", "no orchestrator answers").hint(UNREACHABLE_HINT).into());
+        return Err(CliError::retry("no orchestrator answers").hint(UNREACHABLE_HINT).into());
     }
     let checked = read_within(CHECK_TIMEOUT, Box::pin(status::check_cluster(&fleet.session))).await?;
     // To the checks, orchestrators that refuse to answer would look like orchestrators that are down.
@@ -55,7 +55,7 @@ pub(super) async fn check(fleet: &Fleet) -> Result<(Survey, Vec<Storage>), PageE
         .iter()
         .all(|(_, status)| status.as_ref().is_err_and(|failure| failure.code == Code::Denied))
     {
-        return Err(CliError::new("denied", "only admins, operators and viewers can see the orchestrators").into());
+        return Err(CliError::denied("only admins, operators and viewers can see the orchestrators").into());
     }
     Ok(checked)
 }

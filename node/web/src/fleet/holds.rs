@@ -13,7 +13,7 @@ use node_admin::{
     client::holds::{self, CONSEQUENCE},
     order::parse_restore_source,
 };
-use node_session::error::CliError;
+use node_session::{command, error::CliError};
 use protocol::replicated::SnapshotRecord;
 use serde::Deserialize;
 
@@ -178,8 +178,8 @@ pub(super) async fn order_restore(
     Form(form): Form<RestoreForm>,
 ) -> Result<Response, PageError> {
     if !may_order_restore(&page) {
-        let refusal = CliError::new("denied", "this page cannot order a restore");
-        return Err(refusal.hint("An admin can do it with `nuthatch order restore`.").into());
+        let refusal = CliError::denied("this page cannot order a restore");
+        return Err(refusal.hint(format!("An admin can do it with {}.", command!("nuthatch order restore"))).into());
     }
     let offer = RestorePage::load(&fleet, page, &wanted, &form).await?;
     match offer.order(&fleet).await {

@@ -58,6 +58,18 @@ const AWAIT_SECS: u64 = 120;
 /// Each update lists all clients, so it waits one more second for this many of them.
 const CLIENTS_PER_SECOND: usize = 1000;
 
+/// The label of each action whose command the page shows.
+const BUTTONS: [(&str, Action); 8] = [
+    ("Back up now", Action::Backup),
+    ("Verify", Action::Verify),
+    ("Pause", Action::Pause),
+    ("Resume", Action::Resume),
+    ("Diagnose", Action::Diagnose),
+    ("Silence alerts (admins)", Action::Silence),
+    ("Add a tag (admins)", Action::Tag),
+    ("Revoke (admins)", Action::Revoke),
+];
+
 /// The seconds between two updates of a page that lists all clients.
 pub(super) fn refresh_secs(is_busy: bool, clients: usize) -> usize {
     let least = if is_busy { 2 } else { 15 };
@@ -199,6 +211,48 @@ fn details(machine: &Machine<'_>, domain: Option<String>, knows_connection: bool
     rows.into_iter().filter_map(|(name, value)| Some((name, shown(&value?)))).collect()
 }
 
+/// Returns all clients, and whether it is known which of them are connected.
+async fn list_clients(fleet: &Fleet) -> Result<(Vec<ClientStatus>, bool), PageError> {
+    let operator = &fleet.session.operator;
+    let (all, knows_connection) = match read_within(CONNECTION_TIMEOUT, Box::pin(operator.clients_anywhere())).await {
+        Ok(all) => (all, true),
+        Err(_) => (read(operator.clients()).await?, false),
+    };
+    Ok((fleet.sample.with_days(all), knows_connection))
+}
+
+/// The latest orders that were given to this client alone, newest first.
+async fn recent_orders(fleet: &Fleet, client: &ClientStatus) -> Result<Vec<OrderRow>, PageError> {
+    let mut orders = read(fleet.session.operator.orders(None)).await?;
+    orders.retain(|(order, _)| order.to == Selector::Client(client.enrollment.client));
+    orders.reverse();
+    orders.truncate(ORDERS_MAX);
+
+    let statuses: Vec<&OrderStatus> = orders.iter().map(|(_, status)| status).collect();
+    let authors = Authors::of(&fleet.session, &statuses).await;
+    Ok(orders.iter().map(|(order, status)| OrderRow::new(fleet, client, order, status, &authors)).collect())
+}
+
+/// The name of the client's domain. None if the cluster has only one.
+async fn domain_name(fleet: &Fleet, client: &ClientStatus) -> Result<Option<String>, PageError> {
+    let domains = read(domains(&fleet.session)).await?;
+    if domains.len() <= 1 {
+        return Ok(None);
+    }
+    Ok(domains.into_iter().find(|domain| domain.id == client.enrollment.domain).map(|domain| domain.name))
+}
+
+async fn job_settings(fleet: &Fleet, page: &Page, client: &ClientStatus) -> Vec<Summary> {
+    // An owner may not read the policies, and the page is useful without them.
+    if !page.sees_cluster() || client.is_ended() {
+        return Vec::new();
+    }
+    match read(fleet.session.operator.policies()).await {
+        Ok((_, policies)) => Summary::of_jobs(&Layers::as_read_by(&policies, client)),
+        Err(_) => Vec::new(),
+    }
+}
+
 pub(super) async fn show(
     State(fleet): Shared,
     page: Page,
@@ -206,51 +260,27 @@ pub(super) async fn show(
     Query(paged): Query<Paged>,
 ) -> Result<Response, PageError> {
     let operator = &fleet.session.operator;
-    let (all, knows_connection) = match read_within(CONNECTION_TIMEOUT, Box::pin(operator.clients_anywhere())).await {
-        Ok(all) => (all, true),
-        Err(_) => (read(operator.clients()).await?, false),
-    };
-    let all = fleet.sample.with_days(all);
+    let (all, knows_connection) = list_clients(&fleet).await?;
     let chosen = Chosen::among(&all, &wanted)?;
     let client = &chosen.client;
-    let id = chosen.id;
-    let mut snapshots = read(operator.snapshots(id)).await?;
-    let orders = read(operator.orders(None)).await?;
-    let domains = read(domains(&fleet.session)).await?;
-    // An owner may not read the policies, and the page is useful without them.
-    let policies = if page.sees_cluster() { read(operator.policies()).await.ok() } else { None };
+    let mut snapshots = read(operator.snapshots(chosen.id)).await?;
+    let orders = recent_orders(&fleet, client).await?;
+    let domain = domain_name(&fleet, client).await?;
+    let settings = job_settings(&fleet, &page, client).await;
+    let runs = Runs::fetch(&fleet, &page, client).await;
 
     let now = fleet.now();
     let machine = Machine::new(client);
-    let domain = domains.iter().find(|domain| domain.id == client.enrollment.domain).filter(|_| domains.len() > 1);
-    let domain = domain.map(|domain| domain.name.clone());
-    snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
-    let pager = Pager::new(snapshots.len(), &paged.page, &format!("{}/fleet/{id}", page.base));
-    let own = orders.iter().rev().filter(|(order, _)| order.to == Selector::Client(id)).take(ORDERS_MAX);
-    let own: Vec<&(Order, OrderStatus)> = own.collect();
-    let statuses: Vec<&OrderStatus> = own.iter().map(|(_, status)| status).collect();
-    let authors = Authors::of(&fleet.session, &statuses).await;
-    let orders: Vec<OrderRow> =
-        own.iter().map(|(order, status)| OrderRow::new(&fleet, client, order, status, &authors)).collect();
-    let runs = Runs::fetch(&fleet, &page, client).await;
     let is_busy = client.lease.is_some()
         || machine.health.running().is_some()
         || machine.health.restoring().is_some()
         || orders.iter().any(|order| order.is_awaited);
+
+    snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
+    let pager = Pager::new(snapshots.len(), &paged.page, &format!("{}/fleet/{}", page.base, chosen.id));
     let names = JobNames::of_client(client);
-    let check_row = |it: &PassedCheck| (Moment::new(it.at, now), check::scope_text(it));
-    let held = snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX);
-    let policies = policies.filter(|_| !client.is_ended());
-    let buttons = [
-        ("Back up now", Action::Backup),
-        ("Verify", Action::Verify),
-        ("Pause", Action::Pause),
-        ("Resume", Action::Resume),
-        ("Diagnose", Action::Diagnose),
-        ("Silence alerts (admins)", Action::Silence),
-        ("Add a tag (admins)", Action::Tag),
-        ("Revoke (admins)", Action::Revoke),
-    ];
+    let snapshot_row = |snapshot: &SnapshotRecord| SnapshotRow::new(snapshot, &names, now);
+    let check_row = |passed: &PassedCheck| (Moment::new(passed.at, now), check::scope_text(passed));
     render(&MachinePage {
         facts: machine.facts(now),
         may_be_lost: machine.verdict.grade == Grade::Late || (client.revoked && !client.is_ended()),
@@ -262,19 +292,16 @@ pub(super) async fn show(
         shows_jobs: has_named_job(&snapshots),
         details: details(&machine, domain, knows_connection),
         checks: client.passed_checks().iter().map(check_row).collect(),
-        settings: policies.map(|(_, all)| Summary::of_jobs(&Layers::as_read_by(&all, client))).unwrap_or_default(),
+        settings,
         pause_dates: pause_dates(now),
-        held: held.map(|snapshot| SnapshotRow::new(snapshot, &names, now)).collect(),
+        held: snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX).map(snapshot_row).collect(),
         release_command: release_command(&page, &chosen),
         snapshot_count: human::count(snapshots.len() as u64),
-        snapshots: snapshots[pager.range.clone()]
-            .iter()
-            .map(|snapshot| SnapshotRow::new(snapshot, &names, now))
-            .collect(),
+        snapshots: snapshots[pager.range.clone()].iter().map(snapshot_row).collect(),
         pager,
         orders,
         runs,
-        commands: buttons.map(|(label, action)| (label, action.command(&page, &chosen.word, "TAG"))).to_vec(),
+        commands: BUTTONS.map(|(label, action)| (label, action.command(&page, &chosen.word, "TAG"))).to_vec(),
         machine: chosen,
         page,
     })

@@ -194,8 +194,8 @@ async fn tag(
 ) -> Result<Response, PageError> {
     fleet.require_admin("change tags", "client tag").await?;
     let tag = value_parsers::label(form.tag.trim()).map_err(|why| PageError::invalid(format!("Tag: {why}")))?;
-    let (action, sign, done) =
-        if form.action == Action::Tag { ("tag", '+', "Added") } else { ("untag", '-', "Removed") };
+    let adds = form.action == Action::Tag;
+    let sign = if adds { '+' } else { '-' };
     let changes = [Change::parse(&format!("tags{sign}={tag}")).map_err(PageError::invalid)?];
     let change = |before: &Policies| -> Result<Policies, Failure> {
         let mut after = before.clone();
@@ -206,9 +206,11 @@ async fn tag(
     let amendment = read(Amendment::new(&fleet.session, "", form.preview)).await?;
     let outcome = amendment.apply(&change).await?;
     if form.preview {
+        let action = if adds { "tag" } else { "untag" };
         let inputs = vec![("action".into(), action.into()), ("tag".into(), tag)];
         return render(&Preview::of_tag(page, &client.enrollment, inputs, outcome, command));
     }
+    let done = if adds { "Added" } else { "Removed" };
     let text = shown(&format!("{done} the tag {tag}, in policy revision {}.", outcome.number));
     Ok(saved(&page, &format!("/fleet/{}", client.enrollment.client), text, &outcome, command))
 }

@@ -2,7 +2,10 @@
 
 use control::health::verdict::Grade;
 use node_admin::missing::{self, Facts, Safeguard};
-use protocol::{replicated::IssueKind, wire::ClientStatus};
+use protocol::{
+    replicated::IssueKind,
+    wire::{ClientStatus, StorageHealth},
+};
 
 use super::{
     health::ClusterHealth,
@@ -38,52 +41,83 @@ pub(super) fn find(
     machines: &[Machine<'_>],
     cluster: Option<&ClusterHealth>,
 ) -> Vec<Missing> {
-    let storages = cluster.map_or(&[][..], |cluster| &cluster.storages[..]);
-    let has_alert_target = cluster.and_then(|cluster| cluster.has_alert_target);
-    let lacks_sheet = cluster.is_some_and(|cluster| cluster.lacks_sheet);
-    let link = |path: &str, label: &str| (format!("{}{path}", page.base), label.to_owned());
+    let facts = Facts {
+        clients,
+        storages: cluster.map(|cluster| cluster.storages.as_slice()).unwrap_or_default(),
+        has_alert_target: cluster.and_then(|cluster| cluster.has_alert_target),
+        lacks_sheet: cluster.is_some_and(|cluster| cluster.lacks_sheet),
+    };
 
-    let present = |found: missing::Missing| {
+    let mut lines = Vec::new();
+    for found in missing::find(&facts) {
+        let mut line = Missing::new(&found);
+        match found.safeguard {
+            Safeguard::Kit => line.add_kit_link(page, machines),
+            Safeguard::Sheet if page.is_admin() => line.add_link(page, "/storage/sheet", "Print the sheet"),
+            Safeguard::Sheet => line.commands.push(sheet::print_command(page)),
+            Safeguard::Copy => line.add_copy_links(page, facts.storages),
+            Safeguard::AlertTarget => line.add_link(page, "/alerts/targets", "Add an alert target"),
+            Safeguard::Check => line.add_checks(page, clients, machines),
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+impl Missing {
+    fn new(found: &missing::Missing) -> Self {
         let step = match found.safeguard {
             Safeguard::Kit | Safeguard::Check => found.step.as_str(),
             Safeguard::Sheet => "If this computer is lost, the cluster can be rebuilt only with the sheet.",
             Safeguard::Copy => "If the storage is lost, so are its backups.",
             Safeguard::AlertTarget => "Nobody hears of a backup that fails or is late.",
         };
-        let (links, checks, commands) = Default::default();
-        let mut line = Missing { name: found.safeguard.name(), step: Prose::new(step), links, checks, commands };
-        match found.safeguard {
-            Safeguard::Kit => {
-                let lacks_kit = |it: &&Machine<'_>| it.health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit);
-                let mut lacking = machines.iter().filter(lacks_kit).map(|it| &it.client.enrollment);
-                if let Some(own) = lacking.find(|enrollment| page.is_own_machine(enrollment.client)) {
-                    let label = format!("Print the kit of {}", shown(&own.name));
-                    line.links.push(link(&format!("/fleet/{}/kit", own.client), &label));
-                }
-            }
-            Safeguard::Sheet if page.is_admin() => line.links.push(link("/storage/sheet", "Print the sheet")),
-            Safeguard::Sheet => line.commands.push(sheet::print_command(page)),
-            Safeguard::Copy => {
-                for storage in storages.iter().filter(|storage| storage.copies.is_empty()) {
-                    let path = with_query("/storage/copy", &[("storage", &storage.repository.to_string())]);
-                    let of = if storages.len() > 1 { format!(" of {}", shown(&storage.name)) } else { String::new() };
-                    line.links.push(link(&path, &format!("Add a copy{of}")));
-                }
-            }
-            Safeguard::AlertTarget => line.links.push(link("/alerts/targets", "Add an alert target")),
-            Safeguard::Check => {
-                for client in unchecked(machines).take(BUTTONS_MAX) {
-                    if page.may_order() {
-                        line.checks.push((client.enrollment.client.to_string(), shown(&client.enrollment.name)));
-                    } else {
-                        line.commands.push(Action::Verify.command(page, &command_name(clients, client), ""));
-                    }
-                }
+        Self {
+            name: found.safeguard.name(),
+            step: Prose::new(step),
+            links: Vec::new(),
+            checks: Vec::new(),
+            commands: Vec::new(),
+        }
+    }
+
+    fn add_link(&mut self, page: &Page, path: &str, label: &str) {
+        self.links.push((format!("{}{path}", page.base), label.to_owned()));
+    }
+
+    /// The page can print only the kit of the machine on which it runs.
+    fn add_kit_link(&mut self, page: &Page, machines: &[Machine<'_>]) {
+        let Some(own) = machines.iter().find(|machine| page.is_own_machine(machine.client.enrollment.client)) else {
+            return;
+        };
+        if own.health.issues.iter().any(|issue| issue.kind == IssueKind::NoKit) {
+            let enrollment = &own.client.enrollment;
+            let label = format!("Print the kit of {}", shown(&enrollment.name));
+            self.add_link(page, &format!("/fleet/{}/kit", enrollment.client), &label);
+        }
+    }
+
+    fn add_copy_links(&mut self, page: &Page, storages: &[StorageHealth]) {
+        for storage in storages.iter().filter(|storage| storage.copies.is_empty()) {
+            let path = with_query("/storage/copy", &[("storage", &storage.repository.to_string())]);
+            let label = if storages.len() > 1 {
+                format!("Add a copy of {}", shown(&storage.name))
+            } else {
+                "Add a copy".into()
+            };
+            self.add_link(page, &path, &label);
+        }
+    }
+
+    fn add_checks(&mut self, page: &Page, clients: &[ClientStatus], machines: &[Machine<'_>]) {
+        for client in unchecked(machines).take(BUTTONS_MAX) {
+            if page.may_order() {
+                self.checks.push((client.enrollment.client.to_string(), shown(&client.enrollment.name)));
+            } else {
+                self.commands.push(Action::Verify.command(page, &command_name(clients, client), ""));
             }
         }
-        line
-    };
-    missing::find(&Facts { clients, storages, has_alert_target, lacks_sheet }).into_iter().map(present).collect()
+    }
 }
 
 /// The machines that have a snapshot to check, and have never passed a check.

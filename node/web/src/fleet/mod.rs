@@ -47,7 +47,11 @@ use axum::{
     Router, middleware,
     routing::{get, post},
 };
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{
+    command,
+    error::{CliError, ErrorCode},
+    session::OperatorSession,
+};
 use protocol::{crypto::encryption::EncryptedBox, time::UnixMillis};
 
 pub use self::{overview::fleet_html, sample::SampleHistory};
@@ -108,7 +112,7 @@ impl Fleet {
         // The service must also start during an outage, so each request repeats this check.
         if is_service
             && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.access())).await
-            && error.code == "denied"
+            && error.code == ErrorCode::Denied
         {
             return Err(error);
         }
@@ -158,8 +162,11 @@ async fn read_within<T, E: Into<PageError>>(
 ) -> Result<T, PageError> {
     match tokio::time::timeout(limit, query).await {
         Ok(answer) => answer.map_err(Into::into),
-        Err(_) => Err(CliError::new("retry", "the orchestrators are unreachable or have no quorum")
-            .hint("No stored data is lost. Check that they are running; `nuthatch status` shows which ones answer.")
+        Err(_) => Err(CliError::retry("the orchestrators are unreachable or have no quorum")
+            .hint(format!(
+                "No stored data is lost. Check that they are running; {} shows which ones answer.",
+                command!("nuthatch status")
+            ))
             .into()),
     }
 }

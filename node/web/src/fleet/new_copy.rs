@@ -195,7 +195,7 @@ impl CopyPage {
         let mut receiver = start(fleet.clone(), NewCopy::of_storage(&name, &self.form.storage), target);
         let sentences = match tokio::time::timeout(WAIT_MAX, &mut receiver).await {
             Ok(Ok(outcome)) => outcome?,
-            Ok(Err(_)) => return Err(CliError::new("internal", "the task that adds the copy has ended").into()),
+            Ok(Err(_)) => return Err(CliError::internal("the task that adds the copy has ended").into()),
             Err(_) => vec![
                 format!("The copy {name} is still being tested and filled. This page will show the result."),
                 "Keep this page's server running until then.".into(),

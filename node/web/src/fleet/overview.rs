@@ -7,7 +7,7 @@ use axum::{
     extract::{Query, State},
     response::{IntoResponse as _, Response},
 };
-use control::health::verdict::{Coverage, Grade, LastGood};
+use control::health::verdict::{Coverage, Grade, LastGood, MachineVerdict};
 use node_host::human;
 use protocol::{replicated::IssueKind, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
@@ -33,16 +33,27 @@ const TAGS_MAX: usize = 200;
 /// A phone shows this many machines without the search and the filters, which would push them down.
 const SHORT_LIST_MAX: usize = 8;
 
-type Test = fn(&Machine<'_>) -> bool;
+/// A choice of machines that the page offers.
+#[derive(Clone, Copy)]
+struct Category {
+    /// The value of the parameter `show`.
+    show: &'static str,
+    label: &'static str,
+    contains: fn(&MachineVerdict) -> bool,
+}
 
-/// The value of the parameter `show`, the label and the test of each filter.
-const FILTERS: [(&str, &str, Test); 6] = [
-    ("", "All", |it| it.verdict.grade != Grade::Revoked),
-    ("attention", "Needs attention", |it| it.verdict.needs_attention()),
-    ("late", "Late", |it| it.verdict.grade == Grade::Late),
-    ("protected", "Protected", |it| it.verdict.is_protected),
-    ("new", "No backup yet", |it| it.verdict.grade != Grade::Revoked && it.verdict.last_good == LastGood::Never),
-    ("revoked", "Revoked", |it| it.verdict.grade == Grade::Revoked),
+/// The first category is the default.
+const CATEGORIES: [Category; 6] = [
+    Category { show: "", label: "All", contains: |verdict| verdict.grade != Grade::Revoked },
+    Category { show: "attention", label: "Needs attention", contains: |verdict| verdict.needs_attention() },
+    Category { show: "late", label: "Late", contains: |verdict| verdict.grade == Grade::Late },
+    Category { show: "protected", label: "Protected", contains: |verdict| verdict.is_protected },
+    Category {
+        show: "new",
+        label: "No backup yet",
+        contains: |verdict| verdict.grade != Grade::Revoked && verdict.last_good == LastGood::Never,
+    },
+    Category { show: "revoked", label: "Revoked", contains: |verdict| verdict.grade == Grade::Revoked },
 ];
 
 #[derive(Default, Deserialize)]
@@ -105,6 +116,30 @@ impl Selection {
         with_query(&format!("{base}/fleet"), &[("q", &self.q), ("tag", &self.tag), ("show", show), ("sort", sort)])
     }
 
+    fn category(&self) -> Category {
+        CATEGORIES.into_iter().find(|category| category.show == self.show).unwrap_or(CATEGORIES[0])
+    }
+
+    /// The links to the categories that have machines, and to the default and the current one.
+    fn filters(&self, base: &str, machines: &[Machine<'_>]) -> Vec<Filter> {
+        let mut filters = Vec::new();
+        for Category { show, label, contains } in CATEGORIES {
+            let count = machines.iter().filter(|machine| contains(&machine.verdict)).count() as u64;
+            let is_current = show == self.category().show;
+            if count > 0 || is_current || show.is_empty() {
+                let href = self.href(base, show, &self.sort);
+                filters.push(Filter { href, label, count: human::count(count), is_current });
+            }
+        }
+        filters
+    }
+
+    fn tag_menu(&self, machines: &[Machine<'_>]) -> Vec<Tag> {
+        let tags: BTreeSet<&String> = machines.iter().flat_map(|machine| &machine.health.tags).collect();
+        let entry = |tag: &String| Tag { value: tag.clone(), label: shown(tag), is_current: *tag == self.tag };
+        tags.into_iter().take(TAGS_MAX).map(entry).collect()
+    }
+
     /// Keeps the machines that have the tag, and each word of the search in their name, their tags or their id.
     fn search(&self, machines: &mut Vec<Machine<'_>>) {
         let query = self.q.to_lowercase();
@@ -130,6 +165,22 @@ impl Selection {
     }
 }
 
+/// The number of all snapshots, and the age of the newest.
+fn totals(clients: &[ClientStatus], now: UnixMillis) -> String {
+    let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
+    let mut totals = human::counted(snapshots, "snapshot");
+    if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
+        totals += &format!(", the newest from {} ago", human::roughly(now.since(newest)));
+    }
+    totals
+}
+
+fn notes(cluster: &ClusterHealth) -> Vec<Issue> {
+    // "Still missing" already says that a storage has no copy.
+    let notes = cluster.cluster_issues.notes();
+    notes.filter(|note| note.kind != IssueKind::NoCopy || cluster.storages.is_empty()).map(Issue::of).collect()
+}
+
 impl Overview {
     fn new(
         page: Page,
@@ -143,40 +194,27 @@ impl Overview {
         let coverage = Coverage::count(machines.iter().map(|machine| machine.verdict.clone()));
         let (headline, tone) = headline(coverage, cluster_issues);
         let missing = missing::find(&page, clients, &machines, cluster);
-        let snapshots = clients.iter().map(|client| client.snapshots).fold(0, u64::saturating_add);
-        let mut totals = human::counted(snapshots, "snapshot");
-        if let Some(newest) = clients.iter().filter_map(|client| client.newest).max() {
-            totals += &format!(", the newest from {} ago", human::roughly(now.since(newest)));
-        }
-        let tags: BTreeSet<&String> = machines.iter().flat_map(|it| &it.health.tags).collect();
-        let tag = |tag: &String| Tag { value: tag.clone(), label: shown(tag), is_current: *tag == selection.tag };
-        let tags = tags.into_iter().take(TAGS_MAX).map(tag).collect();
+        let tags = selection.tag_menu(&machines);
 
+        // The filters count the machines that the search has found, in all categories.
         selection.search(&mut machines);
-        let (current, _, test) = FILTERS.into_iter().find(|it| it.0 == selection.show).unwrap_or(FILTERS[0]);
-        let mut filters = Vec::new();
-        for (show, label, test) in FILTERS {
-            let count = machines.iter().filter(|it| test(it)).count() as u64;
-            let is_current = show == current;
-            if count > 0 || is_current || show.is_empty() {
-                let href = selection.href(&page.base, show, &selection.sort);
-                filters.push(Filter { href, label, count: human::count(count), is_current });
-            }
-        }
-        machines.retain(test);
+        let filters = selection.filters(&page.base, &machines);
+        let category = selection.category();
+        machines.retain(|machine| (category.contains)(&machine.verdict));
         selection.sort(&mut machines);
-        let pager = Pager::new(machines.len(), &selection.page, &selection.href(&page.base, current, &selection.sort));
+
+        let href = selection.href(&page.base, category.show, &selection.sort);
+        let pager = Pager::new(machines.len(), &selection.page, &href);
         let rows: Vec<Facts> = machines[pager.range.clone()].iter().map(|machine| machine.facts(now)).collect();
-        let is_empty = clients.is_empty();
-        let command = page.operator_command("token create");
-        let is_busy = cluster.is_none() || rows.iter().any(|row| row.current.as_ref().is_some_and(|it| it.is_running));
-        let storages = cluster.map_or(&[][..], |cluster| &cluster.storages[..]);
-        let notes = cluster_issues.into_iter().flat_map(|cluster_issues| cluster_issues.notes());
+        let has_running_backup = rows.iter().filter_map(|row| row.current.as_ref()).any(|backup| backup.is_running);
+        let storages = cluster.map(|cluster| cluster.storages.as_slice()).unwrap_or_default();
         Self {
-            refresh_secs: refresh_secs(is_busy, clients.len()),
+            refresh_secs: refresh_secs(cluster.is_none() || has_running_backup, clients.len()),
             issues: cluster_issues.map(health::issues).unwrap_or_default(),
-            // "Still missing" already says that a storage has no copy.
-            notes: notes.filter(|it| it.kind != IssueKind::NoCopy || storages.is_empty()).map(Issue::of).collect(),
+            notes: cluster.map(notes).unwrap_or_default(),
+            totals: totals(clients, now),
+            is_empty: clients.is_empty(),
+            command: page.operator_command("token create"),
             storages: storages.iter().map(|storage| StorageCards::new(storage, now)).collect(),
             is_short: rows.len() == clients.len() && rows.len() <= SHORT_LIST_MAX,
             has_copies: rows.iter().any(|row| row.copied.is_some()),
@@ -184,14 +222,11 @@ impl Overview {
             selection,
             headline,
             tone,
-            totals,
             missing,
-            is_empty,
             filters,
             tags,
             rows,
             pager,
-            command,
         }
     }
 
@@ -261,8 +296,17 @@ mod tests {
             former: None,
             more: Default::default(),
         };
-        let (revoked, connected, snapshots, lease, machines, more) = Default::default();
-        let mut status = ClientStatus { enrollment, revoked, connected, snapshots, newest, lease, machines, more };
+
+        let mut status = ClientStatus {
+            enrollment,
+            revoked: false,
+            connected: false,
+            snapshots: 0,
+            newest,
+            lease: None,
+            machines: Vec::new(),
+            more: Default::default(),
+        };
         let issue = issue.map(|(kind, severity)| HealthIssue {
             kind: kind.into(),
             severity,

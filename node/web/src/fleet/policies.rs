@@ -92,7 +92,10 @@ pub(super) struct Diff {
 impl Diff {
     pub(super) fn new(mut changes: Vec<Difference>) -> Self {
         for Difference { who, removed, added } in &mut changes {
-            removed.iter_mut().chain(added).chain([who]).for_each(|text| *text = shown(text));
+            *who = shown(who);
+            for text in removed.iter_mut().chain(added) {
+                *text = shown(text);
+            }
         }
         Self { changes }
     }

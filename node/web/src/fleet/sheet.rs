@@ -10,7 +10,7 @@ use axum::{
     extract::{Path, State},
     response::{IntoResponse as _, Response},
 };
-use node_session::{error::CliError, home::sheet::Sheet};
+use node_session::{command, error::CliError, home::sheet::Sheet};
 use serde::Deserialize;
 
 use super::{Fleet, Shared, chosen::Chosen, read};
@@ -57,8 +57,10 @@ impl SheetPage {
 
     async fn of_machine(page: Page, data_dir: &std::path::Path) -> Result<Self, PageError> {
         let paper = Box::pin(steps::enrolled(data_dir)).await?.and_then(|machine| machine.kit).ok_or_else(|| {
-            PageError::not_found("the recovery kit has been checked, and is no longer on this machine")
-                .hint("To print it again from your copy, run `nuthatch key export --page kit.html`.")
+            PageError::not_found("the recovery kit has been checked, and is no longer on this machine").hint(format!(
+                "To print it again from your copy, run {}.",
+                command!("nuthatch key export --page kit.html").as_written()
+            ))
         })?;
         let command = page.client_command("key export").option("--page", "kit.html");
         let question = Some("Type the fifteen words from the paper. The kit is then removed from this machine.");
@@ -98,7 +100,7 @@ pub(super) async fn confirm(
 async fn own_data_dir(fleet: &Fleet, page: &Page, wanted: &str) -> Result<PathBuf, PageError> {
     let machine = Chosen::find(fleet, wanted).await?;
     fleet.data_dir.clone().filter(|_| page.is_own_machine(machine.id)).ok_or_else(|| {
-        let refusal = CliError::new("denied", "only the machine itself has its recovery kit");
+        let refusal = CliError::denied("only the machine itself has its recovery kit");
         refusal.hint("Print it there with the command `key export`.").into()
     })
 }

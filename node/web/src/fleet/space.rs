@@ -4,6 +4,7 @@ use askama::Template;
 use control::{cluster_health::space, copies, locks};
 use node_host::human;
 use protocol::{
+    replicated::CopyProgress,
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies, StorageHealth},
 };
@@ -34,20 +35,20 @@ impl Gauge {
                 None => format!("{} stored", human::bytes(storage.stored)),
             },
             percent: storage.space.map(|space| space.percent_used()),
-            summary: match storage.space {
-                Some(it) => {
-                    let forecast = space::forecast(&it).filter(|_| it.free > 0).map(|phrase| format!("; {phrase}"));
-                    format!(
-                        "{}% of {} used{}",
-                        it.percent_used(),
-                        human::bytes(it.capacity),
-                        forecast.unwrap_or_default()
-                    )
-                }
-                None => "Its capacity is unknown.".into(),
-            },
+            summary: space_summary(storage),
         }
     }
+}
+
+fn space_summary(storage: &StorageHealth) -> String {
+    let Some(disk) = storage.space else { return "Its capacity is unknown.".into() };
+    let mut summary = format!("{}% of {} used", disk.percent_used(), human::bytes(disk.capacity));
+    if disk.free > 0
+        && let Some(forecast) = space::forecast(&disk)
+    {
+        summary += &format!("; {forecast}");
+    }
+    summary
 }
 
 /// The two cards about one storage on the fleet page.
@@ -91,40 +92,55 @@ impl CopyRow {
 
     fn new(copy: &LocationStatus, now: UnixMillis) -> Self {
         let state = &copy.state;
-        let badge = match (&state.progress, &state.error, &state.round) {
-            _ if state.sweep.as_ref().is_some_and(|sweep| sweep.problem.is_some()) => {
-                Badge::new("warning", "check failed")
-            }
-            _ if copies::is_late(copy, now) => Badge::new("warning", "late"),
-            _ if copy.settings.has_write_cache() => Badge::new("warning", "write cache"),
-            (Some(progress), ..) => Badge::new("info", progress.phase.name()),
-            _ if copies::is_incomplete(state) => Badge::new("warning", "incomplete"),
-            (_, Some(_), _) if copy.settings.is_disk() => Badge::new("neutral", "offline"),
-            (_, Some(_), _) => Badge::new("warning", "retrying"),
-            (.., Some(round)) if round.stored == 0 => Badge::new("neutral", "empty"),
-            (.., Some(_)) => Badge::new("good", "complete"),
-            (.., None) => Badge::new("info", "starting"),
-        };
         let progress = state.progress.filter(|progress| progress.bytes_total > 0);
-        let remark = match (progress, &state.error) {
-            (Some(it), _) => {
-                let left = it
-                    .remaining_secs()
-                    .map(|secs| format!(", about {} left", human::roughly(secs.saturating_mul(1000))));
-                format!("{} of {}{}", human::bytes(it.bytes), human::bytes(it.bytes_total), left.unwrap_or_default())
-            }
+        let remark = match (&progress, &state.error) {
+            (Some(progress), _) => progress_text(progress),
             (None, Some(error)) => shown(&format!("Since {}: {}", human::time(error.since), error.message)),
             (None, None) => String::new(),
         };
         Self {
             name: shown(&copy.name),
             url: shown(&copy.settings.remote().unwrap_or_else(|| copy.url.clone())),
-            badge,
+            badge: copy_badge(copy, now),
             age: Moment::or(copies::complete_as_of(state), now, "–"),
             size: state.round.map_or_else(|| "–".into(), |round| human::bytes(round.stored)),
             checked: Moment::or(state.sweep.as_ref().map(|sweep| sweep.at), now, "not yet"),
             remark,
-            percent: progress.map(|it| it.bytes.saturating_mul(100) / it.bytes_total),
+            percent: progress.map(|progress| progress.bytes.saturating_mul(100) / progress.bytes_total),
         }
     }
+}
+
+/// The most urgent fact about a copy.
+fn copy_badge(copy: &LocationStatus, now: UnixMillis) -> Badge {
+    let state = &copy.state;
+    if state.sweep.as_ref().is_some_and(|sweep| sweep.problem.is_some()) {
+        Badge::new("warning", "check failed")
+    } else if copies::is_late(copy, now) {
+        Badge::new("warning", "late")
+    } else if copy.settings.has_write_cache() {
+        Badge::new("warning", "write cache")
+    } else if let Some(progress) = &state.progress {
+        Badge::new("info", progress.phase.name())
+    } else if copies::is_incomplete(state) {
+        Badge::new("warning", "incomplete")
+    } else if state.error.is_some() && copy.settings.is_disk() {
+        Badge::new("neutral", "offline")
+    } else if state.error.is_some() {
+        Badge::new("warning", "retrying")
+    } else {
+        match state.round {
+            Some(round) if round.stored == 0 => Badge::new("neutral", "empty"),
+            Some(_) => Badge::new("good", "complete"),
+            None => Badge::new("info", "starting"),
+        }
+    }
+}
+
+fn progress_text(progress: &CopyProgress) -> String {
+    let mut text = format!("{} of {}", human::bytes(progress.bytes), human::bytes(progress.bytes_total));
+    if let Some(seconds) = progress.remaining_secs() {
+        text += &format!(", about {} left", human::roughly(seconds.saturating_mul(1000)));
+    }
+    text
 }

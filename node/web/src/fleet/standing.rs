@@ -61,7 +61,7 @@ impl<'a> Machine<'a> {
         self.health.report.as_ref().and_then(|(_, report)| report.paused).is_some_and(|until| until > now)
     }
 
-    pub(super) fn facts(&self, now: UnixMillis) -> Facts {
+    fn badge(&self) -> Badge {
         let verdict = &self.verdict;
         let word = match verdict.grade {
             Grade::New => "no backup yet",
@@ -69,31 +69,41 @@ impl<'a> Machine<'a> {
             Grade::Good => "protected",
             Grade::Late | Grade::Critical | Grade::Warning | Grade::Unknown | Grade::Revoked => verdict.word(),
         };
-        let badge = Badge::new(verdict.tone().name(), &word.replace("no_kit", "no recovery kit"));
-        let next = if self.is_paused(now) && self.client.lease.is_none() {
+        Badge::new(verdict.tone().name(), &word.replace("no_kit", "no recovery kit"))
+    }
+
+    fn next_backup(&self, now: UnixMillis) -> Moment {
+        if self.is_paused(now) && self.client.lease.is_none() {
             Moment::or(None, now, "paused")
         } else {
             Moment::or(None, now, &activity::next_backup(self.client, now))
-        };
+        }
+    }
+
+    fn current_backup(&self, now: UnixMillis) -> Option<CurrentBackup> {
+        let text = activity::of_client(self.client, now)?;
         let running = self.health.running();
         let restoring = self.health.restoring();
-        let is_at_work = self.client.lease.is_some() || restoring.is_some();
-        let current = activity::of_client(self.client, now).map(|text| CurrentBackup {
-            text: label(&text),
-            is_running: running.map_or(is_at_work, |running| running.waits.is_none()),
-            percent: activity::percent(running, restoring),
-        });
+        let is_running = match running {
+            Some(backup) => backup.waits.is_none(),
+            None => self.client.lease.is_some() || restoring.is_some(),
+        };
+        Some(CurrentBackup { text: label(&text), is_running, percent: activity::percent(running, restoring) })
+    }
+
+    pub(super) fn facts(&self, now: UnixMillis) -> Facts {
+        let verdict = &self.verdict;
         let activity = self.client.activity();
         let last_check = self.client.last_passed_check();
         Facts {
             id: self.client.enrollment.client.to_string(),
             name: shown(&self.client.enrollment.name),
             tags: self.health.tags.iter().map(|tag| shown(tag)).collect(),
-            badge,
+            badge: self.badge(),
             is_silenced: verdict.is_silenced,
             last: Moment::or(verdict.last_good.time(), now, verdict.last_good.placeholder("never")),
-            next,
-            current,
+            next: self.next_backup(now),
+            current: self.current_backup(now),
             copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
             checked: Moment::or(last_check.as_ref().map(|it| it.at), now, "never"),
             check_share: last_check.as_ref().and_then(check::share_text),
@@ -141,7 +151,9 @@ fn summarize(coverage: Option<Coverage>) -> String {
         (total - protected - critical, "has no backup yet", "have no backup yet"),
         (manual, "is not scheduled", "are not scheduled"),
     ];
-    groups.extend((protected == total).then_some((with_issues, "has a warning", "have warnings")));
+    if protected == total {
+        groups.push((with_issues, "has a warning", "have warnings"));
+    }
     for (number, one, many) in groups.into_iter().filter(|group| group.0 > 0) {
         let subject = if total == 1 { "it".to_owned() } else { human::count(number) };
         sentence += &format!("; {subject} {}", if number == 1 { one } else { many });

@@ -21,6 +21,7 @@ use serde::Deserialize;
 use super::{
     Shared,
     activity::SpaceChart,
+    health::ClusterHealth,
     read,
     space::{CopyRow, Gauge},
     widgets::{Badge, Issue, Moment, Pager, shown, with_query},
@@ -30,6 +31,12 @@ use crate::{
     error::PageError,
     page::{Page, Prose, render},
 };
+
+// The labels of the figures that the page always shows.
+const STORED: &str = "Stored";
+const NEEDED: &str = "Needed";
+const SAVED: &str = "Saved by deduplication";
+const FREEABLE: &str = "A prune would free";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -114,22 +121,36 @@ impl DomainRow {
             Some(_) => Badge::new("good", "finished"),
             None => Badge::new("neutral", "never pruned"),
         };
-        let last = domain.last.as_ref();
-        let notes = [
-            activity(domain).map(|(activity, count)| format!("Now {activity}{count}.")),
-            domain.progress.as_ref().and_then(|it| it.error.as_ref()).map(|why| format!("It keeps failing: {why}.")),
-            last.map(|last| {
-                let purged = human::counted(last.totals.snapshots, "snapshot");
-                let at = human::time(last.at);
-                let freed = human::bytes(last.totals.bytes_freed());
-                format!("The last run ended at {at}. It purged {purged} and freed {freed}.")
-            }),
-            last.and_then(|last| last.problem.as_ref()).map(|why| format!("It stopped early: {why}.")),
-            domain.measure_error.as_ref().map(|why| format!("The last measurement failed: {why}.")),
-            domain.usage.as_ref().and_then(|it| it.blocked.as_ref()).map(|why| format!("A prune would stop: {why}.")),
-        ];
-        Self { name: shown(&domain.name), badge, notes: notes.iter().flatten().map(|note| Prose::new(note)).collect() }
+        let notes = pruning_notes(domain).iter().map(|note| Prose::new(note)).collect();
+        Self { name: shown(&domain.name), badge, notes }
     }
+}
+
+/// The sentences about a domain's present prune, its last one and its last measurement.
+fn pruning_notes(domain: &DomainPruning) -> Vec<String> {
+    let mut notes = Vec::new();
+    if let Some((activity, count)) = activity(domain) {
+        notes.push(format!("Now {activity}{count}."));
+    }
+    if let Some(why) = domain.progress.as_ref().and_then(|progress| progress.error.as_ref()) {
+        notes.push(format!("It keeps failing: {why}."));
+    }
+    if let Some(last) = &domain.last {
+        let at = human::time(last.at);
+        let purged = human::counted(last.totals.snapshots, "snapshot");
+        let freed = human::bytes(last.totals.bytes_freed());
+        notes.push(format!("The last run ended at {at}. It purged {purged} and freed {freed}."));
+        if let Some(why) = &last.problem {
+            notes.push(format!("It stopped early: {why}."));
+        }
+    }
+    if let Some(why) = &domain.measure_error {
+        notes.push(format!("The last measurement failed: {why}."));
+    }
+    if let Some(why) = domain.usage.as_ref().and_then(|usage| usage.blocked.as_ref()) {
+        notes.push(format!("A prune would stop: {why}."));
+    }
+    notes
 }
 
 /// Whether the measurements found no snapshot, and data has been stored since. Their zeros would then mislead.
@@ -141,40 +162,69 @@ fn is_before_first_backup(measured: &[&Usage], current: Option<u64>) -> bool {
 }
 
 /// Sums the last measurements of all domains. `current` is today's estimate of the stored bytes.
-fn figures(mut measured: Vec<&Usage>, current: Option<u64>) -> Vec<(&'static str, String, String)> {
-    let mut absent = "Not measured yet";
+fn figures(measured: Vec<&Usage>, current: Option<u64>) -> Vec<(&'static str, String, String)> {
     if is_before_first_backup(&measured, current) {
-        measured.clear();
-        absent = "Not measured since the first backup";
+        return unmeasured_figures(current, "Not measured since the first backup");
     }
-    let sum = |figure: fn(&Usage) -> u64| measured.iter().copied().map(figure).reduce(u64::saturating_add);
-    let figure = |label, bytes: Option<u64>, caption: String| match bytes {
-        Some(bytes) => (label, human::bytes(bytes), caption),
-        None => (label, "–".to_owned(), absent.to_owned()),
-    };
-    let live = sum(|it| it.live);
-    let referenced = sum(|it| it.referenced).unwrap_or(0);
-    let saved = live.map(|live| referenced.saturating_sub(live));
-    let share = human::percent(saved.unwrap_or(0), referenced.max(1));
-    let [snapshots, due] = [sum(|it| it.snapshots), sum(|it| it.snapshots_due)]
-        .map(|count| human::counted(count.unwrap_or(0), "snapshot"));
+    if measured.is_empty() {
+        return unmeasured_figures(current, "Not measured yet");
+    }
+
+    let sum = |figure: fn(&Usage) -> u64| measured.iter().copied().map(figure).fold(0, u64::saturating_add);
+    let stored = current.unwrap_or(sum(|usage| usage.stored));
+    let live = sum(|usage| usage.live);
+    let referenced = sum(|usage| usage.referenced);
+    let saved = referenced.saturating_sub(live);
+    let saved_share = human::percent(saved, referenced.max(1));
+    let snapshots = human::counted(sum(|usage| usage.snapshots), "snapshot");
+    let due = human::counted(sum(|usage| usage.snapshots_due), "snapshot");
     let mut figures = vec![
-        figure("Stored", current.or(sum(|it| it.stored)), "Compressed and encrypted".into()),
-        figure("Needed", live, format!("By {snapshots} when last measured")),
-        figure("Saved by deduplication", saved, format!("{share} of {}", human::bytes(referenced))),
-        figure("A prune would free", sum(|it| it.freeable), format!("{due} to purge")),
+        stored_figure(stored),
+        (NEEDED, human::bytes(live), format!("By {snapshots} when last measured")),
+        (SAVED, human::bytes(saved), format!("{saved_share} of {}", human::bytes(referenced))),
+        (FREEABLE, human::bytes(sum(|usage| usage.freeable)), format!("{due} to purge")),
     ];
-    let held = [
-        ("Unfinished backups", sum(|it| it.pending), "Uploaded by backups that run, wait or were interrupted"),
-        ("Forgotten snapshots", sum(|it| it.forgotten), "Kept while they can be undeleted"),
-    ];
-    let held = held.into_iter().filter(|(_, bytes, _)| *bytes > Some(0));
-    figures.extend(held.map(|(label, bytes, caption)| figure(label, bytes, caption.into())));
+
+    let pending = sum(|usage| usage.pending);
+    if pending > 0 {
+        let caption = "Uploaded by backups that run, wait or were interrupted";
+        figures.push(("Unfinished backups", human::bytes(pending), caption.into()));
+    }
+    let forgotten = sum(|usage| usage.forgotten);
+    if forgotten > 0 {
+        figures.push(("Forgotten snapshots", human::bytes(forgotten), "Kept while they can be undeleted".into()));
+    }
     figures
+}
+
+fn unmeasured_figures(current: Option<u64>, reason: &str) -> Vec<(&'static str, String, String)> {
+    let unknown = |label| (label, "–".to_owned(), reason.to_owned());
+    let stored = current.map_or_else(|| unknown(STORED), stored_figure);
+    vec![stored, unknown(NEEDED), unknown(SAVED), unknown(FREEABLE)]
+}
+
+fn stored_figure(bytes: u64) -> (&'static str, String, String) {
+    (STORED, human::bytes(bytes), "Compressed and encrypted".into())
 }
 
 fn measure_command(page: &Page, storage: &StoragePruning) -> CommandLine {
     page.operator_command("storage usage").arg(&storage.name)
+}
+
+fn commands(page: &Page, storage: &StoragePruning) -> Vec<(&'static str, CommandLine)> {
+    vec![
+        ("Measure", measure_command(page, storage)),
+        ("Preview how to free space", page.operator_command("storage free").arg(&storage.name)),
+        ("State the capacity of a bucket", measure_command(page, storage).option("--capacity", "2TB")),
+    ]
+}
+
+/// The cluster's problems and warnings that are about one storage or its copies.
+fn issues_about(storage_name: &str, cluster: &ClusterHealth) -> Vec<Issue> {
+    // A finding about a copy names it as `STORAGE/COPY`.
+    let copy_prefix = format!("{storage_name}/");
+    let all = cluster.cluster_issues.problems().chain(cluster.cluster_issues.warnings());
+    all.filter(|issue| issue.about == storage_name || issue.about.starts_with(&copy_prefix)).map(Issue::of).collect()
 }
 
 pub(super) async fn show(
@@ -188,23 +238,27 @@ pub(super) async fn show(
     let Some(storage) = wanted.or(status.storages.first()) else { return render(&NoStorage { page }) };
     let history = fleet.sample.with_usage(read(operator.usage_history(storage.repository)).await?);
     let mut clients = read(operator.usage(storage.repository)).await?;
-    let copies = read(operator.call(GetCopies {})).await.unwrap_or_default();
-    let copies = copies.iter().find(|it| it.repository == storage.repository);
+    let all_copies = read(operator.call(GetCopies {})).await.unwrap_or_default();
+    let copies = all_copies.iter().find(|copies| copies.repository == storage.repository);
     let cluster = fleet.health().await;
-    let health = cluster.as_ref().and_then(|it| it.storages.iter().find(|it| it.repository == storage.repository));
-    // A finding about a copy names it as `STORAGE/COPY`.
-    let copy_prefix = format!("{}/", storage.name);
-    let cluster_issues = cluster.iter().flat_map(|it| it.cluster_issues.problems().chain(it.cluster_issues.warnings()));
-    let issues = cluster_issues.filter(|it| it.about == storage.name || it.about.starts_with(&copy_prefix));
-    let is_busy = cluster.is_none()
-        || storage.domains.iter().any(|domain| domain.is_measuring)
-        || copies.is_some_and(|it| it.copies.iter().any(|copy| copy.state.progress.is_some()));
+
+    let mut issues = Vec::new();
+    let mut health = None;
+    if let Some(cluster) = &cluster {
+        issues = issues_about(&storage.name, cluster);
+        health = cluster.storages.iter().find(|health| health.repository == storage.repository);
+    }
+    issues.extend(fleet.copy_jobs.late_outcome(fleet.now()));
+    let is_measuring = storage.domains.iter().any(|domain| domain.is_measuring);
+    let is_copying = copies.is_some_and(|copies| copies.copies.iter().any(|copy| copy.state.progress.is_some()));
+    let is_busy = cluster.is_none() || is_measuring || is_copying;
 
     clients.sort_by_key(|client| Reverse(total(client)));
     let repository = storage.repository.to_string();
     let largest = clients.first().map_or(0, total);
     let href = with_query(&format!("{}/storage", page.base), &[("storage", &repository)]);
     let pager = Pager::new(clients.len(), &selection.page, &href);
+
     let others = status.storages.iter().filter(|other| other.repository != storage.repository);
     let usages: Vec<&Usage> = storage.domains.iter().filter_map(|domain| domain.usage.as_ref()).collect();
     let measured: Option<UnixMillis> = usages.iter().map(|usage| usage.at).min();
@@ -213,13 +267,9 @@ pub(super) async fn show(
         repository,
         others: others.map(|other| (other.repository.to_string(), shown(&other.name))).collect(),
         refresh_secs: if is_busy { 2 } else { 15 },
-        issues: issues.map(Issue::of).chain(fleet.copy_jobs.late_outcome(fleet.now())).collect(),
+        issues,
         gauge: health.map(|health| Gauge::new(health, fleet.now())),
-        commands: vec![
-            ("Measure", measure_command(&page, storage)),
-            ("Preview how to free space", page.operator_command("storage free").arg(&storage.name)),
-            ("State the capacity of a bucket", measure_command(&page, storage).option("--capacity", "2TB")),
-        ],
+        commands: commands(&page, storage),
         copies: copies.map(|copies| CopyRow::all(copies, fleet.now())),
         figures: figures(usages, history.last().map(|sample| sample.stored)),
         measured: Moment::or(measured, fleet.now(), "never"),

@@ -19,7 +19,7 @@ use axum::{
 use env::Clock as _;
 use futures_util::StreamExt as _;
 use node_host::{SystemClock, desktop, os};
-use node_session::error::CliError;
+use node_session::{command, error::CliError};
 use tokio::time::Instant;
 
 use crate::{security, server::Server};
@@ -86,8 +86,8 @@ impl Drop for RedirectFile {
 /// Opens the browser, and completes when the server is idle.
 pub(crate) async fn open_until_idle(server: &Server) -> Result<(), CliError> {
     let cannot_open = |error: io::Error| {
-        CliError::new("internal", format!("cannot open the browser: {error}"))
-            .hint("Run `nuthatch web`, and open the link that it prints.")
+        CliError::internal(format!("cannot open the browser: {error}"))
+            .hint(format!("Run {}, and open the link that it prints.", command!("nuthatch web")))
     };
     let clock = SystemClock::new();
     let began = Instant::now();

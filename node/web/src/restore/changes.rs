@@ -202,7 +202,8 @@ pub(super) async fn show(
     let chosen = state.snapshot_or_latest(&address).await?;
     let Some(chosen) = chosen else { return Ok(Redirect::to(&format!("{}/restore", page.base)).into_response()) };
     let (earlier, later) = pair(&state, chosen, &comparison.since).await?;
-    let ids = [earlier.record.id, later.record.id];
+    let earlier_id = earlier.record.id;
+    let later_id = later.record.id;
     let sources = [display::sources(&earlier), display::sources(&later)].concat();
     let folder = if address.path.is_empty() { folder_of(&state, &later, &sources).await? } else { address.path()? };
 
@@ -213,7 +214,7 @@ pub(super) async fn show(
     let after = later.contents.clone()?;
     let mut found = Collector {
         folder: &folder,
-        snapshots: ids,
+        snapshots: [earlier_id, later_id],
         hides_below: state.is_own_files.then_some(sources),
         shows_hidden: address.hidden,
         to_skip: comparison.skip,
@@ -226,20 +227,22 @@ pub(super) async fn show(
     Box::pin(repo::compare(&view, &before, &after, &folder, &mut visit)).await?;
 
     let query = |hidden: bool, skip: usize| {
-        format!("{}&since={}&skip={skip}", Address { hidden, ..Address::new(&ids[1], &folder) }.query(), ids[0])
+        let address = Address { hidden, ..Address::new(&later_id, &folder) };
+        format!("{}&since={earlier_id}&skip={skip}", address.query())
     };
     let skip = comparison.skip;
     let listing = state.catalog.snapshots();
-    let comparable: Vec<ListedSnapshot> = listing.iter().filter(|it| is_comparable(it, &later)).cloned().collect();
-    let diff = page.client_command("snapshot diff").arg(ids[0].short()).arg(ids[1].short()).arg(&folder);
-    let frame = state.frame_of(&ids[1], None).await?;
+    let comparable: Vec<ListedSnapshot> =
+        listing.iter().filter(|other| is_comparable(other, &later)).cloned().collect();
+    let diff = page.client_command("snapshot diff").arg(earlier_id.short()).arg(later_id.short()).arg(&folder);
+    let frame = state.frame_of(&later_id, None).await?;
     render(&ChangesPage {
         frame,
         name: display::name(&folder),
-        crumbs: display::crumbs(&ids[1], &folder),
-        later: Address::new(&ids[1], &folder),
-        address: Address::new(&ids[0], &folder),
-        has_earlier: ids[0] != ids[1],
+        crumbs: display::crumbs(&later_id, &folder),
+        later: Address::new(&later_id, &folder),
+        address: Address::new(&earlier_id, &folder),
+        has_earlier: earlier_id != later_id,
         earlier_choices: choices(&comparable, &earlier),
         later_choices: choices(&comparable, &later),
         shows_hidden: address.hidden,

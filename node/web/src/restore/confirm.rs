@@ -213,7 +213,9 @@ mod tests {
 
     fn replacing(paths: &[&str]) -> Changes {
         let mut changes = Changes::default();
-        paths.iter().for_each(|path| changes.record(RestoreAction::Replaced, Path::new(path)));
+        for path in paths {
+            changes.record(RestoreAction::Replaced, Path::new(path));
+        }
         changes
     }
 

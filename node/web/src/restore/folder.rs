@@ -165,7 +165,9 @@ async fn list(
     let rows = listed.entries.iter().zip(sizes).map(|(entry, size)| row(snapshot, path, entry, size));
     let mut rows: Vec<Row> = rows.collect();
     if address.hidden {
-        rows.iter_mut().filter(|row| row.is_folder).for_each(|row| row.href.push_str("&hidden=true"));
+        for row in rows.iter_mut().filter(|row| row.is_folder) {
+            row.href.push_str("&hidden=true");
+        }
     }
     // Pages have to follow the stored order, which is by bytes.
     if !is_paged {
@@ -192,7 +194,9 @@ async fn list_by_size(
 ) -> Result<Contents, RepoError> {
     let listed = sizes::largest(state, view, directory, ROWS_MAX).await?;
     let mut rows: Vec<Row> = listed.entries.iter().map(|(entry, size)| row(snapshot, path, entry, *size)).collect();
-    rows.iter_mut().filter(|row| row.is_folder).for_each(|row| row.href.push_str("&by_size=true"));
+    for row in rows.iter_mut().filter(|row| row.is_folder) {
+        row.href.push_str("&by_size=true");
+    }
     let damage = listed.damage.map(|error| error.full_message());
     Ok(Contents { rows, omitted: listed.omitted, damage, ..Contents::default() })
 }
@@ -245,7 +249,9 @@ pub(super) fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> 
             (listed.contents.is_err(), "unreadable"),
         ];
         parts.extend(marks.iter().filter(|(applies, _)| *applies).map(|(_, mark)| (*mark).to_owned()));
-        parts.extend(has_other_sources.then(|| safe_path(&common_ancestor(&display::sources(listed)))));
+        if has_other_sources {
+            parts.push(safe_path(&common_ancestor(&display::sources(listed))));
+        }
         choices.push(Choice {
             id: listed.record.id.to_string(),
             label: parts.join(" · "),

@@ -276,6 +276,8 @@ pub(super) fn problems(problems: &Problems) -> Vec<String> {
     let listed = problems.named.iter().take(PROBLEMS_LISTED_MAX);
     let mut lines: Vec<String> = listed.map(|it| format!("{}: {}", safe_path(&it.path), safe(&it.reason))).collect();
     let rest = problems.count.saturating_sub(lines.len() as u64);
-    lines.extend((rest > 0).then(|| format!("and {} more", human::count(rest))));
+    if rest > 0 {
+        lines.push(format!("and {} more", human::count(rest)));
+    }
     lines
 }

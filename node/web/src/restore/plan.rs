@@ -5,6 +5,7 @@ use std::io;
 use actors_client::{JobLimits, RestoreRequest};
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
+use node_session::command;
 use protocol::path::{Path, PathBuf, from_host, is_windows, to_host};
 use repo::{Overwrite, RestoreOptions};
 
@@ -24,75 +25,113 @@ pub(super) struct Plan {
     pub(super) command: CommandLine,
 }
 
+/// The source and the target of a restore.
+struct Placement {
+    /// The path in the snapshot.
+    source: PathBuf,
+    /// The paths below `source` that are restored. If there are none, all of it is.
+    paths: Vec<PathBuf>,
+    target: PathBuf,
+    /// As in [`Plan`].
+    destination: PathBuf,
+    /// As in [`Plan`].
+    unwritable: Option<PathBuf>,
+}
+
 impl Plan {
     /// Plans a restore over the original, or else into a new folder beside it.
     pub(super) async fn new(state: &State, page: &Page, item: &Item, in_place: bool) -> Result<Self, PageError> {
-        let picked = item.picked_paths();
-        let has_picks = !picked.is_empty();
-        let is_folder = display::is_folder(&item.entry);
-        // The folder that holds the originals.
-        let parent = if has_picks { item.path.as_path() } else { item.path.parent().unwrap_or(&item.path) };
-        let mut options = RestoreOptions { data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
-        options.selection.paths = picked;
-        let (source, target, destination);
-        let mut unwritable = None;
-        if in_place {
-            let mut paths = item.picked.iter().map(|(path, _)| path).chain([&item.path]);
-            if let Some(foreign) = paths.find(|path| !is_of_this_system(path)) {
-                return Err(PageError::invalid(format!("{} is not a path on this system", safe_path(foreign)))
-                    .hint("Go back, and restore into a new folder."));
-            }
-            // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
-            let has_folder =
-                if has_picks { item.picked.iter().any(|(_, it)| display::is_folder(it)) } else { is_folder };
-            options.overwrite = if has_folder { Overwrite::IfChanged } else { Overwrite::Always };
-            source = item.path.clone();
-            destination = item.path.clone();
-            target = if is_folder { item.path.clone() } else { parent.to_path_buf() };
-        } else {
-            let original = options.selection.paths.first().and_then(|path| path.components().next());
-            let original = original.map_or_else(|| item.path.clone(), |name| item.path.join(name.as_os_str()));
-            let may_be_inside = is_folder && !has_picks;
-            let home = os::home_dir().map(|home| from_host(&home));
-            let search = move || substitute_directory(&original, may_be_inside, home, may_create_in);
-            let substitute = run_blocking(&*state.env.blocking, search).await;
-            if substitute.is_none() && !is_of_this_system(parent) {
-                return Err(PageError::invalid("there is no folder to restore this into")
-                    .hint("Download it, or name a target with `nuthatch restore`."));
-            }
-            let directory = substitute.as_deref().unwrap_or(parent);
-            let day = human::date(item.snapshot.taken_at());
-            let folder = unused_path(state, directory, format!("restored-from-{day}")).await?;
-            let copy = address::copy_name(&item.path).map_or_else(|| folder.clone(), |name| folder.join(name));
-            if substitute.is_some() {
-                // The parent's owner and permissions are not this user's, so the new folder must not get them.
-                unwritable = Some(parent.to_path_buf());
-                source = item.path.clone();
-                target = if is_folder { copy.clone() } else { folder };
-                destination = copy;
-            } else {
-                // The entries are selected from their parent, so the new folder gets the parent's owner and permissions.
-                if !has_picks {
-                    options.selection.paths = item.path.file_name().into_iter().map(PathBuf::from).collect();
-                }
-                source = parent.to_path_buf();
-                destination = if has_picks { folder.clone() } else { copy };
-                target = folder;
-            }
-        }
+        let Placement { source, paths, target, destination, unwritable } =
+            if in_place { over_original(item)? } else { into_new_folder(state, item).await? };
+
         let mut command =
             page.client_command("restore").arg(address::argument(&item.snapshot.id, &source)).arg(&target);
-        for path in &options.selection.paths {
+        for path in &paths {
             command = command.option("--path", path);
         }
-        if in_place {
-            command = command
-                .option("--overwrite", if options.overwrite == Overwrite::Always { "always" } else { "if-changed" });
+        let mut options = RestoreOptions { data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
+        options.selection.paths = paths;
+        if in_place && includes_folder(item) {
+            options.overwrite = Overwrite::IfChanged;
+            command = command.option("--overwrite", "if-changed");
+        } else if in_place {
+            // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
+            options.overwrite = Overwrite::Always;
+            command = command.option("--overwrite", "always");
         }
+
         let snapshot = item.snapshot.clone();
         let request = RestoreRequest { snapshot, path: Some(source), target, options, limits: JobLimits::default() };
         Ok(Self { request, destination, unwritable, command })
     }
+}
+
+fn includes_folder(item: &Item) -> bool {
+    if item.picked.is_empty() {
+        display::is_folder(&item.entry)
+    } else {
+        item.picked.iter().any(|(_, entry)| display::is_folder(entry))
+    }
+}
+
+/// The folder that holds the originals.
+fn parent_of(item: &Item) -> &Path {
+    if item.picked.is_empty() { item.path.parent().unwrap_or(&item.path) } else { item.path.as_path() }
+}
+
+fn over_original(item: &Item) -> Result<Placement, PageError> {
+    let mut paths = item.picked.iter().map(|(path, _)| path).chain([&item.path]);
+    if let Some(foreign) = paths.find(|path| !is_of_this_system(path)) {
+        return Err(PageError::invalid(format!("{} is not a path on this system", safe_path(foreign)))
+            .hint("Go back, and restore into a new folder."));
+    }
+    Ok(Placement {
+        source: item.path.clone(),
+        paths: item.picked_paths(),
+        target: if display::is_folder(&item.entry) { item.path.clone() } else { parent_of(item).to_path_buf() },
+        destination: item.path.clone(),
+        unwritable: None,
+    })
+}
+
+async fn into_new_folder(state: &State, item: &Item) -> Result<Placement, PageError> {
+    let parent = parent_of(item).to_path_buf();
+    let substitute = find_substitute(state, item).await;
+    if substitute.is_none() && !is_of_this_system(&parent) {
+        return Err(PageError::invalid("there is no folder to restore this into")
+            .hint(format!("Download it, or name a target with {}.", command!("nuthatch restore").as_written())));
+    }
+    let directory = substitute.as_deref().unwrap_or(&parent);
+    let day = human::date(item.snapshot.taken_at());
+    let folder = unused_path(state, directory, format!("restored-from-{day}")).await?;
+    let copy = address::copy_name(&item.path).map_or_else(|| folder.clone(), |name| folder.join(name));
+
+    let paths = item.picked_paths();
+    if substitute.is_some() {
+        // The parent's owner and permissions are not this user's, so the new folder must not get them.
+        let target = if display::is_folder(&item.entry) { copy.clone() } else { folder };
+        return Ok(Placement { source: item.path.clone(), paths, target, destination: copy, unwritable: Some(parent) });
+    }
+    // The entries are selected from their parent, so the new folder gets the parent's owner and permissions.
+    if paths.is_empty() {
+        let paths = item.path.file_name().into_iter().map(PathBuf::from).collect();
+        Ok(Placement { source: parent, paths, target: folder, destination: copy, unwritable: None })
+    } else {
+        Ok(Placement { source: parent, paths, target: folder.clone(), destination: folder, unwritable: None })
+    }
+}
+
+/// Runs [`substitute_directory`] for an item, on this machine's file system.
+async fn find_substitute(state: &State, item: &Item) -> Option<PathBuf> {
+    let picked = item.picked_paths();
+    let original = match picked.first().and_then(|path| path.components().next()) {
+        Some(name) => item.path.join(name.as_os_str()),
+        None => item.path.clone(),
+    };
+    let is_whole_folder = display::is_folder(&item.entry) && picked.is_empty();
+    let home = os::home_dir().map(|home| from_host(&home));
+    let search = move || substitute_directory(&original, is_whole_folder, home, may_create_in);
+    run_blocking(&*state.env.blocking, search).await
 }
 
 /// Chooses the directory for the new folder if the original's parent is not writable, as `/home` is not for most users.

@@ -122,12 +122,14 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     let has_words = words.len() > 1 && NamePattern::is_plain(&expanded);
     let arguments = if has_words { &words[..] } else { &[&*expanded] };
     let command = arguments.iter().fold(page.client_command("find"), CommandLine::arg);
-    let hides = state.is_own_files && !query.hidden && !names_hidden(text);
+
+    let skips_hidden = state.is_own_files && !query.hidden && !names_hidden(text);
     let with_hidden = [("pattern", text), ("hidden", "true")];
     let shown = SearchPage {
         frame: Frame { pattern: text.to_owned(), ..state.frame_of_all().await? },
         error: None,
-        with_hidden: hides.then(|| form_urlencoded::Serializer::new(String::new()).extend_pairs(with_hidden).finish()),
+        with_hidden: skips_hidden
+            .then(|| form_urlencoded::Serializer::new(String::new()).extend_pairs(with_hidden).finish()),
         command: if ignores_case { command.flag("-i") } else { command },
         page,
     };
@@ -135,13 +137,18 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     let parsed =
         if has_words { NamePattern::of_words(&words, true) } else { NamePattern::parse(&expanded, ignores_case) };
     let pattern = match parsed {
-        Ok(pattern) if hides => {
+        Ok(pattern) if skips_hidden => {
             let listing = state.catalog.snapshots();
             pattern.without_hidden(listing.iter().flat_map(display::sources).collect::<BTreeSet<_>>())
         }
         Ok(pattern) => pattern,
         Err(error) => return render(&SearchPage { error: Some(error.into()), ..shown }),
     };
+    respond_with_results(state, shown, pattern).await
+}
+
+/// Sends a whole page if the search ends soon. Otherwise the page is streamed, with each result as it is found.
+async fn respond_with_results(state: Shared, shown: SearchPage, pattern: NamePattern) -> Result<Response, PageError> {
     let snapshots = human::counted(state.catalog.snapshots().len() as u64, "snapshot");
     let (top, bottom) = around_gap(&shown)?;
     let (sender, rows) = mpsc::channel(RESULTS_MAX);
@@ -150,6 +157,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     if let Ok(results) = tokio::time::timeout(QUIET_TIME, &mut results).await {
         return Ok(Html([top, results?, bottom].concat()).into_response());
     }
+
     let (table_start, table_end) = around_gap(&Progress { snapshots })?;
     let end = results.map(move |results| {
         let results = results.or_else(|error| html(&Failed { error })).unwrap_or_default();
@@ -206,7 +214,7 @@ fn rows_until(rows: mpsc::Receiver<String>, end: BoxFuture<'static, String>) -> 
 }
 
 fn html(template: &impl Template) -> Result<String, PageError> {
-    Ok(template.render().map_err(|error| CliError::new("internal", format!("cannot render the page: {error}")))?)
+    Ok(template.render().map_err(|error| CliError::internal(format!("cannot render the page: {error}")))?)
 }
 
 /// The HTML before and after the [`GAP`] of a template.
@@ -241,12 +249,12 @@ fn expand_home(pattern: &str, home: Option<String>) -> String {
 async fn missing_paths(state: &State, found: &SearchResults) -> BTreeSet<PathBuf> {
     let files = state.env.files.clone();
     let mut paths: BTreeSet<PathBuf> = found.paths.iter().map(|found| found.path.clone()).collect();
-    let look = move || {
+    let stat_all = move || {
         let is_missing = |path: &Path| files.stat(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         paths.retain(|path| is_of_this_system(path) && is_missing(path));
         paths
     };
-    run_blocking(&*state.env.blocking, look).await
+    run_blocking(&*state.env.blocking, stat_all).await
 }
 
 fn describe(found: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<Match> {

@@ -5,8 +5,10 @@
 
 use std::path::Path;
 
-use node_host::{passphrase::Passphrase, text::word};
+use node_host::passphrase::Passphrase;
 use node_session::{
+    advice::Command,
+    command,
     error::CliError,
     home::{Home, KeyKind},
     session::{OperatorSession, again},
@@ -73,8 +75,8 @@ pub(super) fn of_other_services(keyset: &Keyset, person: &str) -> Vec<String> {
 }
 
 /// The command that withdraws a service's admin key.
-pub(super) fn removal(name: &str) -> String {
-    format!("`nuthatch admin remove {} --yes`", word(name))
+pub(super) fn removal(name: &str) -> Command {
+    command!("nuthatch admin remove {} --yes", name).as_written()
 }
 
 /// The admin key that the cluster lists for a service.

@@ -5,6 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use env::Clock as _;
 use node_host::{SystemClock, human};
 use node_session::{
+    command,
     error::CliError,
     home::Home,
     lookup::choose,
@@ -239,7 +240,10 @@ async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
     output.result(Listing { revoked, sessions: listed.collect() }, || {
         if revoked > 0 {
             let count = human::counted(revoked as u64, "browser");
-            return format!("Signed out {count}. If the password may be known, run `nuthatch web password`.");
+            return format!(
+                "Signed out {count}. If the password may be known, run {}.",
+                command!("nuthatch web password").as_written()
+            );
         }
         if sessions.is_empty() {
             return "No browser is signed in.".into();

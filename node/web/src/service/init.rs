@@ -7,8 +7,8 @@ use std::{
 };
 
 use env::Disk as _;
-use node_host::{DataDir, passphrase::Passphrase, text::word};
-use node_session::{error::CliError, home::Home, session::OperatorSession};
+use node_host::{DataDir, passphrase::Passphrase};
+use node_session::{command, error::CliError, home::Home, session::OperatorSession};
 use protocol::{
     crypto::sign::Signer,
     ids::PublicKey,
@@ -143,7 +143,7 @@ impl NewService {
         let (_, keyset) = admin.operator.keyset().await?;
         let is_admin = |key: PublicKey| keyset.admins.iter().any(|admin| admin.key == key);
         if !is_admin(admin.operator.key()) {
-            return Err(CliError::new("denied", "only an administrator can set up the web service"));
+            return Err(CliError::denied("only an administrator can set up the web service"));
         }
         let plan = Box::pin(self.plan_admin_key(admin)).await?;
 
@@ -220,7 +220,7 @@ async fn start_unit() -> Result<bool, CliError> {
     if systemctl("enable").await && systemctl("restart").await {
         return Ok(true);
     }
-    Err(CliError::new("internal", "the web service is set up, but systemd cannot start it")
+    Err(CliError::internal("the web service is set up, but systemd cannot start it")
         .hint(format!("`systemctl status {UNIT}` says why.")))
 }
 
@@ -235,7 +235,10 @@ impl Prepared {
                  To withdraw that key, run {}.\n",
                 admin_key::removal(admin)
             ),
-            None => format!("It has the role {role}, under the name {name:?} in `nuthatch person list`.\n"),
+            None => format!(
+                "It has the role {role}, under the name {name:?} in {}.\n",
+                command!("nuthatch person list").as_written()
+            ),
         };
         for other in &self.other_admins {
             let removal = admin_key::removal(other);
@@ -249,7 +252,8 @@ impl Prepared {
         if self.service {
             format!("{text}It runs as the systemd service {UNIT}, and starts at boot.")
         } else {
-            format!("{text}Start or restart it with:\n  nuthatch web serve --dir {}", word(&self.dir.to_string_lossy()))
+            let serve = command!("nuthatch web serve --dir {}", self.dir.display()).as_written().line();
+            format!("{text}Start or restart it with:\n  {serve}")
         }
     }
 }

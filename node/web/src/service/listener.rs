@@ -23,7 +23,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use node_session::error::CliError;
+use node_session::{command, error::CliError};
 use repo::CancellationToken;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -58,8 +58,10 @@ impl Listener {
     pub(super) async fn bind(settings: &Settings, directory: &Path) -> Result<Self, CliError> {
         let tls = settings.uses_tls().then(|| certificate::acceptor(directory)).transpose()?;
         let refuse = |error: io::Error| {
-            CliError::invalid(format!("cannot listen on {}: {error}", settings.socket()))
-                .hint("The service may be running already. Otherwise, run `nuthatch web init` with another port.")
+            CliError::invalid(format!("cannot listen on {}: {error}", settings.socket())).hint(format!(
+                "The service may be running already. Otherwise, run {} with another port.",
+                command!("nuthatch web init")
+            ))
         };
         let socket = node_host::sockets::async_tcp_listener(settings.socket()).map_err(refuse)?;
         let url = settings.url.to_string();

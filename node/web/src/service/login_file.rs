@@ -15,7 +15,7 @@ use node_host::{
     DataDir, OsRandom,
     passphrase::{Kdf, Passphrase},
 };
-use node_session::{error::CliError, terminal::input};
+use node_session::{command, error::CliError, terminal::input};
 use protocol::time::UnixMillis;
 use serde::{Deserialize, Serialize};
 
@@ -138,7 +138,10 @@ impl LoginFile {
 
     pub(super) fn read(&self) -> Result<Logins, CliError> {
         let read = || -> io::Result<Logins> { Ok(serde_json::from_slice(&self.disk.read(FILE)?)?) };
-        read().map_err(|error| CliError::file("read", &self.path, &error).hint("`nuthatch web password` replaces it."))
+        read().map_err(|error| {
+            CliError::file("read", &self.path, &error)
+                .hint(format!("{} replaces it.", command!("nuthatch web password").as_written()))
+        })
     }
 
     pub(super) async fn update<T>(

@@ -23,6 +23,7 @@ use std::{path::Path, sync::Arc};
 use axum::middleware;
 use node_host::DataDir;
 use node_session::{
+    command,
     error::CliError,
     terminal::{
         output::{self, Output},
@@ -46,10 +47,10 @@ use crate::{
 fn open_directory(path: &Path) -> Result<DataDir, CliError> {
     let unusable = |error: std::io::Error| CliError::file("use", path, &error).hint("If it belongs to root, use sudo.");
     if !path.join(settings::FILE).try_exists().map_err(unusable)? {
-        return Err(CliError::not_found(format!("{} holds no web service", path.display())).hint(
-            "Create one with `nuthatch web init`. If it exists, name its directory with --dir, or use sudo if root \
-             created it.",
-        ));
+        return Err(CliError::not_found(format!("{} holds no web service", path.display())).hint(format!(
+            "Create one with {}. If it exists, name its directory with --dir, or use sudo if root created it.",
+            command!("nuthatch web init")
+        )));
     }
     DataDir::open(path).map_err(unusable)
 }
@@ -64,8 +65,8 @@ async fn serve(path: &Path, output: Output) -> Result<(), CliError> {
     logins.read()?;
     let fleet = Arc::new(Fleet::open(path, true).await?);
     let listener = Listener::bind(&settings, path).await?;
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut signals =
+        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
 
     if output.is_json() {
         // `Output` would hold the object back until the command ends.

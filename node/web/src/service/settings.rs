@@ -8,7 +8,7 @@ use std::{
 };
 
 use node_host::text_file;
-use node_session::{error::CliError, terminal::input};
+use node_session::{command, error::CliError, terminal::input};
 use serde::{Deserialize, Serialize};
 
 use crate::security::split_port;
@@ -155,8 +155,10 @@ impl Settings {
     /// Refuses plain HTTP on a network, whether before the proxy or behind it.
     pub(super) fn check(&self) -> Result<(), CliError> {
         let Some((exposed, cure)) = self.plain_http().filter(|_| !self.allow_http) else { return Ok(()) };
-        Err(CliError::usage(format!("the password would cross the network to {exposed} in plain HTTP"))
-            .hint(format!("{cure}. If that network is private, as in a VPN, give `nuthatch web init` --allow-http.")))
+        Err(CliError::usage(format!("the password would cross the network to {exposed} in plain HTTP")).hint(format!(
+            "{cure}. If that network is private, as in a VPN, give {} --allow-http.",
+            command!("nuthatch web init")
+        )))
     }
 
     /// The same for a service with an admin key, where `allow_http` makes no exception.

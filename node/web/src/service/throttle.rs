@@ -61,7 +61,9 @@ mod tests {
     fn the_delay_doubles_for_the_guessing_network_only() {
         let [guesser, neighbour, other] = ["2001:db8::1", "2001:db8::2", "192.0.2.1"].map(|it| it.parse().unwrap());
         let mut throttle = Throttle::default();
-        (0..FREE_ATTEMPTS).for_each(|_| throttle.admit(guesser, Duration::ZERO).unwrap());
+        for _ in 0..FREE_ATTEMPTS {
+            throttle.admit(guesser, Duration::ZERO).unwrap();
+        }
         assert_eq!(throttle.admit(neighbour, Duration::ZERO), Err(DELAY_FIRST));
         throttle.admit(other, Duration::ZERO).unwrap();
         throttle.admit(guesser, DELAY_FIRST).unwrap();

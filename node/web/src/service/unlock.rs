@@ -136,7 +136,7 @@ impl Gate {
         let is_admin = self.fleet.check_admin_key().await?;
         let Some(file) = file.filter(|_| is_admin) else {
             let hint = format!("To give it one, run `nuthatch web init {} --role admin`.", self.settings.url);
-            return Err(CliError::new("denied", "this service has no admin key").hint(hint).into());
+            return Err(CliError::denied("this service has no admin key").hint(hint).into());
         };
         self.settings.check_for_unlocking()?;
         Ok(file)
