@@ -14,6 +14,7 @@ use control::{
 use env::store::StoreError;
 use protocol::failure::{Code, Failure};
 use repo::{Kind, RepoError};
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::advice;
@@ -42,12 +43,81 @@ impl From<Exit> for ExitCode {
     }
 }
 
+/// The kind of a failure. Scripts read it as `code`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorCode {
+    /// Something is unreachable, and a later attempt may succeed.
+    Retry,
+    /// The lease of the work has ended.
+    Fenced,
+    /// Another backup of this client has taken over.
+    Superseded,
+    /// A permission is missing, or a key is wrong.
+    Denied,
+    /// The request is invalid.
+    Invalid,
+    /// Data is damaged.
+    Corrupt,
+    /// This program or this machine has failed.
+    Internal,
+    /// The requested item does not exist.
+    NotFound,
+    /// The person stopped the command.
+    Cancelled,
+    /// Another process is doing the same work.
+    Busy,
+    /// The command line or a configuration file is invalid.
+    Usage,
+    /// A restore could write nothing, because its target is full.
+    NoRoom,
+}
+
+impl ErrorCode {
+    /// The name that scripts see.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Retry => "retry",
+            Self::Fenced => "fenced",
+            Self::Superseded => "superseded",
+            Self::Denied => "denied",
+            Self::Invalid => "invalid",
+            Self::Corrupt => "corrupt",
+            Self::Internal => "internal",
+            Self::NotFound => "not_found",
+            Self::Cancelled => "cancelled",
+            Self::Busy => "busy",
+            Self::Usage => "usage",
+            Self::NoRoom => "no_room",
+        }
+    }
+}
+
+impl Serialize for ErrorCode {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.as_str())
+    }
+}
+
+impl From<Code> for ErrorCode {
+    fn from(code: Code) -> Self {
+        match code {
+            Code::Retry | Code::Unavailable => Self::Retry,
+            Code::Fenced => Self::Fenced,
+            Code::Superseded => Self::Superseded,
+            Code::Denied => Self::Denied,
+            Code::Invalid => Self::Invalid,
+            Code::Corrupt => Self::Corrupt,
+            Code::Internal => Self::Internal,
+            Code::NotFound => Self::NotFound,
+        }
+    }
+}
+
 /// The error of a failed command.
 #[derive(Debug, Clone)]
 pub struct CliError {
-    /// For scripts: `retry`, `fenced`, `superseded`, `denied`, `invalid`, `corrupt`, `internal`,
-    /// `not_found`, `cancelled`, `busy`, `usage`; `no_room`, where a restore could put nothing.
-    pub code: &'static str,
+    /// The kind of failure.
+    pub code: ErrorCode,
     /// A description of the failure.
     pub message: String,
     /// The underlying causes, nearest first, without those that the message contains.
@@ -58,23 +128,23 @@ pub struct CliError {
 
 impl CliError {
     /// An error with this code.
-    pub fn new(code: &'static str, message: impl Into<String>) -> Self {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), causes: Vec::new(), hint: None }
     }
 
     /// The request is invalid.
     pub fn invalid(message: impl Into<String>) -> Self {
-        Self::new("invalid", message)
+        Self::new(ErrorCode::Invalid, message)
     }
 
     /// The requested item does not exist.
     pub fn not_found(message: impl Into<String>) -> Self {
-        Self::new("not_found", message)
+        Self::new(ErrorCode::NotFound, message)
     }
 
     /// The command line or a configuration file is invalid.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new("usage", message)
+        Self::new(ErrorCode::Usage, message)
     }
 
     /// A command or an option does not exist on this system.
@@ -84,12 +154,37 @@ impl CliError {
 
     /// The person stopped it.
     pub fn cancelled(message: impl Into<String>) -> Self {
-        Self::new("cancelled", message)
+        Self::new(ErrorCode::Cancelled, message)
+    }
+
+    /// A permission is missing, or a key is wrong.
+    pub fn denied(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Denied, message)
+    }
+
+    /// This program or this machine has failed.
+    pub fn internal(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Internal, message)
+    }
+
+    /// Something is unreachable, and a later attempt may succeed.
+    pub fn retry(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Retry, message)
+    }
+
+    /// Data is damaged.
+    pub fn corrupt(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Corrupt, message)
+    }
+
+    /// Another process is doing the same work.
+    pub fn busy(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Busy, message)
     }
 
     /// A file or directory of this machine could not be used.
     pub fn file(verb: &str, path: &Path, error: &io::Error) -> Self {
-        let code = if error.kind() == io::ErrorKind::NotFound { "not_found" } else { "internal" };
+        let code = if error.kind() == io::ErrorKind::NotFound { ErrorCode::NotFound } else { ErrorCode::Internal };
         Self::new(code, format!("cannot {verb} {}: {error}", path.display()))
     }
 
@@ -122,7 +217,7 @@ impl CliError {
 
     /// The exit status for this error.
     pub fn exit(&self) -> Exit {
-        if self.code == "usage" { Exit::Usage } else { Exit::Failed }
+        if self.code == ErrorCode::Usage { Exit::Usage } else { Exit::Failed }
     }
 
     /// As one object, for scripts.
@@ -139,7 +234,9 @@ impl CliError {
 impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.message)?;
-        self.causes.iter().try_for_each(|cause| write!(f, ": {cause}"))?;
+        for cause in &self.causes {
+            write!(f, ": {cause}")?;
+        }
         match &self.hint {
             Some(hint) => write!(f, "\n  {hint}"),
             None => Ok(()),
@@ -150,30 +247,17 @@ impl fmt::Display for CliError {
 /// The hint for unreachable orchestrators or storage.
 const AGAIN: &str = "No stored data was lost. Try again when the network, the orchestrators and the storage are up.";
 
-fn code_of(code: Code) -> &'static str {
+fn hint_of(code: ErrorCode) -> Option<String> {
     match code {
-        Code::Retry | Code::Unavailable => "retry",
-        Code::Fenced => "fenced",
-        Code::Superseded => "superseded",
-        Code::Denied => "denied",
-        Code::Invalid => "invalid",
-        Code::Corrupt => "corrupt",
-        Code::Internal => "internal",
-        Code::NotFound => "not_found",
-    }
-}
-
-fn hint_of(code: &str) -> Option<String> {
-    match code {
-        "retry" => Some(AGAIN.into()),
-        "fenced" => Some("No stored data was lost. Run the command again to continue.".into()),
-        "superseded" => Some(
+        ErrorCode::Retry => Some(AGAIN.into()),
+        ErrorCode::Fenced => Some("No stored data was lost. Run the command again to continue.".into()),
+        ErrorCode::Superseded => Some(
             "Another backup of this client was started with --take-over, or from a copy of its data directory. It \
              reuses the data that this backup uploaded."
                 .into(),
         ),
-        "busy" => Some("Add --wait to wait for it, or --take-over to stop it and continue its work.".into()),
-        "corrupt" => Some(format!(
+        ErrorCode::Busy => Some("Add --wait to wait for it, or --take-over to stop it and continue its work.".into()),
+        ErrorCode::Corrupt => Some(format!(
             "{} Run {verify_data} to list the affected files.",
             Rescue::AnyCopy,
             verify_data = Cure::VerifyData
@@ -184,8 +268,8 @@ fn hint_of(code: &str) -> Option<String> {
 
 /// Completes the advice to a machine that is locked out. A revoked one is not told whether the revocation is
 /// permanent, and the kit of a replaced one is of no use after a recovery by token.
-fn lockout_hint(code: &str, message: &str) -> Option<String> {
-    let lockout = sentences::lockout(message).filter(|_| code == "denied")?;
+fn lockout_hint(code: ErrorCode, message: &str) -> Option<String> {
+    let lockout = sentences::lockout(message).filter(|_| code == ErrorCode::Denied)?;
     Some(match lockout {
         Lockout::Revoked => format!(
             "If only its keys were revoked, run {} here instead, which keeps its snapshots.",
@@ -202,9 +286,9 @@ fn lockout_hint(code: &str, message: &str) -> Option<String> {
 
 impl From<Failure> for CliError {
     fn from(failure: Failure) -> Self {
-        let code = code_of(failure.code);
+        let code = ErrorCode::from(failure.code);
         // Damaged bytes of a call are not damaged bytes of the repository.
-        let hint = if code == "corrupt" { None } else { hint_of(code) };
+        let hint = if code == ErrorCode::Corrupt { None } else { hint_of(code) };
         let hint = hint.or_else(|| lockout_hint(code, &failure.message));
         Self { hint, ..Self::new(code, failure.message) }
     }
@@ -213,9 +297,9 @@ impl From<Failure> for CliError {
 impl From<RepoError> for CliError {
     fn from(error: RepoError) -> Self {
         let code = match error.kind {
-            Kind::Cancelled => "cancelled",
-            Kind::Busy => "busy",
-            _ => code_of(error.code()),
+            Kind::Cancelled => ErrorCode::Cancelled,
+            Kind::Busy => ErrorCode::Busy,
+            _ => ErrorCode::from(error.code()),
         };
         let hint = hint_of(code).or_else(|| lockout_hint(code, &error.message));
         Self { hint, ..Self::new(code, error.message.clone()) }.because(error.source())
@@ -231,6 +315,27 @@ impl From<StoreError> for CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn codes_keep_their_released_names_in_json() {
+        use ErrorCode::*;
+        for (code, name) in [
+            (Retry, "retry"),
+            (Fenced, "fenced"),
+            (Superseded, "superseded"),
+            (Denied, "denied"),
+            (Invalid, "invalid"),
+            (Corrupt, "corrupt"),
+            (Internal, "internal"),
+            (NotFound, "not_found"),
+            (Cancelled, "cancelled"),
+            (Busy, "busy"),
+            (Usage, "usage"),
+            (NoRoom, "no_room"),
+        ] {
+            assert_eq!(CliError::new(code, "it failed").json()["code"], name);
+        }
+    }
 
     #[test]
     fn causes_follow_the_message_and_repeat_nothing() {

@@ -1,72 +1,159 @@
-//! Finds the `nuthatch` commands in advice: those in backticks, and those that follow a colon and end their line.
+//! An advised command as a list of words. Its values are quoted for this system, so no caller can forget that.
 
-use std::ops::Range;
+use std::fmt;
 
-const PROGRAM: &str = "nuthatch ";
-/// The words after which no option can be added.
-const TERMINATORS: [&str; 5] = ["--", "|", "<", ">", "&&"];
+use node_host::text::{self, PathBytes};
 
-/// A command in a text, up to the last position at which it can take an option.
-pub(super) struct Found<'a> {
-    pub range: Range<usize>,
-    /// The words after the program's name, with their quotes.
-    pub words: Vec<&'a str>,
+use super::{
+    INVOCATION,
+    invocation::{Invocation, Scope},
+    sentences,
+};
+
+/// Makes a [`Command`](crate::advice::Command), as in `command!("nuthatch token revoke {} --yes", name)`.
+///
+/// Each `{}` takes the next value, which the caller does not quote. A value is a [`Word`](crate::advice::Word), or
+/// anything that is `Display`.
+#[macro_export]
+macro_rules! command {
+    ($template:literal $(, $value:expr)* $(,)?) => {{
+        const _: () = assert!(
+            $crate::advice::Command::is_template($template, <[&str]>::len(&[$(stringify!($value)),*])),
+            "a command needs one empty pair of braces for each value"
+        );
+        $crate::advice::Command::from_template($template, &[$($crate::advice::Word::from(&$value)),*])
+    }};
 }
 
-/// The first command in a text.
-pub(super) fn find(text: &str) -> Option<Found<'_>> {
-    text.match_indices(PROGRAM).find_map(|(start, _)| read(text, start))
-}
+/// A value in a command, quoted for the shells of this system.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Word(String);
 
-fn read(text: &str, start: usize) -> Option<Found<'_>> {
-    let before = &text[..start];
-    let is_enclosed = before.ends_with('`');
-    if !(is_enclosed || before.ends_with(": ") || before.ends_with(" && ")) {
-        return None;
+impl Word {
+    /// A path in the form that users type. Unlike `Path::display`, it keeps bytes that are not UTF-8.
+    pub fn path(path: &(impl PathBytes + ?Sized)) -> Self {
+        Self(text::path_word(path))
     }
-
-    let mut words = Vec::new();
-    let mut end = start + PROGRAM.trim_end().len();
-    while let Some(rest) = text[end..].strip_prefix(' ') {
-        let word = first_word(rest)?;
-        if word.is_empty() || TERMINATORS.contains(&word) {
-            break;
-        }
-        // Without backticks, the end of a command in the middle of a sentence is not certain.
-        if !is_enclosed && word.ends_with([',', '.', ':']) {
-            return None;
-        }
-        words.push(word);
-        end += 1 + word.len();
-    }
-    Some(Found { range: start..end, words })
 }
 
-/// The first word, as a shell reads it. None if a quote stays open or the line is continued.
-fn first_word(text: &str) -> Option<&str> {
-    let mut quote = None;
-    let mut has_escapes = false;
-    let mut letters = text.char_indices();
-    while let Some((offset, letter)) = letters.next() {
-        match (quote, letter) {
-            (None, ' ' | '`' | '\n') => return Some(&text[..offset]),
-            (None, '\\') if text[offset..].starts_with("\\\n") => return None,
-            (None, '\\') if text[offset..].starts_with("\\'") => _ = letters.next(),
-            (None, '\'' | '"') => {
-                quote = Some(letter);
-                has_escapes = text[..offset].ends_with('$');
+impl<T: fmt::Display> From<T> for Word {
+    fn from(value: T) -> Self {
+        Self(text::word(&value.to_string()).into_owned())
+    }
+}
+
+impl From<&Word> for Word {
+    fn from(word: &Word) -> Self {
+        word.clone()
+    }
+}
+
+/// A `nuthatch` command that a message advises. `Display` writes it in backticks.
+///
+/// It is completed for the reader: it gets `sudo` and those options of this run that it needs too.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct Command {
+    /// The program's name and its arguments, with their quotes.
+    words: Vec<String>,
+    /// None if the command is not completed.
+    scope: Option<Scope>,
+}
+
+impl Command {
+    /// Whether a template has exactly this many `{}`, and no other opening brace.
+    #[doc(hidden)]
+    pub const fn is_template(template: &str, value_count: usize) -> bool {
+        let mut rest = template.as_bytes();
+        let mut placeholder_count = 0;
+        loop {
+            match rest {
+                [] => return placeholder_count == value_count,
+                [b'{', b'}', after @ ..] => {
+                    placeholder_count += 1;
+                    rest = after;
+                }
+                [b'{', ..] => return false,
+                [_, after @ ..] => rest = after,
             }
-            (Some(_), '\n') => return None,
-            (Some(_), '\\') if has_escapes => _ = letters.next(),
-            (Some(open), _) if open == letter => quote = None,
-            _ => {}
         }
     }
-    quote.is_none().then_some(text)
+
+    /// The implementation of `command!`.
+    #[doc(hidden)]
+    pub fn from_template(template: &str, values: &[Word]) -> Self {
+        let mut values = values.iter();
+        let mut words = Vec::new();
+        for template_word in sentences::split_words(template) {
+            let mut word = String::new();
+            let mut rest = template_word;
+            while let Some((before, after)) = rest.split_once("{}")
+                && let Some(Word(value)) = values.next()
+            {
+                word += before;
+                word += value;
+                rest = after;
+            }
+            words.push(word + rest);
+        }
+        Self { words, scope: Some(Scope::ThisMachine) }
+    }
+
+    /// Appends a value.
+    pub fn arg(mut self, value: impl Into<Word>) -> Self {
+        let Word(word) = value.into();
+        self.words.push(word);
+        self
+    }
+
+    /// Appends several values.
+    pub fn args(self, values: impl IntoIterator<Item = impl Into<Word>>) -> Self {
+        values.into_iter().fold(self, |command, value| command.arg(value))
+    }
+
+    /// Appends words as they are typed, such as `--yes --json`. It adds no quotes.
+    pub fn words(mut self, words: &str) -> Self {
+        self.words.extend(sentences::split_words(words).into_iter().map(String::from));
+        self
+    }
+
+    /// Marks it as advice about the fleet. A command for a client is then for another machine, and is not completed.
+    pub fn for_fleet(self) -> Self {
+        Self { scope: Some(Scope::Fleet), ..self }
+    }
+
+    /// Turns the completion off, for a text that is stored, or that is read by a script or on another machine.
+    pub fn as_written(self) -> Self {
+        Self { scope: None, ..self }
+    }
+
+    /// The command line without backticks.
+    pub fn line(&self) -> String {
+        self.line_for(INVOCATION.get())
+    }
+
+    pub(super) fn line_for(&self, invocation: Option<&Invocation>) -> String {
+        let completed = invocation.and_then(|invocation| self.complete(invocation));
+        completed.unwrap_or_else(|| self.words.join(" "))
+    }
+
+    /// None if the command stays as it is written.
+    fn complete(&self, invocation: &Invocation) -> Option<String> {
+        let arguments: Vec<&str> = self.words.iter().skip(1).map(String::as_str).collect();
+        let terminator = arguments.iter().position(|word| sentences::TERMINATORS.contains(word));
+        let (own_arguments, rest) = arguments.split_at(terminator.unwrap_or(arguments.len()));
+
+        let mut line = invocation.complete(self.scope?, own_arguments)?;
+        for word in rest {
+            line.push(' ');
+            line.push_str(word);
+        }
+        Some(line)
+    }
 }
 
-/// The value of a word that `control::advice::word` has put in quotes.
-pub(super) fn unquote(word: &str) -> Option<String> {
-    let value = word.strip_prefix('\'')?.strip_suffix('\'')?.replace(r"'\''", "'");
-    (control::advice::word(&value) == word).then_some(value)
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}`", self.line())
+    }
 }

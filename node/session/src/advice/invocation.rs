@@ -5,7 +5,7 @@
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
 use node_host::text::{self, path_word};
 
-use super::command;
+use super::sentences;
 
 /// The options with which a reading command chooses its source.
 const SOURCES: [&str; 6] = ["kit-file", "token-file", "share-file", "orchestrator", "from-copy", "from-storage"];
@@ -25,7 +25,7 @@ const BUCKET: [&str; 11] = [
 ];
 
 /// The subject of a piece of advice.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     ThisMachine,
     Fleet,
@@ -75,7 +75,7 @@ impl Invocation {
 
     pub(super) fn render(&self, scope: Scope, mut text: &str) -> String {
         let mut rendered = String::new();
-        while let Some(found) = command::find(text) {
+        while let Some(found) = sentences::find(text) {
             rendered += &text[..found.range.start];
             rendered += self.complete(scope, &found.words).as_deref().unwrap_or(&text[found.range.clone()]);
             text = &text[found.range.end..];
@@ -84,22 +84,20 @@ impl Invocation {
     }
 
     /// The whole command line for this reader. None if the command stays as it is.
-    fn complete(&self, scope: Scope, words: &[&str]) -> Option<String> {
+    pub(super) fn complete(&self, scope: Scope, words: &[&str]) -> Option<String> {
         let advised = Advised::of(&self.program, words)?;
         let is_for_another_machine = scope == Scope::Fleet && option(advised.definition, "home").is_none();
         if is_for_another_machine || advised.has("help") {
             return None;
         }
 
-        let requote =
-            |word: &&str| command::unquote(word).map_or_else(|| (*word).to_owned(), |it| text::word(&it).into_owned());
         let needed = self.options.iter().filter(|(name, _)| self.passes_on(name, &advised, scope));
         let (head, tail) = words.split_at(words.len() - usize::from(advised.lacks_last_value()));
 
         let mut line = vec![if self.has_sudo { "sudo nuthatch" } else { "nuthatch" }.to_owned()];
-        line.extend(head.iter().map(requote));
+        line.extend(head.iter().map(|word| requote(word)));
         line.extend(needed.map(|(_, typed)| typed.clone()));
-        line.extend(tail.iter().map(requote));
+        line.extend(tail.iter().map(|word| requote(word)));
         Some(line.join(" "))
     }
 
@@ -147,6 +145,14 @@ impl<'a> Advised<'a> {
     fn lacks_last_value(&self) -> bool {
         let last = self.words.last().and_then(|word| option(self.definition, word.strip_prefix("--")?));
         last.is_some_and(|arg| arg.get_action().takes_values())
+    }
+}
+
+/// Replaces the POSIX quotes that an orchestrator writes with those of this system.
+fn requote(word: &str) -> String {
+    match sentences::unquote(word) {
+        Some(value) => text::word(&value).into_owned(),
+        None => word.to_owned(),
     }
 }
 

@@ -1,19 +1,23 @@
 //! Adapts advice to its reader, so that a printed command works when it is pasted after the one that printed it.
 //!
-//! Advice also comes from orchestrators and from the ledger, so this works on the text: it finds the commands, and
-//! adds this run's options, `sudo` and the quoting of this system. Rendering a text again changes nothing.
+//! A command gets this run's options, `sudo` and the quoting of this system. Our own messages make a [`Command`] with
+//! `command!`. Advice from orchestrators and from the ledger is text, in which [`render`] finds the commands.
+//! Rendering a text again changes nothing.
 
 mod command;
 mod invocation;
+mod sentences;
 #[cfg(test)]
 #[cfg(unix)]
 mod tests;
 
 use std::{path::Path, sync::OnceLock};
 
-use node_host::{os, text::path_word};
+use node_host::os;
 
+pub use self::command::{Command, Word};
 use self::invocation::{Invocation, Scope};
+use crate::command;
 
 /// The agent's configuration in the data directory. Only the systemd unit has its configuration elsewhere.
 pub const AGENT_CONFIG: &str = "client.toml";
@@ -47,11 +51,12 @@ pub fn start_agent(data_dir: &Path) -> String {
     let sudo = if has_sudo() { "sudo " } else { "" };
     let is_of_machine = data_dir == os::system_data_dir();
     if is_of_machine && !cfg!(target_os = "linux") {
-        format!("{sudo}nuthatch node service install")
+        format!("{sudo}{}", command!("nuthatch node service install").as_written().line())
     } else if is_of_machine && has_agent_unit() {
         format!("{sudo}systemctl enable --now nuthatch-client")
     } else {
-        format!("{sudo}nuthatch node run --config {}", path_word(&data_dir.join(AGENT_CONFIG)))
+        let run = command!("nuthatch node run --config {}", Word::path(&data_dir.join(AGENT_CONFIG)));
+        format!("{sudo}{}", run.as_written().line())
     }
 }
 

@@ -1,6 +1,9 @@
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
+
 use clap::{Arg, Command};
 
-use super::{Invocation, Scope};
+use super::{Invocation, Scope, Word};
+use crate::command;
 
 fn invoked(args: &[&str], has_sudo: bool) -> Invocation {
     let command = |name: &'static str, options: &[&'static str]| {
@@ -69,4 +72,43 @@ fn commands_for_other_machines_get_neither_sudo_nor_the_data_directory() {
 #[test]
 fn a_word_from_an_orchestrator_is_quoted_again_for_this_system() {
     assert_renders(&invoked(&["status"], false), "`nuthatch free 'a\tb'`", r"`nuthatch free $'a\tb'`");
+}
+
+#[test]
+fn each_value_of_a_command_is_quoted_as_one_word() {
+    let command = command!("nuthatch restore {} --tag={} client:{} {}", "a b", "it's", 7, "{}");
+    assert_eq!(command.to_string(), r"`nuthatch restore 'a b' --tag='it'\''s' client:7 '{}'`");
+
+    let path = Word::path(OsStr::from_bytes(b"caf\xe9"));
+    let command = command!("nuthatch restore {}", path).words("--tag 'a  b'").arg("").args(["x", "$y"]);
+    assert_eq!(command.line(), r"nuthatch restore $'caf\xe9' --tag 'a  b' '' x '$y'");
+}
+
+#[test]
+fn a_template_needs_one_placeholder_for_each_value() {
+    assert!(super::Command::is_template("nuthatch restore {} --tag={}", 2));
+    assert!(!super::Command::is_template("nuthatch restore {}", 2));
+    assert!(!super::Command::is_template("nuthatch restore {id}", 0));
+}
+
+#[test]
+fn a_command_is_completed_like_the_same_command_in_a_sentence() {
+    for has_sudo in [false, true] {
+        let invocation = invoked(&["web", "--home", "h", "--data-dir", "my data"], has_sudo);
+        for command in [
+            command!("nuthatch status"),
+            command!("nuthatch restore {} -- {}", "a` b", "-name"),
+            command!("nuthatch restore {} | less", "|"),
+            command!("nuthatch restore --from-storage"),
+            command!("nuthatch restore --data-dir={}", "other data"),
+            command!("nuthatch restore --help"),
+        ] {
+            let sentence = format!("`{}`", command.clone().as_written().line_for(Some(&invocation)));
+            assert_eq!(sentence, command.to_string());
+            assert_renders(&invocation, &sentence, &format!("`{}`", command.line_for(Some(&invocation))));
+
+            let for_fleet = command.for_fleet().line_for(Some(&invocation));
+            assert_eq!(format!("`{for_fleet}`"), invocation.render(Scope::Fleet, &sentence));
+        }
+    }
 }

@@ -157,3 +157,12 @@ fn wrong_advice_is_found_and_placeholders_are_accepted() {
     let literals: Vec<String> = texts::string_literals(source).into_iter().map(|(_, content)| content).collect();
     assert_eq!(literals, ["one \"line\"", "a \"raw\" one"]);
 }
+
+#[test]
+fn mistakes_in_the_command_macro_are_found() {
+    let source = r#"command!("nuthatch tokens revoke {}", name).words("--no-such-flag")"#;
+    let literals = texts::string_literals(source);
+    let mut checker = Checker::new();
+    assert_eq!(checker.wrong_commands(&literals[0].1).len(), 1);
+    assert_eq!(checker.wrong_flags(&literals[1].1).len(), 1);
+}

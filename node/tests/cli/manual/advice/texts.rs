@@ -92,7 +92,10 @@ pub fn string_literals(source: &str) -> Vec<Found> {
         } else if let Some(skipped) = ["'\"'", "'\\\"'"].iter().find(|quote| rest.starts_with(**quote)) {
             skipped.len()
         } else if let Some((content, len)) = raw_literal(rest).or_else(|| plain_literal(rest)) {
-            found.push((offset, content));
+            // `command!` adds the backticks when its command is printed.
+            let before = source[..offset].trim_end();
+            let is_command = before.ends_with("command!(") || before.ends_with(".words(");
+            found.push((offset, if is_command { format!("`{content}`") } else { content }));
             len
         } else {
             letter.len_utf8()
