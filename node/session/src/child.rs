@@ -58,7 +58,7 @@ impl Process {
             let log = read_file(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-            CliError::new("internal", format!("the node process ({}) {reason}", self.name))
+            CliError::internal(format!("the node process ({}) {reason}", self.name))
                 .hint(format!("The end of its log:\n  {last}"))
         };
         let Some(stdout) = self.child.stdout.take() else { return Err(failed("has no output")) };
@@ -84,9 +84,7 @@ impl Process {
 
     /// Kills it with SIGKILL.
     pub fn kill(&mut self) -> Result<(), CliError> {
-        self.child
-            .start_kill()
-            .map_err(|error| CliError::new("internal", format!("cannot kill {}: {error}", self.name)))
+        self.child.start_kill().map_err(|error| CliError::internal(format!("cannot kill {}: {error}", self.name)))
     }
 
     /// Kills it, and waits until nothing of it is left.
@@ -98,7 +96,9 @@ impl Process {
     /// Requests a graceful shutdown and waits for it.
     pub async fn stop(&mut self) {
         let pid = self.id().and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?));
-        pid.into_iter().for_each(|pid| _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM));
+        if let Some(pid) = pid {
+            _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+        }
         self.ended().await;
     }
 
@@ -119,8 +119,8 @@ impl Process {
 }
 
 fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, CliError> {
-    let exe = std::env::current_exe()
-        .map_err(|error| CliError::new("internal", format!("cannot find this program: {error}")))?;
+    let exe =
+        std::env::current_exe().map_err(|error| CliError::internal(format!("cannot find this program: {error}")))?;
     let log =
         OpenOptions::new().create(true).append(true).open(log).map_err(|error| CliError::file("write", log, &error))?;
     let mut command = Command::new(&exe);
@@ -136,5 +136,5 @@ fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, CliError> {
 
 /// Parses an address that a node printed.
 pub fn address(text: &str) -> Result<SocketAddr, CliError> {
-    text.parse().map_err(|_| CliError::new("internal", format!("a node reported the invalid address {text:?}")))
+    text.parse().map_err(|_| CliError::internal(format!("a node reported the invalid address {text:?}")))
 }

@@ -11,6 +11,7 @@ use node_host::{CacheSettings, client_cache, os};
 use protocol::failure::{Code, Failure};
 
 use crate::{
+    command,
     error::CliError,
     home,
     home::Home,
@@ -67,7 +68,7 @@ pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
 /// The environment of a reader that has other keys than a data directory's, or none.
 pub(crate) async fn memory_env() -> Result<RealEnv, CliError> {
     let opened = RealEnv::in_memory(&reader_cache()).await;
-    opened.map_err(|error| CliError::new("internal", format!("cannot start the threads and the cache: {error}")))
+    opened.map_err(|error| CliError::internal(format!("cannot start the threads and the cache: {error}")))
 }
 
 fn reader_cache() -> CacheSettings {
@@ -151,8 +152,12 @@ impl OperatorSession {
     pub async fn open(path: &Path) -> Result<Self, CliError> {
         if !path.is_dir() {
             return Err(CliError::not_found(format!("there is no operator's directory at {}", path.display())).hint(
-                "Give the directory with the cluster's keys with --home; the person who created the cluster has \
-                 it. To create a cluster, run `nuthatch setup` or `nuthatch cluster init`.",
+                format!(
+                    "Give the directory with the cluster's keys with --home; the person who created the cluster has \
+                     it. To create a cluster, run {setup} or {cluster_init}.",
+                    setup = command!("nuthatch setup"),
+                    cluster_init = command!("nuthatch cluster init")
+                ),
             ));
         }
         let real = operator_env(path).await?;

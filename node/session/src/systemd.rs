@@ -38,23 +38,36 @@ pub fn check_mountable(directory: &Path) -> Result<(), CliError> {
 /// That is the owner of the disk's directory, who can certainly reach it. If that is root, it is a user of the
 /// service's own. Root remains where the file system has fixed owners, or a parent directory is closed to others.
 pub async fn storage_user(directory: &Path) -> (u32, u32) {
-    const OTHERS_MAY_ENTER: u32 = 0o001;
-    let parent = directory.parent().and_then(|parent| parent.metadata().ok());
-    let mut user = parent.map(|parent| (parent.uid(), parent.gid())).filter(|(uid, _)| *uid != 0);
-    // systemd runs nothing as an unknown user, and a disk from another machine may belong to one.
-    user = user.filter(|(uid, _)| User::from_uid((*uid).into()).is_ok_and(|known| known.is_some()));
-    let is_open =
-        directory.ancestors().skip(1).all(|it| it.metadata().is_ok_and(|it| it.mode() & OTHERS_MAY_ENTER != 0));
-    if user.is_none() && is_open {
+    let mut user = ordinary_owner_of_parent(directory);
+    if user.is_none() && can_be_reached_by_all(directory) {
         user = service_user().await;
     }
-    let owner = || directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid()));
-    if let Some((uid, gid)) = user.filter(|user| *user != owner()) {
+    if let Some((uid, gid)) = user
+        && (uid, gid) != owner_of(directory)
+    {
         // The files on a disk from a lost server belong to that server's user. `chown` changes the top directory last,
         // so an interrupted run is repeated. It fails where the file system has fixed owners.
         let _ = run("chown", &["-R", "-P", &format!("+{uid}:+{gid}"), &directory.to_string_lossy()]).await;
     }
-    owner()
+    owner_of(directory)
+}
+
+/// The user and group of a directory, or root's if it cannot be read.
+fn owner_of(directory: &Path) -> (u32, u32) {
+    directory.metadata().map_or((0, 0), |metadata| (metadata.uid(), metadata.gid()))
+}
+
+fn ordinary_owner_of_parent(directory: &Path) -> Option<(u32, u32)> {
+    let (uid, gid) = owner_of(directory.parent()?);
+    // systemd runs nothing as an unknown user, and a disk from another machine may belong to one.
+    let is_ordinary = uid != 0 && matches!(User::from_uid(uid.into()), Ok(Some(_)));
+    is_ordinary.then_some((uid, gid))
+}
+
+fn can_be_reached_by_all(directory: &Path) -> bool {
+    const OTHERS_MAY_ENTER: u32 = 0o001;
+    let may_enter = |ancestor: &Path| ancestor.metadata().is_ok_and(|metadata| metadata.mode() & OTHERS_MAY_ENTER != 0);
+    directory.ancestors().skip(1).all(may_enter)
 }
 
 /// The user and group of the storage's own, which are created if they are missing.
@@ -86,10 +99,11 @@ pub async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output().await;
     match output.map_err(|error| CliError::file("run", Path::new(program), &error))? {
         output if output.status.success() => Ok(()),
-        output => Err(CliError::new(
-            "internal",
-            format!("`{program} {}` failed: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()),
-        )),
+        output => Err(CliError::internal(format!(
+            "`{program} {}` failed: {}",
+            args.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        ))),
     }
 }
 

@@ -10,7 +10,7 @@ use protocol::{
     wire::{self, TokenStatus},
 };
 
-use crate::{error::CliError, session::OperatorSession};
+use crate::{command, error::CliError, session::OperatorSession};
 
 /// The warning for whatever is made for another machine while no other machine can reach the server.
 pub const LOOPBACK_ONLY: &str = "Only this machine can reach the server, which listens on loopback. To open it to \
@@ -68,7 +68,7 @@ pub async fn expiry(session: &OperatorSession, lasts: Duration) -> Result<UnixMi
             human::time(now),
             human::time(time)
         ))
-        .hint("Run `nuthatch cluster status` to see which clock is wrong."));
+        .hint(format!("Run {} to see which clock is wrong.", command!("nuthatch cluster status"))));
     }
     Ok(expires)
 }

@@ -38,6 +38,8 @@ use protocol::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::{Zeroize as _, Zeroizing};
 
+use crate::command;
+
 pub use self::key_file::{EncryptedKeyFile, KeyKind};
 
 const ADMIN: &str = "admin.json";
@@ -161,10 +163,11 @@ impl Home {
         match (self.read::<AdminFile>(ADMIN)?, self.read::<ClusterFile>(CLUSTER)?) {
             (Some(admin), Some(cluster)) => Ok((self.admin_seed(admin)?, cluster)),
             _ => Err(Failure::not_found(format!(
-                "{} holds no cluster: give --home the directory with the cluster's keys, or a copy of it. If you \
-                 have only root.json, run `nuthatch admin recover`. To create a new, unrelated cluster, run \
-                 `nuthatch cluster init`",
-                self.location()
+                "{} holds no cluster: give --home the directory with the cluster's keys, or a copy of it. If you have \
+                 only root.json, run {admin_recover}. To create a new, unrelated cluster, run {cluster_init}",
+                self.location(),
+                admin_recover = command!("nuthatch admin recover"),
+                cluster_init = command!("nuthatch cluster init")
             ))),
         }
     }
@@ -234,8 +237,9 @@ impl Home {
         if found < VERSION {
             return Err(Failure::invalid(format!(
                 "{}/{name} is in format 1, which predates the first release: set up a new cluster, and import each \
-                 client's snapshots with `nuthatch import nuthatch-v1`",
-                self.location()
+                 client's snapshots with {import}",
+                self.location(),
+                import = command!("nuthatch import nuthatch-v1")
             )));
         }
         if found != VERSION {

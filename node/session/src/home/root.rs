@@ -51,8 +51,8 @@ impl Home {
         passphrase: &Passphrase,
         rng: &dyn Rng,
     ) -> Result<Signer, Failure> {
-        if let Some(sealed) = self.read::<EncryptedKeyFile>(name)? {
-            return sealed.open(KeyKind::Root, passphrase);
+        if let Some(encrypted) = self.read::<EncryptedKeyFile>(name)? {
+            return encrypted.open(KeyKind::Root, passphrase);
         }
         let seed = zeroize::Zeroizing::new(rng.array::<32>());
         self.write(name, &EncryptedKeyFile::seal(KeyKind::Root, &seed, first, passphrase, rng)?)?;
@@ -61,28 +61,30 @@ impl Home {
 
     /// Decrypts the existing root key.
     pub fn open_root_key(&self, passphrase: &Passphrase) -> Result<Signer, Failure> {
-        let sealed = self.read::<EncryptedKeyFile>(ROOT)?.ok_or_else(|| {
+        let encrypted = self.read::<EncryptedKeyFile>(ROOT)?.ok_or_else(|| {
             Failure::not_found(format!(
                 "the root key is not in {}: run this where the cluster was created, or copy its {ROOT} there",
                 self.location()
             ))
         })?;
-        sealed.open(KeyKind::Root, passphrase)
+        encrypted.open(KeyKind::Root, passphrase)
     }
 
     /// Installs a root key, and keeps the previous one in a separate file.
-    pub fn put_root_key(&self, sealed: &EncryptedKeyFile) -> Result<(), Failure> {
+    pub fn put_root_key(&self, encrypted: &EncryptedKeyFile) -> Result<(), Failure> {
         if let Some(before) = self.read::<EncryptedKeyFile>(ROOT)?
-            && before.public()? != sealed.public()?
+            && before.public()? != encrypted.public()?
         {
             self.write(&format!("root-{}.json", before.public()?.short()), &before)?;
         }
-        self.write(ROOT, sealed)
+        self.write(ROOT, encrypted)
     }
 
     /// Completes a rotation by making the next root key current.
     pub fn advance_root_key(&self) -> Result<(), Failure> {
-        self.read::<EncryptedKeyFile>(NEXT)?.iter().try_for_each(|next| self.put_root_key(next))?;
+        if let Some(next) = self.read::<EncryptedKeyFile>(NEXT)? {
+            self.put_root_key(&next)?;
+        }
         self.disk.remove(NEXT).map_err(|error| self.failure("write", &error))
     }
 }

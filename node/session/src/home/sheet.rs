@@ -182,7 +182,7 @@ fn describe(storage: &Storage, location: &Location) -> [Part; 3] {
 /// A QR code as an SVG element.
 fn qr_code(text: &str) -> Result<String, CliError> {
     let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::M);
-    let code = code.map_err(|error| CliError::new("internal", format!("cannot create the QR code: {error}")))?;
+    let code = code.map_err(|error| CliError::internal(format!("cannot create the QR code: {error}")))?;
     let drawn = code.render::<svg::Color<'_>>().build();
     Ok(drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image).to_owned())
 }

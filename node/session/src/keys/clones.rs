@@ -4,6 +4,8 @@ use actors_client::Reader;
 use node_host::{host_name, human, text};
 use protocol::replicated::{Clones, Machine};
 
+use crate::command;
+
 /// Finds the other machines that use this client's keys, and logs a warning if there are any.
 pub async fn warn(reader: &dyn Reader) -> Clones {
     let clones = reader.detect_clones(&host_name()).await;
@@ -16,16 +18,17 @@ pub async fn warn(reader: &dyn Reader) -> Clones {
 fn warning(clones: &Clones) -> Option<String> {
     let others: Vec<String> = clones.others.iter().map(machine).collect();
     let others = others.join(", ");
-    match (clones.others.is_empty(), clones.at_work) {
+    match (clones.others.is_empty(), clones.are_concurrent) {
         (true, _) => None,
         (_, true) => Some(format!(
             "this client's keys are also in use on {others}, so one machine is a clone of the other. Their snapshots \
-             are mixed, and a backup on one interrupts a backup on the other. On one of them, run: nuthatch separate"
+             are mixed, and a backup on one interrupts a backup on the other. On one of them, run: {}",
+            command!("nuthatch separate").as_written().line()
         )),
         (_, false) => Some(format!(
             "this machine's keys were copied, or restored to an earlier state: {others} has used them since. If that \
-             was this machine, no action is needed. If it is another machine that is still in use, run this here: \
-             nuthatch separate"
+             was this machine, no action is needed. If it is another machine that is still in use, run this here: {}",
+            command!("nuthatch separate").as_written().line()
         )),
     }
 }
@@ -45,8 +48,10 @@ mod tests {
         let other = Machine { host: "attic".into(), since: UnixMillis(0), seen: UnixMillis(1_798_761_599_000) };
         let seen = human::time(other.seen);
         assert_eq!(warning(&Clones::default()), None);
-        for (at_work, words) in [(true, ["mixed", "also in use"]), (false, ["earlier state", "no action is needed"])] {
-            let text = warning(&Clones { others: vec![other.clone()], at_work }).unwrap();
+        for (are_concurrent, words) in
+            [(true, ["mixed", "also in use"]), (false, ["earlier state", "no action is needed"])]
+        {
+            let text = warning(&Clones { others: vec![other.clone()], are_concurrent }).unwrap();
             let common = ["attic", seen.as_str(), "nuthatch separate"];
             assert!(words.iter().chain(&common).all(|word| text.contains(word)), "{text}");
         }

@@ -8,15 +8,17 @@ use protocol::{
     token,
 };
 
-use crate::{error::CliError, terminal::input};
+use crate::{command, error::CliError, terminal::input};
 
 /// Reads a recovery token from a file, which may be a saved mail, or with `-` from standard input.
 pub fn read(path: &Path) -> Result<RecoveryToken, CliError> {
     let text =
         if path == Path::new("-") { input::read_stdin("Recovery token: ")? } else { input::read_secret_text(path)? };
     if recovery_token::TEXT.find(&text).next().is_none() && token::TEXT.find(&text).next().is_some() {
-        return Err(CliError::invalid("this token only enrolls new machines")
-            .hint("Ask an admin for a recovery token: nuthatch token create --recover NAME"));
+        return Err(CliError::invalid("this token only enrolls new machines").hint(format!(
+            "Ask an admin for a recovery token: {}",
+            command!("nuthatch token create --recover NAME").line()
+        )));
     }
     text_file::word(recovery_token::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
 }

@@ -7,7 +7,7 @@ use actors_client::UsedStorages;
 use node_host::text::safe;
 use protocol::record::Storage;
 
-use crate::{error::CliError, session::OperatorSession, storage::storages};
+use crate::{command, error::CliError, session::OperatorSession, storage::storages};
 
 const OTHER_COPIES: &str = "every copy that was removed, or was made by another program";
 
@@ -67,7 +67,8 @@ pub fn lagging_copies(names: &[String]) -> String {
     }
     let noun = if names.len() == 1 { "copy" } else { "copies" };
     format!(
-        "the {noun} {} until the next round (`nuthatch storage copy run NAME`), and in {OTHER_COPIES}",
-        safe(&names.join(", "))
+        "the {noun} {} until the next round ({storage_copy_run}), and in {OTHER_COPIES}",
+        safe(&names.join(", ")),
+        storage_copy_run = command!("nuthatch storage copy run NAME").as_written()
     )
 }

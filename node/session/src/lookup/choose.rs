@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
+    command,
     error::CliError,
     terminal::{
         input,
@@ -96,7 +97,8 @@ pub async fn named_or_only(
     }
     match &all.await?[..] {
         [only] => Ok(only.clone()),
-        [] => Err(CliError::not_found(format!("there is no {what} yet")).hint(format!("Run `nuthatch {make}` first."))),
+        [] => Err(CliError::not_found(format!("there is no {what} yet"))
+            .hint(format!("Run {} first.", command!("nuthatch").words(make)))),
         several => Err(CliError::usage(format!("there are several {what}s; choose one with --{what}: {several:?}"))),
     }
 }
@@ -104,6 +106,7 @@ pub async fn named_or_only(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorCode;
 
     fn find(wanted: &str) -> Result<&'static str, CliError> {
         const ALL: [(&str, &str); 5] = [
@@ -141,10 +144,10 @@ mod tests {
     fn no_name_hides_an_id_and_ambiguity_is_refused() {
         assert_eq!(find("ada").unwrap(), "aaaa00000000");
         assert_eq!(find("abcd").unwrap(), "abcd00000000");
-        assert_eq!(find("abce").unwrap_err().code, "invalid");
+        assert_eq!(find("abce").unwrap_err().code, ErrorCode::Invalid);
         assert_eq!(find("aaaa00000000").unwrap(), "aaaa00000000");
-        assert_eq!(find("bob").unwrap_err().code, "invalid");
-        assert_eq!(find("abc").unwrap_err().code, "not_found", "too short to mean an id");
-        assert_eq!(find("eve").unwrap_err().code, "not_found");
+        assert_eq!(find("bob").unwrap_err().code, ErrorCode::Invalid);
+        assert_eq!(find("abc").unwrap_err().code, ErrorCode::NotFound, "too short to mean an id");
+        assert_eq!(find("eve").unwrap_err().code, ErrorCode::NotFound);
     }
 }

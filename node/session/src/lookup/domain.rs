@@ -26,7 +26,7 @@ impl OperatorSession {
         if self.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == self.operator.key()) {
             Ok(())
         } else {
-            Err(CliError::new("denied", format!("only admins can {purpose}")))
+            Err(CliError::denied(format!("only admins can {purpose}")))
         }
     }
 

@@ -72,16 +72,20 @@ impl<'a> Names<'a> {
             Selector::Tag(tag) => format!("tag:{tag}"),
             Selector::Domain(id) => {
                 let all = self.domains().await.unwrap_or_default();
-                let domain = all.iter().find(|it| it.id == *id && domain::among(all, &it.name).is_ok());
-                format!("domain:{}", domain.map_or_else(|| id.to_string(), |domain| domain.name.clone()))
+                match all.iter().find(|domain| domain.id == *id) {
+                    Some(found) if domain::among(all, &found.name).is_ok() => format!("domain:{}", found.name),
+                    _ => format!("domain:{id}"),
+                }
             }
             Selector::Client(id) => {
                 let all = self.clients().await.unwrap_or_default();
-                let name =
-                    all.iter().find(|client| client.enrollment.client == *id).map(|client| &client.enrollment.name);
-                let name =
-                    name.filter(|name| clients::among(all, name).is_ok_and(|meant| meant.enrollment.client == *id));
-                format!("client:{}", name.cloned().unwrap_or_else(|| id.to_string()))
+                let client = all.iter().find(|client| client.enrollment.client == *id);
+                let selects_it =
+                    |name: &str| clients::among(all, name).is_ok_and(|meant| meant.enrollment.client == *id);
+                match client {
+                    Some(client) if selects_it(&client.enrollment.name) => format!("client:{}", client.enrollment.name),
+                    _ => format!("client:{id}"),
+                }
             }
         }
     }

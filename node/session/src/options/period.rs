@@ -47,28 +47,34 @@ impl Period {
         if let Some(ago) = Self::ago(text.strip_suffix(" ago").unwrap_or(text)) {
             return Some(Self::Ago(ago));
         }
-        let text = text.strip_suffix(" utc").map_or_else(|| text.to_owned(), |time| format!("{time}z"));
-        let clock = text.split_once(':').map(|(_, minutes)| minutes);
-        let precision = if clock.is_some_and(|minutes| minutes.get(2..3) == Some(":")) { 1000 } else { 60_000 };
+
+        let text = match text.strip_suffix(" utc") {
+            Some(time) => format!("{time}z"),
+            None => text.to_owned(),
+        };
+        let has_seconds = text.split_once(':').is_some_and(|(_, after_hour)| after_hour.get(2..3) == Some(":"));
+        let precision_ms = if has_seconds { 1000 } else { 60_000 };
         if let Ok(exact) = text.parse::<Timestamp>() {
-            return Some(Self::Exact(exact, precision));
+            return Some(Self::Exact(exact, precision_ms));
         }
-        let (word, rest) = text.split_once(' ').unwrap_or((&text, ""));
-        let (day, time) = match word {
+        if let Ok(local) = text.parse::<DateTime>() {
+            let day = Day::On(local.date());
+            let is_only_date = !text.contains(':') && text.len() <= "2026-01-31".len();
+            return Some(if is_only_date { Self::Day(day) } else { Self::Local(day, local.time(), precision_ms) });
+        }
+
+        let (first_word, rest) = text.split_once(' ').unwrap_or((&text, ""));
+        let (day, time) = match first_word {
             "today" => (Day::Ago(0), rest),
             "yesterday" => (Day::Ago(1), rest),
-            _ => match text.parse::<DateTime>() {
-                Ok(date) if clock.is_none() && text.len() <= "2026-01-31".len() => (Day::On(date.date()), ""),
-                Ok(time) => return Some(Self::Local(Day::On(time.date()), time.time(), precision)),
-                Err(_) if !text.is_empty() => (Day::Ago(0), &*text),
-                Err(_) => return None,
-            },
+            _ if text.is_empty() => return None,
+            _ => (Day::Ago(0), &*text),
         };
         if time.is_empty() {
             return Some(Self::Day(day));
         }
         let time = Time::strptime("%H:%M:%S", time).or_else(|_| Time::strptime("%H:%M", time)).ok()?;
-        Some(Self::Local(day, time, precision))
+        Some(Self::Local(day, time, precision_ms))
     }
 
     fn ago(text: &str) -> Option<Duration> {

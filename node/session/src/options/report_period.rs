@@ -33,6 +33,7 @@ pub fn resolve(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorCode;
 
     #[test]
     fn period_includes_its_last_day_and_never_the_future() {
@@ -49,7 +50,7 @@ mod tests {
             assert_eq!(format!("{} {}", period.from, period.until), expected);
         }
         for (since, until) in [("2026-01-02", None), ("1d", Some("2d")), ("soon", None), ("1d", Some(""))] {
-            assert_eq!(resolve(Some(since), until, now, &zone).unwrap_err().code, "usage", "{since}");
+            assert_eq!(resolve(Some(since), until, now, &zone).unwrap_err().code, ErrorCode::Usage, "{since}");
         }
     }
 }

@@ -88,7 +88,9 @@ impl ReadArgs {
         let mut text = String::new();
         for (option, value) in options {
             text += &format!(" {option}");
-            text.extend((!value.is_empty()).then(|| format!(" {}", path_word(Path::new(&value)))));
+            if !value.is_empty() {
+                text += &format!(" {}", path_word(Path::new(&value)));
+            }
         }
         text
     }

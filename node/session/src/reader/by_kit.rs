@@ -11,6 +11,7 @@ use protocol::{kit_words::KitWords, recovery_token::RecoveryToken};
 
 use super::{Source, source::Workspace};
 use crate::{
+    command,
     error::CliError,
     keys::{kit, recovery_token},
     options::{args::DataArgs, value_parsers::address_or_url},
@@ -104,8 +105,11 @@ impl KitArgs {
 
 fn needs_token(what: &str) -> CliError {
     CliError::invalid(format!("this is {what}, which reads through the cluster only with an admin's approval")).hint(
-        "Ask an admin to run `nuthatch token create --recover NAME --read-only`, and give that \
-         token with --token-file. Without the cluster, read a backup disk or a bucket with --from-storage.",
+        format!(
+            "Ask an admin to run {}, and give that token with --token-file. Without the cluster, read a backup disk or \
+             a bucket with --from-storage.",
+            command!("nuthatch token create --recover NAME --read-only")
+        ),
     )
 }
 

@@ -144,22 +144,45 @@ fn parse(text: &str) -> Result<RemoteAddress, &'static str> {
 
 /// Parses `[USER@]HOST[:PORT]`.
 fn sftp_account(authority: &str) -> Result<Account, &'static str> {
-    let (user, socket) = authority.rsplit_once('@').map_or((None, authority), |(user, socket)| (Some(user), socket));
-    if user.is_some_and(|user| user.contains(':')) {
-        return Err("must not hold a password");
-    }
-    if user.is_some_and(|user| !is_name(user, "._-+@")) {
-        return Err("has an invalid user name");
-    }
-    let (host, port) = match socket.rsplit_once(':').filter(|_| !socket.ends_with(']')) {
-        Some((host, port)) => (host, Some(port.parse().ok().filter(|port| *port != 0).ok_or("has an invalid port")?)),
-        None => (socket, None),
+    let (user, socket) = match authority.rsplit_once('@') {
+        Some((user, socket)) => (Some(user), socket),
+        None => (None, authority),
     };
-    let in_brackets = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    if !in_brackets.map_or_else(|| is_name(host, "._-"), |ip| ip.parse::<Ipv6Addr>().is_ok()) {
+    if let Some(user) = user {
+        if user.contains(':') {
+            return Err("must not hold a password");
+        }
+        if !is_name(user, "._-+@") {
+            return Err("has an invalid user name");
+        }
+    }
+
+    let (host, port) = split_port(socket)?;
+    if !is_host(host) {
         return Err("has an invalid host name");
     }
     Ok(Account::Sftp { user: user.map(str::to_owned), host: host.to_ascii_lowercase(), port })
+}
+
+/// Splits `HOST` or `HOST:PORT`.
+fn split_port(socket: &str) -> Result<(&str, Option<u16>), &'static str> {
+    // The colons in `[::1]` belong to the host.
+    if socket.ends_with(']') {
+        return Ok((socket, None));
+    }
+    let Some((host, port)) = socket.rsplit_once(':') else { return Ok((socket, None)) };
+    match port.parse() {
+        Ok(0) | Err(_) => Err("has an invalid port"),
+        Ok(port) => Ok((host, Some(port))),
+    }
+}
+
+/// Whether this is a name, an IPv4 address, or an IPv6 address in brackets.
+fn is_host(host: &str) -> bool {
+    match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+        Some(address) => address.parse::<Ipv6Addr>().is_ok(),
+        None => is_name(host, "._-"),
+    }
 }
 
 /// Whether a text has only letters, digits and `others`, and cannot be taken for an option.

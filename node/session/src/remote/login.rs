@@ -127,13 +127,14 @@ impl Login<'_> {
         let account = &self.0.address.account;
         Err(match self.attempt().await {
             Ok(()) => return Ok(()),
-            Err(Refusal::HostKeyChanged) => CliError::new("denied", format!("the host key of {account} has changed"))
-                .hint(format!(
+            Err(Refusal::HostKeyChanged) => {
+                CliError::denied(format!("the host key of {account} has changed")).hint(format!(
                     "Somebody may be impersonating that server. If its owner has replaced the key, run {adopt}, which \
                      shows the new fingerprint."
-                )),
+                ))
+            }
             Err(Refusal::KeyNotAccepted) => self.key_not_accepted()?,
-            Err(Refusal::Other(why)) => CliError::new("retry", format!("cannot reach {account}: {why}")).hint(format!(
+            Err(Refusal::Other(why)) => CliError::retry(format!("cannot reach {account}: {why}")).hint(format!(
                 "Run this command again when it is back. If its address or login has changed, use {adopt}."
             )),
         })
@@ -201,7 +202,7 @@ impl Login<'_> {
             let mut keygen = Command::new("ssh-keygen");
             keygen.args(["-q", "-t", "ed25519", "-N", "", "-C", &format!("nuthatch@{}", host_name()), "-f"]);
             let created = programs::output_of(keygen.arg(self.file(SSH_KEY))).await;
-            created.map_err(|why| CliError::new("internal", format!("cannot create an SSH key: {why}")))?;
+            created.map_err(|why| CliError::internal(format!("cannot create an SSH key: {why}")))?;
         }
 
         let is_known = read(&self.file(KNOWN_HOSTS)).is_ok_and(|known| *known == *host_key.line);
@@ -232,14 +233,14 @@ impl Login<'_> {
         let compare = "Compare it with the fingerprint that the server's owner gives you.";
         match expected.map(|expected| expected.trim().trim_end_matches('=')) {
             Some(expected) if [expected.to_owned(), format!("SHA256:{expected}")].contains(fingerprint) => Ok(()),
-            Some(_) => Err(CliError::new("denied", format!("{presented}, and --host-key names another"))
+            Some(_) => Err(CliError::denied(format!("{presented}, and --host-key names another"))
                 .hint("Give the fingerprint for that algorithm. If it differs too, this is not the server you mean.")),
             None if input::can_ask(output) => {
                 output.note(&format!("{presented}. {compare}"));
                 let agrees = input::agrees("Is it the same?");
                 agrees.then_some(()).ok_or_else(|| CliError::cancelled("the host key was not confirmed"))
             }
-            None => Err(CliError::new("denied", format!("{presented}, which you have not confirmed")).hint(format!(
+            None => Err(CliError::denied(format!("{presented}, which you have not confirmed")).hint(format!(
                 "{compare} If it is the same, repeat this command with --host-key {fingerprint}\n{}",
                 self.key_request()?
             ))),
@@ -253,7 +254,7 @@ impl Login<'_> {
 
     fn key_not_accepted(self) -> Result<CliError, CliError> {
         let message = format!("{} does not accept this machine's SSH key", self.0.address.account);
-        Ok(CliError::new("denied", message)
+        Ok(CliError::denied(message)
             .hint(format!("Check the user name, add the key, and run this command again. {}", self.key_request()?)))
     }
 
@@ -267,7 +268,7 @@ impl Login<'_> {
             let Some((above, name)) = reading.split_last() else { continue };
             let Some((_, mount)) = Mount::first_existing(vec![above], Some(self)).await? else { continue };
             fs::create_dir(mount.point().join(name)).map_err(|error| {
-                CliError::new("denied", format!("cannot create {reading}: {error}"))
+                CliError::denied(format!("cannot create {reading}: {error}"))
                     .hint("Choose a directory in which that account may write.")
             })?;
             return Ok(reading.clone());
@@ -307,7 +308,7 @@ fn read(file: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
 }
 
 pub(super) fn unreachable_remote(address: &RemoteAddress, why: &str) -> CliError {
-    CliError::new("retry", format!("cannot reach {address}: {why}"))
+    CliError::retry(format!("cannot reach {address}: {why}"))
         .hint("Check the address and the login. Nothing was changed.")
 }
 

@@ -72,7 +72,7 @@ impl Mount {
             }
             let unmounted =
                 programs::output_of(tokio::process::Command::new("fusermount3").arg("-uz").arg(point)).await;
-            unmounted.map_err(|why| CliError::new("busy", format!("cannot unmount {}: {why}", point.display())))?;
+            unmounted.map_err(|why| CliError::busy(format!("cannot unmount {}: {why}", point.display())))?;
         }
         programs::require(&remote.address)?;
         private_dir(point).map_err(|error| CliError::file("create", point, &error))?;
@@ -195,7 +195,7 @@ impl Mount {
         while self.is_running() {
             clock.sleep(Duration::from_secs(1)).await;
         }
-        CliError::new("retry", format!("the remote is no longer mounted at {}", self.point.display()))
+        CliError::retry(format!("the remote is no longer mounted at {}", self.point.display()))
     }
 }
 

@@ -11,7 +11,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     terminal::output::Output,
 };
 
@@ -36,13 +37,14 @@ impl FileError {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct JobFailure {
     ok: bool,
-    code: &'static str,
+    #[schemars(with = "String")]
+    code: ErrorCode,
     message: String,
 }
 
 impl JobFailure {
     /// A failure with a stable code for scripts.
-    pub fn new(code: &'static str, message: impl Into<String>) -> Self {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { ok: false, code, message: message.into() }
     }
 }
@@ -89,9 +91,10 @@ pub fn note_never_saved(count: u64, output: Output) {
     if count > 0 {
         output.note(&format!(
             "Note: {} changed during the backup or could not be read, and may be missing or inconsistent in this \
-             snapshot. A directory counts as one item with all its contents. `nuthatch snapshot list` shows older \
-             snapshots to try.",
-            human::counted(count, "item")
+             snapshot. A directory counts as one item with all its contents. {snapshot_list} shows older snapshots to \
+             try.",
+            human::counted(count, "item"),
+            snapshot_list = command!("nuthatch snapshot list")
         ));
     }
 }

@@ -16,6 +16,8 @@ use protocol::{
 };
 use toml::{Table, Value as Toml};
 
+use crate::command;
+
 type Settings = BTreeMap<String, Setting>;
 
 /// The ready-made policies.
@@ -82,47 +84,61 @@ fn is_unknown_section(name: &str, table: &Table) -> bool {
 }
 
 fn read_settings(mut table: Table) -> Result<Settings, String> {
-    let texts = |name: &str, value: Option<Toml>| -> Result<Vec<String>, String> {
-        value.map_or(Ok(Vec::new()), |value| value.try_into().map_err(|_| format!("{name} must be a list of strings")))
-    };
-    let fixed = BTreeSet::from_iter(texts("fixed", table.remove("fixed"))?);
-    if let Some(name) = fixed.iter().find(|name| !table.keys().any(|key| is_same_field(key, name))) {
-        return Err(format!("{name} is listed in `fixed`, but is not set"));
+    let fixed_names = BTreeSet::from_iter(read_strings("fixed", table.remove("fixed"))?);
+    for name in &fixed_names {
+        if !table.keys().any(|key| is_same_field(key, name)) {
+            return Err(format!("{name} is listed in `fixed`, but is not set"));
+        }
     }
-    let setting = |(name, value): (String, Toml)| {
-        let value = match value {
-            Toml::String(text) => Value::One(text),
-            Toml::Array(_) | Toml::Table(_) if policy::Field::spelled(&name).is_some_and(|field| !field.is_list) => {
-                return Err(format!("{name} takes one value, not a list or a section: write {name} = \"VALUE\""));
-            }
-            Toml::Table(_) if name == "jobs" => return Err("write the section of a job as [job.NAME]".into()),
-            Toml::Table(parts) if is_unknown_section(&name, &parts) => {
-                return Err(format!(
-                    "a policy has no [{name}] section: write its fields at the top of the file, as in keep_daily = 14. \
-                     `nuthatch policy fields` lists them"
-                ));
-            }
-            Toml::Array(_) => {
-                return Err(format!(
-                    "write {name}.add = [..] to extend the inherited list, or {name}.only = [..] to replace it"
-                ));
-            }
-            Toml::Table(mut parts) => {
-                let only = parts.remove("only");
-                let replace = only.is_some();
-                let add = texts(&name, only.or_else(|| parts.remove("add")))?;
-                let remove = texts(&name, if replace { None } else { parts.remove("remove") })?;
-                if !parts.is_empty() {
-                    return Err(format!("{name} accepts either `only`, or `add` and `remove`"));
-                }
-                Value::List { replace, remove, add }
-            }
-            other => Value::One(other.to_string()),
-        };
-        let fixed = fixed.iter().any(|fixed| is_same_field(fixed, &name));
-        Ok((name, Setting { value, fixed }))
+
+    let mut settings = Settings::new();
+    for (name, value) in table {
+        let value = read_value(&name, value)?;
+        let fixed = fixed_names.iter().any(|fixed_name| is_same_field(fixed_name, &name));
+        settings.insert(name, Setting { value, fixed });
+    }
+    Ok(settings)
+}
+
+fn read_value(name: &str, value: Toml) -> Result<Value, String> {
+    let takes_one_value = policy::Field::spelled(name).is_some_and(|field| !field.is_list);
+    match value {
+        Toml::String(text) => Ok(Value::One(text)),
+        Toml::Array(_) | Toml::Table(_) if takes_one_value => {
+            Err(format!("{name} takes one value, not a list or a section: write {name} = \"VALUE\""))
+        }
+        Toml::Table(_) if name == "jobs" => Err("write the section of a job as [job.NAME]".into()),
+        Toml::Table(parts) if is_unknown_section(name, &parts) => Err(format!(
+            "a policy has no [{name}] section: write its fields at the top of the file, as in keep_daily = 14. {} \
+             lists them",
+            command!("nuthatch policy fields").as_written()
+        )),
+        Toml::Table(parts) => read_list(name, parts),
+        Toml::Array(_) => {
+            Err(format!("write {name}.add = [..] to extend the inherited list, or {name}.only = [..] to replace it"))
+        }
+        other => Ok(Value::One(other.to_string())),
+    }
+}
+
+/// Reads `NAME.only`, or `NAME.add` and `NAME.remove`.
+fn read_list(name: &str, mut parts: Table) -> Result<Value, String> {
+    let list = if let Some(only) = parts.remove("only") {
+        Value::List { replace: true, remove: Vec::new(), add: read_strings(name, Some(only))? }
+    } else {
+        let add = read_strings(name, parts.remove("add"))?;
+        let remove = read_strings(name, parts.remove("remove"))?;
+        Value::List { replace: false, remove, add }
     };
-    table.into_iter().map(setting).collect()
+    if !parts.is_empty() {
+        return Err(format!("{name} accepts either `only`, or `add` and `remove`"));
+    }
+    Ok(list)
+}
+
+fn read_strings(name: &str, value: Option<Toml>) -> Result<Vec<String>, String> {
+    let Some(value) = value else { return Ok(Vec::new()) };
+    value.try_into().map_err(|_| format!("{name} must be a list of strings"))
 }
 
 /// Writes TOML.
@@ -156,57 +172,74 @@ fn quoted(text: &str) -> String {
 }
 
 fn write_settings(settings: &Settings) -> String {
-    let list = |texts: &[String]| match texts.iter().map(|text| quoted(text)).collect::<Vec<_>>() {
-        few if few.len() <= 2 => format!("[{}]", few.join(", ")),
-        many => format!("[\n    {},\n]", many.join(",\n    ")),
-    };
-    let mut lines = Vec::new();
-    for (name, Setting { value, .. }) in settings {
-        let name = if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-            name.clone()
-        } else {
-            quoted(name)
-        };
-        match value {
-            Value::One(text)
-                if text == "true"
-                    || text == "false"
-                    || text.parse::<u8>().is_ok_and(|number| number.to_string() == *text) =>
-            {
-                lines.push(format!("{name} = {text}\n"));
-            }
-            Value::One(text) => lines.push(format!("{name} = {}\n", quoted(text))),
-            Value::List { replace: true, add, .. } => lines.push(format!("{name}.only = {}\n", list(add))),
-            Value::List { remove, add, .. } => {
-                lines.extend((!remove.is_empty()).then(|| format!("{name}.remove = {}\n", list(remove))));
-                lines.extend((!add.is_empty() || remove.is_empty()).then(|| format!("{name}.add = {}\n", list(add))));
-            }
+    let mut text = String::new();
+    let mut fixed_names = Vec::new();
+    for (name, setting) in settings {
+        text += &write_value(&toml_key(name), &setting.value);
+        if setting.fixed {
+            fixed_names.push(name.clone());
         }
     }
-    let fixed: Vec<String> =
-        settings.iter().filter(|(_, setting)| setting.fixed).map(|(name, _)| name.clone()).collect();
-    lines.extend((!fixed.is_empty()).then(|| format!("fixed = {}\n", list(&fixed))));
-    lines.concat()
+    if !fixed_names.is_empty() {
+        text += &format!("fixed = {}\n", toml_list(&fixed_names));
+    }
+    text
+}
+
+fn write_value(key: &str, value: &Value) -> String {
+    match value {
+        Value::One(text) => format!("{key} = {}\n", toml_scalar(text)),
+        Value::List { replace: true, add, .. } => format!("{key}.only = {}\n", toml_list(add)),
+        Value::List { remove, add, .. } if remove.is_empty() => format!("{key}.add = {}\n", toml_list(add)),
+        Value::List { remove, add, .. } if add.is_empty() => format!("{key}.remove = {}\n", toml_list(remove)),
+        Value::List { remove, add, .. } => {
+            format!("{key}.remove = {}\n{key}.add = {}\n", toml_list(remove), toml_list(add))
+        }
+    }
+}
+
+fn toml_key(name: &str) -> String {
+    let is_bare = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_bare { name.to_owned() } else { quoted(name) }
+}
+
+/// Booleans and small numbers need no quotes, because they are read back as the same text.
+fn toml_scalar(text: &str) -> String {
+    let is_boolean = text == "true" || text == "false";
+    let is_small_number = text.parse::<u8>().is_ok_and(|number| number.to_string() == text);
+    if is_boolean || is_small_number { text.to_owned() } else { quoted(text) }
+}
+
+fn toml_list(texts: &[String]) -> String {
+    let items: Vec<String> = texts.iter().map(|text| quoted(text)).collect();
+    if items.len() <= 2 { format!("[{}]", items.join(", ")) } else { format!("[\n    {},\n]", items.join(",\n    ")) }
 }
 
 /// A line for each value and item, as `policy set` would take it.
 pub fn lines(layer: &Layer) -> Vec<String> {
-    let mut lines = Vec::new();
     let (plain, jobs) = divide(layer);
-    let jobs = jobs.iter().map(|(job, settings)| (format!("job {job}: "), settings));
-    let paths = layer.paths.iter().map(|(path, settings)| (format!("{path}: "), settings));
-    for (at, settings) in [(String::new(), &plain)].into_iter().chain(jobs).chain(paths) {
-        for (name, Setting { value, fixed }) in settings {
-            let mut say = |sign: &str, text: &str| {
-                lines.push(format!("{at}{name}{sign}={text}{}", if *fixed { " (fixed)" } else { "" }))
-            };
-            match value {
-                Value::One(text) => say("", text),
-                Value::List { replace: true, add, .. } if add.is_empty() => say("", ""),
-                Value::List { replace, remove, add } => {
-                    remove.iter().for_each(|item| say("-", item));
-                    add.iter().for_each(|item| say(if *replace { "" } else { "+" }, item));
-                }
+    let mut lines = setting_lines("", &plain);
+    for (job, settings) in &jobs {
+        lines.extend(setting_lines(&format!("job {job}: "), settings));
+    }
+    for (path, settings) in &layer.paths {
+        lines.extend(setting_lines(&format!("{path}: "), settings));
+    }
+    lines
+}
+
+fn setting_lines(prefix: &str, settings: &Settings) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (name, setting) in settings {
+        let suffix = if setting.fixed { " (fixed)" } else { "" };
+        let line = |operator: &str, text: &str| format!("{prefix}{name}{operator}{text}{suffix}");
+        match &setting.value {
+            Value::One(text) => lines.push(line("=", text)),
+            Value::List { replace: true, add, .. } if add.is_empty() => lines.push(line("=", "")),
+            Value::List { replace, remove, add } => {
+                let add_operator = if *replace { "=" } else { "+=" };
+                lines.extend(remove.iter().map(|item| line("-=", item)));
+                lines.extend(add.iter().map(|item| line(add_operator, item)));
             }
         }
     }

@@ -13,6 +13,8 @@ use protocol::{
     wire::ClientStatus,
 };
 
+use crate::command;
+
 /// The most health issues that are listed for all clients together.
 const LISTED_MAX: usize = 20;
 
@@ -60,30 +62,61 @@ impl Issue {
 /// The health issues that need attention, the worst first, and then the silences, so that none is forgotten. If there
 /// are many, the last item counts the rest.
 pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
-    let mut all: Vec<(&str, HealthIssue)> = Vec::new();
-    for (client, health) in clients.iter().filter_map(|client| Some((client, client.health()?))) {
-        let serious =
-            health.issues.into_iter().filter(|it| it.severity > Severity::Info || it.kind == IssueKind::Silenced);
-        all.extend(serious.map(|issue| (client.enrollment.name.as_str(), issue)));
-    }
-    // The issue of a storage is listed once, so that it does not crowd out the others.
-    let mut sharing: BTreeMap<String, u64> = BTreeMap::new();
-    all.retain(|(_, it)| {
-        !is_of_storage(it) || *sharing.entry(it.text.clone()).and_modify(|others| *others += 1).or_default() == 0
-    });
+    let (mut all, repetitions) = without_repeated_storage_issues(notable_issues(clients));
     all.sort_by_key(|(_, issue)| Reverse(issue.severity));
-    let more = all.len().saturating_sub(LISTED_MAX);
-    let more = (more > 0).then(|| Issue {
-        text: format!("{} not shown.", human::counted(more as u64, "more issue")),
-        next_step: "Run `nuthatch client show NAME` to see all issues of a client.".into(),
-        details: String::new(),
-    });
-    let issue = |(name, issue): (&str, HealthIssue)| {
-        let others = sharing.get(&issue.text).filter(|others| **others > 0);
-        let others = others.map(|others| format!(" (and {} more)", human::count(*others))).unwrap_or_default();
-        Issue::new(&format!("{name}{others}: "), &Problem::from(&issue))
-    };
-    all.into_iter().take(LISTED_MAX).map(issue).chain(more).collect()
+
+    let mut listed = Vec::new();
+    for (name, issue) in all.iter().take(LISTED_MAX) {
+        let label = match repetitions.get(&issue.text) {
+            Some(&count) if count > 0 => format!("{name} (and {} more): ", human::count(count)),
+            _ => format!("{name}: "),
+        };
+        listed.push(Issue::new(&label, &Problem::from(issue)));
+    }
+    if all.len() > LISTED_MAX {
+        listed.push(Issue {
+            text: format!("{} not shown.", human::counted((all.len() - LISTED_MAX) as u64, "more issue")),
+            next_step: format!(
+                "Run {} to see all issues of a client.",
+                command!("nuthatch client show NAME").as_written()
+            ),
+            details: String::new(),
+        });
+    }
+    listed
+}
+
+/// A client's name and one of its health issues.
+type ClientIssue<'a> = (&'a str, HealthIssue);
+
+fn notable_issues(clients: &[ClientStatus]) -> Vec<ClientIssue<'_>> {
+    let mut notable = Vec::new();
+    for client in clients {
+        let Some(health) = client.health() else { continue };
+        for issue in health.issues {
+            if issue.severity > Severity::Info || issue.kind == IssueKind::Silenced {
+                notable.push((client.enrollment.name.as_str(), issue));
+            }
+        }
+    }
+    notable
+}
+
+/// Keeps each issue of a storage once, so that it does not crowd out the others. Counts the repetitions by their text.
+fn without_repeated_storage_issues(all: Vec<ClientIssue<'_>>) -> (Vec<ClientIssue<'_>>, BTreeMap<String, u64>) {
+    let mut kept = Vec::new();
+    let mut repetitions = BTreeMap::new();
+    for (name, issue) in all {
+        if is_of_storage(&issue) {
+            if let Some(count) = repetitions.get_mut(&issue.text) {
+                *count += 1;
+                continue;
+            }
+            repetitions.insert(issue.text.clone(), 0);
+        }
+        kept.push((name, issue));
+    }
+    (kept, repetitions)
 }
 
 /// The number of clients with each verdict.

@@ -2,9 +2,12 @@
 
 use node_host::human;
 
+use crate::command;
+
 /// The step that follows once objects are back in the storage `name`.
 pub fn reindex_advice(name: &str) -> String {
-    format!("Next, turn pruning off and rebuild the index: nuthatch storage prune {name} --disable --reindex")
+    let prune = command!("nuthatch storage prune {} --disable --reindex", name).as_written();
+    format!("Next, turn pruning off and rebuild the index: {}", prune.line())
 }
 
 /// `3 objects (1.20 MB)`.

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
+    command,
     error::Exit,
     render::job_result::{self, FileError},
     terminal::output::Output,
@@ -141,20 +142,28 @@ fn limitation_note(limitation: Limitation, affected: &Affected) -> String {
     let more = if rest > 0 { format!(" and {} more", human::count(rest)) } else { String::new() };
     let advice = match limitation {
         Limitation::Name => {
-            " A directory counts with all its contents. Restore them to another disk, or save them \
-             under other names with `nuthatch dump`."
+            format!(
+                " A directory counts with all its contents. Restore them to another disk, or save them under other \
+                 names with {}.",
+                command!("nuthatch dump").as_written()
+            )
         }
         Limitation::Symlink | Limitation::AccessList => {
-            " To keep them, restore to another disk, or write a tar archive with `nuthatch dump`."
+            format!(
+                " To keep them, restore to another disk, or write a tar archive with {}.",
+                command!("nuthatch dump").as_written()
+            )
         }
-        _ => "",
+        _ => String::new(),
     };
     format!("{text}: {}{more}.{advice}", examples.join(", "))
 }
 
 /// Prints one note for each kind of path or metadata that the restore skipped or changed.
 pub fn left(outcome: &RestoreOutcome, output: Output) {
-    notes(outcome).iter().for_each(|note| output.note(note));
+    for note in notes(outcome) {
+        output.note(&note);
+    }
 }
 
 /// The notes that [`left`] prints.

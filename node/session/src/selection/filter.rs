@@ -45,9 +45,19 @@ impl FilterArgs {
         let bounds = |period: Period| {
             period.bounds(now, &zone).ok_or_else(|| CliError::usage("the time of --at or --since is out of range"))
         };
-        let since = self.taken_since.map(bounds).transpose()?.map(|(first, _)| first);
-        let until = self.taken_until.map(bounds).transpose()?.map(|(_, last)| last);
-        if let Some((since, until)) = since.zip(until).filter(|(since, until)| since > until) {
+        let mut since = None;
+        if let Some(period) = self.taken_since {
+            let (start, _) = bounds(period)?;
+            since = Some(start);
+        }
+        let mut until = None;
+        if let Some(period) = self.taken_until {
+            let (_, end) = bounds(period)?;
+            until = Some(end);
+        }
+        if let (Some(since), Some(until)) = (since, until)
+            && since > until
+        {
             let since = human::time(since);
             let until = human::time(until);
             return Err(CliError::usage(format!("--since ({since}) is later than --at ({until})")));

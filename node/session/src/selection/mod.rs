@@ -22,7 +22,7 @@ pub use self::{
     reporter::{NextStep, Reporter},
     wording::{Level, Wording},
 };
-use crate::{error::CliError, options::paths};
+use crate::{command, error::CliError, options::paths};
 
 /// The parser of a `SNAPSHOT[:PATH]` argument. The path need not be UTF-8, and is absolute in the result.
 pub fn address_parser() -> impl TypedValueParser<Value = SnapshotAddress> {
@@ -56,7 +56,7 @@ pub async fn explain(error: SelectError, reader: &mut dyn Reader, filter: &Snaps
             "{} is not in any complete snapshot that matches the options",
             safe_path(&path)
         ))
-        .hint("`nuthatch versions PATH` shows the snapshots that contain a path."),
+        .hint(format!("{} shows the snapshots that contain a path.", command!("nuthatch versions PATH"))),
         error => error.into(),
     }
 }
@@ -112,19 +112,22 @@ pub fn unreadable(error: RepoError) -> CliError {
     }
     CliError::from(error).hint(format!(
         "Check that the storage's disk is mounted and is not an older copy. {} Older snapshots may be intact: find one \
-         with `nuthatch snapshot list`, and restore it by its id.",
-        control::damage::Rescue::AnyCopy
+         with {snapshot_list}, and restore it by its id.",
+        control::damage::Rescue::AnyCopy,
+        snapshot_list = command!("nuthatch snapshot list")
     ))
 }
 
 impl From<NoMatch> for CliError {
     fn from(reason: NoMatch) -> Self {
         match reason {
-            NoMatch::NoSnapshots => Self::not_found("this machine has no snapshot yet").hint(
-                "Create one with `nuthatch snapshot create PATH`. If the machine was enrolled before, pass its old \
-                 data directory with --data-dir, or its old recovery kit with --kit-file and --orchestrator. If it had \
-                 snapshots, look in `nuthatch snapshot list --forgotten`.",
-            ),
+            NoMatch::NoSnapshots => Self::not_found("this machine has no snapshot yet").hint(format!(
+                "Create one with {snapshot_create}. If the machine was enrolled before, pass its old data directory \
+                 with --data-dir, or its old recovery kit with --kit-file and --orchestrator. If it had snapshots, \
+                 look in {snapshot_list}.",
+                snapshot_create = command!("nuthatch snapshot create PATH"),
+                snapshot_list = command!("nuthatch snapshot list --forgotten")
+            )),
             NoMatch::OnlyPartial { newest } => {
                 Self::not_found("this machine has no complete snapshot yet").hint(format!(
                     "Run the backup again to resume it, or read the newest partial snapshot by its id, {}.",
@@ -143,17 +146,19 @@ impl From<NoMatch> for CliError {
                     .hint(hint)
             }
             NoMatch::FilteredOut => {
-                Self::not_found("no complete snapshot matches --at, --since, --job, --tag and --source")
-                    .hint("`nuthatch snapshot list` shows the time, job, tags and source paths of each snapshot.")
+                Self::not_found("no complete snapshot matches --at, --since, --job, --tag and --source").hint(format!(
+                    "{} shows the time, job, tags and source paths of each snapshot.",
+                    command!("nuthatch snapshot list")
+                ))
             }
             NoMatch::TooFewSnapshots { available, older } => too_few(available, older),
-            NoMatch::PathNotFound(path) => Self::not_found(format!(
-                "{} is not in any complete snapshot",
-                safe_path(&path)
-            ))
-            .hint(
-                "`nuthatch snapshot list` shows the paths that were backed up, and `nuthatch find NAME` searches them.",
-            ),
+            NoMatch::PathNotFound(path) => {
+                Self::not_found(format!("{} is not in any complete snapshot", safe_path(&path))).hint(format!(
+                    "{snapshot_list} shows the paths that were backed up, and {find} searches them.",
+                    snapshot_list = command!("nuthatch snapshot list"),
+                    find = command!("nuthatch find NAME")
+                ))
+            }
             NoMatch::PathApart(path) => {
                 Self::not_found(format!("no complete snapshot has {} together with the other paths", safe_path(&path)))
                     .hint("Run the command once for each path.")
@@ -169,19 +174,7 @@ impl From<NoMatch> for CliError {
                  a snapshot's id.",
                 node_host::text::path_word(&real)
             )),
-            NoMatch::UnknownId(prefix) => {
-                Self::not_found(format!("this machine has no snapshot {prefix:?}")).hint(match prefix.contains(':') {
-                    true => "This command does not take SNAPSHOT:PATH. Give the path as a separate argument.",
-                    false if prefix.starts_with('/') => {
-                        "Name the snapshot before the path. `latest` selects the newest."
-                    }
-                    false => {
-                        "`nuthatch snapshot list` shows all snapshots, and `latest` selects the newest. A copy of \
-                         the storage, such as a disk, lacks the snapshots made since its last round. The id of a \
-                         snapshot that was purged over 15 days ago may no longer be known."
-                    }
-                })
-            }
+            NoMatch::UnknownId(prefix) => unknown_id(&prefix),
             NoMatch::AmbiguousId(prefix) => {
                 Self::invalid(format!("more than one snapshot starts with {prefix}: give more digits"))
             }
@@ -190,14 +183,29 @@ impl From<NoMatch> for CliError {
             )),
             NoMatch::Forgotten { id, client } => {
                 Self::not_found(format!("snapshot {} is forgotten", id.short())).hint(format!(
-                    "An admin can bring it back: nuthatch snapshot undelete --client {} {}",
-                    client.short(),
-                    id.short()
+                    "An admin can bring it back: {}",
+                    command!("nuthatch snapshot undelete --client {} {}", client.short(), id.short()).line()
                 ))
             }
             NoMatch::Purged { id, at } => {
                 Self::not_found(format!("snapshot {} was forgotten, and purged at {}", id.short(), human::time(at)))
             }
         }
+    }
+}
+
+fn unknown_id(prefix: &str) -> CliError {
+    let error = CliError::not_found(format!("this machine has no snapshot {prefix:?}"));
+    if prefix.contains(':') {
+        error.hint("This command does not take SNAPSHOT:PATH. Give the path as a separate argument.")
+    } else if prefix.starts_with('/') {
+        error.hint("Name the snapshot before the path. `latest` selects the newest.")
+    } else {
+        error.hint(format!(
+            "{} shows all snapshots, and `latest` selects the newest. A copy of the storage, such as a disk, lacks the \
+             snapshots made since its last round. The id of a snapshot that was purged over 15 days ago may no longer \
+             be known.",
+            command!("nuthatch snapshot list")
+        ))
     }
 }

@@ -3,10 +3,14 @@
 use actors_client::Reader;
 use control::{copies::RetainingCopy, snapshots::NoMatch};
 use env::Clock as _;
-use node_host::{SystemClock, human, text::word};
+use node_host::{SystemClock, human};
 use protocol::{failure::Failure, ids::SnapshotId, replicated::SnapshotRecord, time::UnixMillis};
 
-use crate::{error::CliError, session::OperatorSession};
+use crate::{
+    command,
+    error::{CliError, ErrorCode},
+    session::OperatorSession,
+};
 
 /// `the copy "far" keeps its data until at least 2026-01-15 10:00`.
 pub fn retention_text(copy: &RetainingCopy, now: UnixMillis) -> String {
@@ -26,13 +30,14 @@ pub(super) async fn error(reader: &mut dyn Reader, id: SnapshotId, at: UnixMilli
 
 /// Replaces the advice for damaged data, because the data of a purged snapshot is missing on purpose.
 pub(crate) fn explain_missing_data(error: CliError, id: SnapshotId) -> CliError {
-    if error.code != "corrupt" {
+    if error.code != ErrorCode::Corrupt {
         return error;
     }
     error.hint(format!(
         "Snapshot {} was purged, and a prune deletes the data that no other snapshot needs. A copy of the storage \
-         keeps that data for its delay. Otherwise choose a snapshot from `nuthatch snapshot list`.",
-        id.short()
+         keeps that data for its delay. Otherwise choose a snapshot from {snapshot_list}.",
+        id.short(),
+        snapshot_list = command!("nuthatch snapshot list")
     ))
 }
 
@@ -65,11 +70,9 @@ fn with_advice(error: CliError, id: SnapshotId, copies: &[RetainingCopy], now: U
     }
     let advice = |copy: &RetainingCopy| {
         format!(
-            "If a round copied the snapshot, {}. On the snapshot's machine, `nuthatch restore {} TARGET --from-copy {}` \
-             restores it.",
+            "If a round copied the snapshot, {}. On the snapshot's machine, {restore} restores it.",
             retention_text(copy, now),
-            id.short(),
-            word(&copy.name)
+            restore = command!("nuthatch restore {} TARGET --from-copy {}", id.short(), copy.name)
         )
     };
     error.hint(copies.iter().map(advice).collect::<Vec<_>>().join(" "))

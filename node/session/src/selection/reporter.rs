@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::{Level, Wording, purged};
 use crate::{
+    command,
     error::{CliError, Exit},
     terminal::output::Output,
 };
@@ -65,14 +66,18 @@ impl Reporter {
             NextStep::RepeatElsewhere => repeat(id) + ", and a new destination",
         };
 
-        selection.cautions.iter().for_each(|caution| self.show_with(caution, advice));
+        for caution in &selection.cautions {
+            self.show_with(caution, advice);
+        }
         self.shown().has_fallen_short |= selection.is_outdated;
         selection.snapshot
     }
 
     /// Shows the cautions of all series, and returns the snapshot that `latest` means.
     pub(crate) fn accept_latest(&self, overview: &Overview) -> Option<SnapshotId> {
-        overview.cautions.iter().for_each(|caution| self.show(caution));
+        for caution in &overview.cautions {
+            self.show(caution);
+        }
         self.shown().has_fallen_short |= overview.is_outdated && overview.latest.is_some();
         overview.latest
     }
@@ -88,7 +93,8 @@ impl Reporter {
     }
 
     fn restore_advice(&self, id: SnapshotId) -> String {
-        format!("run `nuthatch restore {} DIRECTORY{}` with an empty directory", id.short(), self.options)
+        let restore = command!("nuthatch restore {} DIRECTORY", id.short()).words(&self.options).as_written();
+        format!("run {restore} with an empty directory")
     }
 
     fn show_with(&self, caution: &Caution, advice: impl Fn(SnapshotId) -> String) {
@@ -142,7 +148,9 @@ impl Reporter {
     /// Shows the postponed cautions, and adjusts the result of the command to all of them.
     pub fn conclude(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
         let postponed = std::mem::take(&mut self.shown().postponed);
-        postponed.iter().for_each(|caution| self.show(caution));
+        for caution in &postponed {
+            self.show(caution);
+        }
 
         let shown = self.shown();
         let explain = |error, caution: &Caution| match caution {

@@ -210,13 +210,7 @@ impl Settings {
             return Err(format!("data_dir = {:?} is not an absolute path", file.data_dir));
         }
         let roles: Vec<RoleName> = file.roles.iter().map(|role| role.0).collect();
-        let upgrade = file.client.upgrade.map(|switch| switch.0);
-        if roles.is_empty() {
-            return Err("roles is empty: name one or more of orchestrator, client, storage".into());
-        }
-        if let Some(twice) = roles.iter().enumerate().find(|(index, role)| roles[..*index].contains(role)) {
-            return Err(format!("roles lists {:?} twice", twice.1));
-        }
+        check_roles(&roles)?;
         let storage = match (roles.contains(&RoleName::Storage), file.storage) {
             (true, Some(storage)) => Some(storage.check(&file.data_dir)?),
             (true, None) => return Err("the role storage needs a section [storage]".into()),
@@ -230,21 +224,11 @@ impl Settings {
         if let Some(address) = file.address.as_ref().filter(|address| !is_address(address)) {
             return Err(format!("address = {address:?} is not HOST:PORT"));
         }
-        match &file.client.restore_dir {
-            Some(dir) if !dir.is_absolute() => {
-                return Err(format!("client.restore_dir = {dir:?} is not an absolute path"));
-            }
-            Some(dir) if dir.starts_with(&file.data_dir) => {
-                return Err("client.restore_dir is inside data_dir, which only the agent may read: move it".into());
-            }
-            _ => {}
+        if let Some(restore_dir) = &file.client.restore_dir {
+            check_restore_dir(restore_dir, &file.data_dir)?;
         }
-        if file.tcp_listen.is_some() && !roles.contains(&RoleName::Orchestrator) {
-            return Err("tcp_listen is set, but orchestrator is not among the roles".into());
-        }
-        if file.tcp_storage.is_some_and(|storage| file.tcp_listen.is_none_or(|own| own.port() == storage.port())) {
-            return Err("tcp_storage needs tcp_listen, and must name the storage's own, different port".into());
-        }
+        check_tcp(file.tcp_listen, file.tcp_storage, &roles)?;
+        let upgrade = file.client.upgrade.map(|switch| switch.0);
         let is_only_client = roles == [RoleName::Client];
         if upgrade == Some(true) && !is_only_client {
             return Err(
@@ -269,6 +253,39 @@ impl Settings {
             log_format: file.log.format.0,
         })
     }
+}
+
+fn check_roles(roles: &[RoleName]) -> Result<(), String> {
+    if roles.is_empty() {
+        return Err("roles is empty: name one or more of orchestrator, client, storage".into());
+    }
+    for (index, role) in roles.iter().enumerate() {
+        if roles[..index].contains(role) {
+            return Err(format!("roles lists {role:?} twice"));
+        }
+    }
+    Ok(())
+}
+
+fn check_restore_dir(restore_dir: &Path, data_dir: &Path) -> Result<(), String> {
+    if !restore_dir.is_absolute() {
+        return Err(format!("client.restore_dir = {restore_dir:?} is not an absolute path"));
+    }
+    if restore_dir.starts_with(data_dir) {
+        return Err("client.restore_dir is inside data_dir, which only the agent may read: move it".into());
+    }
+    Ok(())
+}
+
+fn check_tcp(listen: Option<SocketAddr>, storage: Option<SocketAddr>, roles: &[RoleName]) -> Result<(), String> {
+    if listen.is_some() && !roles.contains(&RoleName::Orchestrator) {
+        return Err("tcp_listen is set, but orchestrator is not among the roles".into());
+    }
+    let Some(storage) = storage else { return Ok(()) };
+    if listen.is_none_or(|listen| listen.port() == storage.port()) {
+        return Err("tcp_storage needs tcp_listen, and must name the storage's own, different port".into());
+    }
+    Ok(())
 }
 
 impl StorageFile {

@@ -27,16 +27,16 @@ pub fn find(
         return Ok(Some(credential));
     }
     let inherited = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
-    let path = match file.map(Path::to_owned).or_else(|| variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from)) {
-        Some(path) => path,
-        None if profile.is_none() && inherited.is_none() => return Ok(None),
-        None => {
-            let home = variable(if cfg!(windows) { "USERPROFILE" } else { "HOME" }).ok_or_else(|| {
-                CliError::usage("cannot find ~/.aws/credentials: HOME is not set").hint("Add --credentials-file FILE.")
-            })?;
-            Path::new(&home).join(".aws/credentials")
-        }
+    let path = if let Some(file) = file {
+        file.to_owned()
+    } else if let Some(path) = variable("AWS_SHARED_CREDENTIALS_FILE") {
+        PathBuf::from(path)
+    } else if profile.is_some() || inherited.is_some() {
+        default_file(variable)?
+    } else {
+        return Ok(None);
     };
+
     let text = input::read_file(&path)?;
     input::warn_if_open(&path);
     let profiles = profiles(&text);
@@ -46,6 +46,15 @@ pub fn find(
         inherited.filter(|name| !is_only_one || profiles.iter().any(|profile| profile.name == name.as_str()));
     let chosen = choose(&profiles, profile.or(inherited.as_deref()));
     chosen.map(Some).map_err(|why| CliError::invalid(format!("{} {why}", path.display())))
+}
+
+fn default_file(variable: Variables<'_>) -> Result<PathBuf, CliError> {
+    let Some(home) = variable(if cfg!(windows) { "USERPROFILE" } else { "HOME" }) else {
+        return Err(
+            CliError::usage("cannot find ~/.aws/credentials: HOME is not set").hint("Add --credentials-file FILE.")
+        );
+    };
+    Ok(Path::new(&home).join(".aws/credentials"))
 }
 
 fn from_variables(variable: Variables<'_>) -> Result<Option<StorageCredential>, CliError> {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use node_host::{os, text::word};
+use node_host::os;
 use node_s3::{
     client as s3,
     client::{Address, S3Storages},
@@ -14,7 +14,7 @@ use super::{
     probe::about,
     read_ca_certificates, read_credential,
 };
-use crate::{error::CliError, terminal::output::Output};
+use crate::{command, error::CliError, terminal::output::Output};
 
 /// Parses an address. `s3://BUCKET` is at the endpoint that the variables of the AWS tools name, or else at AWS.
 pub fn parse(address: &str) -> Result<Address, CliError> {
@@ -50,9 +50,9 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
                 "{path} is a directory, which other machines cannot reach by themselves"
             ))
             .hint(format!(
-                "The built-in storage serves it to them. For a new cluster, run `nuthatch setup --dir {}`. For an \
-                 existing one, see docs/built-in-storage.md.",
-                word(&path)
+                "The built-in storage serves it to them. For a new cluster, run {}. For an existing one, see \
+                 docs/built-in-storage.md.",
+                command!("nuthatch setup --dir {}", path)
             )));
         }
     };
@@ -133,8 +133,10 @@ impl Keys {
             Self::Administrator(administrator, own) => {
                 let made = S3Storages::standalone()?.provision(storage, &administrator, own.is_none()).await;
                 let made = made.map_err(|error| about(storage, error))?;
-                made.notes.iter().for_each(|note| output.note(note));
-                own.or(made.credential).ok_or_else(|| CliError::new("internal", "no key was created"))
+                for note in &made.notes {
+                    output.note(note);
+                }
+                own.or(made.credential).ok_or_else(|| CliError::internal("no key was created"))
             }
         }
     }

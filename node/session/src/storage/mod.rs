@@ -23,7 +23,7 @@ pub use self::{
     new_storage::{Added, NewStorage, is_reachable, name_taken},
 };
 use super::session::OperatorSession;
-use crate::{error::CliError, lookup::choose};
+use crate::{command, error::CliError, lookup::choose};
 
 /// The names of a storage's flags in JSON.
 const FLAGS: [(StorageFlag, &str); 6] = [
@@ -55,7 +55,8 @@ pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError
     match (name, known) {
         (Some(name), _) => among(known, name).cloned(),
         (None, [one]) => Ok(one.clone()),
-        (None, []) => Err(CliError::not_found("there is no storage yet").hint("Add one: nuthatch storage add")),
+        (None, []) => Err(CliError::not_found("there is no storage yet")
+            .hint(format!("Add one: {}", command!("nuthatch storage add").line()))),
         (None, several) => {
             let names: Vec<&str> = several.iter().map(|storage| storage.name.as_str()).collect();
             Err(CliError::usage("there are several storages").hint(format!("Name one of them: {}.", names.join(", "))))
@@ -69,7 +70,8 @@ pub fn check_policy_value(storages: &[Storage], value: &str) -> Result<(), Failu
     let ids: Vec<String> = meant.map(|storage| storage.repository.to_string()).collect();
     match ids.len() {
         0 => Err(Failure::not_found(format!(
-            "there is no storage {value:?}: `nuthatch storage list` lists the storages"
+            "there is no storage {value:?}: {} lists the storages",
+            command!("nuthatch storage list").as_written()
         ))),
         1 => Ok(()),
         count => Err(Failure::invalid(format!("{value:?} matches {count} storages: give an id ({})", ids.join(", ")))),

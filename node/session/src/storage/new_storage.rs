@@ -1,6 +1,7 @@
 //! The steps that add a storage to the cluster, or update a known one.
 
 use actors_operator::Expect;
+use env::Env;
 use node_s3::client::{ProbeResult, Verdict};
 use protocol::{
     ids::RepositoryId,
@@ -9,7 +10,11 @@ use protocol::{
 };
 
 use super::{among, probe, storages};
-use crate::{error::CliError, session::OperatorSession};
+use crate::{
+    command,
+    error::{CliError, ErrorCode},
+    session::OperatorSession,
+};
 
 /// A storage that is to be added.
 pub struct NewStorage {
@@ -49,97 +54,147 @@ impl NewStorage {
             return Ok(known.iter().find(|known| known.name == self.storage.name));
         }
         match among(known, &self.storage.name) {
-            Err(error) if error.code == "not_found" => Ok(None),
+            Err(error) if error.code == ErrorCode::NotFound => Ok(None),
             found => found.map(Some),
         }
     }
 
     /// Refuses a name, a location or an option that conflicts with a copy. `same` is the storage that is updated.
-    fn check_copies(&self, known: &[Storage], same: Option<&Storage>) -> Result<(), CliError> {
+    fn check_copies(&self, known: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
         let name = &self.storage.name;
         if let Some(copy) = known.iter().flat_map(Storage::copies).find(|copy| copy.storage.is_at(&self.storage)) {
             return Err(CliError::invalid(format!("the copy {:?} already uses this location", copy.storage.name))
-                .hint("To store backups there, run `nuthatch storage copy promote`."));
+                .hint(format!("To store backups there, run {}.", command!("nuthatch storage copy promote"))));
         }
-        let has_name = |storage: &&Storage| storage.locations().iter().any(|it| it.storage.name == *name);
-        if let Some(storage) = known.iter().find(has_name).filter(|_| same.is_none()) {
+        let uses_name = |storage: &&Storage| storage.locations().iter().any(|location| location.storage.name == *name);
+        if existing.is_none()
+            && let Some(storage) = known.iter().find(uses_name)
+        {
             return Err(CliError::invalid(format!("{name:?} is a location of the storage {:?}", storage.name)).hint(
-                "Give the storage's name to update its primary. `nuthatch storage copy add --adopt` updates a copy.",
+                format!(
+                    "Give the storage's name to update its primary. {} updates a copy.",
+                    command!("nuthatch storage copy add --adopt")
+                ),
             ));
         }
-        match same.is_some_and(|same| !same.copies().is_empty()) {
-            true if self.start_over => Err(CliError::invalid(format!("the storage {name:?} has a copy")).hint(
-                "Use --refill to fetch its data from there. If the copy is lost too, run `nuthatch storage copy remove`.",
-            )),
-            false if self.refill => Err(CliError::invalid(format!("there is no copy from which to refill {name:?}"))
-                .hint("`nuthatch storage copy list` lists the copies.")),
-            _ => Ok(()),
+
+        let has_copy = existing.is_some_and(|existing| !existing.copies().is_empty());
+        if self.start_over && has_copy {
+            return Err(CliError::invalid(format!("the storage {name:?} has a copy")).hint(format!(
+                "Use --refill to fetch its data from there. If the copy is lost too, run {}.",
+                command!("nuthatch storage copy remove")
+            )));
         }
+        if self.refill && !has_copy {
+            return Err(CliError::invalid(format!("there is no copy from which to refill {name:?}"))
+                .hint(format!("{} lists the copies.", command!("nuthatch storage copy list"))));
+        }
+        Ok(())
     }
 
     /// Tries the storage, and adds it.
     pub async fn add(mut self, session: &OperatorSession) -> Result<Added, CliError> {
         let _guard = session.home.lock()?;
         let known = storages(session).await?;
-        let env = session.env();
-        let same = self.existing(&known)?;
-        if let Some(same) = same {
-            self.storage.name.clone_from(&same.name);
+        let existing = self.existing(&known)?;
+        match existing {
+            Some(existing) => self.inherit(existing),
+            None => self.initialize(session.env()),
         }
-        let location = |storage: &Storage| (storage.endpoint.clone(), storage.bucket.clone(), storage.prefix.clone());
-        let here = known.iter().find(|known| {
-            location(known) == location(&self.storage) && same.is_none_or(|same| same.repository != known.repository)
-        });
-        if let Some(other) = here {
-            return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))
-                .hint("Choose another prefix. To update that storage instead, give its name and add --adopt."));
+
+        self.check_location_is_free(&known, existing)?;
+        self.check_copies(&known, existing)?;
+        let expect = self.expected_marker(session, existing).await?;
+        let findings = self.probe(session.env(), existing).await?;
+        check_consistency(&findings)?;
+
+        let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
+        Ok(Added { storage, is_known: existing.is_some(), findings })
+    }
+
+    /// Takes over the identity and the settings of the storage that is updated.
+    fn inherit(&mut self, existing: &Storage) {
+        self.storage.name.clone_from(&existing.name);
+        self.storage.repository = existing.repository;
+        self.storage.set_capacity(existing.capacity());
+        self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(existing.has(StorageFlag::Archive)));
+    }
+
+    /// Gives a new storage its settings, and a random id unless the caller has chosen one.
+    fn initialize(&mut self, env: &Env) {
+        if self.storage.repository.0 == [0; 16] {
+            self.storage.repository = RepositoryId(env.rng.array());
         }
-        self.check_copies(&known, same)?;
-        let chosen = Some(self.storage.repository).filter(|id| id.0 != [0; 16]);
-        self.storage.repository =
-            same.map(|same| same.repository).or(chosen).unwrap_or_else(|| RepositoryId(env.rng.array()));
-        self.storage.set_capacity(same.and_then(Storage::capacity));
-        let was_archive = same.is_some_and(|same| same.has(StorageFlag::Archive));
-        self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(was_archive));
-        let expect = match (same, self.adopt, self.start_over) {
-            (Some(same), _, true) => {
-                refuse_if_alive(session, same).await?;
-                Expect::ItselfOrNothing
+        self.storage.set_capacity(None);
+        self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(false));
+    }
+
+    fn check_location_is_free(&self, known: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
+        for other in known {
+            let is_updated = existing.is_some_and(|existing| existing.repository == other.repository);
+            if other.is_at(&self.storage) && !is_updated {
+                return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))
+                    .hint("Choose another prefix. To update that storage instead, give its name and add --adopt."));
             }
-            (Some(_), true, _) if self.refill => Expect::ItselfOrNothing,
-            (Some(_), true, _) => Expect::Itself,
-            (Some(same), ..) => return Err(name_taken(same)),
-            (None, _, true) => {
-                return Err(CliError::not_found(format!("there is no storage {:?} to start over", self.storage.name))
-                    .hint("`nuthatch storage list` lists the storages."));
-            }
-            (None, true, _) => Expect::Another,
-            (None, ..) => Expect::Nothing,
-        };
-        // Who renews a credential does not mean that the server has another certificate: this machine may trust it by
-        // itself, and others not.
-        let kept = same.filter(|same| same.endpoint == self.storage.endpoint).map(|same| &same.ca_certificates);
-        let kept = kept.filter(|kept| !kept.is_empty() && self.storage.ca_certificates.is_empty());
-        if let Some(kept) = kept {
-            self.storage.ca_certificates.clone_from(kept);
         }
-        if same.is_some() {
+        Ok(())
+    }
+
+    /// The repository marker that the options allow at the location.
+    async fn expected_marker(&self, session: &OperatorSession, existing: Option<&Storage>) -> Result<Expect, CliError> {
+        match existing {
+            Some(existing) if self.start_over => {
+                refuse_if_alive(session, existing).await?;
+                Ok(Expect::ItselfOrNothing)
+            }
+            Some(_) if self.adopt && self.refill => Ok(Expect::ItselfOrNothing),
+            Some(_) if self.adopt => Ok(Expect::Itself),
+            Some(existing) => Err(name_taken(existing)),
+            None if self.start_over => {
+                Err(CliError::not_found(format!("there is no storage {:?} to start over", self.storage.name))
+                    .hint(format!("{} lists the storages.", command!("nuthatch storage list"))))
+            }
+            None if self.adopt => Ok(Expect::Another),
+            None => Ok(Expect::Nothing),
+        }
+    }
+
+    /// Tests the location, and adapts the record to it.
+    async fn probe(&mut self, env: &Env, existing: Option<&Storage>) -> Result<Vec<ProbeResult>, CliError> {
+        let mut has_inherited_ca = false;
+        if let Some(existing) = existing {
+            has_inherited_ca = self.inherit_ca(existing);
             actors_operator::refuse_foreign(env, &self.storage, &self.credential).await?;
         }
+
         let mut findings = probe::adapt(env, &mut self.storage, &self.credential).await;
-        if findings.is_err() && kept.is_some() {
+        if findings.is_err() && has_inherited_ca {
             self.storage.ca_certificates.clear();
             findings = probe::adapt(env, &mut self.storage, &self.credential).await;
         }
-        let findings = findings
-            .map_err(|error| error.hint("Check the endpoint, bucket, region and credential. Nothing was added."))?;
-        if let Some(broken) = findings.iter().find(|one| one.check == "read_after_write" && one.verdict == Verdict::Bad)
-        {
-            return Err(CliError::new("denied", format!("{} {} Nothing was added.", broken.found, broken.follows)));
+        findings.map_err(|error| error.hint("Check the endpoint, bucket, region and credential. Nothing was added."))
+    }
+
+    /// Keeps the CA of the same server if none is given, and returns whether it did.
+    ///
+    /// A renewed credential does not mean a new certificate. This machine may trust the server without the CA, while
+    /// other machines do not.
+    fn inherit_ca(&mut self, existing: &Storage) -> bool {
+        let is_same_server = existing.endpoint == self.storage.endpoint;
+        let inherits =
+            is_same_server && self.storage.ca_certificates.is_empty() && !existing.ca_certificates.is_empty();
+        if inherits {
+            self.storage.ca_certificates.clone_from(&existing.ca_certificates);
         }
-        let is_known = same.is_some();
-        let storage = session.operator.add_storage(self.storage, &self.credential, expect).await?;
-        Ok(Added { storage, is_known, findings })
+        inherits
+    }
+}
+
+/// Refuses a storage that does not return an object right after it was written.
+fn check_consistency(findings: &[ProbeResult]) -> Result<(), CliError> {
+    match findings.iter().find(|finding| finding.check == "read_after_write" && finding.verdict == Verdict::Bad) {
+        Some(broken) => Err(CliError::denied(format!("{} {} Nothing was added.", broken.found, broken.follows))),
+        None => Ok(()),
     }
 }
 
@@ -167,8 +222,10 @@ async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result
         storage.name
     ))
     .hint(format!(
-        "If some data is missing, `nuthatch verify` on a client lists it. {} Otherwise back up again. To move the \
-         storage, add the new location with `nuthatch storage copy add`, and promote it.",
-        control::damage::Rescue::of(storage)
+        "If some data is missing, {verify} on a client lists it. {} Otherwise back up again. To move the storage, add \
+         the new location with {storage_copy_add}, and promote it.",
+        control::damage::Rescue::of(storage),
+        verify = command!("nuthatch verify"),
+        storage_copy_add = command!("nuthatch storage copy add")
     )))
 }

@@ -6,17 +6,17 @@ use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::error::CliError;
+use crate::{command, error::CliError};
 
 /// Probes a storage with a credential.
 pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<ProbeResult>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     match s3.probe(storage, credential, env.rng.array()).await {
         Err(error @ StoreError::Refused { .. }) if s3.needs_other_headers(storage, credential).await => {
-            Err(about(storage, error).hint(
-                "The storage now needs different upload headers, so backups fail. Run `nuthatch storage add` again \
-                 with --adopt.",
-            ))
+            Err(about(storage, error).hint(format!(
+                "The storage now needs different upload headers, so backups fail. Run {} again with --adopt.",
+                command!("nuthatch storage add")
+            )))
         }
         Err(error) => Err(about(storage, error)),
         Ok(findings) => Ok(with_credential_finding(findings, credential)),

@@ -9,6 +9,8 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::command;
+
 /// The part of `cluster status --json` about retention and pruning.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct PruningJson {
@@ -111,10 +113,10 @@ pub fn status_json(status: &PruningStatus) -> PruningJson {
 pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
     let mut lines = Vec::new();
     if !status.has_retention && status.storages.iter().any(|storage| !storage.domains.is_empty()) {
-        lines.push(
-            "No retention is set, so every snapshot is kept. To set one: nuthatch policy set cluster --preset retention"
-                .into(),
-        );
+        lines.push(format!(
+            "No retention is set, so every snapshot is kept. To set one: {}",
+            command!("nuthatch policy set cluster --preset retention").as_written().line()
+        ));
     }
     for StoragePruning { repository, name, schedule, domains, .. } in &status.storages {
         let is_archive = storages.iter().any(|it| it.repository == *repository && it.has(StorageFlag::Archive));
@@ -127,27 +129,34 @@ pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
             ));
         }
         for domain in domains {
-            let state = match (activity(domain).filter(|_| domain.is_pruning), &domain.last) {
-                (Some((activity, count)), _) => format!("{activity}{count}"),
-                (None, Some(last)) => match &last.problem {
-                    Some(problem) => format!("the last run stopped at {}: {problem}", human::time(last.at)),
-                    None => format!(
-                        "the last run ended at {} and freed {}",
-                        human::time(last.at),
-                        human::bytes(last.totals.bytes_freed())
-                    ),
-                },
-                (None, None) => continue,
-            };
-            let error = domain
-                .progress
-                .as_ref()
-                .and_then(|it| it.error.as_ref())
-                .map(|error| format!("; it keeps failing: {error}"));
-            lines.push(format!("Pruning of {name:?}, domain {:?}: {state}{}.", domain.name, error.unwrap_or_default()));
+            if let Some(state) = domain_state(domain) {
+                lines.push(format!("Pruning of {name:?}, domain {:?}: {state}.", domain.name));
+            }
         }
     }
     lines.into_iter().map(|line: String| line + "\n").collect()
+}
+
+/// Describes the running prune of a domain, or else its last one.
+fn domain_state(domain: &DomainPruning) -> Option<String> {
+    let mut state = if domain.is_pruning
+        && let Some((activity, count)) = activity(domain)
+    {
+        format!("{activity}{count}")
+    } else {
+        let last = domain.last.as_ref()?;
+        let time = human::time(last.at);
+        match &last.problem {
+            Some(problem) => format!("the last run stopped at {time}: {problem}"),
+            None => format!("the last run ended at {time} and freed {}", human::bytes(last.totals.bytes_freed())),
+        }
+    };
+    if let Some(progress) = &domain.progress
+        && let Some(error) = &progress.error
+    {
+        state += &format!("; it keeps failing: {error}");
+    }
+    Some(state)
 }
 
 /// The activity in a domain, and how far it has come.

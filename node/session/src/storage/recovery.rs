@@ -21,12 +21,21 @@ pub fn is_built_in(storage: &Storage) -> bool {
 /// The options that locate a storage, one for each line. `flag` is the option that takes the endpoint.
 pub fn options(flag: &str, storage: &Storage) -> Vec<String> {
     let mut lines = vec![format!("{flag} {}", word(&storage.endpoint)), format!("--bucket {}", word(&storage.bucket))];
-    let optional = [("--prefix", &storage.prefix, ""), ("--region", &storage.region, "us-east-1")];
-    let needed = optional.iter().filter(|(_, value, default)| value != default);
-    lines.extend(needed.map(|(option, value, _)| format!("{option} {}", word(value))));
-    lines.extend(storage.virtual_host.then(|| "--virtual-host".to_owned()));
-    lines.extend(storage.has(StorageFlag::PlainHttp).then(|| "--allow-http".to_owned()));
-    lines.extend((!storage.ca_certificates.is_empty()).then(|| "--ca-file CA_FILE".to_owned()));
+    if !storage.prefix.is_empty() {
+        lines.push(format!("--prefix {}", word(&storage.prefix)));
+    }
+    if storage.region != "us-east-1" {
+        lines.push(format!("--region {}", word(&storage.region)));
+    }
+    if storage.virtual_host {
+        lines.push("--virtual-host".into());
+    }
+    if storage.has(StorageFlag::PlainHttp) {
+        lines.push("--allow-http".into());
+    }
+    if !storage.ca_certificates.is_empty() {
+        lines.push("--ca-file CA_FILE".into());
+    }
     lines
 }
 

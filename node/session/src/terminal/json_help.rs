@@ -63,7 +63,9 @@ fn keys(schema: &Value, depth: usize) -> String {
 fn collect_properties(schema: &Value, all: &mut Map<String, Value>) {
     all.extend(schema["properties"].as_object().cloned().unwrap_or_default());
     for variants in ["anyOf", "oneOf", "allOf"].iter().filter_map(|kind| schema[kind].as_array()) {
-        variants.iter().for_each(|variant| collect_properties(variant, all));
+        for variant in variants {
+            collect_properties(variant, all);
+        }
     }
 }
 

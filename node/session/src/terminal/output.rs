@@ -165,7 +165,9 @@ impl Output {
         let mut stdout = Stdout::lock();
         let attached = std::mem::take(&mut stdout.attached);
         if let Some(object) = &mut stdout.held {
-            attached.into_iter().for_each(|(key, value)| object[key] = value);
+            for (key, value) in attached {
+                object[key] = value;
+            }
         }
         let notes = std::mem::take(&mut stdout.notes);
         match &mut stdout.held {
@@ -174,7 +176,11 @@ impl Output {
                 None => object["notes"] = notes.into(),
             },
             // A listing of one object for each file has no last object that could carry them.
-            None => notes.iter().for_each(|note| say(note)),
+            None => {
+                for note in &notes {
+                    say(note);
+                }
+            }
         }
         stdout.print_held();
         let Some(error) = stdout.error.take() else { return exit };

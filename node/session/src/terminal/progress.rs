@@ -48,8 +48,8 @@ pub async fn follow<F: Future>(
     cancel: &CancellationToken,
     job: F,
 ) -> Result<F::Output, CliError> {
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut signals =
+        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
     let mut watched = pin!(watch(output, clock, shown, progress, job));
     loop {
         tokio::select! {

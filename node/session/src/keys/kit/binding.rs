@@ -14,7 +14,7 @@ use protocol::{
 use zeroize::Zeroizing;
 
 use super::RecoveryKey;
-use crate::{error::CliError, session::OperatorSession, terminal::output::write_new};
+use crate::{command, error::CliError, session::OperatorSession, terminal::output::write_new};
 
 fn file_name(key: &EscrowKey) -> String {
     format!("new-recovery-key-{}", data_encoding::HEXLOWER.encode(&key.0.0[..8]))
@@ -41,8 +41,10 @@ pub fn prepared_binding_key(session: &OperatorSession, key: &EscrowKey) -> Resul
     };
     let bytes = data_encoding::HEXLOWER.decode(&text).ok().and_then(|bytes| bytes.try_into().ok());
     let damaged = || {
-        CliError::invalid(format!("{} is damaged", path.display()))
-            .hint("Type the recovery key instead: nuthatch escrow set DOMAIN --kit-file -")
+        CliError::invalid(format!("{} is damaged", path.display())).hint(format!(
+            "Type the recovery key instead: {}",
+            command!("nuthatch escrow set DOMAIN --kit-file -").line()
+        ))
     };
     bytes.map(|bytes| Some(BindingKey(bytes))).ok_or_else(damaged)
 }

@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 
 use super::rows;
 use crate::{
+    command,
     error::CliError,
     terminal::{input, output::say},
 };
@@ -84,35 +85,66 @@ fn kits(text: &str) -> Result<Vec<KitWords>, CliError> {
         )
         .hint(format!("{NEEDS_TOKEN} Give this file again with --kit-file.")));
     }
-    found(text).map_err(|error| match error {
+    find_kits(text).map_err(|error| match error {
         Some(error) => CliError::invalid(error.to_string()),
         None => CliError::invalid(format!("the input contains no recovery kit; a kit consists of {WORDS} words"))
-            .hint("Give the words that `nuthatch key export` printed on the backed-up machine."),
+            .hint(format!("Give the words that {} printed on the backed-up machine.", command!("nuthatch key export"))),
     })
 }
 
 /// The kits in a text: each a paragraph of its own, or any words that belong together. If there is none, what is wrong
 /// with what looks like one: nothing is quoted of a file that is another.
-fn found(text: &str) -> Result<Vec<KitWords>, Option<WordsError>> {
+fn find_kits(text: &str) -> Result<Vec<KitWords>, Option<WordsError>> {
     // A page that was saved and not printed is as good.
-    let plain = text.split('<').map(|part| part.split_once('>').map_or(part, |(_, after)| after));
-    let plain = Zeroizing::new(plain.collect::<Vec<_>>().join(" "));
-    let lines: Vec<&str> = plain.lines().collect();
-    let paragraphs = lines.split(|line| line.trim().is_empty()).map(|lines| Zeroizing::new(lines.join("\n")));
-    let paragraphs: Vec<Zeroizing<String>> = paragraphs.collect();
-    let kits: Vec<KitWords> = paragraphs.iter().filter_map(|text| text.parse().ok()).collect();
+    let plain = without_html_tags(text);
+    let paragraphs = paragraphs_of(&plain);
+    let kits: Vec<KitWords> = paragraphs.iter().filter_map(|paragraph| paragraph.parse().ok()).collect();
     if !kits.is_empty() {
         return Ok(kits);
     }
-    let all: Vec<&str> = split(&plain).collect();
-    let mut runs = all.windows(WORDS).filter(|run| run.iter().all(|word| kit_words::known(word).is_some()));
-    if let Some(kit) = runs.find_map(|run| Zeroizing::new(run.join(" ")).parse().ok()) {
-        return Ok(vec![kit]);
+    match kit_among_other_words(&plain) {
+        Some(kit) => Ok(vec![kit]),
+        None => Err(error_of_closest(&paragraphs)),
     }
-    let known = |text: &str| split(text).filter(|word| kit_words::known(word).is_some()).count();
-    let nearest = paragraphs.iter().map(|text| (known(text), text)).max_by_key(|(known, _)| *known);
-    let nearest = nearest.filter(|(known, _)| known * 2 > WORDS);
-    Err(nearest.and_then(|(_, text)| text.parse::<KitWords>().err()))
+}
+
+fn without_html_tags(text: &str) -> Zeroizing<String> {
+    let mut parts = Vec::new();
+    for part in text.split('<') {
+        match part.split_once('>') {
+            Some((_tag, after_tag)) => parts.push(after_tag),
+            None => parts.push(part),
+        }
+    }
+    Zeroizing::new(parts.join(" "))
+}
+
+fn paragraphs_of(text: &str) -> Vec<Zeroizing<String>> {
+    let lines: Vec<&str> = text.lines().collect();
+    let paragraphs = lines.split(|line| line.trim().is_empty());
+    paragraphs.map(|lines| Zeroizing::new(lines.join("\n"))).collect()
+}
+
+/// The first run of consecutive words that is a valid kit.
+fn kit_among_other_words(text: &str) -> Option<KitWords> {
+    let words: Vec<&str> = split(text).collect();
+    for run in words.windows(WORDS) {
+        let has_only_kit_words = run.iter().all(|word| kit_words::known(word).is_some());
+        if has_only_kit_words && let Ok(kit) = Zeroizing::new(run.join(" ")).parse() {
+            return Some(kit);
+        }
+    }
+    None
+}
+
+/// The mistake in the paragraph with the most kit words, if it has more than half as many as a kit.
+fn error_of_closest(paragraphs: &[Zeroizing<String>]) -> Option<WordsError> {
+    let kit_word_count = |text: &str| split(text).filter(|word| kit_words::known(word).is_some()).count();
+    let closest = paragraphs.iter().max_by_key(|paragraph| kit_word_count(paragraph))?;
+    if kit_word_count(closest) * 2 <= WORDS {
+        return None;
+    }
+    closest.parse::<KitWords>().err()
 }
 
 fn split(text: &str) -> impl Iterator<Item = &str> {
@@ -174,11 +206,11 @@ mod tests {
             format!("{{\"words\":[\"{}\"]}}", words.join("\",\"")),
             format!("<style>\nol {{ columns: 3 }}\n</style>\n<p>Keep it.</p>\n<ol>\n{items}</ol>\n"),
         ] {
-            assert_eq!(found(&text), Ok(vec![kit.clone()]), "{text}");
+            assert_eq!(find_kits(&text), Ok(vec![kit.clone()]), "{text}");
         }
         let other = KitWords::new(&Kit::new([5; 16]), &ClientId([6; 16])).unwrap();
         let two = format!("Now:\n\n{table}\nBefore:\n\n{}\n", rows(&other.words()));
-        assert_eq!(found(&two), Ok(vec![kit, other]));
+        assert_eq!(find_kits(&two), Ok(vec![kit, other]));
     }
 
     #[test]
@@ -187,9 +219,13 @@ mod tests {
         let mut words = kit.words();
         words[6] = "abandno";
         let text = format!("Whoever has these words can read the backups.\n\n{}\nThe end of it.\n", rows(&words));
-        assert!(matches!(found(&text), Err(Some(WordsError::Unknown { position: 7, .. }))), "{:?}", found(&text));
+        assert!(
+            matches!(find_kits(&text), Err(Some(WordsError::Unknown { position: 7, .. }))),
+            "{:?}",
+            find_kits(&text)
+        );
         for other in ["", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY\n", "aws_access_key_id = ABC\n"] {
-            assert_eq!(found(other), Err(None));
+            assert_eq!(find_kits(other), Err(None));
         }
     }
 }

@@ -20,6 +20,7 @@ pub use self::{
     sheet::Sheet,
 };
 use crate::{
+    command,
     error::CliError,
     terminal::{input::can_ask, output::Output, person::Person},
 };
@@ -71,9 +72,9 @@ pub fn own_kit(profile: &Profile, file: Option<&Path>, output: Output) -> Result
 /// The advice for a lost kit. It names the client by its id, because an admin may have renamed it.
 fn if_lost(profile: &Profile) -> String {
     format!(
-        "If the kit is lost, ask an admin to run `nuthatch token create --recover {} --output token`, and then run \
-         `nuthatch key rotate --new-kit --token-file token` here.",
-        profile.client().short()
+        "If the kit is lost, ask an admin to run {token_create}, and then run {key_rotate} here.",
+        token_create = command!("nuthatch token create --recover {} --output token", profile.client().short()),
+        key_rotate = command!("nuthatch key rotate --new-kit --token-file token")
     )
 }
 

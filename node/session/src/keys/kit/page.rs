@@ -89,7 +89,7 @@ pub(super) fn words(kit: &KitWords) -> Result<String, CliError> {
     let words: String = kit.words().iter().map(|word| format!("<li>{word}</li>\n")).collect();
     let text = Zeroizing::new(kit.words().join(" "));
     let code = QrCode::with_error_correction_level(text.as_bytes(), EcLevel::Q);
-    let code = code.map_err(|error| CliError::new("internal", format!("cannot create the QR code: {error}")))?;
+    let code = code.map_err(|error| CliError::internal(format!("cannot create the QR code: {error}")))?;
     let drawn = code.render::<svg::Color<'_>>().build();
     // It stands in a page, and not in a file of its own.
     let code = drawn.split_once("?>").map_or(drawn.as_str(), |(_, image)| image);

@@ -10,7 +10,7 @@ use node_host::text;
 use protocol::{failure::Failure, kit_words::KitWords, record::Storage, replicated::Enrollment};
 
 use super::{ORCHESTRATOR_TIMEOUT, own_kit, rows};
-use crate::{error::CliError, storage::recovery, terminal::output::Output};
+use crate::{command, error::CliError, storage::recovery, terminal::output::Output};
 
 pub(super) const ABOUT_RECOVER: &str = if cfg!(windows) {
     "If the machine is lost, these words bring its files back. Install Nuthatch on a\n\
@@ -77,8 +77,9 @@ impl Sheet {
     /// The short form for a terminal, where the whole sheet would scroll the words out of view.
     pub fn summary(&self) -> String {
         format!(
-            "{}\nFor a page that also covers a lost server: nuthatch key export --page kit.html\n",
-            self.essentials()
+            "{}\nFor a page that also covers a lost server: {key_export}\n",
+            self.essentials(),
+            key_export = command!("nuthatch key export --page kit.html").as_written().line()
         )
     }
 
