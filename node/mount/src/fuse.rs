@@ -57,7 +57,7 @@ struct Directories {
 
 impl Fuse {
     pub fn new(tree: Arc<Tree>, enforces_acls: bool) -> Self {
-        let state = Arc::new(State { inodes: Mutex::new(Inodes::new(tree.top())), tree });
+        let state = Arc::new(State { inodes: Mutex::new(Inodes::new(tree.mount_point())), tree });
         Self { state, runtime: Handle::current(), enforces_acls, can_skip_open: false, directories: Mutex::default() }
     }
 
@@ -69,7 +69,7 @@ impl Fuse {
     /// from memory, and handing them to another thread would cost more than the answer.
     ///
     /// The kernel bounds the number of requests. One that is dropped is answered with `EIO`.
-    fn answer(&self, request: impl Future<Output = ()> + Send + 'static) {
+    fn run_request(&self, request: impl Future<Output = ()> + Send + 'static) {
         if self.state.tree.is_stopped() {
             return;
         }
@@ -93,26 +93,34 @@ impl State {
         let position = offset.saturating_sub(DOT_ENTRIES);
         let entries = directory.entries(&self.tree, position).await?;
         let mut inodes = lock(&self.inodes);
+
         let parent = node.parent.as_ref().unwrap_or(&node);
-        for (next, name, node) in [(1, ".", &node), (2, "..", parent)] {
+        for (next_offset, name, node) in [(1, ".", &node), (2, "..", parent)] {
+            if offset >= next_offset {
+                continue;
+            }
             let number = inodes.number_of(node).unwrap_or(INodeNo::ROOT);
-            if offset < next && reply.add(number, next, name, &node.name_ttl(), &node.attributes(number), GENERATION) {
+            let is_full = reply.add(number, next_offset, name, &node.name_ttl(), &node.attributes(number), GENERATION);
+            if is_full {
                 return Ok(());
             }
         }
-        for (next, child) in (position + DOT_ENTRIES + 1..).zip(entries) {
-            let (number, known) = inodes.reference(child.clone());
-            let attributes = known.attributes(number);
-            let attributes_ttl = known.attributes_ttl();
-            if reply.add_with_ttls(
+
+        for (next_offset, child) in (position + DOT_ENTRIES + 1..).zip(entries) {
+            // The attributes of a hard link are those under which the kernel first saw it.
+            let (number, first_seen) = inodes.reference(child.clone());
+            let attributes = first_seen.attributes(number);
+            let attributes_ttl = first_seen.attributes_ttl();
+            let is_full = reply.add_with_ttls(
                 number,
-                next,
+                next_offset,
                 child.name(),
                 &attributes_ttl,
                 &child.name_ttl(),
                 &attributes,
                 GENERATION,
-            ) {
+            );
+            if is_full {
                 inodes.forget(number, 1);
                 break;
             }
@@ -135,7 +143,7 @@ impl Filesystem for Fuse {
         let Some(parent) = self.node(parent) else { return reply.error(Errno::ESTALE) };
         let state = self.state.clone();
         let name = name.to_owned();
-        self.answer(async move {
+        self.run_request(async move {
             match state.tree.lookup(&parent, &name).await {
                 Ok(Some(node)) => {
                     let (number, node) = lock(&state.inodes).reference(node);
@@ -163,7 +171,7 @@ impl Filesystem for Fuse {
     fn getattr(&self, _: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let Some(node) = self.node(number) else { return reply.error(Errno::ESTALE) };
         let state = self.state.clone();
-        self.answer(async move {
+        self.run_request(async move {
             state.tree.count_blocks(&node).await;
             reply.attr(&node.attributes_ttl(), &node.attributes(number));
         });
@@ -199,7 +207,7 @@ impl Filesystem for Fuse {
     ) {
         let Some(node) = self.node(number) else { return reply.error(Errno::ESTALE) };
         let state = self.state.clone();
-        self.answer(async move {
+        self.run_request(async move {
             match state.tree.read(&node, offset, len as usize).await {
                 Ok(bytes) => reply.data(&bytes),
                 Err(errno) => reply.error(errno),
@@ -214,7 +222,7 @@ impl Filesystem for Fuse {
             return reply.error(Errno::EINVAL);
         }
         let state = self.state.clone();
-        self.answer(async move {
+        self.run_request(async move {
             match state.tree.seek(&node, offset, whence == SEEK_HOLE).await {
                 Ok(found) => reply.offset(found.cast_signed()),
                 Err(errno) => reply.error(errno),
@@ -235,7 +243,7 @@ impl Filesystem for Fuse {
         let directory = lock(&self.directories).open.get(&handle).cloned();
         let Some(directory) = directory else { return reply.error(Errno::EBADF) };
         let state = self.state.clone();
-        self.answer(async move {
+        self.run_request(async move {
             let mut directory = directory.lock().await;
             match state.list(&mut directory, offset, &mut reply).await {
                 Ok(()) => reply.ok(),

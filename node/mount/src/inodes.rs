@@ -82,7 +82,7 @@ mod tests {
     fn node(key: Key, links: u64) -> Arc<Node> {
         let mut entry = Entry { what: What::Fifo, ..Entry::default() };
         entry.attributes.links = links;
-        Node::new(key, Role::Top, entry, None)
+        Node::new(key, Role::MountPoint, entry, None)
     }
 
     #[test]

@@ -21,7 +21,7 @@ use repo::RepoError;
 
 use super::{
     lock,
-    node::{self, Node, Role, Source},
+    node::{self, MountedSnapshot, Node, Role},
 };
 
 const IDS: &str = "ids";
@@ -61,8 +61,8 @@ impl Layout {
         Ok(Self { session, clock, names, refreshed: Arc::default(), tasks: Tasks::new() })
     }
 
-    pub(crate) fn top(&self) -> Arc<Node> {
-        Node::new(0, Role::Top, directory_entry("", self.clock.now()), None)
+    pub(crate) fn mount_point(&self) -> Arc<Node> {
+        Node::new(0, Role::MountPoint, directory_entry("", self.clock.now()), None)
     }
 
     /// Returns all nodes in one of the layout's directories.
@@ -70,8 +70,8 @@ impl Layout {
         self.refresh(LISTING_AGE_MAX).await;
         let names = lock(&self.names).clone();
         let listed: Vec<&str> = match parent.role {
-            Role::Top => vec![IDS, LATEST, TIMES],
-            Role::Ids => names.ids.keys().map(String::as_str).collect(),
+            Role::MountPoint => vec![IDS, LATEST, TIMES],
+            Role::ById => names.ids.keys().map(String::as_str).collect(),
             _ => names.times.keys().map(String::as_str).chain([LATEST]).collect(),
         };
         listed.into_iter().filter_map(|name| names.child(parent, name)).collect()
@@ -94,6 +94,7 @@ impl Layout {
         self.tasks.abort_all();
     }
 
+    /// Lists the snapshots again in the background, unless that was done within `age_max`, and waits briefly for it.
     async fn refresh(&self, age_max: Duration) {
         // If another refresh is under way, the orchestrators may be unreachable. Only its own request waits for it.
         let Ok(mut refreshed) = self.refreshed.clone().try_lock_owned() else { return };
@@ -136,33 +137,36 @@ impl Names {
             ids.insert(id, position);
             times.insert(time, position);
         }
-        Self { latest: listing.iter().position(|snapshot| Some(snapshot.record.id) == latest), listing, ids, times }
+        let latest = listing.iter().position(|snapshot| Some(snapshot.record.id) == latest);
+        Self { listing, ids, times, latest }
     }
 
     fn child(&self, parent: &Arc<Node>, name: &str) -> Option<Arc<Node>> {
-        let directory = |role| {
-            let mut entry = parent.entry.clone();
-            entry.name = Blob(name.into());
-            Node::new(node::key(parent.key, name.as_bytes()), role, entry, Some(parent.clone()))
-        };
-        let position = match (&parent.role, name) {
-            (Role::Top, IDS) => return Some(directory(Role::Ids)),
-            (Role::Top, TIMES) => return Some(directory(Role::Times)),
-            (Role::Top, LATEST) => return self.latest(parent, &self.ids, &format!("{IDS}/")),
-            (Role::Times, LATEST) => return self.latest(parent, &self.times, ""),
-            (Role::Times, _) => self.times.get(name).copied(),
-            // Scripts have the full id.
-            (Role::Ids, _) => match self.ids.get(name) {
-                Some(position) => Some(*position),
-                None => self.listing.iter().position(|snapshot| snapshot.record.id.to_string() == name),
-            },
+        match (&parent.role, name) {
+            (Role::MountPoint, IDS) => Some(subdirectory(parent, name, Role::ById)),
+            (Role::MountPoint, TIMES) => Some(subdirectory(parent, name, Role::ByTime)),
+            (Role::MountPoint, LATEST) => self.latest_link(parent, &self.ids, &format!("{IDS}/")),
+            (Role::ByTime, LATEST) => self.latest_link(parent, &self.times, ""),
+            (Role::ByTime, _) => Some(snapshot_root(parent, name, self.by_time(name)?)),
+            (Role::ById, _) => Some(snapshot_root(parent, name, self.by_id(name)?)),
             _ => None,
-        };
-        Some(snapshot_root(parent, name, self.listing.get(position?)?))
+        }
+    }
+
+    fn by_time(&self, name: &str) -> Option<&ListedSnapshot> {
+        self.listing.get(*self.times.get(name)?)
+    }
+
+    /// Also accepts the full id, which scripts have.
+    fn by_id(&self, name: &str) -> Option<&ListedSnapshot> {
+        match self.ids.get(name) {
+            Some(position) => self.listing.get(*position),
+            None => self.listing.iter().find(|snapshot| snapshot.record.id.to_string() == name),
+        }
     }
 
     /// The key includes the target, because the kernel caches the target of an inode.
-    fn latest(&self, parent: &Arc<Node>, names: &BTreeMap<String, usize>, prefix: &str) -> Option<Arc<Node>> {
+    fn latest_link(&self, parent: &Arc<Node>, names: &BTreeMap<String, usize>, prefix: &str) -> Option<Arc<Node>> {
         let (name, position) = names.iter().find(|(_, position)| Some(**position) == self.latest)?;
         let target = format!("{prefix}{name}");
         let key = node::key(parent.key, format!("{LATEST}/{target}").as_bytes());
@@ -170,6 +174,12 @@ impl Names {
         let entry = node::synthetic_entry(LATEST, what, self.listing.get(*position)?.record.taken_at());
         Some(Node::new(key, Role::Latest, entry, Some(parent.clone())))
     }
+}
+
+fn subdirectory(parent: &Arc<Node>, name: &str, role: Role) -> Arc<Node> {
+    let mut entry = parent.entry.clone();
+    entry.name = Blob(name.into());
+    Node::new(node::key(parent.key, name.as_bytes()), role, entry, Some(parent.clone()))
 }
 
 fn snapshot_root(parent: &Arc<Node>, name: &str, listed: &ListedSnapshot) -> Arc<Node> {
@@ -183,7 +193,7 @@ fn snapshot_root(parent: &Arc<Node>, name: &str, listed: &ListedSnapshot) -> Arc
                 entry = Entry { name: entry.name, ..stored };
             }
             entry.what = What::Directory { content: root.clone() };
-            Role::Stored(Arc::new(Source { key, record: record.clone(), root }))
+            Role::Stored(Arc::new(MountedSnapshot { key, record: record.clone(), root }))
         }
         Err(error) => Role::Unreadable(error.clone()),
     };

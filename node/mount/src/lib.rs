@@ -27,7 +27,7 @@ use node_host::{
     SNAPSHOT_MOUNT_SOURCE,
     text::{safe_path, word},
 };
-use node_session::error::CliError;
+use node_session::error::{CliError, ErrorCode};
 use rustix::{fs::Access, io::Errno};
 use tokio::sync::watch;
 
@@ -63,30 +63,51 @@ pub struct Unmounted {
 ///
 /// It must be empty, so that the mount cannot hide the data directory or the storage from which it reads.
 pub fn check_mount_point(directory: &Path) -> Result<PathBuf, CliError> {
-    let quoted = word(&directory.to_string_lossy()).into_owned();
-    let unusable = |error: io::Error| {
-        let failure = CliError::file("mount on", directory, &error);
-        match error.kind() {
-            io::ErrorKind::NotFound => failure.hint(format!("Create the directory first: mkdir -p {quoted}")),
-            io::ErrorKind::NotConnected => {
-                failure.hint(format!("An earlier mount was not unmounted. Remove it: fusermount3 -uz {quoted}"))
-            }
-            _ => failure,
-        }
-    };
+    let unusable = |error: io::Error| unusable_mount_point(directory, &error);
     if directory.read_dir().map_err(unusable)?.next().is_some() {
         return Err(CliError::invalid(format!("{} is not empty, or is already mounted", safe_path(directory)))
             .hint("Choose an empty directory."));
     }
-    rustix::fs::access(FUSE_DEVICE, Access::READ_OK | Access::WRITE_OK).map_err(|error| {
-        let (code, advice) = match error {
-            Errno::NOENT => ("not_found", "Run `modprobe fuse` as root, or give the container the device."),
-            _ => ("denied", "Mount as root, or ask the administrator for access to the device."),
-        };
-        CliError::new(code, format!("FUSE is not available: cannot use {FUSE_DEVICE}: {}", io::Error::from(error)))
-            .hint(format!("{advice} {WITHOUT_FUSE}"))
-    })?;
+    check_fuse_device()?;
     directory.canonicalize().map_err(unusable)
+}
+
+fn check_fuse_device() -> Result<(), CliError> {
+    let Err(error) = rustix::fs::access(FUSE_DEVICE, Access::READ_OK | Access::WRITE_OK) else { return Ok(()) };
+    let (code, advice) = match error {
+        Errno::NOENT => (ErrorCode::NotFound, "Run `modprobe fuse` as root, or give the container the device."),
+        _ => (ErrorCode::Denied, "Mount as root, or ask the administrator for access to the device."),
+    };
+    let message = format!("FUSE is not available: cannot use {FUSE_DEVICE}: {}", io::Error::from(error));
+    Err(CliError::new(code, message).hint(format!("{advice} {WITHOUT_FUSE}")))
+}
+
+/// The error for a mount point that cannot be read.
+fn unusable_mount_point(directory: &Path, error: &io::Error) -> CliError {
+    let quoted = word(&directory.to_string_lossy()).into_owned();
+    let failure = CliError::file("mount on", directory, error);
+    match error.kind() {
+        io::ErrorKind::NotFound => failure.hint(format!("Create the directory first: mkdir -p {quoted}")),
+        io::ErrorKind::NotConnected => {
+            failure.hint(format!("An earlier mount was not unmounted. Remove it: fusermount3 -uz {quoted}"))
+        }
+        _ => failure,
+    }
+}
+
+fn mount_config(allow_other: bool) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::FSName(SNAPSHOT_MOUNT_SOURCE.into()),
+        MountOption::RO,
+        MountOption::NoSuid,
+        MountOption::NoDev,
+    ];
+    if allow_other {
+        config.acl = SessionACL::All;
+        config.mount_options.push(MountOption::DefaultPermissions);
+    }
+    config
 }
 
 impl Mount {
@@ -98,22 +119,17 @@ impl Mount {
         let tasks = Tasks::new();
         let clock = layout.session.env().clock.clone();
         let tree = Tree::start(layout, clock.clone(), &tasks);
-        let mut config = Config::default();
-        config.mount_options = vec![
-            MountOption::FSName(SNAPSHOT_MOUNT_SOURCE.into()),
-            MountOption::RO,
-            MountOption::NoSuid,
-            MountOption::NoDev,
-        ];
-        if allow_other {
-            config.acl = SessionACL::All;
-            config.mount_options.push(MountOption::DefaultPermissions);
-        }
+
         let failed = |error: io::Error| mount_failed(directory, &error);
-        let mut session = Session::new(Fuse::new(tree.clone(), allow_other), directory, &config).map_err(failed)?;
+        let file_system = Fuse::new(tree.clone(), allow_other);
+        let mut session = Session::new(file_system, directory, &mount_config(allow_other)).map_err(failed)?;
         let unmounter = session.unmount_callable();
-        let (end, ended) = watch::channel(None);
-        let serve = move || _ = end.send(Some(session.run().map_err(|error| error.to_string())));
+
+        let (report_end, ended) = watch::channel(None);
+        let serve = move || {
+            let outcome = session.run().map_err(|error| error.to_string());
+            _ = report_end.send(Some(outcome));
+        };
         thread::Builder::new().name("mount".into()).spawn(serve).map_err(failed)?;
         Ok(Self { directory: directory.into(), tree, clock, unmounter, ended, _tasks: tasks })
     }
@@ -123,7 +139,7 @@ impl Mount {
         let outcome = self.ended.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         outcome
             .unwrap_or_else(|| Err("its thread stopped".into()))
-            .map_err(|reason| CliError::new("internal", format!("the mount failed: {reason}")))
+            .map_err(|reason| CliError::internal(format!("the mount failed: {reason}")))
     }
 
     /// Detaches the file system, also if it is in use. Files that are still open fail from then on.
@@ -148,11 +164,11 @@ impl Drop for Mount {
 
 fn mount_failed(directory: &Path, error: &io::Error) -> CliError {
     let (code, advice) = match error.kind() {
-        io::ErrorKind::NotFound => ("not_found", "Install the package fuse3, which provides fusermount3."),
+        io::ErrorKind::NotFound => (ErrorCode::NotFound, "Install the package fuse3, which provides fusermount3."),
         _ if error.to_string().contains("user_allow_other") => {
-            ("denied", "Mount without --allow-other, or ask the administrator to add that setting.")
+            (ErrorCode::Denied, "Mount without --allow-other, or ask the administrator to add that setting.")
         }
-        _ => ("denied", "You must own the directory, and a container needs the capability SYS_ADMIN."),
+        _ => (ErrorCode::Denied, "You must own the directory, and a container needs the capability SYS_ADMIN."),
     };
     CliError::new(code, format!("cannot mount on {}: {}", safe_path(directory), error.to_string().trim()))
         .hint(format!("{advice} {WITHOUT_FUSE}"))

@@ -31,7 +31,7 @@ const IO_BLOCK_BYTES: u32 = 128 << 10;
 pub type Key = u128;
 
 /// One appearance of a snapshot in the mount.
-pub struct Source {
+pub struct MountedSnapshot {
     pub key: Key,
     pub record: SnapshotRecord,
     pub root: Directory,
@@ -40,18 +40,17 @@ pub struct Source {
 /// The part of the mount to which a node belongs.
 #[derive(Clone)]
 pub enum Role {
-    /// The mount point.
-    Top,
+    MountPoint,
     /// The directory of snapshots by id.
-    Ids,
+    ById,
     /// The directory of snapshots by time.
-    Times,
+    ByTime,
     /// A symbolic link to the latest snapshot.
     Latest,
     /// A snapshot whose manifest cannot be read.
     Unreadable(RepoError),
     /// The root of a snapshot, or anything in it.
-    Stored(Arc<Source>),
+    Stored(Arc<MountedSnapshot>),
 }
 
 /// A file or directory.
@@ -61,7 +60,7 @@ pub struct Node {
     pub entry: Entry,
     pub parent: Option<Arc<Node>>,
     /// The bytes outside holes. For a file with chunk lists it is unset until those have been read.
-    pub allocated: OnceLock<u64>,
+    pub allocated_bytes: OnceLock<u64>,
 }
 
 /// Derives a key from a parent's key and what distinguishes the child.
@@ -88,27 +87,24 @@ pub fn synthetic_entry(name: &str, what: What, time: UnixMillis) -> Entry {
 
 impl Node {
     pub fn new(key: Key, role: Role, entry: Entry, parent: Option<Arc<Self>>) -> Arc<Self> {
-        let allocated = match &entry.what {
-            What::File { content, .. } => content.iter().try_fold(0, |sum: u64, piece| match piece {
-                Piece::List(_) => None,
-                Piece::Hole(_) => Some(sum),
-                piece => Some(sum + piece.len()),
-            }),
-            _ => Some(0),
+        let allocated_bytes = match bytes_outside_holes(&entry) {
+            Some(bytes) => OnceLock::from(bytes),
+            None => OnceLock::new(),
         };
-        Arc::new(Self { key, role, entry, parent, allocated: allocated.map_or_else(OnceLock::new, OnceLock::from) })
+        Arc::new(Self { key, role, entry, parent, allocated_bytes })
     }
 
     /// Returns the node of an entry in a directory of a snapshot.
-    pub fn stored(parent: &Arc<Self>, source: &Arc<Source>, entry: Entry) -> Arc<Self> {
+    pub fn stored(parent: &Arc<Self>, snapshot: &Arc<MountedSnapshot>, entry: Entry) -> Arc<Self> {
         let Attributes { volume, inode, uid, gid, .. } = entry.attributes;
         // As in a restore, a file that changed between two of its names during the backup is two files.
         let key = if is_hard_link(&entry) {
-            key(!source.key, &codec::encode(&(volume, inode, uid, gid, &entry.what)))
+            // The inverted key cannot collide with that of a name in the snapshot's root.
+            key(!snapshot.key, &codec::encode(&(volume, inode, uid, gid, &entry.what)))
         } else {
             key(parent.key, &entry.name.0)
         };
-        Self::new(key, Role::Stored(source.clone()), entry, Some(parent.clone()))
+        Self::new(key, Role::Stored(snapshot.clone()), entry, Some(parent.clone()))
     }
 
     pub fn name(&self) -> &OsStr {
@@ -137,10 +133,10 @@ impl Node {
 
     /// Returns how long the kernel may cache the attributes. While the block count is a guess, `stat` must ask.
     pub fn attributes_ttl(&self) -> Duration {
-        match (&self.role, self.allocated.get()) {
+        match (&self.role, self.allocated_bytes.get()) {
             (_, None) => Duration::ZERO,
             // If this process is killed, `stat` of the mount point must fail, so that a backup recognises it.
-            (Role::Top, _) => LAYOUT_TTL,
+            (Role::MountPoint, _) => LAYOUT_TTL,
             _ => STORED_TTL,
         }
     }
@@ -162,7 +158,7 @@ impl Node {
         FileAttr {
             ino: number,
             size,
-            blocks: self.allocated.get().copied().unwrap_or(size).div_ceil(512),
+            blocks: self.allocated_bytes.get().copied().unwrap_or(size).div_ceil(512),
             // Access times are not stored.
             atime: system_time(stored.mtime),
             mtime: system_time(stored.mtime),
@@ -179,6 +175,20 @@ impl Node {
             flags: 0,
         }
     }
+}
+
+/// None for a file with chunk lists, because they may contain holes.
+fn bytes_outside_holes(entry: &Entry) -> Option<u64> {
+    let What::File { content, .. } = &entry.what else { return Some(0) };
+    let mut bytes = 0;
+    for piece in content {
+        match piece {
+            Piece::List(_) => return None,
+            Piece::Hole(_) => {}
+            piece => bytes += piece.len(),
+        }
+    }
+    Some(bytes)
 }
 
 fn is_hard_link(entry: &Entry) -> bool {

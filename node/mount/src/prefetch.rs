@@ -39,28 +39,42 @@ impl Prefetcher {
 
     /// Moves the walk that foresaw this file past it, or starts a walk behind it.
     pub async fn follow(&mut self, (node, view): FileStarted) -> Result<(), RepoError> {
-        let Role::Stored(source) = &node.role else { return Ok(()) };
+        let Role::Stored(snapshot) = &node.role else { return Ok(()) };
         let path = node.path();
         self.ascending_files = if path >= self.last_path { self.ascending_files.saturating_add(1) } else { 0 };
         self.last_path.clone_from(&path);
-        let foreseen = self.walks.iter().position(|(key, walk)| *key == source.key && comes_soon(walk, &path));
-        let walk = match foreseen.and_then(|position| self.walks.remove(position)) {
-            Some((_, mut walk)) => {
-                while walk.next().await?.is_some_and(|event| file_path(&event) != Some(&*path)) {}
-                walk
-            }
-            None if self.ascending_files > ASCENDING_FILES_MIN => {
-                let walk = Walk::after(&view.trees, source.root.clone(), &path).await?;
-                let mut walk = PrefetchingWalk::new(view, self.cache.clone(), walk);
-                walk.fill().await?;
-                walk
-            }
-            None => return Ok(()),
+
+        let walk = if let Some(mut walk) = self.take_walk_before(snapshot.key, &path) {
+            advance_past(&mut walk, &path).await?;
+            walk
+        } else if self.ascending_files > ASCENDING_FILES_MIN {
+            let walk = Walk::after(&view.trees, snapshot.root.clone(), &path).await?;
+            let mut walk = PrefetchingWalk::new(view, self.cache.clone(), walk);
+            walk.fill().await?;
+            walk
+        } else {
+            return Ok(());
         };
-        self.walks.push_front((source.key, walk));
+        self.walks.push_front((snapshot.key, walk));
         self.walks.truncate(WALKS_MAX);
         Ok(())
     }
+
+    /// Removes and returns the walk through this snapshot that is about to reach `path`.
+    fn take_walk_before(&mut self, snapshot: Key, path: &Path) -> Option<PrefetchingWalk> {
+        let position = self.walks.iter().position(|(key, walk)| *key == snapshot && comes_soon(walk, path))?;
+        let (_, walk) = self.walks.remove(position)?;
+        Some(walk)
+    }
+}
+
+async fn advance_past(walk: &mut PrefetchingWalk, path: &Path) -> Result<(), RepoError> {
+    while let Some(event) = walk.next().await? {
+        if file_path(&event) == Some(path) {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn comes_soon(walk: &PrefetchingWalk, path: &Path) -> bool {

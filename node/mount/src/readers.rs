@@ -23,7 +23,7 @@ pub struct Readers {
 struct Slot {
     key: Key,
     reader: SharedReader,
-    is_used: bool,
+    was_used: bool,
 }
 
 impl Readers {
@@ -43,11 +43,11 @@ impl Readers {
 
     /// Drops the readers that were not used since the last call, which frees their share of the read-ahead.
     pub fn drop_idle(&mut self) {
-        self.slots.retain_mut(|slot| std::mem::take(&mut slot.is_used));
+        self.slots.retain_mut(|slot| std::mem::take(&mut slot.was_used));
     }
 
     fn push(&mut self, key: Key, reader: SharedReader) -> SharedReader {
-        self.slots.push_front(Slot { key, reader: reader.clone(), is_used: true });
+        self.slots.push_front(Slot { key, reader: reader.clone(), was_used: true });
         self.slots.truncate(READERS_MAX);
         reader
     }

@@ -72,27 +72,30 @@ impl Tree {
         tree
     }
 
+    /// Prefetches behind each started file, and frees what was not used during a whole period.
     async fn run_background(self: Arc<Self>, clock: Arc<dyn Clock>, mut started: mpsc::Receiver<FileStarted>) {
         let mut prefetcher: Option<Prefetcher> = None;
         loop {
             let mut period = clock.sleep(IDLE_TIMEOUT);
-            let mut is_used = false;
+            let mut was_used = false;
             loop {
                 let file = tokio::select! {
                     Some(file) = started.recv() => file,
                     () = &mut period => break,
                 };
-                is_used = true;
+                was_used = true;
                 // The read that needs the data reports the error.
                 _ = prefetcher.get_or_insert_with(|| Prefetcher::new(self.cache.clone())).follow(file).await;
             }
-            prefetcher = prefetcher.filter(|_| is_used);
+            if !was_used {
+                prefetcher = None;
+            }
             lock(&self.readers).drop_idle();
         }
     }
 
-    pub fn top(&self) -> Arc<Node> {
-        self.layout.top()
+    pub fn mount_point(&self) -> Arc<Node> {
+        self.layout.mount_point()
     }
 
     /// Ends background work, and makes the requests of programs that still use the mount fail.
@@ -111,14 +114,17 @@ impl Tree {
 
     pub async fn lookup(&self, parent: &Arc<Node>, name: &OsStr) -> Result<Option<Arc<Node>>, Errno> {
         match (&parent.role, &parent.entry.what) {
-            (Role::Stored(source), What::Directory { content }) => {
+            (Role::Stored(snapshot), What::Directory { content }) => {
                 let view = self.view(parent).await?;
                 let path = [Blob(name.as_bytes().to_vec())];
                 let found = view.trees.find(content.clone(), &path).await;
-                Ok(found.map_err(|error| self.failed(parent, &error))?.map(|entry| Node::stored(parent, source, entry)))
+                let entry = found.map_err(|error| self.record_failure(parent, &error))?;
+                Ok(entry.map(|entry| Node::stored(parent, snapshot, entry)))
             }
-            (Role::Unreadable(error), _) => Err(self.failed(parent, error)),
-            (Role::Top | Role::Ids | Role::Times, _) => Ok(self.layout.lookup(parent, &name.to_string_lossy()).await),
+            (Role::Unreadable(error), _) => Err(self.record_failure(parent, error)),
+            (Role::MountPoint | Role::ById | Role::ByTime, _) => {
+                Ok(self.layout.lookup(parent, &name.to_string_lossy()).await)
+            }
             _ => Err(Errno::ENOTDIR),
         }
     }
@@ -126,18 +132,21 @@ impl Tree {
     /// Returns the nodes of a directory whose names follow `after`.
     pub async fn list(&self, parent: &Arc<Node>, after: Option<Blob>) -> Result<Page, Errno> {
         match (&parent.role, &parent.entry.what) {
-            (Role::Stored(source), What::Directory { content }) => {
+            (Role::Stored(snapshot), What::Directory { content }) => {
                 let view = self.view(parent).await?;
                 let page = view.list(content.clone(), after, PAGE_ENTRIES).await;
-                let page = page.map_err(|error| self.failed(parent, &error))?;
+                let page = page.map_err(|error| self.record_failure(parent, &error))?;
+                if let Some(error) = &page.damage {
+                    self.record_failure(parent, error);
+                }
                 Ok(Page {
-                    is_damaged: page.damage.map(|error| self.failed(parent, &error)).is_some(),
-                    nodes: page.entries.into_iter().map(|entry| Node::stored(parent, source, entry)).collect(),
+                    is_damaged: page.damage.is_some(),
+                    nodes: page.entries.into_iter().map(|entry| Node::stored(parent, snapshot, entry)).collect(),
                     has_more: page.has_more,
                 })
             }
-            (Role::Unreadable(error), _) => Err(self.failed(parent, error)),
-            (Role::Top | Role::Ids | Role::Times, _) => {
+            (Role::Unreadable(error), _) => Err(self.record_failure(parent, error)),
+            (Role::MountPoint | Role::ById | Role::ByTime, _) => {
                 Ok(Page { nodes: self.layout.list(parent).await, has_more: false, is_damaged: false })
             }
             _ => Err(Errno::ENOTDIR),
@@ -147,7 +156,7 @@ impl Tree {
     pub async fn read(&self, node: &Arc<Node>, offset: u64, len: usize) -> Result<Bytes, Errno> {
         let reader = self.reader(node, offset == 0).await?;
         let mut reader = reader.lock().await;
-        let bytes = reader.read_at(offset, len).await.map_err(|error| self.failed(node, &error))?;
+        let bytes = reader.read_at(offset, len).await.map_err(|error| self.record_failure(node, &error))?;
         if offset + bytes.len() as u64 >= reader.size() {
             lock(&self.readers).remove(node.key);
         }
@@ -156,35 +165,35 @@ impl Tree {
 
     /// Implements `SEEK_HOLE` and `SEEK_DATA`.
     pub async fn seek(&self, node: &Arc<Node>, offset: u64, wants_hole: bool) -> Result<u64, Errno> {
-        let known = lock(&self.readers).get(node.key);
-        let reader = match known {
+        let open_reader = lock(&self.readers).get(node.key);
+        let reader = match open_reader {
             Some(reader) => reader,
             None => Arc::new(self.open(node, self.view(node).await?)?.into()),
         };
         let mut reader = reader.lock().await;
-        let found = match wants_hole {
-            _ if offset >= reader.size() => Ok(None),
-            true => reader.next_hole(offset).await.map(Some),
-            false => reader.next_data(offset).await,
-        };
-        found.map_err(|error| self.failed(node, &error))?.ok_or(Errno::ENXIO)
+        if offset >= reader.size() {
+            return Err(Errno::ENXIO);
+        }
+        let found = if wants_hole { reader.next_hole(offset).await.map(Some) } else { reader.next_data(offset).await };
+        found.map_err(|error| self.record_failure(node, &error))?.ok_or(Errno::ENXIO)
     }
 
     /// Reads the chunk lists of a large file to count its blocks. If that fails, the file appears without holes.
     pub async fn count_blocks(&self, node: &Node) {
-        if node.allocated.get().is_none()
-            && let Role::Stored(source) = &node.role
+        if node.allocated_bytes.get().is_none()
+            && let Role::Stored(snapshot) = &node.role
             && let What::File { content, .. } = &node.entry.what
-            && let Ok(view) = self.catalog.view(&source.record).await
+            && let Ok(view) = self.catalog.view(&snapshot.record).await
             && let Ok(bytes) = FileReader::new(view, self.cache.clone(), content.clone()).allocated_bytes().await
         {
-            node.allocated.get_or_init(|| bytes);
+            node.allocated_bytes.get_or_init(|| bytes);
         }
     }
 
+    /// Returns the file's reader, and opens one if needed. A read of the first byte also starts the prefetcher.
     async fn reader(&self, node: &Arc<Node>, is_start: bool) -> Result<SharedReader, Errno> {
-        let known = lock(&self.readers).get(node.key);
-        if let Some(reader) = known {
+        let open_reader = lock(&self.readers).get(node.key);
+        if let Some(reader) = open_reader {
             return Ok(reader);
         }
         let view = self.view(node).await?;
@@ -197,19 +206,20 @@ impl Tree {
 
     fn open(&self, node: &Node, view: Arc<View>) -> Result<FileReader, Errno> {
         let What::File { content, .. } = &node.entry.what else { return Err(Errno::EINVAL) };
-        node.entry.understood().map_err(|error| self.failed(node, &RepoError::invalid(error.to_string())))?;
+        node.entry.understood().map_err(|error| self.record_failure(node, &RepoError::invalid(error.to_string())))?;
         Ok(FileReader::new(view, self.cache.clone(), content.clone()))
     }
 
     async fn view(&self, node: &Node) -> Result<Arc<View>, Errno> {
-        let Role::Stored(source) = &node.role else { return Err(Errno::EINVAL) };
-        self.catalog.view(&source.record).await.map_err(|error| self.failed(node, &error))
+        let Role::Stored(snapshot) = &node.role else { return Err(Errno::EINVAL) };
+        self.catalog.view(&snapshot.record).await.map_err(|error| self.record_failure(node, &error))
     }
 
-    fn failed(&self, node: &Node, error: &RepoError) -> Errno {
+    /// Counts and logs a failed request, and returns the error for the kernel.
+    fn record_failure(&self, node: &Node, error: &RepoError) -> Errno {
         self.failed_requests.fetch_add(1, Ordering::Relaxed);
         let subject = match &node.role {
-            Role::Stored(source) => format!("{}:{}", source.record.id.short(), safe_path(&node.path())),
+            Role::Stored(snapshot) => format!("{}:{}", snapshot.record.id.short(), safe_path(&node.path())),
             _ => format!("snapshot {}", safe_path(node.name())),
         };
         let warning = format!("cannot read {subject}: {}", error.full_message());
