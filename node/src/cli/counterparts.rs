@@ -6,7 +6,7 @@ use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use control::policy;
-use node_host::text::word;
+use node_session::command;
 
 const SETUP: &str = "`nuthatch setup` creates the server and its storage.";
 const ENROLL: &str = "`nuthatch enroll` connects a machine, with a token from the server.";
@@ -84,16 +84,14 @@ fn retention(words: &[&str]) -> Option<String> {
         };
         if field.starts_with("keep_") && policy::field(&field).is_ok() {
             let value = value.or(words.get(index + 1).copied()).unwrap_or("N");
-            settings.push(word(&format!("{field}={value}")).into_owned());
+            settings.push(format!("{field}={value}"));
         }
     }
-    (!settings.is_empty()).then(|| {
-        format!(
-            "Retention is a policy, which applies by itself. For all machines, run `nuthatch policy set cluster {}`. \
-             Its other rules stay.",
-            settings.join(" ")
-        )
-    })
+    if settings.is_empty() {
+        return None;
+    }
+    let set = command!("nuthatch policy set cluster").args(settings);
+    Some(format!("Retention is a policy, which applies by itself. For all machines, run {set}. Its other rules stay."))
 }
 
 fn repository(words: &[&str]) -> Option<String> {

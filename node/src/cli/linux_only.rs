@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 
-use node_session::error::CliError;
+use node_session::{command, error::CliError};
 use protocol::system::System;
 
 const ON_SERVER: &str = "Run it on the server.";
@@ -21,9 +21,13 @@ const COMMANDS: &[(&[&str], &str)] = &[
 
 /// The error for arguments that name a command which `system` lacks.
 pub fn refusal(system: System, args: &[impl AsRef<OsStr>]) -> Option<CliError> {
+    if system == System::Linux {
+        return None;
+    }
     let words: Vec<&str> = args.iter().filter_map(|arg| arg.as_ref().to_str()).filter(|arg| *arg != "--json").collect();
-    let (command, advice) = COMMANDS.iter().find(|(command, _)| words.starts_with(command))?;
-    (system != System::Linux).then(|| CliError::linux_only(&format!("`nuthatch {}`", command.join(" "))).hint(*advice))
+    let (names, advice) = COMMANDS.iter().find(|(names, _)| words.starts_with(names))?;
+    let refused = command!("nuthatch").args(*names);
+    Some(CliError::linux_only(&refused.to_string()).hint(*advice))
 }
 
 #[cfg(test)]

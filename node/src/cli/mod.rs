@@ -92,25 +92,29 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
     let matches = program.try_get_matches_from_mut(&args).inspect(|matches| advice::remember(program, matches));
     // To clap, a request for help is an error. Only then is the complete help needed.
     let matches = matches.or_else(|_| commands::help::grouped().try_get_matches_from(&args));
-    matches.and_then(|matches| Cli::from_arg_matches(&matches)).map_err(|error| {
-        let wrong = error.use_stderr();
-        let output = Output::new(args.iter().any(|arg| arg == "--json"));
-        let words = args.get(1..).unwrap_or_default();
-        if let Some(refusal) = linux_only::refusal(System::CURRENT, words) {
-            output.error(&refusal);
-        } else if let Some(hint) = counterparts::hint(error.kind(), words) {
-            output.error(&usage_error(&error).hint(hint));
-        } else if wrong && output.is_json() {
-            output.error(&usage_error(&error));
-        } else if wrong {
-            say(&error.to_string());
-        } else if error.kind() == ErrorKind::DisplayHelp && words.iter().any(|word| word == "-h") {
-            output::record_write(short_help::of(words).print_help());
-        } else {
-            output::record_write(error.print());
-        }
-        output.finish(if wrong { Exit::Usage } else { Exit::Success }).into()
-    })
+    let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+    cli.map_err(|error| print_help_or_error(&error, &args).into())
+}
+
+/// Answers a command line that asks for help or is wrong.
+fn print_help_or_error(error: &clap::Error, args: &[OsString]) -> Exit {
+    let is_wrong = error.use_stderr();
+    let output = Output::new(args.iter().any(|arg| arg == "--json"));
+    let words = args.get(1..).unwrap_or_default();
+    if let Some(refusal) = linux_only::refusal(System::CURRENT, words) {
+        output.error(&refusal);
+    } else if let Some(hint) = counterparts::hint(error.kind(), words) {
+        output.error(&usage_error(error).hint(hint));
+    } else if is_wrong && output.is_json() {
+        output.error(&usage_error(error));
+    } else if is_wrong {
+        say(&error.to_string());
+    } else if error.kind() == ErrorKind::DisplayHelp && words.iter().any(|word| word == "-h") {
+        output::record_write(short_help::of(words).print_help());
+    } else {
+        output::record_write(error.print());
+    }
+    output.finish(if is_wrong { Exit::Usage } else { Exit::Success })
 }
 
 /// Only the first paragraph of clap's text is about the error. The rest is the general usage.
@@ -154,6 +158,8 @@ mod tests {
             }
         }
         Cli::command().debug_assert();
-        Cli::command().get_subcommands().for_each(|command| check(command, "nuthatch"));
+        for command in Cli::command().get_subcommands() {
+            check(command, "nuthatch");
+        }
     }
 }

@@ -41,7 +41,7 @@ pub fn run(cli: Cli) -> ExitCode {
             }
             done
         }
-        Err(error) => Err(CliError::new("internal", format!("cannot start threads: {error}"))),
+        Err(error) => Err(CliError::internal(format!("cannot start threads: {error}"))),
     };
     match done {
         // A node's work is not its output, so a full log disk does not turn a clean stop into a failure.
@@ -51,7 +51,7 @@ pub fn run(cli: Cli) -> ExitCode {
             #[cfg(target_os = "linux")]
             let error = if uses_server { super::commands::setup::advise_start(error) } else { error };
             #[cfg(windows)]
-            if has_no_console && error.code != "cancelled" {
+            if has_no_console && error.code != node_session::error::ErrorCode::Cancelled {
                 node_sys::windows::desktop::show_error(&error.to_string());
             }
             output.error(&error);

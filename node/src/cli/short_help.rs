@@ -51,16 +51,29 @@ fn shortened(mut command: Command) -> Command {
 /// The options that a command can do without. Those of its examples come first, and then those with a letter.
 fn options_by_importance(command: &Command) -> Vec<clap::Id> {
     let examples = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
-    let first_use = |arg: &&Arg| {
-        let long = arg.get_long().map(|name| format!("--{name}"));
-        let short = arg.get_short().filter(|_| arg.get_id() != "help").map(|letter| format!("-{letter}"));
-        let is_named = |word: &str| [&long, &short].into_iter().flatten().any(|spelling| spelling == word);
-        (examples.split_whitespace().position(is_named).unwrap_or(usize::MAX), short.is_none())
-    };
     let mut options: Vec<&Arg> =
         command.get_arguments().filter(|arg| !arg.is_positional() && !arg.is_required_set()).collect();
-    options.sort_by_key(first_use);
-    options.into_iter().map(|arg| arg.get_id().clone()).collect()
+    options.sort_by_key(|option| {
+        let position = first_use(option, &examples).unwrap_or(usize::MAX);
+        let is_only_long = short_spelling(option).is_none();
+        (position, is_only_long)
+    });
+    options.into_iter().map(|option| option.get_id().clone()).collect()
+}
+
+/// The position of the first word of the examples that is this option.
+fn first_use(option: &Arg, examples: &str) -> Option<usize> {
+    let long = option.get_long().map(|name| format!("--{name}"));
+    let short = short_spelling(option);
+    examples.split_whitespace().position(|word| Some(word) == long.as_deref() || Some(word) == short.as_deref())
+}
+
+/// `-h` does not count, because every command has it.
+fn short_spelling(option: &Arg) -> Option<String> {
+    if option.get_id() == "help" {
+        return None;
+    }
+    option.get_short().map(|letter| format!("-{letter}"))
 }
 
 #[cfg(test)]

@@ -82,40 +82,31 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     if !settings.roles.contains(&RoleName::Client) {
         crate::allocator::reuse_pack_buffers();
     }
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut signals =
+        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
     if options.mount_only {
         #[cfg(target_os = "linux")]
         return Box::pin(remote::mount_only(&settings, &mut signals)).await;
         #[cfg(not(target_os = "linux"))]
         return Err(CliError::linux_only("--mount-only"));
     }
+
     let follows_schedule = settings.roles.contains(&RoleName::Client) && settings.client_schedule;
     let unusable = |error| CliError::file("use the data directory", &settings.data_dir, &error);
     let disk = Arc::new(DataDir::open(&settings.data_dir).map_err(unusable)?);
-    let guard = (!options.trial).then(|| hold(&*disk, &settings)).transpose()?;
+    let guard = if options.trial { None } else { Some(hold(&*disk, &settings)?) };
     if follows_schedule && let Err(error) = disk.keep_reserve() {
         tracing::info!(%error, "cannot reserve space for when this disk is full");
     }
-    let program = follows_schedule.then(|| ThisProgram::new(config, &settings.data_dir)).and_then(|found| {
-        found
-            .inspect_err(|error| tracing::warn!(%error, "cannot find this program's file, so upgrades are disabled"))
-            .ok()
-    });
+    let program = if follows_schedule { upgradable_program(config, &settings) } else { None };
     if let Some(program) = &program
         && is_taken_back(program, &disk).await
     {
         drop(guard);
         return restart(&program.path, options);
     }
-    let cache = if follows_schedule {
-        // The agent has a separate cache, so that commands can lock theirs while it runs.
-        client_cache(&settings.data_dir.join(actors_client::state::AGENT_CACHE.name))
-    } else {
-        let keeps_nodes = settings.roles.contains(&RoleName::Orchestrator);
-        let directory = keeps_nodes.then(|| settings.data_dir.join(TREE_CACHE));
-        CacheSettings { directory, memory_bytes: CACHE_BYTES, disk_bytes: 0 }
-    };
+
+    let cache = cache_settings(&settings, follows_schedule);
     let real = RealEnv::open(&EnvSettings { data: settings.data_dir.clone(), cache }).await.map_err(unusable)?;
     let mut env = real.env().clone();
     if options.trial {
@@ -135,6 +126,27 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
         (_, None) => {}
     }
     Ok(())
+}
+
+fn upgradable_program(config: &Path, settings: &Settings) -> Option<ThisProgram> {
+    match ThisProgram::new(config, &settings.data_dir) {
+        Ok(program) => Some(program),
+        Err(error) => {
+            tracing::warn!(%error, "cannot find this program's file, so upgrades are disabled");
+            None
+        }
+    }
+}
+
+fn cache_settings(settings: &Settings, follows_schedule: bool) -> CacheSettings {
+    if follows_schedule {
+        // The agent has a separate cache, so that commands can lock theirs while it runs.
+        client_cache(&settings.data_dir.join(actors_client::state::AGENT_CACHE.name))
+    } else {
+        let keeps_nodes = settings.roles.contains(&RoleName::Orchestrator);
+        let directory = keeps_nodes.then(|| settings.data_dir.join(TREE_CACHE));
+        CacheSettings { directory, memory_bytes: CACHE_BYTES, disk_bytes: 0 }
+    }
 }
 
 /// Counts this start. Returns true if a new program has restarted too often and was rolled back.
@@ -183,7 +195,7 @@ pub async fn vouch(settings: &Settings) -> Result<(), CliError> {
 fn hold(disk: &dyn Disk, settings: &Settings) -> Result<Box<dyn Guard>, CliError> {
     disk.lock(actors_client::state::NODE_LOCK.name).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => {
-            CliError::new("retry", format!("another node is using the data directory {}", disk.location()))
+            CliError::retry(format!("another node is using the data directory {}", disk.location()))
                 .hint("Stop it first, or give this one a directory of its own.")
         }
         _ => CliError::file("lock", &settings.data_dir, &error),
@@ -231,19 +243,18 @@ async fn serve(
                 roles.push(bound.role);
             }
             RoleName::Client => {
-                let duty = if options.trial {
+                let duties = if options.trial {
                     AgentDuties::Trial(reported.clone())
-                } else if settings.client_schedule {
-                    let upgrader = |it| Upgrader { installer: Arc::new(it), allowed: allows_upgrades(settings) };
-                    AgentDuties::Schedule(program.cloned().map(upgrader))
                 } else {
-                    AgentDuties::None
+                    regular_duties(settings, program)
                 };
-                let refresh = settings.client_refresh;
-                let restore_dir = settings.client_restore_dir.as_deref().map(protocol::path::from_host);
-                let local = if options.trial { None } else { for_local_users(settings) };
-                let role_settings =
-                    AgentSettings { refresh, duties: duty, restore_dir, metrics: metrics.clone(), local };
+                let role_settings = AgentSettings {
+                    refresh: settings.client_refresh,
+                    duties,
+                    restore_dir: settings.client_restore_dir.as_deref().map(protocol::path::from_host),
+                    metrics: metrics.clone(),
+                    local: if options.trial { None } else { for_local_users(settings) },
+                };
                 let (id, role) = actors_client::agent(env, role_settings)?;
                 lines.push(format!("client {id}"));
                 roles.push(role);
@@ -252,10 +263,13 @@ async fn serve(
             RoleName::Storage => return Err(CliError::linux_only("the built-in storage")),
             #[cfg(target_os = "linux")]
             RoleName::Storage => {
-                roles.extend(settings.storage.as_ref().map(|storage| storage::role(env, storage)).transpose()?)
+                if let Some(storage) = &settings.storage {
+                    roles.push(storage::role(env, storage)?);
+                }
             }
         }
     }
+
     let mut listener = None;
     if let Some(address) = settings.metrics_listen {
         let bound = TcpListener::bind(address).await.and_then(|bound| Ok((bound.local_addr()?, bound)));
@@ -268,8 +282,9 @@ async fn serve(
         // This line is the last, because scripts read the others by their position.
         lines.push(format!("key {}", actors_net::identity::Identity::load_or_create(&*env.disk, &*env.rng)?.key()));
     }
+
     let serves_storage = settings.roles.contains(&RoleName::Storage);
-    let measured = async {
+    let metrics_server = async {
         match &listener {
             Some(listener) => crate::metrics::serve(env, listener, &metrics, serves_storage).await,
             None => std::future::pending().await,
@@ -280,6 +295,7 @@ async fn serve(
         line(text);
     }
     tracing::info!(roles = ?settings.roles, data_dir = %settings.data_dir.display(), "the node has started");
+
     let replaced = async {
         let Some(program) = program else { return std::future::pending().await };
         program.replaced.cancelled().await;
@@ -287,12 +303,12 @@ async fn serve(
     let tests_itself =
         !cfg!(target_os = "linux") && program.is_some() && settings.data_dir == node_host::os::system_data_dir();
     let failed = || {
-        CliError::new("internal", "the node stopped unexpectedly")
+        CliError::internal("the node stopped unexpectedly")
             .hint("The last errors in the log on standard error show why.")
     };
     let ended = tokio::select! {
         () = system.ended() => return Err(failed()),
-        () = measured => return Err(failed()),
+        () = metrics_server => return Err(failed()),
         () = signals.next() => Ended::Requested,
         () = process::stop_request(), if options.supervised => Ended::Requested,
         () = reported.cancelled() => {
@@ -305,6 +321,15 @@ async fn serve(
     tracing::info!("the node is stopping");
     system.stop().await;
     Ok(ended)
+}
+
+fn regular_duties(settings: &Settings, program: Option<&ThisProgram>) -> AgentDuties {
+    if !settings.client_schedule {
+        return AgentDuties::None;
+    }
+    let upgrader =
+        |program: &ThisProgram| Upgrader { installer: Arc::new(program.clone()), allowed: allows_upgrades(settings) };
+    AgentDuties::Schedule(program.map(upgrader))
 }
 
 /// Listens on the local socket, if this agent has one. Backups do not need it, so a failure is only a warning.

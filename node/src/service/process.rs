@@ -42,7 +42,7 @@ pub async fn stop_request() {
 #[cfg(target_os = "linux")]
 pub fn follow_parent() -> Result<(), CliError> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
-        .map_err(|error| CliError::new("internal", format!("cannot watch the parent process: {error}")))
+        .map_err(|error| CliError::internal(format!("cannot watch the parent process: {error}")))
 }
 
 #[cfg(target_os = "linux")]

@@ -9,7 +9,7 @@ use std::{
 };
 
 use node_session::{
-    error::CliError,
+    error::{CliError, ErrorCode},
     remote::{Login, Mount, Supervisor, adopt_command},
     settings::Settings,
     systemd,
@@ -21,7 +21,7 @@ async fn mount(settings: &Settings, supervisor: Supervisor) -> Result<Option<Mou
     let Some(role) = &settings.storage else { return Ok(None) };
     let (Some(remote), Some(point)) = (&role.remote, role.dir.parent()) else { return Ok(None) };
     let mounted = Box::pin(Mount::of_copy(remote, point, supervisor)).await;
-    if mounted.as_ref().is_err_and(|error| error.code == "retry") {
+    if mounted.as_ref().is_err_and(|error| error.code == ErrorCode::Retry) {
         Login(remote).check(&adopt_command("NAME", &remote.address.to_string())).await?;
     }
     mounted
@@ -45,7 +45,7 @@ pub async fn mount_only(settings: &Settings, signals: &mut StopSignals) -> Resul
     let Some(mounted) = signals.guard(mount(settings, Supervisor::Service { group })).await else { return Ok(()) };
     let mut mount =
         mounted?.ok_or_else(|| CliError::usage("--mount-only needs storage.remote in the configuration"))?;
-    report_ready().map_err(|error| CliError::new("internal", format!("cannot notify systemd: {error}")))?;
+    report_ready().map_err(|error| CliError::internal(format!("cannot notify systemd: {error}")))?;
     signals.guard(mount.ended()).await.map_or(Ok(()), Err)
 }
 

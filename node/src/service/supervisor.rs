@@ -14,7 +14,7 @@ use std::{
 };
 
 use node_host::{os, private_dir};
-use node_session::error::CliError;
+use node_session::{command, error::CliError};
 use repo::CancellationToken;
 use tokio::{process::Command, time::timeout};
 use tracing::instrument::WithSubscriber as _;
@@ -47,7 +47,7 @@ define_windows_service!(entry_point, service_main);
 pub fn run() -> Result<(), CliError> {
     service_dispatcher::start(NAME, entry_point).map_err(|_| {
         CliError::usage("only the Windows service manager can run this command")
-            .hint("Start the service with `nuthatch node service install`.")
+            .hint(format!("Start the service with {}.", command!("nuthatch node service install")))
     })
 }
 

@@ -30,7 +30,7 @@ pub async fn run(args: Args, _output: Output) -> Result<Exit, CliError> {
     match io::stdout().lock().write_all(&script) {
         // A reader such as `head` may close the pipe early.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(CliError::new("internal", format!("cannot print the script: {error}")))
+            Err(CliError::internal(format!("cannot print the script: {error}")))
         }
         _ => Ok(Exit::Success),
     }

@@ -9,9 +9,9 @@ use std::{
 use actors_client::{Client, Profile, identity::enroll::join_cluster, is_scheduled};
 use control::escrow::Consent;
 use env::Env;
-use node_host::{host_name, human, os, text::word, text_file};
+use node_host::{host_name, human, os, text_file};
 use node_session::{
-    advice,
+    advice, command,
     error::{CliError, Exit},
     keys::{custody, custody::Owner, kit},
     options::{args::DataArgs, value_parsers::label},
@@ -157,9 +157,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         if let Some(joined) = joined.filter(|joined| joined.is_name_in_use) {
             output.note(&format!(
                 "Note: Another client has the same name, so commands need an id to distinguish the two. An admin can \
-                 rename this one with `nuthatch client rename {} NAME`. If this machine replaces the other, it \
-                 needs that one's recovery kit to read the old backups: see `nuthatch recover --help`.",
-                joined.enrollment.client.short()
+                 rename this one with {client_rename}. If this machine replaces the other, it needs that one's \
+                 recovery kit to read the old backups: see {recover}.",
+                client_rename = command!("nuthatch client rename {} NAME", joined.enrollment.client.short()),
+                recover = command!("nuthatch recover --help")
             ));
         }
         kit::offer_to(person, &mut session.client, output).await.map(|()| started)
@@ -177,10 +178,13 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 /// Refuses to enroll an ordinary user of a Windows machine that is enrolled already. No service would run that client.
 pub(super) fn refuse_second_client(data: &DataArgs) -> Result<(), CliError> {
     if cfg!(windows) && !os::is_elevated() && data.agent().is_some() {
-        return Err(CliError::invalid("this machine already has a client, whose keys belong to the system").hint(format!(
-            "`nuthatch status` shows its backups. To finish or confirm its enrollment, run this command {AS_ADMIN}. For \
-             a separate client of your own, add --data-dir DIR."
-        )));
+        return Err(CliError::invalid("this machine already has a client, whose keys belong to the system").hint(
+            format!(
+                "{} shows its backups. To finish or confirm its enrollment, run this command {AS_ADMIN}. For a \
+                 separate client of your own, add --data-dir DIR.",
+                command!("nuthatch status")
+            ),
+        ));
     }
     Ok(())
 }
@@ -193,10 +197,11 @@ fn read_token(file: Option<&Path>) -> Result<Token, CliError> {
     };
     let word = text_file::word(token::TEXT, &text);
     if word.is_empty() && !text_file::word(recovery_token::TEXT, &text).is_empty() {
-        return Err(CliError::invalid("this is a recovery token, which cannot enroll a machine").hint(
-            "To replace a lost machine, run `nuthatch recover --token-file FILE`. If only its kit is lost, run \
-             `nuthatch key rotate --new-kit --token-file FILE` on it.",
-        ));
+        return Err(CliError::invalid("this is a recovery token, which cannot enroll a machine").hint(format!(
+            "To replace a lost machine, run {recover}. If only its kit is lost, run {key_rotate} on it.",
+            recover = command!("nuthatch recover --token-file FILE"),
+            key_rotate = command!("nuthatch key rotate --new-kit --token-file FILE")
+        )));
     }
     word.parse().map_err(|error| CliError::invalid(format!("{error}")))
 }
@@ -263,15 +268,24 @@ async fn confirm(client: &mut Client, token: &Token, args: &Args, output: Output
     let mut ignored = Vec::new();
     if args.name.as_ref().is_some_and(|name| *name != client.enrollment().name) {
         ignored.push("--name");
-        output.note("Note: --name was ignored. An admin can change the name with `nuthatch client rename`.");
+        output.note(&format!(
+            "Note: --name was ignored. An admin can change the name with {}.",
+            command!("nuthatch client rename")
+        ));
     }
     if args.owner.is_some_and(|owner| Ownership::from(owner) != consent.ownership) {
         ignored.push("--owner");
-        output.note("Note: --owner was ignored. To change the owner, run `nuthatch recover --owner` with the kit.");
+        output.note(&format!(
+            "Note: --owner was ignored. To change the owner, run {} with the kit.",
+            command!("nuthatch recover --owner")
+        ));
     }
     if args.no_escrow && escrow.is_some() {
         ignored.push("--no-escrow");
-        output.note("Note: --no-escrow was ignored. To withdraw, run `nuthatch escrow consent --withdraw`.");
+        output.note(&format!(
+            "Note: --no-escrow was ignored. To withdraw, run {}.",
+            command!("nuthatch escrow consent --withdraw")
+        ));
     }
     Ok(Outcome { is_new: false, ignored, escrow, is_recovery_key })
 }
@@ -292,41 +306,20 @@ async fn finish(
     let may_start = is_new && !args.no_start && is_service_data;
     let enrollment = client.enrollment();
     let started = may_start && start_service(env, path).await?;
-    let config = path.join(CONFIG);
     let is_running = started || !args.run && is_scheduled(env);
     if !is_running {
         manager::write_config(env, path)?;
     }
-    let agent = format!("nuthatch node run --config {}", word(&config.to_string_lossy()));
-    let next = match (is_running, args.run) {
-        (true, _) => "The agent is running and backs up according to the policy: nuthatch schedule status".into(),
-        (_, true) => {
-            format!("The agent backs up according to the policy until you press Ctrl-C. To restart it: {agent}")
-        }
-        _ => {
-            let mut start = advice::start_agent(path);
-            if !is_service_data {
-                start += &format!("\nFor a service that does this, enroll {AS_ADMIN}, without --data-dir.");
-            }
-            format!("Next, start scheduled backups: {start}\nTo back up once: nuthatch snapshot create PATH")
-        }
-    };
-    let others = match (escrow, ownership) {
-        (Some(_), _) if outcome.is_recovery_key => {
-            "The recovery key can also decrypt them, from any backup disk and without an entry in the audit log.".into()
-        }
-        (Some(key), _) => format!("The holders of its domain's escrow key can also decrypt them: {key}"),
-        (None, Ownership::Company) => {
-            "The company owns this machine: it can enable escrow to decrypt them, and can upgrade the program.".into()
-        }
-        (None, Ownership::Personal) => "Nobody else can decrypt them, unless you consent to that here.".into(),
-    };
+
+    let next = next_step(path, is_running, args.run);
+    let others = other_readers(outcome, ownership);
     let headline = if is_new { "Enrolled this machine" } else { "This machine is already enrolled" };
     let has_kit = client.profile().present().is_kit_kept();
-    let save_kit = match (has_kit, is_running || args.run) {
-        (true, _) => "",
-        (false, true) => "\nNext, save the recovery kit: nuthatch key export",
-        (false, false) => "\nThen, save the recovery kit: nuthatch key export",
+    let save_kit = if has_kit {
+        String::new()
+    } else {
+        let when = if is_running || args.run { "Next" } else { "Then" };
+        format!("\n{when}, save the recovery kit: {}", command!("nuthatch key export").line())
     };
     let report = Report {
         acted: is_new,
@@ -357,6 +350,42 @@ async fn finish(
     Ok(started)
 }
 
+/// Says how the agent runs, or how to start it.
+fn next_step(data_dir: &Path, is_running: bool, will_run_here: bool) -> String {
+    if is_running {
+        return format!(
+            "The agent is running and backs up according to the policy: {}",
+            command!("nuthatch schedule status").line()
+        );
+    }
+    if will_run_here {
+        let restart = command!("nuthatch node run --config {}", data_dir.join(CONFIG).display()).line();
+        return format!("The agent backs up according to the policy until you press Ctrl-C. To restart it: {restart}");
+    }
+    let mut start = advice::start_agent(data_dir);
+    if data_dir != os::system_data_dir() {
+        start += &format!("\nFor a service that does this, enroll {AS_ADMIN}, without --data-dir.");
+    }
+    format!(
+        "Next, start scheduled backups: {start}\nTo back up once: {}",
+        command!("nuthatch snapshot create PATH").line()
+    )
+}
+
+/// Says who else can decrypt the machine's backups.
+fn other_readers(outcome: &Outcome, ownership: Ownership) -> String {
+    match (outcome.escrow, ownership) {
+        (Some(_), _) if outcome.is_recovery_key => {
+            "The recovery key can also decrypt them, from any backup disk and without an entry in the audit log.".into()
+        }
+        (Some(key), _) => format!("The holders of its domain's escrow key can also decrypt them: {key}"),
+        (None, Ownership::Company) => {
+            "The company owns this machine: it can enable escrow to decrypt them, and can upgrade the program.".into()
+        }
+        (None, Ownership::Personal) => "Nobody else can decrypt them, unless you consent to that here.".into(),
+    }
+}
+
 /// Starts the agent now and at every boot, because a machine whose owner forgets that has no backups.
 /// Returns whether it runs.
 async fn start_service(env: &Env, data: &Path) -> Result<bool, CliError> {
@@ -365,9 +394,10 @@ async fn start_service(env: &Env, data: &Path) -> Result<bool, CliError> {
         // Many Linux machines have no systemd, or lack the unit.
         Err(_) if cfg!(target_os = "linux") => Ok(false),
         Err(error) => Err(error.hint(format!(
-            "The machine is enrolled, but makes no backups until `{}` succeeds. Then save its recovery kit \
-             with `nuthatch key export`.",
-            advice::start_agent(&os::system_data_dir())
+            "The machine is enrolled, but makes no backups until `{}` succeeds. Then save its recovery kit with \
+             {key_export}.",
+            advice::start_agent(&os::system_data_dir()),
+            key_export = command!("nuthatch key export")
         ))),
     }
 }

@@ -8,7 +8,7 @@ use std::{fs::File, io, io::Write as _, os::windows::fs::OpenOptionsExt as _, ti
 
 use env::{Clock as _, Rng};
 use node_host::{OsRandom, SystemClock, os};
-use node_session::{error::CliError, terminal::output::Output};
+use node_session::{command, error::CliError, terminal::output::Output};
 use node_sys::windows::desktop::{self, Elevated};
 use node_web::EnrollServer;
 use tokio::{
@@ -29,8 +29,10 @@ fn pipe_name(id: u128) -> String {
 
 fn failed(what: &'static str) -> impl Fn(io::Error) -> CliError {
     move |error| {
-        CliError::new("internal", format!("cannot {what}: {error}"))
-            .hint("Run `nuthatch enroll` in a terminal opened with \"Run as administrator\".")
+        CliError::internal(format!("cannot {what}: {error}")).hint(format!(
+            "Run {} in a terminal opened with \"Run as administrator\".",
+            command!("nuthatch enroll").as_written()
+        ))
     }
 }
 
@@ -58,7 +60,7 @@ pub async fn open(output: Output) -> Result<(), CliError> {
         return Err(CliError::cancelled("the page was left before its last step"));
     }
     os::start_detached(&["web", "--open"])
-        .map_err(|error| CliError::new("internal", format!("cannot open My backups: {error}")))
+        .map_err(|error| CliError::internal(format!("cannot open My backups: {error}")))
 }
 
 async fn receive_link(pipe: NamedPipeServer) -> io::Result<String> {
@@ -82,7 +84,7 @@ async fn exit_code(process: &Elevated) -> u32 {
 pub async fn serve(pipe_id: u128) -> Result<(), CliError> {
     // Where User Account Control is off, Windows starts the process with the user's own rights and does not ask.
     if !os::is_elevated() {
-        return Err(CliError::new("denied", "only an administrator can enroll this machine")
+        return Err(CliError::denied("only an administrator can enroll this machine")
             .hint("Sign in as an administrator, and open Nuthatch setup in the Start menu."));
     }
     let server = EnrollServer::start(os::system_data_dir()).await?;

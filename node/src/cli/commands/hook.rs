@@ -17,6 +17,7 @@ use node_host::{
     os, text_file,
 };
 use node_session::{
+    command,
     error::{CliError, Exit},
     session::absolute,
     terminal::{json_help, output::Output},
@@ -120,10 +121,11 @@ fn install(set: &str, output: Output) -> Result<Exit, CliError> {
     output.result(Report { directory: &directory, hooks: names(&hooks), written: names(&missing) }, || {
         let preset = if set == "databases" { "database" } else { set };
         format!(
-            "{} in {}: {}.\nAn administrator puts them to use with `nuthatch policy set client:NAME --preset {preset}`.",
+            "{} in {}: {}.\nAn administrator puts them to use with {policy_set}.",
             if missing.is_empty() { "Already installed" } else { "Installed" },
             directory.display(),
             names(&hooks).join(", "),
+            policy_set = command!("nuthatch policy set client:NAME --preset {}", preset).as_written()
         )
     });
     Ok(Exit::Success)

@@ -10,6 +10,7 @@ use control::{
 use env::Clock as _;
 use node_host::{SystemClock, desktop, human, os};
 use node_session::{
+    command,
     error::{CliError, Exit},
     local::{self, ask, explain},
     platform::AS_ADMIN,
@@ -114,8 +115,9 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusRepo
 /// Has the agent start the policy's backup.
 pub async fn back_up(agent: &LocalLink, output: Output) -> Result<(), CliError> {
     ask::<()>(agent, &Request::BackUp).await.map_err(explain)?;
-    output
-        .result(StartReport { started: true }, || "A backup is starting. `nuthatch status` shows its progress.".into());
+    output.result(StartReport { started: true }, || {
+        format!("A backup is starting. {} shows its progress.", command!("nuthatch status").as_written())
+    });
     Ok(())
 }
 
@@ -126,7 +128,7 @@ pub async fn pause(agent: &LocalLink, lasts: Option<Duration>) -> Result<Option<
     }
     let admins_pause: Option<UnixMillis> = ask(agent, &Request::Resume).await.map_err(explain)?;
     match admins_pause.map(human::time) {
-        Some(until) => Err(CliError::new("denied", format!("an admin has paused backups until {until}"))
+        Some(until) => Err(CliError::denied(format!("an admin has paused backups until {until}"))
             .hint(format!("Ask your admin, or run the command {AS_ADMIN}."))),
         None => Ok(None),
     }
@@ -142,8 +144,7 @@ pub async fn notify(output: Output) -> Result<Exit, CliError> {
 
     if let Some(Warning { title, text }) = &warning {
         let shown = desktop::notify(title, text).await;
-        shown
-            .map_err(|error| CliError::new("internal", format!("cannot show the notification \"{title}\": {error}")))?;
+        shown.map_err(|error| CliError::internal(format!("cannot show the notification \"{title}\": {error}")))?;
         if let Some(path) = &record {
             record_notification(path, now).map_err(|error| CliError::file("write", path, &error))?;
         }

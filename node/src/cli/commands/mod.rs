@@ -25,6 +25,7 @@ pub mod recover;
 pub mod restore;
 mod running_system;
 pub mod schedule;
+mod schedule_status;
 pub mod self_test;
 pub mod separate;
 #[cfg(target_os = "linux")]

@@ -9,6 +9,7 @@ use std::{
 use node_host::{human, text::safe_path, text_file};
 use node_mount::{Layout, Mount};
 use node_session::{
+    command,
     error::{CliError, Exit},
     reader::{ReadArgs, ReaderSession},
     terminal::{json_help, output, output::Output, signals::StopSignals},
@@ -69,7 +70,7 @@ async fn serve(
     output: Output,
 ) -> Result<Exit, CliError> {
     let layout = Layout::open(session.clone()).await?;
-    let no_signals = |error: io::Error| CliError::new("internal", format!("cannot handle signals: {error}"));
+    let no_signals = |error: io::Error| CliError::internal(format!("cannot handle signals: {error}"));
     let mut signals = StopSignals::listen().map_err(no_signals)?;
     let mut hangup = listen_for_hangup();
     let mut mount = Mount::new(layout, directory, allow_other)?;
@@ -87,7 +88,10 @@ async fn serve(
     if unmounted.failed_requests == 0 {
         return Ok(Exit::Success);
     }
-    output.note("Some reads failed; see the warnings above. `nuthatch verify --read-data` lists damaged files.");
+    output.note(&format!(
+        "Some reads failed; see the warnings above. {} lists damaged files.",
+        command!("nuthatch verify --read-data")
+    ));
     Ok(Exit::FileErrors)
 }
 

@@ -4,6 +4,7 @@ use actors_client::{Client, identity::rebuilt};
 use env::Env;
 use node_host::text;
 use node_session::{
+    command,
     error::{CliError, Exit},
     options::{args::DataArgs, value_parsers::address_or_url},
     terminal::{json_help, output::Output},
@@ -67,9 +68,10 @@ async fn accept_rebuild(env: &Env, address: &str, output: Output) -> Result<Orch
     if after.newest_root() != before.newest_root() {
         output.note(&format!(
             "This machine now trusts root key {} instead of {}. If the earlier rotation had a reason, an admin must \
-             repeat it with `nuthatch cluster rotate-root`.",
+             repeat it with {cluster_rotate_root}.",
             after.newest_root().short(),
-            before.newest_root().short()
+            before.newest_root().short(),
+            cluster_rotate_root = command!("nuthatch cluster rotate-root")
         ));
     }
     Ok(orchestrator)

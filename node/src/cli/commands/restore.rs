@@ -10,7 +10,8 @@ use node_host::{
     text::{safe, safe_path},
 };
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     options::{paths, patterns},
     reader::{ReadArgs, ReaderSession},
     render::{
@@ -33,6 +34,7 @@ use node_session::{
     },
 };
 use protocol::{
+    ids::SnapshotId,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
@@ -191,8 +193,10 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     check_options(&args, is_device)?;
     if args.source.path.is_none() && destination.is_some_and(target::is_all_drives) {
         return Err(CliError::usage("Windows has no root directory above its drives, so nothing was restored").hint(
-            "To restore files to their original locations, name each drive twice: nuthatch restore latest:C:\\ C:\\ \
-             --overwrite if-changed",
+            format!(
+                "To restore files to their original locations, name each drive twice: {}",
+                command!("nuthatch restore latest:C:\\ C:\\ --overwrite if-changed").line()
+            ),
         ));
     }
     if args.delete && args.read.is_through_agent() {
@@ -313,30 +317,24 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     let report = Report { deletion: deletion.as_ref(), ..Report::new(session, &snapshot, &outcome, seconds) };
     let has_failed = report.failure.is_some();
     output.result(report, || {
-        let verdict = match (has_failed, args.dry_run) {
-            (true, _) => format!("Nothing could be restored to {}", safe_path(target)),
-            (false, true) => format!("Would restore {}", summary::text_with_target(&outcome, target)),
-            (false, false) => format!("Restored {}", summary::text_with_target(&outcome, target)),
-        };
-        let deleted = deletion.as_ref().map(|deletion| format!("\n{}", deletion.text())).unwrap_or_default();
-        format!("{verdict}{deleted}")
+        let verdict = verdict(&outcome, target, args.dry_run);
+        match &deletion {
+            Some(deletion) => format!("{verdict}\n{}", deletion.text()),
+            None => verdict,
+        }
     });
 
     if outcome.has_withheld {
         session.cautions.show(&Caution::Withheld);
     }
-    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
+    for warning in progress.warnings() {
+        output.note(&format!("Warning: {}", safe(&warning)));
+    }
     summary::left(&outcome, output);
     note_absent_files(&outcome, &other_series, &job_names, output);
     let exit = summary::finish(&outcome, output);
     if outcome.no_room > 0 {
-        let option = resume_options(args.overwrite.is_some());
-        // The advice names the id, because `latest` may be another snapshot by then.
-        output.note(&format!(
-            "There was not enough disk space for {}. Free some space, then restore {} again with {option} to resume.",
-            human::counted(outcome.no_room, "item"),
-            id.short()
-        ));
+        note_full_disk(outcome.no_room, id, args, output);
     }
     let deletion_exit = deletion.map_or(Exit::Success, |deletion| deletion.finish(output));
     if args.delete && !args.yes {
@@ -349,6 +347,24 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
         Exit::Success => deletion_exit,
         exit => exit,
     })
+}
+
+fn verdict(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {
+    if failure(outcome).is_some() {
+        return format!("Nothing could be restored to {}", safe_path(target));
+    }
+    let verb = if is_dry_run { "Would restore" } else { "Restored" };
+    format!("{verb} {}", summary::text_with_target(outcome, target))
+}
+
+fn note_full_disk(item_count: u64, id: SnapshotId, args: &Args, output: Output) {
+    let option = resume_options(args.overwrite.is_some());
+    // The advice names the id, because `latest` may be another snapshot by then.
+    output.note(&format!(
+        "There was not enough disk space for {}. Free some space, then restore {} again with {option} to resume.",
+        human::counted(item_count, "item"),
+        id.short()
+    ));
 }
 
 /// Warns if the running system's configuration is replaced without the user having selected it.
@@ -451,9 +467,9 @@ fn print_planned(action: RestoreAction, path: &Path, output: Output) {
 fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
     let has_failed = outcome.is_empty() && (outcome.problems.count > 0 || !outcome.skipped_data_dirs.is_empty());
     let code = match (outcome.no_room, outcome.problems.count) {
-        (1.., _) => "no_room",
-        (_, 1..) => "corrupt",
-        _ => "invalid",
+        (1.., _) => ErrorCode::NoRoom,
+        (_, 1..) => ErrorCode::Corrupt,
+        _ => ErrorCode::Invalid,
     };
     has_failed.then(|| JobFailure::new(code, "none of the requested files could be restored"))
 }

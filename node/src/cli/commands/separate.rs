@@ -3,6 +3,7 @@
 use actors_client::{Client, Reader as _};
 use node_host::{host_name, human, text};
 use node_session::{
+    command,
     error::{CliError, Exit},
     keys::new_keys::lock_holder,
     lookup::choose,
@@ -93,10 +94,13 @@ async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<()
     );
     output.note(&format!(
         "The policy and tags that an admin has set for {old_name} alone no longer apply, so this machine may back up \
-         less. An admin can see them with `nuthatch policy get client:{}`.",
-        old.client.short()
+         less. An admin can see them with {}.",
+        command!("nuthatch policy get client:{}", old.client.short())
     ));
-    output.note("It has new keys and a new recovery kit. Save the new kit, and keep the old one: nuthatch key export");
+    output.note(&format!(
+        "It has new keys and a new recovery kit. Save the new kit, and keep the old one: {}",
+        command!("nuthatch key export").line()
+    ));
     output.note(&format!(
         "Both machines still have the old keys, which can read and write as {old_name}. If you do not trust the other \
          machine's owner, ask an admin to revoke {old_name}, and enroll that machine again."

@@ -9,6 +9,7 @@ use actors_client::{
 use control::{network::addresses, snapshots::SnapshotAddress};
 use node_host::{human, text::safe_path};
 use node_session::{
+    command,
     create::tokens::LOOPBACK_ONLY,
     error::{CliError, Exit},
     keys::clones,
@@ -178,11 +179,12 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     let later = if args.follow { " and in later backups" } else { "" };
     output.note(&format!(
         "Anyone who has share {} can read {} in snapshot {}{later} until {}.\n\
-         On any machine that can reach the cluster, run: nuthatch restore latest DIRECTORY --share-file FILE",
+         On any machine that can reach the cluster, run: {restore}",
         id.short(),
         safe_path(&path),
         snapshot.short(),
-        human::time(expires)
+        human::time(expires),
+        restore = command!("nuthatch restore latest DIRECTORY --share-file FILE").line()
     ));
     if token.0.addresses.iter().flat_map(|list| addresses::each(list)).all(addresses::is_loopback) {
         output.note(&format!("Warning: {LOOPBACK_ONLY}"));
@@ -196,7 +198,10 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     let shares = session.close(shares).await?;
     output.result(Listing { shares: shares.iter().map(ShareInfo::new).collect() }, || {
         if shares.is_empty() {
-            return "Nothing is shared. Create a share with `nuthatch share create`.".into();
+            return format!(
+                "Nothing is shared. Create a share with {}.",
+                command!("nuthatch share create").as_written()
+            );
         }
         let mut rows = vec![["SHARE", "PATH", "SNAPSHOT", "EXPIRES"].map(String::from).to_vec()];
         rows.extend(shares.iter().map(|own| {

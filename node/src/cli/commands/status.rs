@@ -5,7 +5,8 @@ use control::health::verdict::{HomeCoverage, Knowledge, LocalVerdict};
 use node_admin::cluster;
 use node_host::human;
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     options::args::DataArgs,
     render::{jobs, local_status},
     terminal::output::Output,
@@ -13,7 +14,7 @@ use node_session::{
 use protocol::{replicated::IssueKind, time::UnixMillis};
 use serde::Serialize;
 
-use super::{local_user, schedule};
+use super::{local_user, schedule_status};
 
 /// Runs `status`.
 pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, CliError> {
@@ -37,14 +38,16 @@ async fn with_keys(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
     let now = session.env().clock.now();
     let verdict = LocalVerdict::of(&status, now);
     let problems = local_status::issues(&verdict).into_iter().map(String::from).collect();
-    let (report, rows) = schedule::status(session.env(), &data.path()?, schedule::JobRows::WithErrors);
+    let (report, rows) = schedule_status::status(session.env(), &data.path()?, schedule_status::JobRows::WithErrors);
     let jobs = jobs::table(&status.jobs(), status.paused(), now);
 
     let exit = MachineStatus { verdict, problems, report, rows, jobs, now }.print_as_check(output);
-    output.note(
-        "This is the state of this machine, and `nuthatch snapshots` lists its backups. For the health of the whole \
-         cluster, run `nuthatch status` on the server.",
-    );
+    output.note(&format!(
+        "This is the state of this machine, and {snapshots} lists its backups. For the health of the whole cluster, \
+         run {status} on the server.",
+        snapshots = command!("nuthatch snapshots"),
+        status = command!("nuthatch status")
+    ));
     session.close(Ok(exit)).await
 }
 
@@ -82,7 +85,7 @@ struct Report<'a, R> {
 #[derive(Serialize)]
 struct Error {
     ok: bool,
-    code: &'static str,
+    code: ErrorCode,
     message: String,
 }
 
@@ -90,7 +93,7 @@ impl<R: Serialize> MachineStatus<R> {
     /// Prints it, and fails if a problem stops the machine's backups.
     fn print_as_check(&self, output: Output) -> Exit {
         let is_blocked = self.verdict.machine.is_blocked;
-        let error = is_blocked.then(|| Error { ok: false, code: "retry", message: self.problems.join(" ") });
+        let error = is_blocked.then(|| Error { ok: false, code: ErrorCode::Retry, message: self.problems.join(" ") });
         output.result_with_advice(self.json(error), || self.text());
         if is_blocked { Exit::Failed } else { Exit::Success }
     }

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use actors_client::JobLimits;
+use actors_client::{JobLimits, Reader};
 use control::{
     damage::Rescue,
     snapshots::{NoMatch, SnapshotRef, partition_current},
 };
+use env::Clock;
 use node_host::{human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     reader::{ReadArgs, ReaderSession},
     render::job_result::{JobFailure, stopped},
     terminal::{
@@ -68,17 +70,21 @@ impl Args {
 
 /// Parses `5%` or `1/20` into a number above 0 and at most 1.
 fn fraction(text: &str) -> Result<f64, String> {
-    let fraction = match (text.strip_suffix('%'), text.split_once('/')) {
-        (Some(percent), _) => percent.trim().parse::<f64>().ok().map(|percent| percent / 100.0),
-        (None, Some((part, whole))) => match (part.trim().parse::<u32>(), whole.trim().parse::<u32>()) {
-            (Ok(part), Ok(whole)) if whole > 0 => Some(f64::from(part) / f64::from(whole)),
-            _ => None,
-        },
-        (None, None) => None,
-    };
-    fraction
-        .filter(|fraction| *fraction > 0.0 && *fraction <= 1.0)
-        .ok_or_else(|| format!("{text:?} is not a fraction such as 5% or 1/20, above 0% and at most 100%"))
+    match percentage_or_ratio(text) {
+        Some(fraction) if fraction > 0.0 && fraction <= 1.0 => Ok(fraction),
+        _ => Err(format!("{text:?} is not a fraction such as 5% or 1/20, above 0% and at most 100%")),
+    }
+}
+
+fn percentage_or_ratio(text: &str) -> Option<f64> {
+    if let Some(percent) = text.strip_suffix('%') {
+        let percent: f64 = percent.trim().parse().ok()?;
+        return Some(percent / 100.0);
+    }
+    let (part, whole) = text.split_once('/')?;
+    let part: u32 = part.trim().parse().ok()?;
+    let whole: u32 = whole.trim().parse().ok()?;
+    (whole > 0).then(|| f64::from(part) / f64::from(whole))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -108,22 +114,26 @@ struct DamagedObject {
 }
 
 impl Report {
-    fn new(found: &VerifyReport, seconds: f64, missing: Vec<u64>, unopened: Option<&str>) -> Self {
-        let damaged = (!found.is_sound()).then(|| JobFailure::new("corrupt", verdict(found)));
+    fn new(findings: &VerifyReport, seconds: f64, missing: Vec<u64>, unopened: Option<&str>) -> Self {
+        let failure = if findings.is_sound() {
+            unopened.map(|text| JobFailure::new(ErrorCode::Invalid, text))
+        } else {
+            Some(JobFailure::new(ErrorCode::Corrupt, verdict(findings)))
+        };
         Self {
-            snapshots: found.snapshots,
-            trees: found.trees,
-            entries: found.entries,
-            chunks: found.chunks,
-            packs: found.packs,
-            packs_read: found.packs_read,
-            pack_list: found.packs_read_named.clone(),
-            bytes_read: found.bytes_read,
+            snapshots: findings.snapshots,
+            trees: findings.trees,
+            entries: findings.entries,
+            chunks: findings.chunks,
+            packs: findings.packs,
+            packs_read: findings.packs_read,
+            pack_list: findings.packs_read_named.clone(),
+            bytes_read: findings.bytes_read,
             seconds,
-            damages: found.damages_count,
-            damage_list: found.damages.iter().map(DamagedObject::new).collect(),
+            damages: findings.damages_count,
+            damage_list: findings.damages.iter().map(DamagedObject::new).collect(),
             missing,
-            failure: damaged.or_else(|| unopened.map(|text| JobFailure::new("invalid", text))),
+            failure,
         }
     }
 }
@@ -150,41 +160,69 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 async fn verify(session: &ReaderSession, args: &Args, output: Output) -> Result<Exit, CliError> {
-    let (snapshots, skipped) = match &args.snapshot {
-        Some(snapshot) => (vec![session.resolve(&snapshot.clone().into(), &[]).await?], Vec::new()),
-        None => partition_current(session.records().await?),
-    };
-    let is_filtered = !session.catalog.filter().is_empty();
-    if is_filtered && snapshots.is_empty() {
-        return Err(NoMatch::FilteredOut.into());
-    }
-
+    let (snapshots, skipped) = select_snapshots(session, args).await?;
     let mut reader = session.catalog.reader().await?;
     let clock = session.env().clock.clone();
-    let progress = Arc::new(Progress::default());
-    let cancel = CancellationToken::new();
     let started = clock.monotonic();
-    let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
-    let job = reader.verify(&snapshots, args.data_to_read(), JobLimits::default(), progress.clone(), cancel.clone());
-    let done = follow(output, clock.clone(), shown, &progress, &cancel, Box::pin(job)).await?;
-    let mut found = done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))?;
+    let mut findings = run_job(&mut **reader, &snapshots, args.data_to_read(), clock.clone(), output).await?;
+
+    // A snapshot that is missing or cannot be opened matches no option, so it counts only in a check of all.
+    let checks_all = args.snapshot.is_none() && session.catalog.filter().is_empty();
     let mut unopened = None;
-    if args.snapshot.is_none() && !is_filtered {
-        session.gaps.lost().for_each(|damage| found.add(damage));
+    if checks_all {
+        for damage in session.gaps.lost() {
+            findings.add(damage);
+        }
         unopened = unopened_text(session.gaps.needing_newer_keys());
     }
+
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    let report = Report::new(&found, seconds, session.gaps.missing(), unopened.as_deref());
+    let report = Report::new(&findings, seconds, session.gaps.missing(), unopened.as_deref());
     let exit = if report.failure.is_some() { Exit::Failed } else { Exit::Success };
-    output.result(report, || text(&found, args.read_data, seconds));
+    output.result(report, || summary(&findings, args.read_data, seconds));
     if args.sample.is_some() {
-        note_sample(&found, output);
+        note_sample(&findings, output);
     }
     if let Some(unopened) = unopened {
         output.note(&unopened);
     }
-    note_findings(&found, &skipped, &reader.rescue(), output);
+    note_damaged_objects(&findings, output);
+    note_skipped(&skipped, output);
+    note_next_steps(&findings, &reader.rescue(), output);
     Ok(exit)
+}
+
+/// The snapshots to check, and those that are skipped because they are of a former identity or storage.
+async fn select_snapshots(
+    session: &ReaderSession,
+    args: &Args,
+) -> Result<(Vec<SnapshotRecord>, Vec<SnapshotRecord>), CliError> {
+    if let Some(reference) = &args.snapshot {
+        let snapshot = session.resolve(&reference.clone().into(), &[]).await?;
+        return Ok((vec![snapshot], Vec::new()));
+    }
+    let (current, skipped) = partition_current(session.records().await?);
+    let is_filtered = !session.catalog.filter().is_empty();
+    if is_filtered && current.is_empty() {
+        return Err(NoMatch::FilteredOut.into());
+    }
+    Ok((current, skipped))
+}
+
+/// Checks the snapshots, and shows the progress.
+async fn run_job(
+    reader: &mut dyn Reader,
+    snapshots: &[SnapshotRecord],
+    data: ReadData,
+    clock: Arc<dyn Clock>,
+    output: Output,
+) -> Result<VerifyReport, CliError> {
+    let progress = Arc::new(Progress::default());
+    let cancel = CancellationToken::new();
+    let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
+    let job = reader.verify(snapshots, data, JobLimits::default(), progress.clone(), cancel.clone());
+    let done = follow(output, clock, shown, &progress, &cancel, Box::pin(job)).await?;
+    done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))
 }
 
 fn unopened_text(count: u64) -> Option<String> {
@@ -192,28 +230,39 @@ fn unopened_text(count: u64) -> Option<String> {
         .then(|| format!("Not checked: {} that these keys cannot open.", human::counted(count, "newer snapshot")))
 }
 
-fn note_sample(found: &VerifyReport, output: Output) {
-    found.packs_read_named.iter().take(PACKS_PRINTED_MAX).for_each(|pack| output.note(&format!("read {pack}")));
-    let more = found.packs_read.saturating_sub(PACKS_PRINTED_MAX as u64);
+fn note_sample(findings: &VerifyReport, output: Output) {
+    for pack in findings.packs_read_named.iter().take(PACKS_PRINTED_MAX) {
+        output.note(&format!("read {pack}"));
+    }
+    let more = findings.packs_read.saturating_sub(PACKS_PRINTED_MAX as u64);
     if more > 0 {
         output.note(&format!("and {}; --json lists up to 1,000", human::counted(more, "more pack")));
     }
 }
 
-fn note_findings(found: &VerifyReport, skipped: &[SnapshotRecord], rescue: &Rescue, output: Output) {
-    for damage in found.damages.iter().take(DAMAGES_PRINTED_MAX) {
+fn note_damaged_objects(findings: &VerifyReport, output: Output) {
+    for damage in findings.damages.iter().take(DAMAGES_PRINTED_MAX) {
         output.note(&format!("{}: {}", damage.object, damage.reason));
-        damage.files.iter().for_each(|file| output.note(&format!("  needed by {}", safe_path(file))));
+        for file in &damage.files {
+            output.note(&format!("  needed by {}", safe_path(file)));
+        }
     }
+}
+
+fn note_skipped(skipped: &[SnapshotRecord], output: Output) {
     if let Some(newest) = skipped.last() {
         output.note(&format!(
             "Not checked: {} from before this machine separated, or in another storage. To check the newest, run \
-             `nuthatch verify {}`.",
+             {verify}.",
             human::counted(skipped.len() as u64, "snapshot"),
-            newest.id.short()
+            verify = command!("nuthatch verify {}", newest.id.short())
         ));
     }
-    let Some(worst) = found.damages.iter().map(|damage| damage.cost).max() else { return };
+}
+
+/// Says what the worst damage means, and how to repair it.
+fn note_next_steps(findings: &VerifyReport, rescue: &Rescue, output: Output) {
+    let Some(worst) = findings.damages.iter().map(|damage| damage.cost).max() else { return };
     let (effect, last_resort) = match worst {
         Cost::Snapshot => (
             "A snapshot whose commit is damaged cannot be restored from this location. Other snapshots are not \
@@ -231,30 +280,30 @@ fn note_findings(found: &VerifyReport, skipped: &[SnapshotRecord], rescue: &Resc
     output.note(&format!("\n{effect}\n{rescue}\nIf the damage remains, {last_resort}."));
 }
 
-fn verdict(found: &VerifyReport) -> String {
-    match found.damages_count {
+fn verdict(findings: &VerifyReport) -> String {
+    match findings.damages_count {
         0 => "No damage found".into(),
         count => format!("{} found", human::counted(count, "damaged or missing object")),
     }
 }
 
-fn text(found: &VerifyReport, read_data: bool, seconds: f64) -> String {
+fn summary(findings: &VerifyReport, read_data: bool, seconds: f64) -> String {
     let read = if read_data {
         format!(
             "; {} read and decrypted from {}",
-            human::bytes(found.bytes_read),
-            human::counted(found.packs_read, "pack")
+            human::bytes(findings.bytes_read),
+            human::counted(findings.packs_read, "pack")
         )
     } else {
         String::new()
     };
     format!(
         "{} in {} ({}, {} in {}{read}) in {}",
-        verdict(found),
-        human::counted(found.snapshots, "snapshot"),
-        human::counted(found.entries, "item"),
-        human::counted(found.chunks, "chunk"),
-        human::counted(found.packs, "pack"),
+        verdict(findings),
+        human::counted(findings.snapshots, "snapshot"),
+        human::counted(findings.entries, "item"),
+        human::counted(findings.chunks, "chunk"),
+        human::counted(findings.packs, "pack"),
         human::seconds(seconds),
     )
 }

@@ -6,12 +6,10 @@ use actors_client::{
     snapshots,
     snapshots::{ListedSnapshot, SearchResults},
 };
-use node_host::{
-    human,
-    text::{safe_path, word},
-};
+use node_host::{human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     options::paths,
     reader::{ReadArgs, ReaderSession},
     terminal::{json_help, output::Output},
@@ -99,12 +97,12 @@ async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output
 
 fn not_found(found: &SearchResults, path: &Path) -> CliError {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
-    let code = if found.unreadable.is_empty() { "not_found" } else { "corrupt" };
+    let code = if found.unreadable.is_empty() { ErrorCode::NotFound } else { ErrorCode::Corrupt };
     let name = path.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
     let hint: String = if path.to_string_lossy().matches(":/").count() > usize::from(is_windows(path)) {
         "This command searches all snapshots. Give the path without `SNAPSHOT:`.".into()
     } else {
-        format!("To search other directories for its name, run: nuthatch find -- {}", word(&name))
+        format!("To search other directories for its name, run: {}", command!("nuthatch find -- {}", name).line())
     };
     CliError::new(code, format!("{} was not found in {snapshots}", safe_path(path))).hint(hint)
 }

@@ -35,7 +35,7 @@ pub async fn start() -> Result<(), CliError> {
     launchctl(&["bootstrap", "system", PLIST]).await?;
     // Backups do not need these, so they come last.
     macos_desktop::install(Path::new("/"), PROGRAM).map_err(|error| {
-        CliError::new("internal", format!("the agent is running, but My Backups cannot be installed: {error}"))
+        CliError::internal(format!("the agent is running, but My Backups cannot be installed: {error}"))
     })?;
 
     // macOS remembers a user's consent by the signature, which must cover the whole bundle.
@@ -50,11 +50,15 @@ pub async fn start() -> Result<(), CliError> {
 pub async fn remove() -> Result<(), CliError> {
     unload().await?;
     macos_desktop::remove(Path::new("/"))
-        .map_err(|error| CliError::new("internal", format!("cannot remove My Backups: {error}")))?;
-    [PLIST, PROGRAM].into_iter().try_for_each(|path| match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CliError::file("remove", Path::new(path), &error)),
-        _ => Ok(()),
-    })
+        .map_err(|error| CliError::internal(format!("cannot remove My Backups: {error}")))?;
+    for path in [PLIST, PROGRAM] {
+        if let Err(error) = fs::remove_file(path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(CliError::file("remove", Path::new(path), &error));
+        }
+    }
+    Ok(())
 }
 
 async fn unload() -> Result<(), CliError> {
@@ -67,7 +71,7 @@ async fn unload() -> Result<(), CliError> {
         }
         SystemClock::new().sleep(Duration::from_secs(1)).await;
     }
-    unloaded.and(Err(CliError::new("retry", format!("the service {NAME} is still stopping"))))
+    unloaded.and(Err(CliError::retry(format!("the service {NAME} is still stopping"))))
 }
 
 async fn launchctl(args: &[&str]) -> Result<(), CliError> {
@@ -81,7 +85,7 @@ async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
         return Ok(());
     }
     let reason = String::from_utf8_lossy(&output.stderr);
-    Err(CliError::new("internal", format!("`{program} {}` failed: {}", args.join(" "), reason.trim())))
+    Err(CliError::internal(format!("`{program} {}` failed: {}", args.join(" "), reason.trim())))
 }
 
 fn plist() -> String {

@@ -112,7 +112,9 @@ mod tests {
     fn installation_can_be_repeated_and_removed() {
         let root = tempfile::tempdir().unwrap();
         let directories = ["Applications", "Library/LaunchAgents"].map(|name| root.path().join(name));
-        directories.iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
+        for directory in &directories {
+            fs::create_dir_all(directory).unwrap();
+        }
         let program = root.path().join("nuthatch").to_str().unwrap().to_owned();
         for version in ["old", "new"] {
             File::create(&program).unwrap().write_all(version.as_bytes()).unwrap();

@@ -53,7 +53,7 @@ pub async fn start(env: &Env, data: &Path) -> Result<(), CliError> {
         }
     }
     let log = data.join(LOG);
-    Err(CliError::new("internal", format!("the agent of the service {NAME} has not started: see {}", log.display())))
+    Err(CliError::internal(format!("the agent of the service {NAME} has not started: see {}", log.display())))
 }
 
 /// Copies this program to `path`, and checks that no ordinary user can change what the service runs.

@@ -96,7 +96,7 @@ async fn stop(service: &Service) -> Result<(), CliError> {
         let _ = service.stop();
         SystemClock::new().sleep(Duration::from_secs(1)).await;
     }
-    Err(CliError::new("retry", format!("the service {NAME} does not stop")).hint("Restart the machine, and try again."))
+    Err(CliError::retry(format!("the service {NAME} does not stop")).hint("Restart the machine, and try again."))
 }
 
 fn failed(verb: &'static str) -> impl Fn(Error) -> CliError {
@@ -105,6 +105,6 @@ fn failed(verb: &'static str) -> impl Fn(Error) -> CliError {
             Error::Winapi(cause) => cause.to_string(),
             other => other.to_string(),
         };
-        CliError::new("internal", format!("cannot {verb} the service {NAME}: {reason}"))
+        CliError::internal(format!("cannot {verb} the service {NAME}: {reason}"))
     }
 }

@@ -63,8 +63,8 @@ pub struct Args {
 
 /// Runs the demo.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut signals =
+        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
     let mut stage = stage::Stage::open(&args).await?;
     if args.web {
         let served = Box::pin(web::run(&mut stage, args.port.unwrap_or(0), &mut signals, output)).await;

@@ -253,7 +253,7 @@ impl Player {
         let snapshot = snapshots
             .last()
             .cloned()
-            .ok_or_else(|| CliError::new("internal", "the new snapshots are missing from the list"))?;
+            .ok_or_else(|| CliError::internal("the new snapshots are missing from the list"))?;
         let clock = self.env.clock.clone();
         let progress = Arc::new(Progress::default());
         let request = RestoreRequest {

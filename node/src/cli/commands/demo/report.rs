@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use node_host::human;
+use node_session::error::ErrorCode;
 use protocol::format::manifest::Stats;
 use repo::{Problems, RestoreOutcome, VerifyReport};
 use schemars::JsonSchema;
@@ -76,7 +77,7 @@ impl Report {
         let second = &self.second.stats;
         JsonReport {
             ok: self.ok(),
-            code: (!self.ok()).then_some("internal"),
+            code: (!self.ok()).then_some(ErrorCode::Internal.as_str()),
             message: (!self.ok()).then_some(WRONG),
             identical: self.identical(),
             orchestrator_killed: self.loss.is_some(),

@@ -146,7 +146,9 @@ impl Maker<'_> {
 
     /// Creates a directory and its missing parents.
     fn directories(&self, path: &Path) -> io::Result<()> {
-        if let (Some(above), true) = (path.parent(), self.files.directory(path).is_err()) {
+        if let Some(above) = path.parent()
+            && self.files.directory(path).is_err()
+        {
             self.directories(above)?;
             self.directory(path)?;
         }

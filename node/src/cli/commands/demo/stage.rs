@@ -137,8 +137,7 @@ impl Stage {
             };
             let path = self.write(&format!("{file}.toml"), &config("127.0.0.1:0"))?;
             let (process, [listens, code]) = Process::start(name, &path, self.keep, ["listening on ", "code "]).await?;
-            let code =
-                code.parse().map_err(|error| CliError::new("internal", format!("orchestrator {name}: {error}")))?;
+            let code = code.parse().map_err(|error| CliError::internal(format!("orchestrator {name}: {error}")))?;
             // Pin the port, so that a restart keeps the address.
             self.write(&format!("{file}.toml"), &config(&listens))?;
             candidates.push(Candidate { name: name.into(), address: listens.clone(), code });

@@ -79,8 +79,7 @@ impl StorageAccess {
         clear.await.map_err(|error: StoreError| {
             let Storage { bucket, prefix, .. } = &self.storage;
             let stays = format!("cannot delete the demo's objects below {prefix}/ in the bucket {bucket}");
-            CliError::new("denied", format!("{stays}: {error}"))
-                .hint("Delete them with a credential that is allowed to.")
+            CliError::denied(format!("{stays}: {error}")).hint("Delete them with a credential that is allowed to.")
         })
     }
 }

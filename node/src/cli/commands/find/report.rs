@@ -4,9 +4,11 @@ use actors_client::snapshots::SearchResults;
 use control::snapshots::{Loss, NoMatch};
 use node_host::{
     human,
-    text::{listed_path, path_word, safe, safe_path},
+    text::{listed_path, safe, safe_path},
 };
 use node_session::{
+    advice::Word,
+    command,
     error::{CliError, Exit},
     reader::{ReadArgs, ReaderSession},
     terminal::output::Output,
@@ -88,8 +90,10 @@ pub fn note_unreadable(found: &SearchResults, output: Output) -> Exit {
     for it in found.unreadable.iter().take(UNREADABLE_PRINTED_MAX) {
         output.note(&format!("{}:{}: {}", it.snapshot.short(), safe_path(&it.path), safe(&it.error.full_message())));
     }
-    output
-        .note("The results may be incomplete, because parts of some snapshots cannot be read. Run `nuthatch verify`.");
+    output.note(&format!(
+        "The results may be incomplete, because parts of some snapshots cannot be read. Run {}.",
+        command!("nuthatch verify")
+    ));
     Exit::FileErrors
 }
 
@@ -133,11 +137,13 @@ pub fn example<'a>(found: &'a SearchResults, session: &ReaderSession) -> Option<
 /// The commands that bring a version back, indented and ready to be copied into a shell.
 pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, read: &ReadArgs) -> String {
     let id = found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default();
-    let address = format!("{id}:{}", path_word(path));
+    let path = Word::path(path);
     let options = read.options();
-    let mut text = format!("  nuthatch restore {address} ./restored{options}");
+    let restore = command!("nuthatch restore {}:{} ./restored", id, path).words(&options).as_written();
+    let mut text = format!("  {}", restore.line());
     if matches!(version.entry.what, What::File { .. }) {
-        text += &format!("\n  nuthatch dump {address}{options} | {PAGER}");
+        let dump = command!("nuthatch dump {}:{}", id, path).words(&options).as_written();
+        text += &format!("\n  {} | {PAGER}", dump.line());
     }
     text
 }

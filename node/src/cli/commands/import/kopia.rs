@@ -141,10 +141,16 @@ struct Failed {
 impl Summary {
     /// A file error for each entry that Kopia names as missing, and one for all others.
     fn problems(&self) -> impl Iterator<Item = ImportEntry> {
-        let named = |it: &Failed| problem(it.path.clone(), format!("Kopia could not back it up: {}", it.error));
-        let others = (self.num_failed + self.num_ignored_errors).saturating_sub(self.errors.len() as u64);
-        let reason = format!("Kopia could not back up {others} of the entries below it, which it does not name");
-        self.errors.iter().map(named).chain((others > 0).then(|| problem(PathBuf::new(), reason)))
+        let mut problems = Vec::new();
+        for failed in &self.errors {
+            problems.push(problem(failed.path.clone(), format!("Kopia could not back it up: {}", failed.error)));
+        }
+        let unnamed = (self.num_failed + self.num_ignored_errors).saturating_sub(self.errors.len() as u64);
+        if unnamed > 0 {
+            let reason = format!("Kopia could not back up {unnamed} of the entries below it, which it does not name");
+            problems.push(problem(PathBuf::new(), reason));
+        }
+        problems.into_iter()
     }
 }
 

@@ -13,7 +13,7 @@ use node_formats::format1::{Chunks, Entries, Keys, Snapshot, Snapshots, Storage}
 use node_host::{SystemClock, text_file};
 use node_s3::client::S3Storages;
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, ErrorCode, Exit},
     storage::{args::BucketArgs, location::read_source},
     terminal::{json_help, output::Output},
 };
@@ -86,7 +86,7 @@ pub async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
 
 /// Replaces the advice in a refusal, which is meant for the storage of the new cluster.
 fn about_old_storage(mut error: CliError) -> CliError {
-    if error.code != "denied" {
+    if error.code != ErrorCode::Denied {
         return error;
     }
     for text in error.causes.iter_mut().chain([&mut error.message]) {
@@ -104,6 +104,10 @@ fn read_keys(old_data: &Path) -> Result<Keys, CliError> {
 }
 
 fn describe(Snapshot { id, is_complete, manifest, .. }: &Snapshot) -> OldSnapshot {
+    let mut tags = manifest.tags.clone();
+    if !is_complete {
+        tags.push(PARTIAL.to_owned());
+    }
     OldSnapshot {
         id: id.clone(),
         name: id.chars().take(8).collect(),
@@ -113,7 +117,7 @@ fn describe(Snapshot { id, is_complete, manifest, .. }: &Snapshot) -> OldSnapsho
         sources: manifest.paths.iter().map(|path| OsStr::from_bytes(&path.0).into()).collect(),
         // An imported part counts as complete, so retention could keep it in place of that day's whole backup.
         series: if *is_complete { String::new() } else { PARTIAL.into() },
-        tags: manifest.tags.iter().cloned().chain((!is_complete).then(|| PARTIAL.to_owned())).collect(),
+        tags,
         description: manifest.description.clone(),
         bytes: Some(manifest.bytes),
     }
@@ -147,8 +151,7 @@ mod tests {
 
     #[test]
     fn a_refusal_does_not_advise_adopting_the_old_storage() {
-        let refusal =
-            CliError::new("denied", "The key is wrong. To correct it, run `nuthatch storage add` with --adopt");
+        let refusal = CliError::denied("The key is wrong. To correct it, run `nuthatch storage add` with --adopt");
         let error = about_old_storage(refusal);
         assert_eq!(error.message, "The key is wrong");
         assert!(error.hint.unwrap().contains("--from-storage"));

@@ -75,7 +75,7 @@ impl Running {
         let name = safe_path(command.get_program());
         let started = command.stdout(Stdio::piped()).spawn();
         let mut child = started.map_err(|error| CliError::invalid(format!("cannot run {name}: {error}")).hint(hint))?;
-        let output = child.stdout.take().ok_or_else(|| CliError::new("internal", format!("{name} has no output")))?;
+        let output = child.stdout.take().ok_or_else(|| CliError::internal(format!("{name} has no output")))?;
         Ok(Self { name, child, output })
     }
 }

@@ -185,7 +185,8 @@ impl History for Restic<'_> {
     async fn is_whole(&self, env: &Env, snapshot: &OldSnapshot, earlier: &EarlierImport) -> Result<bool, CliError> {
         let stats = earlier.stats;
         let recorded = self.files.borrow().get(&snapshot.id).copied();
-        // A listing takes seconds, so it is made only in doubt. The recorded number can be too high after a rewrite.
+        // A listing takes seconds, so it is made only if the counts differ. The recorded number can be too high after
+        // a rewrite.
         if recorded.map_or(earlier.was_compared, |files| stats.files == files) {
             return Ok(true);
         }

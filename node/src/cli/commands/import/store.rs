@@ -62,8 +62,8 @@ pub async fn until_stopped<T>(
     cancel: &CancellationToken,
     job: impl Future<Output = Result<T, CliError>>,
 ) -> Result<T, CliError> {
-    let mut signals = StopSignals::listen()
-        .map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))?;
+    let mut signals =
+        StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
     let mut job = pin!(job);
     loop {
         tokio::select! {

@@ -12,7 +12,8 @@ use std::{
 use node_formats::tar_reader::{Archive, decompressor};
 use node_host::{host_name, human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     options::{args::DataArgs, since::Since, value_parsers::label},
     render::job_result::{FileError, finish},
     session::absolute,
@@ -126,7 +127,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         until_stopped(output, &cancel, Box::pin(store(&mut session.client, clock, import, &cancel, output))).await;
     let name = if args.file == Path::new("-") { "standard input".into() } else { safe_path(&args.file) };
     let outcome = session.close(done).await.map_err(|error| match error.code {
-        "invalid" => CliError { message: format!("cannot import {name}: {}", error.message), ..error },
+        ErrorCode::Invalid => CliError { message: format!("cannot import {name}: {}", error.message), ..error },
         _ => error,
     })?;
     let stats = outcome.stats;
@@ -173,7 +174,7 @@ fn open(path: &Path) -> Result<(Archive, Option<UnixMillis>), CliError> {
     let metadata = file.metadata().map_err(cannot_read)?;
     if metadata.is_dir() {
         return Err(CliError::invalid(format!("{} is a directory, not an archive", safe_path(path)))
-            .hint("Back it up with `nuthatch backup`."));
+            .hint(format!("Back it up with {}.", command!("nuthatch backup"))));
     }
     let modified = metadata.modified().ok().filter(|_| metadata.is_file());
     let millis = modified.and_then(|time| u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());

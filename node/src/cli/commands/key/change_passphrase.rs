@@ -80,10 +80,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     let locks = actors_client::state::KEY_LOCKS.iter().map(|lock| lock.name).chain([OPERATOR_LOCK]);
     let guards: io::Result<Vec<_>> = locks.map(|lock| disk.lock(lock)).collect();
     let _guards = guards.map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => {
-            CliError::new("busy", format!("another process is using the keys in {}", path.display()))
-                .hint("Stop the node that uses them, or wait for the backup to finish.")
-        }
+        io::ErrorKind::WouldBlock => CliError::busy(format!("another process is using the keys in {}", path.display()))
+            .hint("Stop the node that uses them, or wait for the backup to finish."),
         _ => refused(error),
     })?;
     let files = disk.change_passphrase(passphrase.as_ref().map(|text| text.as_str())).map_err(refused)?;

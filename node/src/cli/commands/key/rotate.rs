@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use actors_client::{Profile, Recovery};
 use env::Env;
 use node_session::{
+    command,
     error::CliError,
     keys::{
         kit, new_keys,
@@ -73,7 +74,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             .into()
     });
     if args.new_kit {
-        output.note("Make a backup now, so that the new kit opens the storage too: nuthatch snapshot create");
+        output.note(&format!(
+            "Make a backup now, so that the new kit opens the storage too: {}",
+            command!("nuthatch snapshot create").line()
+        ));
     }
     let offered = if args.new_kit { kit::offer(&mut session.client, output).await } else { Ok(()) };
     session.close(offered).await

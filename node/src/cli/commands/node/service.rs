@@ -4,6 +4,7 @@ use std::path::Path;
 
 use node_host::os;
 use node_session::{
+    command,
     error::CliError,
     platform::AS_ADMIN,
     session::client_env,
@@ -47,7 +48,7 @@ pub async fn run(command: Command, output: Output) -> Result<(), CliError> {
         #[cfg(windows)]
         Command::Run => return crate::service::supervisor::run(),
         _ if !os::is_elevated() => {
-            return Err(CliError::new("denied", "only an administrator can change the service")
+            return Err(CliError::denied("only an administrator can change the service")
                 .hint(format!("Run the command {AS_ADMIN}.")));
         }
         Command::Install { if_configured: true } if !data.join(CONFIG).exists() => {
@@ -73,7 +74,7 @@ async fn install(data: &Path) -> Result<(), CliError> {
             "this machine is not enrolled: there are no keys in {}",
             data.display()
         ))
-        .hint("Run `nuthatch enroll`, which also installs the service."));
+        .hint(format!("Run {}, which also installs the service.", command!("nuthatch enroll"))));
     }
     let real = client_env(data).await?;
     let started = manager::start(real.env(), data).await;

@@ -4,14 +4,17 @@ use std::path::Path;
 
 use actors_client::is_scheduled;
 use env::Env;
-use node_session::advice;
+use node_session::{advice, command};
 
 use crate::service::manager;
 
 /// Writes the agent's configuration if there is none, and returns a note on how backups resume.
 pub fn prepare(env: &Env, data: &Path) -> String {
     if is_scheduled(env) {
-        return "The agent is running and backs up according to the policy: nuthatch schedule status".into();
+        return format!(
+            "The agent is running and backs up according to the policy: {}",
+            command!("nuthatch schedule status").line()
+        );
     }
     if let Err(error) = manager::write_config(env, data) {
         return format!("Warning: scheduled backups are not set up: {error}. Fix that, and run this command again.");

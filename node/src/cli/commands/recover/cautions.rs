@@ -6,7 +6,10 @@ use node_host::{
     human,
     text::{safe, safe_path},
 };
-use node_session::selection::{Level, Wording};
+use node_session::{
+    command,
+    selection::{Level, Wording},
+};
 use protocol::{
     ids::SnapshotId,
     job::JobName,
@@ -126,10 +129,11 @@ pub fn older_files() -> Wording {
 pub fn edits_kept(count: u64, examples: &[PathBuf]) -> Wording {
     let text = format!(
         "This run kept {} that changed after the recovery began, and did not restore the backed-up version: {}. If a \
-         program has created a file anew, get the old one with `nuthatch restore ID:PATH DIRECTORY` from a \
-         snapshot above. --overwrite always replaces all such files, and also undoes your own edits.",
+         program has created a file anew, get the old one with {restore} from a snapshot above. --overwrite always \
+         replaces all such files, and also undoes your own edits.",
         human::counted(count, "file"),
-        listed(examples.iter().map(PathBuf::as_path))
+        listed(examples.iter().map(PathBuf::as_path)),
+        restore = command!("nuthatch restore ID:PATH DIRECTORY").as_written()
     );
     warning("edits_kept", text)
 }

@@ -40,7 +40,9 @@ pub async fn show(env: &Env, recovery: &Recovery, output: Output) {
         Ok(Ok((listed, cautions))) => {
             let lines: Vec<String> = listed.iter().map(line).collect();
             output.note(&format!("Its newest snapshots (the audit log records this reading):\n{}", lines.join("\n")));
-            cautions.iter().for_each(|caution| output.note(&format!("Warning: {}", Wording::of(caution).text)));
+            for caution in &cautions {
+                output.note(&format!("Warning: {}", Wording::of(caution).text));
+            }
             return;
         }
         Ok(Err(error)) => error.full_message(),

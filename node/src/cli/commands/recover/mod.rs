@@ -20,6 +20,7 @@ use control::escrow::Consent;
 use env::Env;
 use node_host::text::safe_path;
 use node_session::{
+    command,
     error::{CliError, Exit},
     keys::{custody::Owner, new_keys, new_keys::NewKeysReport},
     lookup::choose,
@@ -189,7 +190,11 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
             let keys = finish_takeover(client, &args, output).await?;
             let news = taken_over(&keys);
             output.result(Report::Recovered(keys), || {
-                format!("{news}\nNext: nuthatch snapshot list, then nuthatch restore")
+                format!(
+                    "{news}\nNext: {snapshot_list}, then {restore}",
+                    snapshot_list = command!("nuthatch snapshot list").as_written().line(),
+                    restore = command!("nuthatch restore").as_written().line()
+                )
             });
             return Ok(Some(Exit::Success));
         };
@@ -218,26 +223,30 @@ async fn restore(
 ) -> Result<Option<Exit>, CliError> {
     // A preview of a repeated run changes nothing, not even the owner.
     let mut keys = None;
-    let mut begun = None;
+    let mut new_job = None;
     if takeover == Takeover::Done || args.yes {
         new_system::save_new_kit(args, client)?;
         if takeover == Takeover::Done && RecoveryJob::load(env).is_none() {
             // Its failure must not keep the user from seeing a new kit.
-            begun = Some(job::begin(client, env.clock.now()).await);
+            new_job = Some(job::begin(client, env.clock.now()).await);
         }
         let new_keys = finish_takeover(client, args, output).await?;
         output.note(&taken_over(&new_keys));
         keys = Some(new_keys);
     }
+
     let reporter = Reporter::new(output, String::new());
-    let unfinished = begun.transpose()?.or_else(|| RecoveryJob::load(env));
+    let unfinished = new_job.transpose()?.or_else(|| RecoveryJob::load(env));
     for job in &args.with_jobs {
         require_job(client, Some(job)).await?;
     }
     let mut plan = Box::pin(Plan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
     new_system::check(args, &plan.layers)?;
     let shrunk = losses::warn(client, &plan.layers, &reporter).await?;
-    plan.notes.iter().chain(&plan.unreadable).for_each(|caution| reporter.show_worded(caution.clone()));
+    for caution in plan.notes.iter().chain(&plan.unreadable) {
+        reporter.show_worded(caution.clone());
+    }
+
     let is_all_drives = args.to.as_deref().is_some_and(target::is_all_drives);
     let destination = Destination::new(target, is_all_drives, &plan.layers);
     let restored_before = skip_restored(env, args, &destination, &mut plan, output).await;
@@ -255,25 +264,19 @@ async fn restore(
         None => finish_takeover(client, args, output).await?,
     };
 
-    let options = RestoreOptions {
-        overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
-        selection: Selection { exclude: args.exclude.clone(), ..Selection::default() },
-        numeric_owners: args.numeric_owners,
-        data_dirs: target::data_dirs(&args.data),
-        trust_directories: args.trust_directories,
-        open_target: true,
-        dry_run: None,
-    };
+    let options = restore_options(args);
     let mut job = StoredJob::new(unfinished, &plan, env.clock.now());
     let mut files = Box::pin(Files::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
     job.save(files.client(), &plan.layers).await;
     Box::pin(files.supersede(job.used())).await?;
-    let mut back = files.first(&args.first).await?;
+    // The paths of --first are restored now, so the main pass leaves them out.
+    let mut excluded = files.first(&args.first).await?;
     let images = leave_out_images(&plan, args, target, &reporter);
-    back.extend_from_slice(&images);
+    excluded.extend_from_slice(&images);
     let first_seconds = (!args.first.is_empty()).then(&seconds);
-    let (restored, exit) = Box::pin(files.all(&back, &mut job)).await?;
+    let (restored, exit) = Box::pin(files.all(&excluded, &mut job)).await?;
     let exit = if images.is_empty() { exit } else { Exit::FileErrors };
+
     job::conclude(client, exit, output).await;
     if exit == Exit::Success && !plan.jobs_left_out.is_empty() {
         let jobs = restored_before.into_iter().chain(plan.layers.iter().map(Layer::job_name));
@@ -288,6 +291,18 @@ async fn restore(
         _ => format!("Some of its files could not be restored to {}.{caveat}", destination.text()),
     });
     Ok(Some(exit))
+}
+
+fn restore_options(args: &Args) -> RestoreOptions {
+    RestoreOptions {
+        overwrite: args.overwrite.map(Into::into).unwrap_or_default(),
+        selection: Selection { exclude: args.exclude.clone(), ..Selection::default() },
+        numeric_owners: args.numeric_owners,
+        data_dirs: target::data_dirs(&args.data),
+        trust_directories: args.trust_directories,
+        open_target: true,
+        dry_run: None,
+    }
 }
 
 /// Leaves out the jobs that an earlier recovery has restored, if this run only adds others. Returns their names.
@@ -338,7 +353,9 @@ fn leave_out_images(plan: &Plan, args: &Args, target: &Path, reporter: &Reporter
 /// Lists the snapshots that will be restored, and returns whether to go on.
 fn confirm_restore(plan: &Plan, destination: &Destination, args: &Args, output: Output) -> bool {
     if args.yes {
-        plan.layers.iter().for_each(|layer| output.note(&format!("Restoring {}.", layer.text())));
+        for layer in &plan.layers {
+            output.note(&format!("Restoring {}.", layer.text()));
+        }
     }
     let mut would: Vec<String> = plan.layers.iter().map(|layer| format!("restore {}", layer.text())).collect();
     would.push(format!("write those files to {}{}", destination.text(), overwriting(args)));

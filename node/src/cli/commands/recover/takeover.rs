@@ -7,7 +7,7 @@ use node_host::{
     text::{safe, safe_path},
 };
 use node_session::{
-    error::CliError, keys::new_keys::lock_holder, lookup::choose, restore::target, session::again,
+    command, error::CliError, keys::new_keys::lock_holder, lookup::choose, restore::target, session::again,
     terminal::output::Output,
 };
 use protocol::{path::Path, replicated::Ownership};
@@ -71,8 +71,9 @@ pub async fn take_over(
 fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
     let status = &recovery.found.status;
     let newest = status.newest.map(|at| format!(", the newest from {}", human::time(at))).unwrap_or_default();
-    let heard = recovery.found.machine.as_ref();
-    let heard = heard.map(|machine| format!(" ({}, last seen {})", safe(&machine.host), human::time(machine.seen)));
+    let last_seen = recovery.found.machine.as_ref();
+    let last_seen =
+        last_seen.map(|machine| format!(" ({}, last seen {})", safe(&machine.host), human::time(machine.seen)));
     let mut would = vec![
         format!(
             "make this machine the client {} ({}), with its {}{newest}",
@@ -80,12 +81,14 @@ fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
             status.enrollment.client.short(),
             human::counted(status.snapshots, "snapshot")
         ),
-        format!("revoke the keys of the old machine{}, and end its shares", heard.unwrap_or_default()),
+        format!("revoke the keys of the old machine{}, and end its shares", last_seen.unwrap_or_default()),
     ];
-    would.extend(
-        args.new_kit.then(|| "create a new recovery kit, so that the old kit cannot decrypt later backups".into()),
-    );
-    would.extend(recovery.keeps_escrow().then(|| "let this recovery key decrypt its later backups too".into()));
+    if args.new_kit {
+        would.push("create a new recovery kit, so that the old kit cannot decrypt later backups".into());
+    }
+    if recovery.keeps_escrow() {
+        would.push("let this recovery key decrypt its later backups too".into());
+    }
     if args.owner.map(Ownership::from) == Some(Ownership::Company) {
         would.push(
             "mark this machine as the company's, which can then decrypt its backups by escrow and upgrade its program"
@@ -107,15 +110,17 @@ fn advise(recovery: &Recovery, args: &Args, output: Output) {
         };
         output.note(&format!(
             "Note: this kit was on the old machine's disk {when}. Anyone who copied it from there can also take over \
-             this client. If that is possible, replace the kit: nuthatch key rotate --new-kit"
+             this client. If that is possible, replace the kit: {}",
+            command!("nuthatch key rotate --new-kit").line()
         ));
     }
     let loses_escrow = custody.escrow.is_some() && !recovery.keeps_escrow();
     if args.owner.is_none() && (loses_escrow || custody.ownership == Ownership::Company) {
-        output.note(
+        output.note(&format!(
             "Note: the old machine belonged to the company or used a recovery key or escrow. This machine does not \
-             inherit that. To enable it, run `nuthatch escrow consent`, or repeat this command with --owner company.",
-        );
+             inherit that. To enable it, run {}, or repeat this command with --owner company.",
+            command!("nuthatch escrow consent")
+        ));
     }
     for (client, name) in &recovery.found.copies {
         output.note(&format!(

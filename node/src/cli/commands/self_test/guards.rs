@@ -106,7 +106,9 @@ pub(super) fn delete(repository: &mut Repository) -> CheckResult {
     let target = repository.target.clone();
     let outside = repository.source.with_file_name("outside");
     let spellings = [("name", "NAME"), ("caf\u{e9}", "cafe\u{301}")];
-    spellings.iter().try_for_each(|(stored, _)| fs::write(repository.source.join(stored), "content"))?;
+    for (stored, _) in spellings {
+        fs::write(repository.source.join(stored), "content")?;
+    }
     repository.back_up()?;
     for (stored, existing) in spellings {
         fs::create_dir(&target)?;

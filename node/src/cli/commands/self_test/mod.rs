@@ -22,12 +22,11 @@ use std::{
 
 use actors_client::self_test;
 use env::Env;
-use node_host::{
-    CacheSettings, DataDir, host_name, human, private_dir,
-    text::{path_word, safe},
-};
+use node_host::{CacheSettings, DataDir, host_name, human, private_dir, text::safe};
 use node_session::{
-    error::{CliError, Exit},
+    advice::Word,
+    command,
+    error::{CliError, ErrorCode, Exit},
     options::args::DataArgs,
     platform::AS_ADMIN,
     real_env::{EnvSettings, RealEnv},
@@ -71,7 +70,8 @@ pub struct Args {
 #[derive(Serialize, JsonSchema)]
 struct Report {
     ok: bool,
-    code: Option<&'static str>,
+    #[schemars(with = "Option<String>")]
+    code: Option<ErrorCode>,
     message: String,
     all_passed: bool,
     checks: Vec<CheckInfo>,
@@ -159,7 +159,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let unsupported = count(UNSUPPORTED);
     let report = Report {
         ok: failed == 0,
-        code: (failed > 0).then_some("internal"),
+        code: (failed > 0).then_some(ErrorCode::Internal),
         message: format!("{passed} passed, {failed} failed, {unsupported} unsupported"),
         all_passed: passed == checks.len(),
         checks,
@@ -232,9 +232,9 @@ pub(super) fn allow_deletion(data: &DataArgs) -> Result<(), CliError> {
             return Ok(());
         }
     }
-    let command = format!("nuthatch self-test --data-dir {}", path_word(&path));
-    Err(CliError::new("denied", "--delete is off until the self-test has passed on this machine")
-        .hint(format!("Nothing was changed. Run `{command}` {AS_ADMIN}, or restore without --delete.")))
+    let command = command!("nuthatch self-test --data-dir {}", Word::path(&path));
+    Err(CliError::denied("--delete is off until the self-test has passed on this machine")
+        .hint(format!("Nothing was changed. Run {command} {AS_ADMIN}, or restore without --delete.")))
 }
 
 #[cfg(test)]

@@ -58,7 +58,9 @@ pub(super) fn compare(original: &Path, restored: &Path) -> CheckResult {
         let list = |path| fs::read_dir(path)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<BTreeSet<_>>>();
         let names = list(original)?;
         same("entries", names == list(restored)?)?;
-        names.iter().try_for_each(|name| compare(&original.join(name), &restored.join(name)))?;
+        for name in &names {
+            compare(&original.join(name), &restored.join(name))?;
+        }
     } else {
         same("content", fs::read(original)? == fs::read(restored)?)?;
         same("modification time", before.modified()? == after.modified()?)?;

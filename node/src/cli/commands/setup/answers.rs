@@ -10,6 +10,7 @@ use env::Rng;
 use nix::net::if_::InterfaceFlags;
 use node_host::{DataDir, OsRandom, os, passphrase::Passphrase};
 use node_session::{
+    command,
     error::CliError,
     home::Home,
     render::policy_text,
@@ -136,11 +137,11 @@ fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Ch
     let Some(earlier) = earlier else { return Ok(after) };
     let is_done = earlier.stage == Stage::Done;
     let (flag, hint) = if has_cluster && after.name != before.name {
-        ("--name", "Leave it out.")
+        ("--name", "Leave it out.".to_owned())
     } else if is_done && after.sources != before.sources {
-        ("--source", "Change the sources with `nuthatch policy set cluster sources=PATH`.")
+        ("--source", format!("Change the sources with {}.", command!("nuthatch policy set cluster sources=PATH")))
     } else if is_done && after.machines != before.machines {
-        ("--machines", "Create another token with `nuthatch token create`.")
+        ("--machines", format!("Create another token with {}.", command!("nuthatch token create")))
     } else {
         return Ok(after);
     };
@@ -151,12 +152,26 @@ fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Ch
 fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, CliError> {
     let retention = policy_text::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
     let layer = policy_text::read(retention).map_err(CliError::invalid)?;
-    let escaped = |c: char| ["\\*?[]{}".contains(c).then_some('\\'), Some(c)].into_iter().flatten();
-    let own = storage.map(|path| path.to_string_lossy().chars().flat_map(escaped).collect::<String>());
-    let texts = source_settings(sources)
-        .chain(own.map(|pattern| format!("exclude+={pattern}")))
-        .chain(["fs_snapshot=auto".into(), "local_users+=restore,backup".into()]);
-    apply(texts, layer)
+
+    let mut changes: Vec<String> = source_settings(sources).collect();
+    if let Some(storage) = storage {
+        changes.push(format!("exclude+={}", literal_pattern(&storage.to_string_lossy())));
+    }
+    changes.push("fs_snapshot=auto".into());
+    changes.push("local_users+=restore,backup".into());
+    apply(changes.into_iter(), layer)
+}
+
+/// A pattern that matches only this text.
+fn literal_pattern(text: &str) -> String {
+    let mut pattern = String::new();
+    for letter in text.chars() {
+        if "\\*?[]{}".contains(letter) {
+            pattern.push('\\');
+        }
+        pattern.push(letter);
+    }
+    pattern
 }
 
 /// A policy that names only sources.
@@ -184,8 +199,11 @@ pub fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
 }
 
 pub fn not_ours(what: String) -> CliError {
-    CliError::invalid(format!("{what} that this setup did not begin. Nothing was changed"))
-        .hint("To add a machine to an existing cluster, run `nuthatch token create`. To rebuild a lost server, give its recovery sheet with --root-key.")
+    CliError::invalid(format!("{what} that this setup did not begin. Nothing was changed")).hint(format!(
+        "To add a machine to an existing cluster, run {}. To rebuild a lost server, give its recovery sheet with \
+         --root-key.",
+        command!("nuthatch token create")
+    ))
 }
 
 /// Refuses flags that contradict a cluster that exists.
@@ -270,13 +288,28 @@ pub fn check_address(address: &str) -> Result<String, CliError> {
 
 /// The IPv4 address of the interface with the default route, or else of the first one that is up.
 pub fn local_address() -> Option<String> {
+    address_of_default_route().or_else(address_of_first_interface)
+}
+
+fn address_of_default_route() -> Option<String> {
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     // Connecting a UDP socket only chooses a route. Nothing is sent to this address, which is reserved for examples.
-    let routed = UdpSocket::bind("0.0.0.0:0").and_then(|socket| socket.connect("192.0.2.1:9").and(socket.local_addr()));
-    routed.ok().map(|address| address.ip().to_string()).or_else(|| {
-        let up = nix::ifaddrs::getifaddrs().ok()?.filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP));
-        let mut addresses = up.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
-        addresses.find(|address| !address.is_loopback()).map(|address| address.to_string())
-    })
+    socket.connect("192.0.2.1:9").ok()?;
+    Some(socket.local_addr().ok()?.ip().to_string())
+}
+
+/// The first IPv4 address of an interface that is up, other than loopback.
+fn address_of_first_interface() -> Option<String> {
+    for interface in nix::ifaddrs::getifaddrs().ok()? {
+        if interface.flags.contains(InterfaceFlags::IFF_UP)
+            && let Some(address) = &interface.address
+            && let Some(ipv4) = address.as_sockaddr_in()
+            && !ipv4.ip().is_loopback()
+        {
+            return Some(ipv4.ip().to_string());
+        }
+    }
+    None
 }
 
 pub fn free_port(

@@ -15,6 +15,7 @@ use node_s3::{
     server::Access,
 };
 use node_session::{
+    command,
     create::{new_cluster::NewCluster, tokens::NewToken},
     error::CliError,
     keys::root,
@@ -167,9 +168,9 @@ pub fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, CliE
     match all.iter().position(|storage| storage.repository.to_string() == state.repository) {
         Some(at) => Ok(all.swap_remove(at)),
         None if state.stage == Stage::Done => Err(CliError::invalid("the storage that setup added has been removed")
-            .hint("Manage storages with `nuthatch storage`.")),
+            .hint(format!("Manage storages with {}.", command!("nuthatch storage")))),
         None if all.len() == 1 => Ok(all.swap_remove(0)),
-        None => Err(CliError::new("retry", "the orchestrator does not show the storage yet")),
+        None => Err(CliError::retry("the orchestrator does not show the storage yet")),
     }
 }
 
@@ -184,7 +185,7 @@ async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> 
         clock.sleep(START_PAUSE).await;
     }
     let log = if state.is_service { format!("`journalctl -u nuthatch-{role}`") } else { "server.log".into() };
-    Err(CliError::new("internal", format!("the {role} has not started")).hint(format!("{log} says why.")))
+    Err(CliError::internal(format!("the {role} has not started")).hint(format!("{log} says why.")))
 }
 
 async fn add_storage(
@@ -201,12 +202,15 @@ async fn add_storage(
         }
         (None, Some(directory)) => built_in(state, directory).await?,
         (None, None) => {
-            return Err(CliError::invalid("the cluster has no storage").hint("Add one: nuthatch storage add"));
+            return Err(CliError::invalid("the cluster has no storage")
+                .hint(format!("Add one: {}", command!("nuthatch storage add").line())));
         }
     };
     storage.repository = state.repository.parse().map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;
     let added = NewStorage::new(storage, credential).add(session).await?;
-    dangers(&added.findings).for_each(|danger| output.note(&format!("Note: {danger}")));
+    for danger in dangers(&added.findings) {
+        output.note(&format!("Note: {danger}"));
+    }
     if added.storage.has(StorageFlag::PlainHttp) {
         output.note(&format!("Note: {PLAIN_HTTP_RISK}"));
     }

@@ -4,8 +4,9 @@
 
 use std::path::Path;
 
-use node_host::{DataDir, host_name, text::word};
+use node_host::{DataDir, host_name};
 use node_session::{
+    command,
     error::{CliError, Exit},
     terminal::output::Output,
 };
@@ -57,9 +58,9 @@ pub async fn run(args: &Args, home: &Path, output: Output) -> Result<Exit, CliEr
             Some(code) => format!(
                 "This orchestrator is ready to be added to a cluster. Open UDP and TCP port {} in the firewall.\n\
                  While it is running, run this on the machine on which the cluster was set up:\n\
-                 \x20 nuthatch orchestrator add {}",
+                 \x20 {}",
                 state.port,
-                word(&format!("{name}={address}#{code}"))
+                command!("nuthatch orchestrator add {}", format!("{name}={address}#{code}")).as_written().line()
             ),
             None => "This orchestrator belongs to a cluster already.".into(),
         };

@@ -22,7 +22,7 @@ mod web;
 use std::path::{Path, PathBuf};
 
 use node_session::{
-    advice,
+    advice, command,
     error::{CliError, Exit},
     keys::kit::RecoveryKey,
     options::{
@@ -221,7 +221,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 }
 
 fn listen_for_signals() -> Result<StopSignals, CliError> {
-    StopSignals::listen().map_err(|error| CliError::new("internal", format!("cannot listen for signals: {error}")))
+    StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))
 }
 
 /// Starts the server, and takes the steps that need it. If they fail or are interrupted, it stops the server again.
@@ -250,7 +250,7 @@ async fn start_and<T>(
         return Err(error);
     }
     let hint = error.hint.clone().map(|hint| hint + " ").unwrap_or_default();
-    Err(error.hint(format!("{hint}Run `nuthatch setup` again to continue.")))
+    Err(error.hint(format!("{hint}Run {} again to continue.", command!("nuthatch setup"))))
 }
 
 /// Adds the fleet page, prints the result, and backs up this machine.
@@ -298,7 +298,8 @@ async fn protect_this_machine(home: &Path, state: &mut State, server: &Server, o
         match Box::pin(this_machine::start_agent(state.is_service)).await {
             Ok(started) => {
                 agent = started;
-                line("Later backups follow by themselves: nuthatch schedule status");
+                let status = command!("nuthatch schedule status").as_written();
+                line(&format!("Later backups follow by themselves: {}", status.line()));
             }
             Err(error) => exit = failed(error),
         }

@@ -14,6 +14,7 @@ use control::network::addresses::is_loopback;
 use env::Clock as _;
 use node_host::{SystemClock, text_file};
 use node_session::{
+    command,
     error::CliError,
     session::OperatorSession,
     storage::{NewStorage, storages},
@@ -91,7 +92,10 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
         Ok(())
     };
     Box::pin(OperatorSession::with(&args.home, announce)).await.map_err(|error| {
-        error.hint("Check that the address leads to this machine, and run `nuthatch setup --address HOST` again.")
+        error.hint(format!(
+            "Check that the address leads to this machine, and run {} again.",
+            command!("nuthatch setup --address HOST")
+        ))
     })?;
 
     state.is_opening = false;
@@ -100,11 +104,15 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
     if let Some(port) = web::loopback_port(state, home).filter(|_| !state.is_on_loopback()) {
         let url = format!("https://{}", state.socket(port));
         output.note(&format!(
-            "Note: The fleet page is still only on this machine. To open it, run `nuthatch web init {url}`."
+            "Note: The fleet page is still only on this machine. To open it, run {}.",
+            command!("nuthatch web init").words(&url)
         ));
     }
     if state.is_on_loopback() {
-        output.note(&format!("Note: Each client on this machine needs `nuthatch reconnect {address}`."));
+        output.note(&format!(
+            "Note: Each client on this machine needs {}.",
+            command!("nuthatch reconnect").words(&address)
+        ));
     }
     Ok(())
 }
@@ -169,7 +177,7 @@ fn config_of(process: &Path) -> Option<PathBuf> {
 async fn stop(server: Pid) -> Result<(), CliError> {
     let id = server.as_raw_nonzero();
     let failed = |why: String| {
-        CliError::new("retry", format!("the server (process {id}) {why}")).hint("Stop it, and run this command again.")
+        CliError::retry(format!("the server (process {id}) {why}")).hint("Stop it, and run this command again.")
     };
     kill_process(server, Signal::TERM).map_err(|error| failed(format!("cannot be stopped: {error}")))?;
     let clock = SystemClock::new();

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use node_host::passphrase::Passphrase;
 use node_session::{
+    command,
     error::CliError,
     keys::kit::{self, RecoveryKey},
     session::OperatorSession,
@@ -82,10 +83,11 @@ pub async fn set(
 }
 
 /// The machines' keys, as the end of a sentence about the things to keep.
-pub fn to_keep(state: &State) -> &'static str {
+pub fn to_keep(state: &State) -> String {
+    let export = command!("nuthatch key export").as_written();
     if state.choices.recovery_key {
-        "the recovery key.\nA machine that declines that key needs its own recovery kit (`nuthatch key export`)."
+        format!("the recovery key.\nA machine that declines that key needs its own recovery kit ({export}).")
     } else {
-        "each machine's recovery kit\n(`nuthatch key export`), without which a lost machine's backups cannot be decrypted."
+        format!("each machine's recovery kit\n({export}), without which a lost machine's backups cannot be decrypted.")
     }
 }

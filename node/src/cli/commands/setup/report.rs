@@ -4,7 +4,7 @@ use std::path::Path;
 
 use node_admin::missing::{Missing, Safeguard};
 use node_host::human;
-use node_session::{create::tokens::LOOPBACK_ONLY, keys::kit::RecoveryKey, terminal::output::Output};
+use node_session::{command, create::tokens::LOOPBACK_ONLY, keys::kit::RecoveryKey, terminal::output::Output};
 use node_web::service::Prepared;
 use protocol::time::UnixMillis;
 use schemars::JsonSchema;
@@ -86,11 +86,12 @@ impl Summary<'_> {
         parts.extend(missing(&outcome.missing, false));
         if self.is_rebuilt {
             parts.extend(self.page.map(Prepared::text));
-            parts.push(
-                "To bring a lost machine back, run `nuthatch recover` on its replacement. With the recovery key \
-                 instead of its kit,\nfirst run `nuthatch token create --recover NAME` here."
-                    .into(),
-            );
+            parts.push(format!(
+                "To bring a lost machine back, run {recover} on its replacement. With the recovery key instead of its \
+                 kit,\nfirst run {token_create} here.",
+                recover = command!("nuthatch recover").as_written(),
+                token_create = command!("nuthatch token create --recover NAME").as_written()
+            ));
             parts.push(
                 "A rebuild neither restores nor backs up the server's own folders. If the lost server had any,\n\
                  follow \"After a fire\" in the manual, from step 4."
@@ -111,13 +112,19 @@ impl Summary<'_> {
         parts.push(web::text(self.page, state));
         parts.push(match &outcome.token {
             Some(token) => format!(
-                "On each machine to back up, run `nuthatch enroll` as root, and paste this token.\n\
-                 It admits {} until {}. Treat it like a password.\n\n{}",
+                "On each machine to back up, run {enroll} as root, and paste this token.\n\
+                 It admits {} until {}. Treat it like a password.\n\n\
+                 {}",
                 human::counted(token.uses.into(), "machine"),
                 human::time(UnixMillis(token.expires_ms)),
-                token.text
+                token.text,
+                enroll = command!("nuthatch enroll").as_written()
             ),
-            None => "To add a machine, run `nuthatch token create` here, and `nuthatch enroll` there.".into(),
+            None => format!(
+                "To add a machine, run {token_create} here, and {enroll} there.",
+                token_create = command!("nuthatch token create").as_written(),
+                enroll = command!("nuthatch enroll").as_written()
+            ),
         });
         parts
     }
@@ -144,11 +151,19 @@ impl Summary<'_> {
         let firewall = if state.is_on_loopback() { "" } else { "; open them in the firewall" };
         lines.push(format!("Server     {}, {ports}{firewall}", state.address));
         lines.push(match (outcome.is_pruned, state.rebuild.is_some()) {
-            (true, _) => "Pruning    weekly; `nuthatch policy get cluster` shows the retention".into(),
+            (true, _) => format!(
+                "Pruning    weekly; {} shows the retention",
+                command!("nuthatch policy get cluster").as_written()
+            ),
             (false, true) => {
-                "Pruning    off; once the lost machines have their files, run `nuthatch storage prune --enable`".into()
+                format!(
+                    "Pruning    off; once the lost machines have their files, run {}",
+                    command!("nuthatch storage prune --enable").as_written()
+                )
             }
-            (false, false) => "Pruning    off; `nuthatch policy get cluster` shows the retention".into(),
+            (false, false) => {
+                format!("Pruning    off; {} shows the retention", command!("nuthatch policy get cluster").as_written())
+            }
         });
         lines.join("\n")
     }
@@ -160,7 +175,7 @@ fn missing(all: &[Missing], is_alone: bool) -> Option<String> {
     let line = |missing: &Missing| {
         let step = match missing.safeguard {
             Safeguard::Kit if !is_alone => missing.step.clone(),
-            safeguard => format!("nuthatch {}", safeguard.command()?),
+            safeguard => command!("nuthatch").words(safeguard.command()?).as_written().line(),
         };
         Some(format!("\n  {:<26}{step}", missing.safeguard.name()))
     };

@@ -6,10 +6,11 @@ use std::{
 };
 
 use env::Disk as _;
-use node_host::{DataDir, text::word};
+use node_host::DataDir;
 use node_session::{
     child::Process,
-    error::CliError,
+    command,
+    error::{CliError, ErrorCode},
     options::args::HomeArgs,
     settings::Settings,
     terminal::{output::Output, signals::StopSignals},
@@ -82,15 +83,16 @@ impl Server {
 
     /// Says whether the server keeps running, and how to stop and start it. `agent` runs in the background too.
     pub fn describe(&self, state: &State, home: &Path, agent: Option<&Process>) -> String {
-        let command = format!("nuthatch node run --config {}", word(&state.config(home).to_string_lossy()));
+        let command = command!("nuthatch node run --config {}", state.config(home).display()).as_written().line();
         let server = self.child.as_ref().filter(|_| self.lifetime == Lifetime::Background);
         let ids: Vec<String> =
             server.into_iter().chain(agent).filter_map(Process::id).map(|id| id.to_string()).collect();
         if !ids.is_empty() {
             return format!(
                 "Nuthatch runs in the background. To stop it: kill {}\n\
-                 After that, or after a reboot, `nuthatch setup` starts it again.",
-                ids.join(" ")
+                 After that, or after a reboot, {setup} starts it again.",
+                ids.join(" "),
+                setup = command!("nuthatch setup").as_written()
             );
         }
         match (&self.child, self.lifetime) {
@@ -121,7 +123,7 @@ impl Server {
     async fn failure(&mut self) -> CliError {
         let Some(process) = &mut self.child else { return std::future::pending().await };
         process.ended().await;
-        CliError::new("internal", "the server has stopped").hint(format!("{} says why.", process.log().display()))
+        CliError::internal("the server has stopped").hint(format!("{} says why.", process.log().display()))
     }
 }
 
@@ -133,10 +135,13 @@ fn is_running(disk: &DataDir) -> bool {
 /// Adds the way to start this user's server to the error of an outage, if `setup` has made one that is stopped. Nothing
 /// but `setup` starts a server without systemd, also after a reboot.
 pub fn advise_start(error: CliError) -> CliError {
-    let Some(home) = (error.code == "retry").then(home_of_stopped_server).flatten() else { return error };
+    if error.code != ErrorCode::Retry {
+        return error;
+    }
+    let Some(home) = home_of_stopped_server() else { return error };
     let start = format!(
-        "The server on this machine is not running. `nuthatch setup --home {}` starts it again.",
-        word(&home.to_string_lossy())
+        "The server on this machine is not running. {} starts it again.",
+        command!("nuthatch setup --home {}", home.display())
     );
     let hint = error.hint.as_ref().map(|hint| format!("{start} {hint}"));
     error.hint(hint.unwrap_or(start))

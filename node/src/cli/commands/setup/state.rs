@@ -112,11 +112,17 @@ pub struct State {
 impl State {
     /// Reads the state of an earlier run.
     pub fn load(home: &Path) -> Result<Option<Self>, CliError> {
-        let read = || match home.is_dir().then(|| DataDir::open(home)?.read(FILE)).transpose() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            bytes => bytes?.map(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)).transpose(),
+        if !home.is_dir() {
+            return Ok(None);
+        }
+        let unreadable = |error: io::Error| CliError::file("read", &home.join(FILE), &error);
+        let bytes = match DataDir::open(home).and_then(|directory| directory.read(FILE)) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(unreadable(error)),
         };
-        read().map_err(|error| CliError::file("read", &home.join(FILE), &error))
+        let state = serde_json::from_slice(&bytes).map_err(|error| unreadable(io::Error::other(error)))?;
+        Ok(Some(state))
     }
 
     /// Writes it durably.

@@ -6,7 +6,8 @@ use env::store::StoreError;
 use node_host::{os, remote_fs};
 use node_s3::client::Address;
 use node_session::{
-    error::CliError,
+    command,
+    error::{CliError, ErrorCode},
     session::absolute,
     storage::{location, location::Keys},
     terminal::{input, output::Output},
@@ -78,8 +79,10 @@ fn is_chosen(state: &State) -> bool {
 }
 
 pub fn other_storage() -> CliError {
-    CliError::invalid("this server was set up with another storage")
-        .hint("Leave the storage out to continue with that one. `nuthatch storage add` adds a second one.")
+    CliError::invalid("this server was set up with another storage").hint(format!(
+        "Leave the storage out to continue with that one. {} adds a second one.",
+        command!("nuthatch storage add")
+    ))
 }
 
 /// Offers to rebuild the cluster in a location. A script asks for that with a flag.
@@ -209,7 +212,7 @@ async fn bucket(
     }
     state.bucket = Some(location(&storage));
     let (keys, is_key_typed) = match Keys::read(&args.options, &args.provision) {
-        Err(missing) if missing.code == "usage" && input::can_ask(output) => {
+        Err(missing) if missing.code == ErrorCode::Usage && input::can_ask(output) => {
             (Keys::Cluster(ask_credential().map_err(Rejected::Fatal)?), true)
         }
         keys => (keys.map_err(Rejected::Fatal)?, false),

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, path::Path};
 
 use node_host::sockets::{tcp_listener, udp_socket};
-use node_session::{error::CliError, settings::Settings, terminal::input::read_file};
+use node_session::{command, error::CliError, settings::Settings, terminal::input::read_file};
 
 use super::{
     server::{HEADING, write_config},
@@ -47,9 +47,10 @@ pub fn add_to_packaged(state: &State, path: &Path) -> Result<(), CliError> {
 /// Says which port to forward, if the server listens on TCP.
 pub fn advice(config: &Path) -> Option<String> {
     let port = Settings::load(config).ok()?.tcp_listen?.port();
+    let set_public = command!("nuthatch cluster set-public PUBLIC_NAME:{}", port).as_written().line();
     Some(format!(
         "For machines away from home, forward TCP port {port} on your router, and run:\n\
-         \x20 nuthatch cluster set-public PUBLIC_NAME:{port}\n\
+         \x20 {set_public}\n\
          It asks for the passphrase. A machine that is already away then needs a new token."
     ))
 }

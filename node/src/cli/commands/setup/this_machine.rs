@@ -11,6 +11,7 @@ use control::{escrow::Consent, policy, run_outcome::RunOutcome};
 use node_host::{host_name, human, os, text};
 use node_session::{
     child::Process,
+    command,
     create::tokens::NewToken,
     error::{CliError, Exit},
     keys::custody,
@@ -146,10 +147,14 @@ pub async fn back_up(output: Output) -> Result<Exit, CliError> {
         ran.made.map(|stored| (stored, RunOutcome::of(&ran.finished.run)))
     });
     let done = follow(output, clock, shown, &progress, &cancel, backup).await;
-    let done = done.and_then(|done| done.map_err(job_result::stopped("first backup", "`nuthatch backup` resumes it.")));
+    let done = done.and_then(|done| {
+        done.map_err(job_result::stopped("first backup", format!("{} resumes it.", command!("nuthatch backup"))))
+    });
     let (stored, outcome) = session.close(done).await?;
 
-    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
+    for warning in progress.warnings() {
+        output.note(&format!("Warning: {}", text::safe(&warning)));
+    }
     let files = human::counted(stored.stats.files, "file");
     output.status(&format!("\nBacked up {files} ({}).", human::bytes(stored.stats.bytes_source)));
     job_result::finish(&stored.problems, "could not be backed up", output);
@@ -182,7 +187,9 @@ mod tests {
     fn an_answer_names_existing_folders() {
         let directory = tempfile::tempdir().unwrap();
         let [plain, odd] = ["Documents", "Taxes, 2025"].map(|name| directory.path().join(name).display().to_string());
-        [&plain, &odd].iter().for_each(|path| std::fs::create_dir(path).unwrap());
+        for path in [&plain, &odd] {
+            std::fs::create_dir(path).unwrap();
+        }
 
         assert_eq!(folders(&odd).unwrap(), [odd.as_str()]);
         assert_eq!(folders(&format!("{plain}/ , /,")).unwrap(), [plain.as_str(), "/"]);

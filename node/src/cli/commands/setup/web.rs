@@ -7,7 +7,8 @@ use std::{
 
 use node_host::{DataDir, passphrase::Passphrase};
 use node_session::{
-    error::CliError,
+    command,
+    error::{CliError, ErrorCode},
     home::Home,
     options::value_parsers::keyword,
     session::OperatorSession,
@@ -76,15 +77,19 @@ pub async fn ask(
         (None, Some(may_order)) if present.is_none() && can_ask && state.stage < Stage::Done => {
             output.status("The lost server had a fleet page. Its password was lost with it.");
             if may_order {
-                output.status("If it could be unlocked, run `nuthatch setup --web admin` afterwards.");
+                output.status(&format!(
+                    "If it could be unlocked, run {} afterwards.",
+                    command!("nuthatch setup --web admin").as_written()
+                ));
             }
             may_order
         }
         (None, Some(may_order)) if present.is_none() => {
             let role = if may_order { "operator" } else { "viewer" };
             output.note(&format!(
-                "Note: The lost server had a fleet page. To bring it back with a new password, run `nuthatch setup \
-                 --web {role}`. For one that can be unlocked, give `--web admin`."
+                "Note: The lost server had a fleet page. To bring it back with a new password, run {}. For one that \
+                 can be unlocked, give `--web admin`.",
+                command!("nuthatch setup --web {}", role)
             ));
             return Ok(None);
         }
@@ -124,7 +129,7 @@ pub fn loopback_port(state: &State, home: &Path) -> Option<u16> {
 }
 
 fn rejected(error: CliError) -> Rejected {
-    if error.code == "usage" { Rejected::Answer(error) } else { Rejected::Fatal(error) }
+    if error.code == ErrorCode::Usage { Rejected::Answer(error) } else { Rejected::Fatal(error) }
 }
 
 /// Asks for the passphrase of an existing root key. A rebuild has not stored that key yet, so it is checked later.
@@ -185,8 +190,10 @@ pub fn text(prepared: Option<&Prepared>, state: &State) -> String {
     match prepared {
         Some(prepared) => prepared.text(),
         None => format!(
-            "To manage the backups in a browser, run `nuthatch web init https://{} --role admin`.",
-            state.socket(DEFAULT_PORT)
+            "To manage the backups in a browser, run {}.",
+            command!("nuthatch web init")
+                .words(&format!("https://{} --role admin", state.socket(DEFAULT_PORT)))
+                .as_written()
         ),
     }
 }

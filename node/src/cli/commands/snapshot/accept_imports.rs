@@ -2,7 +2,7 @@
 
 use control::retention::{ACCEPT_IMPORTS, Reason};
 use node_host::human;
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{ids::ClientId, wire::SnapshotReview};
 
 /// The options that accept imported snapshots.
@@ -28,25 +28,25 @@ impl AcceptArgs {
     ) -> Result<(SnapshotReview, String), CliError> {
         if self.yes && !overrides.is_empty() {
             return Err(CliError::usage("--yes accepts imports under the current policy, so it takes no FIELD=VALUE")
-                .hint("Change the policy first, with `nuthatch policy set`."));
+                .hint(format!("Change the policy first, with {}.", command!("nuthatch policy set"))));
         }
         let current = session.operator.review_snapshots(client, Some(overrides.clone())).await?;
         let waiting = current.snapshots.items.iter().filter(|it| Reason::Imported.keeps(it));
         let leases: Vec<_> = waiting.map(|it| it.record.commit.lease).collect();
         let imports = human::counted(leases.len() as u64, "imported snapshot");
-        let command = format!("nuthatch snapshot retention {} --accept-imports", client.short());
+        let command = command!("nuthatch snapshot retention {} --accept-imports", client.short());
         let Some(through) = leases.into_iter().max() else {
             let none = if self.accept_imports { "No imported snapshot is waiting to be accepted. " } else { "" };
             return Ok((current, format!("{none}This command changed nothing.")));
         };
         if !self.accept_imports {
-            let next = format!("Retention does not apply to {imports} yet. For a preview, run: {command}");
+            let next = format!("Retention does not apply to {imports} yet. For a preview, run: {}", command.line());
             return Ok((current, format!("This command changed nothing.\n{next}")));
         }
         overrides.push((ACCEPT_IMPORTS.into(), "true".into()));
         let preview = session.operator.review_snapshots(client, Some(overrides)).await?;
         if !self.yes {
-            let next = format!("To let retention apply to {imports}, run: {command} --yes");
+            let next = format!("To let retention apply to {imports}, run: {}", command.words("--yes").line());
             return Ok((preview, format!("This command changed nothing.\n{next}")));
         }
         session.operator.accept_imports(client, through).await?;

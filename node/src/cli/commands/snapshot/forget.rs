@@ -10,6 +10,7 @@ use node_admin::client::{
 };
 use node_host::human;
 use node_session::{
+    command,
     error::{CliError, Exit},
     lookup::clients,
     render::jobs::{UNNAMED, add_job_column},
@@ -117,7 +118,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let choices = OperatorSession::with(&args.whose.home, async |session| {
         let clients = if args.all_clients {
             session.operator.clients().await?
-        } else if let Some(name) = args.whose.client.as_deref().filter(|_| args.selects_all()) {
+        } else if args.selects_all()
+            && let Some(name) = &args.whose.client
+        {
             vec![clients::only_among(&session.operator.clients().await?, name)?.clone()]
         } else {
             vec![client_status(session, args.whose.client.as_deref(), &args.whose.data).await?]
@@ -128,12 +131,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         }
         require_job(&args, &choices)?;
         if args.expired && choices.iter().all(|choice| choice.review.rules.is_empty()) {
-            return Err(CliError::invalid("no retention is set, so no snapshot has expired").hint(
-                "Set one with `nuthatch policy set cluster --preset retention`, or name the snapshots to forget.",
-            ));
+            return Err(CliError::invalid("no retention is set, so no snapshot has expired").hint(format!(
+                "Set one with {}, or name the snapshots to forget.",
+                command!("nuthatch policy set cluster --preset retention")
+            )));
         }
-        for choice in choices.iter().filter(|_| args.yes) {
-            choice.apply(session, &args.request()).await?;
+        if args.yes {
+            for choice in &choices {
+                choice.apply(session, &args.request()).await?;
+            }
         }
         Ok(choices)
     })
@@ -163,48 +169,77 @@ fn require_job(args: &Args, choices: &[Choice]) -> Result<(), CliError> {
 }
 
 fn show(args: &Args, choices: &[Choice], output: Output) {
-    let all = || choices.iter().flat_map(|choice| choice.chosen.iter().map(move |snapshot| (choice, snapshot)));
-    let count = all().count();
-    let warnings: Vec<String> = choices.iter().flat_map(|it| it.warnings(&args.request())).collect();
-    let item = |(Choice { client, names, .. }, snapshot): (&Choice, &SnapshotRecord)| Item {
-        record: RecordInfo::new(snapshot, names),
-        client: client.client.to_string(),
-        client_name: client.name.clone(),
-    };
-    let snapshots = all().map(item).collect();
-    output.result_with_advice(Report { acted: args.yes, now: args.now, warnings: warnings.clone(), snapshots }, || {
-        let warnings: String = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
-        if count == 0 {
-            let is_final = choices.iter().all(|it| comparisons::warning(&it.review).is_none());
-            let next = if args.expired && args.now && is_final { NOTHING_EXPIRED } else { "" };
-            return format!("{warnings}There is nothing left to forget.{next}");
-        }
-        let mut rows = vec![["ID", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];
-        rows.extend(all().take(LISTED_MAX).map(|(Choice { client, .. }, it)| {
-            let name = if it.commit.complete { client.name.clone() } else { format!("{} (partial)", client.name) };
-            vec![it.id.short(), human::time(it.taken_at()), human::bytes(it.commit.bytes_stored), name]
-        }));
-        let labels: Vec<String> = all().take(LISTED_MAX).map(|(choice, it)| choice.names.label(it)).collect();
-        add_job_column(&mut rows, 4, &labels);
-        let more = if count > LISTED_MAX { format!("and {} more\n", count - LISTED_MAX) } else { String::new() };
-        let counted = human::counted(count as u64, "snapshot");
-        let end = match (args.yes, args.now) {
-            (false, false) => format!("This would forget {counted}. Nothing was changed. Add --yes to do it."),
-            (false, true) => format!(
-                "This would forget {counted}, without the seven days to undelete. Nothing was changed. Add --yes to \
-                 do it."
-            ),
-            (true, false) => format!(
-                "Forgot {counted}. `nuthatch snapshot undelete` works for seven days; after that, `nuthatch storage \
-                 prune` frees the space."
-            ),
-            (true, true) => format!("Forgot {counted}. The next `nuthatch storage prune` frees the space."),
-        };
-        let secret = if args.snapshots.is_empty() {
-            ""
+    let mut chosen = Vec::new();
+    let mut warnings = Vec::new();
+    for choice in choices {
+        chosen.extend(choice.chosen.iter().map(|snapshot| (choice, snapshot)));
+        warnings.extend(choice.warnings(&args.request()));
+    }
+
+    let warning_lines: String = warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
+    let snapshots = chosen.iter().map(|(choice, snapshot)| item(choice, snapshot)).collect();
+    output.result_with_advice(Report { acted: args.yes, now: args.now, warnings, snapshots }, || {
+        if chosen.is_empty() {
+            format!("{warning_lines}{}", nothing_to_forget(args, choices))
         } else {
-            "\nForgetting alone does not erase a secret: see \"Erasing a secret\" in docs/retention.md."
-        };
-        format!("{}{more}\n{warnings}{end}{secret}", human::columns(&rows, &[2]))
+            format!("{}\n{warning_lines}{}", table(&chosen), conclusion(args, chosen.len()))
+        }
     });
+}
+
+fn item(choice: &Choice, snapshot: &SnapshotRecord) -> Item {
+    Item {
+        record: RecordInfo::new(snapshot, &choice.names),
+        client: choice.client.client.to_string(),
+        client_name: choice.client.name.clone(),
+    }
+}
+
+fn nothing_to_forget(args: &Args, choices: &[Choice]) -> String {
+    let is_final = choices.iter().all(|choice| comparisons::warning(&choice.review).is_none());
+    let next = if args.expired && args.now && is_final { NOTHING_EXPIRED } else { "" };
+    format!("There is nothing left to forget.{next}")
+}
+
+fn table(chosen: &[(&Choice, &SnapshotRecord)]) -> String {
+    let mut rows = vec![["ID", "TIME", "ADDED", "CLIENT"].map(String::from).to_vec()];
+    let mut job_labels = Vec::new();
+    for (choice, snapshot) in chosen.iter().take(LISTED_MAX) {
+        let mark = if snapshot.commit.complete { "" } else { " (partial)" };
+        rows.push(vec![
+            snapshot.id.short(),
+            human::time(snapshot.taken_at()),
+            human::bytes(snapshot.commit.bytes_stored),
+            format!("{}{mark}", choice.client.name),
+        ]);
+        job_labels.push(choice.names.label(snapshot));
+    }
+    add_job_column(&mut rows, 4, &job_labels);
+
+    let mut table = human::columns(&rows, &[2]);
+    if chosen.len() > LISTED_MAX {
+        table += &format!("and {} more\n", chosen.len() - LISTED_MAX);
+    }
+    table
+}
+
+/// Says what has happened or would happen, and when the space becomes free.
+fn conclusion(args: &Args, count: usize) -> String {
+    let counted = human::counted(count as u64, "snapshot");
+    let mut text = match (args.yes, args.now) {
+        (false, false) => format!("This would forget {counted}. Nothing was changed. Add --yes to do it."),
+        (false, true) => format!(
+            "This would forget {counted}, without the seven days to undelete. Nothing was changed. Add --yes to do it."
+        ),
+        (true, false) => format!(
+            "Forgot {counted}. {snapshot_undelete} works for seven days; after that, {storage_prune} frees the space.",
+            snapshot_undelete = command!("nuthatch snapshot undelete"),
+            storage_prune = command!("nuthatch storage prune")
+        ),
+        (true, true) => format!("Forgot {counted}. The next {} frees the space.", command!("nuthatch storage prune")),
+    };
+    if !args.snapshots.is_empty() {
+        text += "\nForgetting alone does not erase a secret: see docs/erasing.md.";
+    }
+    text
 }

@@ -3,16 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actors_client::snapshots::{ListedSnapshot, job_of, listed_job_names, read_job_names};
-use control::{copies::RetainingCopy, snapshots::DataState};
+use control::{
+    copies::RetainingCopy,
+    snapshots::{DataState, JobNames},
+};
 use node_host::human;
 use node_session::{
+    command,
     error::{CliError, Exit},
     reader::{ReadArgs, ReaderSession},
     render::jobs::add_job_column,
     selection::purged,
     terminal::{json_help, output::Output},
 };
-use protocol::replicated::{Forgotten, Machine, SnapshotRecord};
+use protocol::{
+    record::Location,
+    replicated::{Forgotten, Machine, SnapshotRecord},
+    time::UnixMillis,
+};
 use repo::Snapshot;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -160,30 +168,22 @@ fn keep_newest(listed: &mut Vec<ListedSnapshot>, count: u32) {
 
 fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
     if listed.is_empty() && args.is_filtered() {
-        return "No snapshot matches the options. --source must be exactly a path that was backed up; `nuthatch \
-                versions PATH` shows the snapshots that contain any other path."
-            .into();
+        return format!(
+            "No snapshot matches the options. --source must be exactly a path that was backed up; {} shows the \
+             snapshots that contain any other path.",
+            command!("nuthatch versions PATH").as_written()
+        );
     }
     if args.is_through_agent() {
         return own_text(listed);
     }
     if listed.is_empty() {
-        return "There are no snapshots yet. Create one with `nuthatch snapshot create PATH`.".into();
+        return format!(
+            "There are no snapshots yet. Create one with {}.",
+            command!("nuthatch snapshot create PATH").as_written()
+        );
     }
-    let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STORED", "TAGS", "PATHS"].map(String::from).to_vec()];
-    rows.extend(listed.iter().map(row));
-    if rows[1..].iter().all(|row| row[5].is_empty()) {
-        rows.iter_mut().for_each(|row| drop(row.remove(5)));
-    }
-    // Only imports bring the snapshots of other hosts to a client.
-    let host = |it: &ListedSnapshot| it.contents.as_ref().ok().map(|it| it.manifest.host.clone());
-    let hosts: BTreeSet<String> = listed.iter().filter_map(host).collect();
-    if hosts.len() > 1 && listed.iter().any(|it| it.record.imported().is_some()) {
-        let column = std::iter::once("HOST".to_owned()).chain(listed.iter().map(|it| host(it).unwrap_or_default()));
-        rows.iter_mut().zip(column).for_each(|(row, cell)| row.insert(5, cell));
-    }
-    let shift = add_job_column(&mut rows, 2, &job_labels(listed));
-    let table = human::columns(&rows, &[2 + shift, 3 + shift, 4 + shift]);
+    let table = table(listed);
     // Only orchestrators check for missing data, and a finding gets a note of its own.
     if args.is_from_storage() || listed.iter().any(|it| it.data.missing_chunks() > 0) {
         return table;
@@ -195,10 +195,45 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
     }
 }
 
+fn table(listed: &[ListedSnapshot]) -> String {
+    const TAGS_COLUMN: usize = 5;
+    let mut rows = vec![["ID", "TIME", "FILES", "SIZE", "STORED", "TAGS", "PATHS"].map(String::from).to_vec()];
+    rows.extend(listed.iter().map(row));
+
+    let has_tags = rows[1..].iter().any(|row| !row[TAGS_COLUMN].is_empty());
+    if !has_tags {
+        for row in &mut rows {
+            row.remove(TAGS_COLUMN);
+        }
+    }
+    if has_other_hosts(listed) {
+        rows[0].insert(TAGS_COLUMN, "HOST".into());
+        for (row, snapshot) in rows[1..].iter_mut().zip(listed) {
+            row.insert(TAGS_COLUMN, host(snapshot).unwrap_or_default());
+        }
+    }
+    let shift = add_job_column(&mut rows, 2, &job_labels(listed));
+    human::columns(&rows, &[2 + shift, 3 + shift, 4 + shift])
+}
+
+/// Only imports bring the snapshots of other hosts to a client.
+fn has_other_hosts(listed: &[ListedSnapshot]) -> bool {
+    let hosts: BTreeSet<String> = listed.iter().filter_map(host).collect();
+    hosts.len() > 1 && listed.iter().any(|snapshot| snapshot.record.imported().is_some())
+}
+
+fn host(listed: &ListedSnapshot) -> Option<String> {
+    let snapshot = listed.contents.as_ref().ok()?;
+    Some(snapshot.manifest.host.clone())
+}
+
 /// The list of a user who sees only their own files, and so none of the machine's totals.
 fn own_text(listed: &[ListedSnapshot]) -> String {
     if listed.is_empty() {
-        return "No snapshot has files of yours. `nuthatch status` shows which folders are backed up.".into();
+        return format!(
+            "No snapshot has files of yours. {} shows which folders are backed up.",
+            command!("nuthatch status").as_written()
+        );
     }
     let mut rows = vec![["ID", "TIME", "PATHS"].map(String::from).to_vec()];
     for mut cells in listed.iter().map(row) {
@@ -265,8 +300,9 @@ fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, outp
         output.note(&format!(
             "{} cannot be restored completely, because some data is missing, damaged or archived. {rescue} Otherwise \
              back up again to upload the data that is still on this machine, which also repairs older snapshots. \
-             `nuthatch verify` lists the affected files.",
-            human::counted(incomplete as u64, "snapshot")
+             {verify} lists the affected files.",
+            human::counted(incomplete as u64, "snapshot"),
+            verify = command!("nuthatch verify")
         ));
         exit = Exit::FileErrors;
     }
@@ -276,40 +312,60 @@ fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, outp
 async fn list_forgotten(session: &ReaderSession, args: &ReadArgs, output: Output) -> Result<Exit, CliError> {
     let now = session.env().clock.now();
     let copies = session.catalog.reader().await?.copies().await;
-    let retaining = |details: &Forgotten| {
-        let retaining = copies.iter().filter_map(|copy| RetainingCopy::of(copy, details.at, now));
-        retaining.filter(|copy| details.purged.is_some() && now < copy.until).max_by_key(|copy| copy.until)
-    };
     let mut forgotten = session.catalog.reader().await?.forgotten().await?;
     // The ledger remembers a purged snapshot for weeks, but only a copy's delay keeps one readable.
-    forgotten.retain(|(_, details)| details.is_none_or(|it| it.purged.is_none() || retaining(&it).is_some()));
+    forgotten.retain(|(_, details)| match details {
+        Some(details) if details.purged.is_some() => retaining_copy(details, &copies, now).is_some(),
+        _ => true,
+    });
+
     let records = forgotten.iter().map(|(record, _)| record.clone()).collect();
     let records = session.narrow(records).await?;
     let matching: BTreeSet<_> = records.iter().map(|record| record.id).collect();
-    let names = read_job_names(&mut **session.catalog.reader().await?, &records).await;
     forgotten.retain(|(record, _)| matching.contains(&record.id));
 
-    let item = |(record, details): &(SnapshotRecord, Option<Forgotten>)| ForgottenItem {
-        record: RecordInfo::new(record, &names),
-        purged: details.is_none_or(|it| it.purged.is_some()),
-        grace_ends_ms: details.filter(|it| it.purged.is_none()).map(|it| it.grace_ends().0),
-    };
-    output.result(ForgottenReport { snapshots: forgotten.iter().map(item).collect() }, || {
+    let names = read_job_names(&mut **session.catalog.reader().await?, &records).await;
+    let snapshots = forgotten.iter().map(|(record, details)| forgotten_item(record, *details, &names)).collect();
+    output.result(ForgottenReport { snapshots }, || {
         if forgotten.is_empty() {
             let scope = if args.is_filtered() { " that matches the options" } else { "" };
             return format!("No snapshot{scope} is forgotten.");
         }
         let mut rows = vec![["ID", "TIME", "STORED", "STATE"].map(String::from).to_vec()];
-        rows.extend(forgotten.iter().map(|(record, details)| {
-            let mut state = details.as_ref().map_or_else(|| "purged; its data may be gone".into(), forgotten_text);
-            if let Some(copy) = details.as_ref().and_then(retaining) {
-                state += &format!("; if it was copied, {}", purged::retention_text(&copy, now));
-            }
-            vec![record.id.short(), human::time(record.taken_at()), human::bytes(record.commit.bytes_stored), state]
-        }));
+        for (record, details) in &forgotten {
+            let state = forgotten_state(*details, &copies, now);
+            let stored = human::bytes(record.commit.bytes_stored);
+            rows.push(vec![record.id.short(), human::time(record.taken_at()), stored, state]);
+        }
         let labels: Vec<String> = records.iter().map(|record| names.label(record)).collect();
         let shift = add_job_column(&mut rows, 2, &labels);
         human::columns(&rows, &[2 + shift])
     });
     Ok(Exit::Success)
+}
+
+/// The copy whose delay keeps the data of a purged snapshot for the longest time.
+fn retaining_copy(details: &Forgotten, copies: &[Location], now: UnixMillis) -> Option<RetainingCopy> {
+    // A snapshot that is only forgotten is still in the primary.
+    details.purged?;
+    let retaining = copies.iter().filter_map(|copy| RetainingCopy::of(copy, details.at, now));
+    retaining.filter(|copy| now < copy.until).max_by_key(|copy| copy.until)
+}
+
+fn forgotten_item(record: &SnapshotRecord, details: Option<Forgotten>, names: &JobNames) -> ForgottenItem {
+    let unpurged = details.filter(|details| details.purged.is_none());
+    ForgottenItem {
+        record: RecordInfo::new(record, names),
+        purged: unpurged.is_none(),
+        grace_ends_ms: unpurged.map(|details| details.grace_ends().0),
+    }
+}
+
+fn forgotten_state(details: Option<Forgotten>, copies: &[Location], now: UnixMillis) -> String {
+    let Some(details) = details else { return "purged; its data may be gone".into() };
+    let mut state = forgotten_text(&details);
+    if let Some(copy) = retaining_copy(&details, copies, now) {
+        state += &format!("; if it was copied, {}", purged::retention_text(&copy, now));
+    }
+    state
 }

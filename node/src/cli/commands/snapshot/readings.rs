@@ -4,7 +4,7 @@ use node_host::{
     human, os,
     text::{safe, safe_path},
 };
-use node_session::terminal::output::Output;
+use node_session::{command, terminal::output::Output};
 use protocol::{
     codec::blob::Blob,
     format::{manifest::Manifest, platform::NotStored, reading::Reading},
@@ -56,7 +56,9 @@ pub fn text(Reading { path, method, reason }: &Reading) -> String {
 
 /// Prints how a backup has read its sources.
 pub fn note(outcome: &Outcome, output: Output) {
-    not_stored(outcome.not_stored).for_each(|what| output.note(&format!("Not backed up: {what}.")));
+    for what in not_stored(outcome.not_stored) {
+        output.note(&format!("Not backed up: {what}."));
+    }
     if outcome.not_stored.cloud_only > 0 {
         output.note("To back up cloud-only files, make them available offline. `--dry-run` lists them as excluded.");
     }
@@ -78,15 +80,20 @@ pub fn note(outcome: &Outcome, output: Output) {
     }
     if outcome.readings.len() > PRINTED_MAX {
         let rest = human::counted((outcome.readings.len() - PRINTED_MAX) as u64, "more path");
-        output.note(&format!("For {rest}, see `nuthatch snapshot show {}`.", outcome.snapshot.short()));
+        output.note(&format!("For {rest}, see {}.", command!("nuthatch snapshot show {}", outcome.snapshot.short())));
     }
 }
 
 /// A phrase for each kind of data that a backup on Windows or macOS has left out by design.
-pub fn not_stored(NotStored { cloud_only, with_streams, .. }: NotStored) -> impl Iterator<Item = String> {
-    let in_cloud = (cloud_only > 0).then(|| human::counted(cloud_only, "cloud-only item"));
-    let streams = || format!("the alternate data streams of {}", human::counted(with_streams, "file"));
-    in_cloud.into_iter().chain((with_streams > 0).then(streams))
+pub fn not_stored(NotStored { cloud_only, with_streams, .. }: NotStored) -> Vec<String> {
+    let mut phrases = Vec::new();
+    if cloud_only > 0 {
+        phrases.push(human::counted(cloud_only, "cloud-only item"));
+    }
+    if with_streams > 0 {
+        phrases.push(format!("the alternate data streams of {}", human::counted(with_streams, "file")));
+    }
+    phrases
 }
 
 /// Prints the remedy if a backup has stored files while they changed.

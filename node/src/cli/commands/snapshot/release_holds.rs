@@ -1,7 +1,7 @@
 //! `snapshot release-holds`, which is `snapshot retention` without the holds.
 
 use node_admin::client::holds::{self, CONSEQUENCE, Preview};
-use node_session::{error::CliError, session::OperatorSession, terminal::json_help};
+use node_session::{advice::Command, command, error::CliError, session::OperatorSession, terminal::json_help};
 use protocol::{ids::ClientId, wire::SnapshotReview};
 
 use super::{retention::Report, review::ClientArgs};
@@ -26,14 +26,14 @@ pub struct Args {
     pub(super) whose: ClientArgs,
 }
 
-fn command(client: ClientId) -> String {
-    format!("nuthatch snapshot release-holds {}", client.short())
+fn release_command(client: ClientId) -> Command {
+    command!("nuthatch snapshot release-holds {}", client.short())
 }
 
 /// A line that says how to release the holds in a review, if there are any.
 pub fn hint(review: &SnapshotReview, client: ClientId) -> Option<String> {
     let holds = holds::counted(review)?;
-    let command = command(client);
+    let command = release_command(client).line();
     Some(format!("\nThis client has {holds}. If its backups are meant to lack that data, run: {command}"))
 }
 
@@ -49,9 +49,9 @@ pub async fn review(
         None => format!("{warning}No snapshot is held. This command changed nothing."),
         Some(release) if is_confirmed => release.apply(session).await?,
         Some(release) => format!(
-            "{warning}This is a preview without holds, and changed nothing.\n{CONSEQUENCE}\nTo release {}, run: {} --yes",
+            "{warning}This is a preview without holds, and changed nothing.\n{CONSEQUENCE}\nTo release {}, run: {}",
             release.holds,
-            command(client)
+            release_command(client).words("--yes").line()
         ),
     };
     Ok((review, closing))

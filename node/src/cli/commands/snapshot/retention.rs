@@ -49,6 +49,29 @@ pub struct Args {
     whose: ClientArgs,
 }
 
+impl Args {
+    /// The client that a word or --client names.
+    fn client_name(&self) -> Result<Option<&str>, CliError> {
+        let mut names = self.words.iter().filter(|word| !word.contains('=')).chain(&self.whose.client);
+        let name = names.next();
+        if names.next().is_some() {
+            return Err(CliError::usage("name one client, and write each field as FIELD=VALUE"));
+        }
+        Ok(name.map(String::as_str))
+    }
+
+    /// The `FIELD=VALUE` words, with the stored names of the fields.
+    fn overrides(&self) -> Vec<(String, String)> {
+        let mut overrides = Vec::new();
+        for word in &self.words {
+            if let Some((field, value)) = word.split_once('=') {
+                overrides.push((control::policy::Field::stored_name(field).to_owned(), value.to_owned()));
+            }
+        }
+        overrides
+    }
+}
+
 impl From<release_holds::Args> for Args {
     fn from(release_holds::Args { name, yes, whose }: release_holds::Args) -> Self {
         Self {
@@ -84,30 +107,26 @@ struct Item {
 
 /// Runs `snapshot retention`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let mut names = args.words.iter().filter(|word| !word.contains('=')).chain(&args.whose.client);
-    let (name, None) = (names.next(), names.next()) else {
-        return Err(CliError::usage("name one client, and write each field as FIELD=VALUE"));
-    };
-    let fields = args.words.iter().filter_map(|word| word.split_once('='));
-    let overrides: Vec<_> = fields
-        .map(|(field, value)| (control::policy::Field::stored_name(field).to_owned(), value.to_owned()))
-        .collect();
+    let name = args.client_name()?;
+    let overrides = args.overrides();
     let is_trial = !overrides.is_empty();
     if is_trial && args.release_holds {
         return Err(CliError::usage("holds are released under the current policy, so give no FIELD=VALUE"));
     }
-    let (client, names, (mut review, closing)) = OperatorSession::with(&args.whose.home, async |session| {
-        let status = client_status(session, name.map(String::as_str), &args.whose.data).await?;
+
+    let (client, names, mut review, closing) = OperatorSession::with(&args.whose.home, async |session| {
+        let status = client_status(session, name, &args.whose.data).await?;
         let names = JobNames::of_client(&status);
         let client = status.enrollment;
-        let review = if args.release_holds {
+        let (review, closing) = if args.release_holds {
             release_holds::review(session, client.client, args.accept.yes).await?
         } else {
             args.accept.review(session, client.client, overrides).await?
         };
-        Ok((client, names, review))
+        Ok((client, names, review, closing))
     })
     .await?;
+
     review.snapshots.items.retain(|it| !it.disposition.is_some_and(|disposition| disposition.is_purged()));
     let all = &review.snapshots.items;
     let count =
@@ -124,22 +143,29 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         snapshots: all.iter().map(|snapshot| item(snapshot, &names)).collect(),
     };
     output.result_with_advice(report, || {
-        let rules = match (&review.rules[..], is_trial) {
-            ([], _) => format!("No retention is set for {:?}, so nothing expires.", client.name),
-            (rules, false) => format!("Retention of {:?}: {}", client.name, rules.join(" ")),
-            (rules, true) => format!("If the retention of {:?} were: {}", client.name, rules.join(" ")),
-        };
-        let hold =
-            review.hold.as_ref().map(|hold| format!("\nNothing expires at present: {hold}.")).unwrap_or_default();
+        let heading = heading(&review, &client.name, is_trial);
         let closing = closing + &release_holds::hint(&review, client.client).unwrap_or_default();
         let kept = human::counted(kept, "snapshot");
         let expiring = human::count(expiring);
-        format!(
-            "{rules}{hold}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}",
-            tables(&review, &names)
-        )
+        format!("{heading}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}", tables(&review, &names))
     });
     Ok(Exit::Success)
+}
+
+/// States the rules, and the hold that suspends them.
+fn heading(review: &SnapshotReview, client_name: &str, is_trial: bool) -> String {
+    let rules = review.rules.join(" ");
+    let mut heading = if review.rules.is_empty() {
+        format!("No retention is set for {client_name:?}, so nothing expires.")
+    } else if is_trial {
+        format!("If the retention of {client_name:?} were: {rules}")
+    } else {
+        format!("Retention of {client_name:?}: {rules}")
+    };
+    if let Some(hold) = &review.hold {
+        heading += &format!("\nNothing expires at present: {hold}.");
+    }
+    heading
 }
 
 fn forgotten(snapshot: &ReviewedSnapshot) -> Option<&Forgotten> {
@@ -160,26 +186,21 @@ fn item(snapshot: &ReviewedSnapshot, names: &JobNames) -> Item {
 
 /// One table for each set of source paths in each storage, because the rules apply to each by itself.
 fn tables(review: &SnapshotReview, names: &JobNames) -> String {
-    let mut by_series: BTreeMap<_, Vec<&ReviewedSnapshot>> = BTreeMap::new();
-    for snapshot in &review.snapshots.items {
-        by_series.entry((snapshot.record.repository, snapshot.record.commit.series)).or_default().push(snapshot);
-    }
-    let mut by_series: Vec<Vec<&ReviewedSnapshot>> = by_series.into_values().collect();
-    for imports in by_series.iter_mut().filter(|it| it[0].record.imported().is_some()) {
-        imports.sort_by_key(|it| it.record.taken_at());
-    }
-    by_series.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.taken_at()));
+    let by_series = group_by_series(review);
     let records = || review.snapshots.items.iter().map(|it| &it.record);
     let has_jobs = has_named_job(records());
     let mut text = String::new();
     for (number, snapshots) in (1..).zip(&by_series) {
+        text += "\n";
+        if by_series.len() > 1 || has_jobs {
+            let first = &snapshots[0].record;
+            let job = if has_jobs { format!(", job {}", names.label(first)) } else { String::new() };
+            let kind = if first.imported().is_some() { " (imported)" } else { "" };
+            text += &format!("Set of paths {number} of {}{job}{kind}:\n", by_series.len());
+        }
         let mut rows = vec![["ID", "TIME", "ADDED", "STATE", "REASON"].map(String::from).to_vec()];
-        rows.extend(snapshots.iter().map(|it| row(it)));
-        let kind = if snapshots[0].record.imported().is_some() { " (imported)" } else { "" };
-        let job = if has_jobs { format!(", job {}", names.label(&snapshots[0].record)) } else { String::new() };
-        let head = format!("Set of paths {number} of {}{job}{kind}:\n", by_series.len());
-        let head = if by_series.len() > 1 || has_jobs { head } else { String::new() };
-        text += &format!("\n{head}{}", human::columns(&rows, &[2]));
+        rows.extend(snapshots.iter().map(|snapshot| row(snapshot)));
+        text += &human::columns(&rows, &[2]);
     }
     if by_series.len() > 1 {
         text += "\nThe rules apply to each set of source paths by itself. Snapshots of paths that are no longer \
@@ -189,6 +210,25 @@ fn tables(review: &SnapshotReview, names: &JobNames) -> String {
         text += &format!("\n{}\n", node_session::render::jobs::UNNAMED);
     }
     text
+}
+
+/// The series with the newest snapshot comes last.
+fn group_by_series(review: &SnapshotReview) -> Vec<Vec<&ReviewedSnapshot>> {
+    let mut by_series: BTreeMap<_, Vec<&ReviewedSnapshot>> = BTreeMap::new();
+    for snapshot in &review.snapshots.items {
+        let series = (snapshot.record.repository, snapshot.record.commit.series);
+        by_series.entry(series).or_default().push(snapshot);
+    }
+
+    let mut groups: Vec<Vec<&ReviewedSnapshot>> = by_series.into_values().collect();
+    for snapshots in &mut groups {
+        // Imports may have been committed in any order.
+        if snapshots[0].record.imported().is_some() {
+            snapshots.sort_by_key(|snapshot| snapshot.record.taken_at());
+        }
+    }
+    groups.sort_by_key(|snapshots| snapshots.last().map(|last| last.record.taken_at()));
+    groups
 }
 
 fn row(snapshot: &ReviewedSnapshot) -> Vec<String> {

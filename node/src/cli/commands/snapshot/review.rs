@@ -2,6 +2,7 @@
 
 use actors_client::Profile;
 use node_session::{
+    command,
     error::CliError,
     lookup::clients,
     options::args::{DataArgs, HomeArgs},
@@ -43,7 +44,7 @@ pub async fn client_status(
     let found = all.iter().find(|client| Some(client.enrollment.client) == local).or(only);
     found.cloned().ok_or_else(|| {
         CliError::usage("this machine is not a client of the cluster, so it is not clear whose snapshots are meant")
-            .hint("Add --client NAME. `nuthatch client list` shows the names.")
+            .hint(format!("Add --client NAME. {} shows the names.", command!("nuthatch client list")))
     })
 }
 

@@ -91,60 +91,103 @@ async fn show(session: &ReaderSession, args: Args, output: Output) -> Result<Exi
 }
 
 fn text(record: &SnapshotRecord, snapshot: &Snapshot, growth: Option<&Growth>, is_excerpt: bool) -> String {
-    let Snapshot { id, manifest, commit, .. } = snapshot;
-    let stats = &manifest.stats;
-    let seconds = manifest.finished.since(manifest.started) as f64 / 1000.0;
-    let mut rows = vec![
-        ("Snapshot", id.to_string()),
-        ("Time", format!("{}, took {}", human::time(manifest.started), human::seconds(seconds))),
-        ("Machine", manifest.host.clone()),
-    ];
-    let job = actors_client::snapshots::job_of(snapshot).filter(|job| !job.is_main());
-    rows.extend(job.map(|job| ("Job", job.to_string())));
-    let paths = manifest.paths.iter().enumerate();
-    rows.extend(paths.map(|(number, path)| (if number == 0 { "Paths" } else { "" }, escaped(path))));
+    let mut facts = origin_facts(record, snapshot);
     // The readings and statistics describe the whole machine, so a user's part of a snapshot has none.
     if !is_excerpt {
-        for (number, reading) in readings::of_manifest(manifest, snapshot.is_foreign()).iter().enumerate() {
-            rows.push((if number == 0 { "Read" } else { "" }, readings::text(reading)));
-        }
-        let stored = format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new));
-        rows.extend([("Contents", contents_text(stats)), ("Stored", stored)]);
+        facts.extend(content_facts(snapshot));
     }
-    rows.extend(growth.map(|growth| ("Added", growth.summary())));
-    rows.extend([
-        ("Previous", commit.previous.map_or_else(|| "none".into(), |previous| previous.short())),
-        ("Written by", manifest.program.clone()),
-    ]);
-    if let Some(original) = manifest.original() {
-        rows[1].1 = format!("{}, rewritten at {}", human::time(record.taken_at()), human::time(record.at));
-        rows.push(("Replaces", original.id.short()));
-    } else if record.imported().is_some() {
-        rows[1].1 = format!("{}, imported at {}", human::time(record.taken_at()), human::time(record.at));
+    if let Some(growth) = growth {
+        facts.push(("Added", growth.summary()));
     }
-    if !manifest.description.is_empty() {
-        rows.insert(1, ("Description", manifest.description.clone()));
-    }
-    if !manifest.excludes.is_empty() {
-        rows.push(("Excluded", manifest.excludes.join(" ")));
-    }
-    rows.extend(readings::not_stored(manifest.not_stored()).map(|what| ("Left out", what)));
-    if !manifest.tags.is_empty() {
-        rows.push(("Tags", manifest.tags.join(", ")));
-    }
-    if stats.problems > 0 {
-        rows.push(("Errors", human::count(stats.problems)));
-        rows.extend(
-            manifest.problems.iter().map(|problem| ("", format!("{}: {}", safe_path(&problem.path), problem.reason))),
-        );
-    }
-    if !record.commit.complete {
-        rows.push(("Partial", "a checkpoint of a longer backup, which continues in the next snapshot".into()));
-    }
-    let rows: Vec<Vec<String>> = rows.into_iter().map(|(name, value)| vec![name.into(), value]).collect();
+    facts.extend(history_facts(snapshot));
+    facts.extend(remarks(record, snapshot));
+
+    let rows: Vec<Vec<String>> = facts.into_iter().map(|(label, value)| vec![label.into(), value]).collect();
     let facts = human::columns(&rows, &[]);
     match growth.and_then(Growth::table) {
         Some(table) => format!("{facts}\n{table}"),
         None => facts,
     }
+}
+
+/// A label and its value. The label is empty if the value continues a list.
+type Fact = (&'static str, String);
+
+fn origin_facts(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<Fact> {
+    let manifest = &snapshot.manifest;
+    let mut facts = vec![("Snapshot", snapshot.id.to_string())];
+    if !manifest.description.is_empty() {
+        facts.push(("Description", manifest.description.clone()));
+    }
+    facts.push(("Time", time_text(record, snapshot)));
+    facts.push(("Machine", manifest.host.clone()));
+    if let Some(job) = actors_client::snapshots::job_of(snapshot)
+        && !job.is_main()
+    {
+        facts.push(("Job", job.to_string()));
+    }
+    for (index, path) in manifest.paths.iter().enumerate() {
+        let label = if index == 0 { "Paths" } else { "" };
+        facts.push((label, escaped(path)));
+    }
+    facts
+}
+
+fn time_text(record: &SnapshotRecord, snapshot: &Snapshot) -> String {
+    let manifest = &snapshot.manifest;
+    if manifest.original().is_some() {
+        format!("{}, rewritten at {}", human::time(record.taken_at()), human::time(record.at))
+    } else if record.imported().is_some() {
+        format!("{}, imported at {}", human::time(record.taken_at()), human::time(record.at))
+    } else {
+        let seconds = manifest.finished.since(manifest.started) as f64 / 1000.0;
+        format!("{}, took {}", human::time(manifest.started), human::seconds(seconds))
+    }
+}
+
+fn content_facts(snapshot: &Snapshot) -> Vec<Fact> {
+    let mut facts = Vec::new();
+    for (index, reading) in readings::of_manifest(&snapshot.manifest, snapshot.is_foreign()).iter().enumerate() {
+        let label = if index == 0 { "Read" } else { "" };
+        facts.push((label, readings::text(reading)));
+    }
+    let stats = &snapshot.manifest.stats;
+    let stored = format!("{} for {} of new data", human::bytes(stats.bytes_stored), human::bytes(stats.bytes_new));
+    facts.push(("Contents", contents_text(stats)));
+    facts.push(("Stored", stored));
+    facts
+}
+
+fn history_facts(snapshot: &Snapshot) -> Vec<Fact> {
+    let previous = snapshot.commit.previous.map_or_else(|| "none".into(), |previous| previous.short());
+    let mut facts = vec![("Previous", previous), ("Written by", snapshot.manifest.program.clone())];
+    if let Some(original) = snapshot.manifest.original() {
+        facts.push(("Replaces", original.id.short()));
+    }
+    facts
+}
+
+/// The facts that only some snapshots have: exclusions, tags and errors.
+fn remarks(record: &SnapshotRecord, snapshot: &Snapshot) -> Vec<Fact> {
+    let manifest = &snapshot.manifest;
+    let mut facts = Vec::new();
+    if !manifest.excludes.is_empty() {
+        facts.push(("Excluded", manifest.excludes.join(" ")));
+    }
+    for what in readings::not_stored(manifest.not_stored()) {
+        facts.push(("Left out", what));
+    }
+    if !manifest.tags.is_empty() {
+        facts.push(("Tags", manifest.tags.join(", ")));
+    }
+    if manifest.stats.problems > 0 {
+        facts.push(("Errors", human::count(manifest.stats.problems)));
+        for problem in &manifest.problems {
+            facts.push(("", format!("{}: {}", safe_path(&problem.path), problem.reason)));
+        }
+    }
+    if !record.commit.complete {
+        facts.push(("Partial", "a checkpoint of a longer backup, which continues in the next snapshot".into()));
+    }
+    facts
 }

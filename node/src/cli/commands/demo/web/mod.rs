@@ -125,8 +125,9 @@ async fn back_up(stage: &Stage, machine: &Machine) -> Result<(), CliError> {
     let source = source(stage, machine.name);
     let directory = data_dir(stage, machine.name);
     for changes in machine.history {
-        let changed = changes.iter().try_for_each(|change| apply(&source, change));
-        changed.map_err(|error| CliError::file("write to", &source, &error))?;
+        for change in *changes {
+            apply(&source, change).map_err(|error| CliError::file("write to", &source, &error))?;
+        }
         let location = ("--data-dir", directory.as_path());
         if machine.name == LATE {
             // Only an import can have an earlier date.
@@ -166,7 +167,7 @@ fn apply(source: &Path, change: &Change) -> io::Result<()> {
 /// Runs a command of this program with `input` on its standard input, and returns its standard output.
 async fn nuthatch(arguments: &[&str], (flag, directory): (&str, &Path), input: &[u8]) -> Result<Vec<u8>, CliError> {
     let failed = |reason: &dyn std::fmt::Display| {
-        CliError::new("internal", format!("the demo's command `nuthatch {}` failed: {reason}", arguments.join(" ")))
+        CliError::internal(format!("the demo's command `nuthatch {}` failed: {reason}", arguments.join(" ")))
     };
     let mut command = Command::new(std::env::current_exe().map_err(|error| failed(&error))?);
     command

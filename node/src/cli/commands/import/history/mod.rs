@@ -15,7 +15,8 @@ use async_trait::async_trait;
 use env::{Env, disk::Guard};
 use node_host::{human, text::safe};
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     options::args::DataArgs,
     render::job_result::finish,
     terminal::output::{Output, say},
@@ -126,7 +127,9 @@ pub async fn run(history: &dyn History, args: &HistoryArgs, output: Output) -> R
 
 /// Warns of snapshots that are too damaged to be listed, and keeps the command from exiting with 0.
 pub fn warn_of_lost(exit: Result<Exit, CliError>, lost: &[String], output: Output) -> Result<Exit, CliError> {
-    lost.iter().for_each(|why| output.note(&format!("Warning: a snapshot cannot be imported: {why}.")));
+    for why in lost {
+        output.note(&format!("Warning: a snapshot cannot be imported: {why}."));
+    }
     exit.map(|exit| if exit == Exit::Success && !lost.is_empty() { Exit::FileErrors } else { exit })
 }
 
@@ -170,7 +173,7 @@ impl Driver<'_> {
                 }
                 Err(_) if cancel.is_cancelled() => stop = Some(interrupted()),
                 // Only these can be due to one snapshot. Any other error would recur with the next.
-                Err(error) if matches!(error.code, "invalid" | "corrupt" | "not_found") => {
+                Err(error) if matches!(error.code, ErrorCode::Invalid | ErrorCode::Corrupt | ErrorCode::NotFound) => {
                     self.output.status(&format!("failed: {error}"));
                     item.state = State::Failed(error);
                     failures += 1;
@@ -191,9 +194,9 @@ impl Driver<'_> {
     /// Two imports at once would both find the same snapshots missing, and store each twice.
     fn lock(&self) -> Result<Box<dyn Guard>, CliError> {
         self.env.disk.lock(actors_client::state::IMPORT_LOCK.name).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => CliError::new("busy", "another import is running on this machine")
+            io::ErrorKind::WouldBlock => CliError::busy("another import is running on this machine")
                 .hint("Run the same command again when it has ended."),
-            _ => CliError::new("internal", format!("cannot lock {}: {error}", self.env.disk.location())),
+            _ => CliError::internal(format!("cannot lock {}: {error}", self.env.disk.location())),
         })
     }
 
@@ -219,7 +222,8 @@ impl Driver<'_> {
             Ok(false) => {
                 self.output.note(&format!(
                     "Warning: {import} lacks files. Once the snapshot has been imported again, remove the old import \
-                     with `nuthatch snapshot forget`."
+                     with {}.",
+                    command!("nuthatch snapshot forget")
                 ));
                 item.state = State::Pending;
             }
@@ -258,7 +262,7 @@ impl Driver<'_> {
             human::time(resume_at),
         );
         if self.args.no_wait {
-            return Err(CliError::new("retry", message).hint("Run the same command again then."));
+            return Err(CliError::retry(message).hint("Run the same command again then."));
         }
         say(&format!("waiting: {message} (Ctrl-C to stop)"));
         // The wall clock decides, because a sleep does not count the time that the machine is suspended.

@@ -5,7 +5,8 @@ use node_host::{
     text::{safe, safe_path},
 };
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     render::job_result::JobFailure,
     terminal::output::Output,
 };
@@ -70,6 +71,58 @@ impl Row {
     }
 }
 
+/// The number of snapshots in each state, and the bytes that their import has stored.
+#[derive(Default)]
+struct Counts {
+    imported: u64,
+    present: u64,
+    forgotten: u64,
+    pending: u64,
+    failed: u64,
+    bytes_stored: u64,
+}
+
+impl Counts {
+    fn of(items: &[Item]) -> Self {
+        let mut counts = Self::default();
+        for item in items {
+            match &item.state {
+                State::Pending => counts.pending += 1,
+                State::Present(_) => counts.present += 1,
+                State::Forgotten(_) => counts.forgotten += 1,
+                State::Failed(_) => counts.failed += 1,
+                State::Imported(outcome) => {
+                    counts.imported += 1;
+                    counts.bytes_stored += outcome.stats.bytes_stored;
+                }
+            }
+        }
+        counts
+    }
+
+    fn summary(&self, dry_run: bool) -> String {
+        let mut summary = if dry_run {
+            format!("Would import {}", human::counted(self.pending, "snapshot"))
+        } else {
+            let imported = human::counted(self.imported, "snapshot");
+            format!("Imported {imported} and stored {}", human::bytes(self.bytes_stored))
+        };
+        let left = if dry_run { 0 } else { self.pending };
+        let others = [
+            (self.present, "already imported"),
+            (self.forgotten, "forgotten"),
+            (self.failed, "failed"),
+            (left, "left"),
+        ];
+        for (count, label) in others {
+            if count > 0 {
+                summary += &format!("; {} {label}", human::count(count));
+            }
+        }
+        summary
+    }
+}
+
 /// Prints the result and returns the exit code. `stop` is the reason if the import stopped early.
 pub(super) fn print(
     history: &dyn History,
@@ -78,41 +131,55 @@ pub(super) fn print(
     dry_run: bool,
     output: Output,
 ) -> Exit {
+    let counts = Counts::of(items);
     let snapshots: Vec<Row> = items.iter().map(Row::new).collect();
-    let count = |state: &str| snapshots.iter().filter(|row| row.state == state).count() as u64;
-    let [imported, present, forgotten, pending, failed] =
-        ["imported", "present", "forgotten", "pending", "failed"].map(count);
-    let stored = |item: &Item| if let State::Imported(outcome) = &item.state { outcome.stats.bytes_stored } else { 0 };
-    let bytes_stored = items.iter().map(stored).sum();
     let has_problems = snapshots.iter().any(|row| row.problems > 0);
-    let failure = match stop {
-        Some(error) => Some(JobFailure::new(error.code, error.to_string())),
-        None if failed > 0 => {
-            Some(JobFailure::new("invalid", format!("{} could not be imported", human::counted(failed, "snapshot"))))
-        }
-        None => None,
+    let failure = failure(stop, counts.failed);
+    let has_failed = failure.is_some();
+    let report = Report {
+        program: history.program(),
+        dry_run,
+        snapshots,
+        imported: counts.imported,
+        skipped: counts.present + counts.forgotten,
+        pending: counts.pending,
+        failed: counts.failed,
+        bytes_stored: counts.bytes_stored,
+        failure,
     };
-    let mut summary = if dry_run {
-        format!("Would import {}", human::counted(pending, "snapshot"))
-    } else {
-        format!("Imported {} and stored {}", human::counted(imported, "snapshot"), human::bytes(bytes_stored))
-    };
-    let left = if dry_run { 0 } else { pending };
-    for (count, label) in [(present, "already imported"), (forgotten, "forgotten"), (failed, "failed"), (left, "left")]
-    {
-        if count > 0 {
-            summary.push_str(&format!("; {} {label}", human::count(count)));
+    output.result(report, || format!("{}\n{}.", table(items, dry_run), counts.summary(dry_run)));
+    print_notes(history, items, &counts, dry_run, output);
+
+    if let Some(error) = stop {
+        if !output.is_json() {
+            output.error(error);
+        } else if let Some(hint) = &error.hint {
+            output.note(hint);
         }
     }
-    let skipped = present + forgotten;
-    let has_failed = failure.is_some();
-    let program = history.program();
-    let report = Report { program, dry_run, snapshots, imported, skipped, pending, failed, bytes_stored, failure };
-    output.result(report, || format!("{}\n{summary}.", table(items, dry_run)));
-    if forgotten > 0 {
+    if has_failed {
+        Exit::Failed
+    } else if has_problems {
+        Exit::FileErrors
+    } else {
+        Exit::Success
+    }
+}
+
+fn failure(stop: Option<&CliError>, failed: u64) -> Option<JobFailure> {
+    if let Some(error) = stop {
+        return Some(JobFailure::new(error.code, error.to_string()));
+    }
+    let message = format!("{} could not be imported", human::counted(failed, "snapshot"));
+    (failed > 0).then(|| JobFailure::new(ErrorCode::Invalid, message))
+}
+
+fn print_notes(history: &dyn History, items: &[Item], counts: &Counts, dry_run: bool, output: Output) {
+    if counts.forgotten > 0 {
         output.note("A snapshot whose import was forgotten is imported again only if you name it with --snapshot.");
     }
-    if let Some(losses) = history.losses().filter(|_| imported > 0 || dry_run && pending > 0) {
+    let imports_any = counts.imported > 0 || (dry_run && counts.pending > 0);
+    if imports_any && let Some(losses) = history.losses() {
         output.note(losses);
     }
     if items.windows(2).any(|pair| pair[0].snapshot.host != pair[1].snapshot.host) {
@@ -121,18 +188,11 @@ pub(super) fn print(
              newest of any host.",
         );
     }
-    if imported > 0 {
-        output.note("Imports do not expire until an admin runs `nuthatch snapshot retention CLIENT --accept-imports`.");
-    }
-    match stop {
-        Some(error) if output.is_json() => error.hint.iter().for_each(|hint| output.note(hint)),
-        Some(error) => output.error(error),
-        None => {}
-    }
-    match (has_failed, has_problems) {
-        (true, _) => Exit::Failed,
-        (false, true) => Exit::FileErrors,
-        (false, false) => Exit::Success,
+    if counts.imported > 0 {
+        output.note(&format!(
+            "Imports do not expire until an admin runs {}.",
+            command!("nuthatch snapshot retention CLIENT --accept-imports")
+        ));
     }
 }
 
@@ -155,7 +215,9 @@ fn table(items: &[Item], dry_run: bool) -> String {
     rows.extend(items.iter().map(row));
     // Borg does not list the paths of its archives.
     if items.iter().all(|item| item.snapshot.sources.is_empty()) {
-        rows.iter_mut().for_each(|row| row.truncate(4));
+        for row in &mut rows {
+            row.truncate(4);
+        }
     }
     human::columns(&rows, &[])
 }

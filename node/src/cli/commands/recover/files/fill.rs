@@ -10,11 +10,11 @@ use super::{Done, Files, Job, RestoredSnapshot};
 use crate::cli::commands::recover::{cautions, job::StoredJob};
 
 impl Files<'_> {
-    /// Restores what a job has lost to damaged directories, except for the paths in `back`.
+    /// Restores what a job has lost to damaged directories, except for the paths in `restored_first`.
     pub(super) async fn fill(
         &mut self,
         damaged: &Job,
-        back: &[PathBuf],
+        restored_first: &[PathBuf],
         stored_job: &mut StoredJob,
     ) -> Result<Vec<RestoredSnapshot>, CliError> {
         let fillers = match Box::pin(self.plan.fillers(self.client, &damaged.layer)).await {
@@ -36,7 +36,7 @@ impl Files<'_> {
             let routes = self.destination.routes(&layer.region);
             let Some(route) = routes.into_iter().find(|route| *route == damaged.route) else { continue };
             let job = Job { layer, route };
-            let mut request = self.request(&job, Vec::new(), back);
+            let mut request = self.request(&job, Vec::new(), restored_first);
             request.options.overwrite = self.filling;
             let Done { outcome, seconds, .. } = self.restore(request).await?;
             if !outcome.is_empty() {

@@ -67,7 +67,7 @@ pub struct Files<'a> {
     /// The newest first, so that a directory on the way to several of them is created with the newest attributes.
     jobs: Vec<Arc<Job>>,
     /// Whether something was left out because its drive does not exist.
-    lacks_drive: bool,
+    has_missing_drive: bool,
     resume: Resume,
     /// The policy for the files of older snapshots, which never replace an existing file.
     filling: Overwrite,
@@ -97,7 +97,7 @@ impl<'a> Files<'a> {
             output,
             reporter,
             jobs: Vec::new(),
-            lacks_drive: false,
+            has_missing_drive: false,
             resume: Resume::load(env, destination.text()).await,
             filling: Overwrite::Never,
             keeps_only_edits: false,
@@ -148,7 +148,7 @@ impl<'a> Files<'a> {
             let warning = cautions::missing_drive(&job.layer.record, &drive);
             let files = self.env.files.clone();
             if run_blocking(&*self.env.blocking, move || files.directory(&drive).is_err()).await {
-                self.lacks_drive = true;
+                self.has_missing_drive = true;
                 return self.reporter.show_worded(warning);
             }
         }
@@ -209,21 +209,21 @@ impl<'a> Files<'a> {
 
     /// Restores the urgent paths. Returns those that were restored completely.
     pub async fn first(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
-        let mut back: Vec<PathBuf> = Vec::new();
+        let mut restored_first: Vec<PathBuf> = Vec::new();
         for path in paths {
-            if back.iter().any(|done| path.starts_with(done)) {
+            if restored_first.iter().any(|done| path.starts_with(done)) {
                 continue;
             }
             let unit = self.with_journals(path).await?;
             if self.resume.is_ready(path) && self.exists(path).await {
                 self.output.note(&format!("{} was restored by an earlier run.", safe_path(&self.destination.of(path))));
-                back.extend(unit);
+                restored_first.extend(unit);
                 continue;
             }
             let mut is_found = false;
             let mut problems = 0;
             for job in self.jobs.clone() {
-                if let Some(outcome) = self.restore_paths(&job, &unit, &back).await? {
+                if let Some(outcome) = self.restore_paths(&job, &unit, &restored_first).await? {
                     is_found |= !outcome.is_empty() || outcome.directories > 0;
                     problems += outcome.problems.count;
                 }
@@ -237,12 +237,12 @@ impl<'a> Files<'a> {
                     self.resume.save(self.env).await;
                 }
                 self.output.note(&format!("{} is restored and ready to use.", safe_path(&self.destination.of(path))));
-                back.extend(unit);
+                restored_first.extend(unit);
             } else {
                 tracing::warn!("{} is in none of the newest snapshots", safe_path(path));
             }
         }
-        Ok(back)
+        Ok(restored_first)
     }
 
     /// A path, and the journals that the last state has beside it. A database is not ready without them.
@@ -282,7 +282,7 @@ impl<'a> Files<'a> {
         &mut self,
         job: &Job,
         paths: &[PathBuf],
-        back: &[PathBuf],
+        restored_first: &[PathBuf],
     ) -> Result<Option<RestoreOutcome>, CliError> {
         let mut selected = Vec::new();
         for path in paths {
@@ -295,7 +295,7 @@ impl<'a> Files<'a> {
         if selected.is_empty() {
             return Ok(None);
         }
-        let done = self.restore(self.request(job, selected, back)).await?;
+        let done = self.restore(self.request(job, selected, restored_first)).await?;
         // The remaining restore skips this path, so only this one can warn of its files.
         let torn_files = done.outcome.torn_files.clone();
         let older = done.outcome.older.clone();
@@ -303,30 +303,33 @@ impl<'a> Files<'a> {
         Ok(Some(done.outcome))
     }
 
-    /// Restores everything except the paths in `back`, which someone may be editing already.
+    /// Restores everything except the paths in `restored_first`, which someone may be editing already.
     pub async fn all(
         &mut self,
-        back: &[PathBuf],
+        restored_first: &[PathBuf],
         stored_job: &mut StoredJob,
     ) -> Result<(Vec<RestoredSnapshot>, Exit), CliError> {
         let mut restored = Vec::new();
-        let mut is_complete = !self.lacks_drive && self.plan.unreadable.is_empty();
+        let mut is_complete = !self.has_missing_drive && self.plan.unreadable.is_empty();
         let mut kept = 0;
         let mut kept_paths = Vec::new();
         let mut damaged = Vec::new();
         // A pattern needs to match in one snapshot only.
         let mut common_warnings: Option<BTreeSet<String>> = None;
         for job in self.jobs.clone() {
-            let Done { outcome, seconds, warnings } = self.restore(self.request(&job, Vec::new(), back)).await?;
+            let Done { outcome, seconds, warnings } =
+                self.restore(self.request(&job, Vec::new(), restored_first)).await?;
             restored.push(self.summarize(&job, &outcome, seconds));
             is_complete &= outcome.problems.count == 0;
             kept += outcome.kept;
             kept_paths.extend_from_slice(&outcome.kept_paths);
             common_warnings.get_or_insert_with(|| warnings.clone()).retain(|warning| warnings.contains(warning));
-            damaged.extend(outcome.has_damage.then_some(job));
+            if outcome.has_damage {
+                damaged.push(job);
+            }
         }
         for job in damaged {
-            restored.extend(Box::pin(self.fill(&job, back, stored_job)).await?);
+            restored.extend(Box::pin(self.fill(&job, restored_first, stored_job)).await?);
         }
 
         for warning in common_warnings.unwrap_or_default() {

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use actors_client::{Client, Reader as _, RecoveryJob, policy::is_device_name, snapshots::job_of};
 use control::{advice::Cure, snapshots::latest_candidates};
 use node_host::{human, text::safe_path};
-use node_session::{error::CliError, selection::Wording};
+use node_session::{command, error::CliError, selection::Wording};
 use protocol::{
     ids::SnapshotId,
     job::JobName,
@@ -150,17 +150,25 @@ impl Plan {
 
         // The files were restored after an attack, so the snapshots from its time have the wrong ones.
         let is_restored = !damaged.record.findings().looks_attacked;
-        let all = self.records.iter().zip(&self.snapshots).skip(index + 1);
-        let usable = all.filter(|(record, _)| !(is_restored && record.looks_attacked()));
-        let (older, snapshots): (Vec<_>, Vec<_>) = usable.map(|(record, it)| (record.clone(), it.clone())).unzip();
+        let mut older = Vec::new();
+        let mut snapshots = Vec::new();
+        for (record, snapshot) in self.records.iter().zip(&self.snapshots).skip(index + 1) {
+            if is_restored && record.looks_attacked() {
+                continue;
+            }
+            older.push(record.clone());
+            snapshots.push(snapshot.clone());
+        }
 
         let state = LastState::filling(&snapshots, &lost);
         let (layers, mut failures) = Box::pin(search(client, state, &older)).await;
         // After an outage, a still older version would take the place of the right one.
-        match failures.pop().filter(|(index, error)| is_outage(&older[*index], &self.records[0], error)) {
-            Some((_, error)) => Err(error),
-            None => Ok(with_records(layers, &older, &snapshots)),
+        if let Some((failed, error)) = failures.pop()
+            && is_outage(&older[failed], &self.records[0], &error)
+        {
+            return Err(error);
         }
+        Ok(with_records(layers, &older, &snapshots))
     }
 
     /// The sources of the last state that were read from block devices, each with its snapshot.
@@ -184,9 +192,11 @@ impl Plan {
                 "the snapshots of the unfinished recovery were forgotten, so nothing was restored",
             )
             .hint(format!(
-                "An admin can bring them back for seven days with `nuthatch snapshot undelete`; `nuthatch snapshot list \
-                 --forgotten` shows them. To restore from later snapshots instead, run {} and repeat this.",
-                Cure::AbandonRecovery
+                "An admin can bring them back for seven days with {snapshot_undelete}; {snapshot_list} shows them. To \
+                 restore from later snapshots instead, run {} and repeat this.",
+                Cure::AbandonRecovery,
+                snapshot_undelete = command!("nuthatch snapshot undelete"),
+                snapshot_list = command!("nuthatch snapshot list --forgotten")
             )));
         }
         if all.len() < count {
@@ -258,31 +268,48 @@ impl Plan {
     /// Names the previous snapshots of each series that exclude less than a layer with the same paths, each only once.
     fn note_new_exclusions(&mut self) {
         let mut noted = BTreeSet::new();
+        let mut notes = Vec::new();
         for layer in &self.layers {
-            let all = self.records.iter().zip(&self.snapshots);
-            let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
-            let Some((_, own)) = from_layer.next().filter(|(_, own)| own.manifest.stats.excluded > 0) else { continue };
-            // The preview of a policy advises excluding the sources of another job.
-            let is_of_other_job = |rule: &str| {
-                let mut others =
-                    self.layers.iter().filter(|it| it.record.commit.series.job() != layer.record.commit.series.job());
-                others.any(|other| other.region.overlaps(Path::new(rule)))
-            };
-            let mut series = BTreeSet::new();
-            for (record, older) in from_layer {
-                let is_previous = series.insert(record.commit.series);
-                if is_previous
-                    && noted.len() < LISTED_MAX
-                    && self.choice.leaves_out(record).is_none()
-                    && repo::sources(older).any(|source| layer.region.overlaps(&source))
-                    && let Some(rule) = new_exclusion(&own.manifest.excludes, &older.manifest.excludes)
-                    && !is_of_other_job(rule)
-                    && noted.insert(record.id)
-                {
-                    self.notes.push(cautions::excluded(&layer.record, record, rule));
+            for (older, rule) in self.new_exclusions_of(layer) {
+                if noted.len() < LISTED_MAX && noted.insert(older.id) {
+                    notes.push(cautions::excluded(&layer.record, older, rule));
                 }
             }
         }
+        self.notes.extend(notes);
+    }
+
+    /// The older snapshots that may have files which `layer` excludes, each with the new rule.
+    fn new_exclusions_of(&self, layer: &Layer) -> Vec<(&SnapshotRecord, &str)> {
+        let all = self.records.iter().zip(&self.snapshots);
+        let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
+        let Some((_, own)) = from_layer.next() else { return Vec::new() };
+        if own.manifest.stats.excluded == 0 {
+            return Vec::new();
+        }
+
+        let mut found = Vec::new();
+        let mut seen_series = BTreeSet::new();
+        for (record, older) in from_layer {
+            let is_newest_of_series = seen_series.insert(record.commit.series);
+            if !is_newest_of_series || self.choice.leaves_out(record).is_some() {
+                continue;
+            }
+            let shares_paths = repo::sources(older).any(|source| layer.region.overlaps(&source));
+            if shares_paths
+                && let Some(rule) = new_exclusion(&own.manifest.excludes, &older.manifest.excludes)
+                // The preview of a policy advises excluding the sources of another job.
+                && !self.is_in_other_job(layer, Path::new(rule))
+            {
+                found.push((record, rule));
+            }
+        }
+        found
+    }
+
+    fn is_in_other_job(&self, layer: &Layer, path: &Path) -> bool {
+        let job = layer.record.commit.series.job();
+        self.layers.iter().any(|other| other.record.commit.series.job() != job && other.region.overlaps(path))
     }
 }
 
@@ -371,8 +398,10 @@ pub async fn complete_snapshots(client: &Client) -> Result<Vec<SnapshotRecord>, 
     // Those of a client that it was a clone of are under other keys.
     let Ok(newest_first) = latest_candidates(&all, |snapshot| snapshot.client == client.enrollment().client) else {
         return Err(CliError::not_found("this client has no complete snapshot, so nothing was restored").hint(
-            "`nuthatch snapshot list` shows partial snapshots, and with --forgotten those that an admin can \
-             undelete.",
+            format!(
+                "{} shows partial snapshots, and with --forgotten those that an admin can undelete.",
+                command!("nuthatch snapshot list")
+            ),
         ));
     };
     Ok(newest_first.into_iter().cloned().collect())

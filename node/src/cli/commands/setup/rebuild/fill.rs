@@ -73,7 +73,7 @@ impl Fill<'_> {
             Err(error @ (StoreError::Refused { .. } | StoreError::Archived { .. })) => return Err(error.into()),
             // An unplugged disk fails for every object.
             Err(error) if !self.from.list(HEADS).await.is_ok_and(|heads| !heads.is_empty()) => {
-                return Err(CliError::new("retry", format!("the copy can no longer be read: {error}")));
+                return Err(CliError::retry(format!("the copy can no longer be read: {error}")));
             }
             Err(error) => return Ok(Some(error.to_string())),
         };

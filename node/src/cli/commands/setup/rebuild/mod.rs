@@ -21,6 +21,7 @@ use node_admin::{
 use node_host::{DataDir, host_name, human};
 use node_s3::client::Address;
 use node_session::{
+    command,
     error::{CliError, Exit},
     home::Home,
     lookup::choose,
@@ -151,25 +152,31 @@ fn already_server(home: &Path, state: &State) -> CliError {
 /// Whether the flags only repeat those of the rebuild that has made this server.
 fn names_same_locations(args: &Args, state: &State) -> Result<bool, CliError> {
     let source = state.rebuild.as_ref().map(|rebuild| rebuild.source.clone()).unwrap_or_default();
-    let primary = state.directory.as_ref().map(|path| path.display().to_string()).or(state.bucket.clone());
-    // A flag may name a disk or a bucket, and leave out the subdirectory or the prefix.
-    let names = |given: &str, recorded: &str| -> Result<bool, CliError> {
-        if RemoteAddress::is_meant(given) {
-            return Ok(RemoteAddress::parse(given)?.readings().iter().any(|reading| reading.to_string() == recorded));
-        }
-        let given = match location::parse(given)? {
-            Address::Directory(path) => path.canonicalize().unwrap_or(path),
-            Address::Bucket(_) => location::read_storage(given, &args.options, storage::STORAGE)?.url().into(),
-        };
-        Ok(Path::new(recorded).starts_with(given))
+    let primary = match &state.directory {
+        Some(directory) => directory.display().to_string(),
+        None => state.bucket.clone().unwrap_or_default(),
     };
-    let is_primary = |given: &str| names(given, primary.as_deref().unwrap_or_default());
+    let is_source = |given: &str| names_location(args, given, &source);
+    let is_primary = |given: &str| names_location(args, given, &primary);
     Ok(match (&args.rebuild.from, args.storage_address()) {
-        (Some(from), Some(given)) => names(from, &source)? && is_primary(&given)?,
-        (Some(from), None) => names(from, &source)?,
-        (None, Some(given)) => names(&given, &source)? || is_primary(&given)?,
+        (Some(from), Some(given)) => is_source(from)? && is_primary(&given)?,
+        (Some(from), None) => is_source(from)?,
+        (None, Some(given)) => is_source(&given)? || is_primary(&given)?,
         (None, None) => true,
     })
+}
+
+/// Whether a flag's value means the recorded location. It may leave out the subdirectory or the prefix.
+fn names_location(args: &Args, given: &str, recorded: &str) -> Result<bool, CliError> {
+    if RemoteAddress::is_meant(given) {
+        let readings = RemoteAddress::parse(given)?.readings();
+        return Ok(readings.iter().any(|reading| reading.to_string() == recorded));
+    }
+    let given = match location::parse(given)? {
+        Address::Directory(path) => path.canonicalize().unwrap_or(path),
+        Address::Bucket(_) => location::read_storage(given, &args.options, storage::STORAGE)?.url().into(),
+    };
+    Ok(Path::new(recorded).starts_with(given))
 }
 
 fn open_home(path: &Path) -> Result<Home, CliError> {
@@ -250,20 +257,26 @@ async fn carry_out(
     };
     if let Some((mut primary, credential)) = primary {
         let findings = probe::adapt(env, &mut primary, &credential).await?;
-        probe::dangers(&findings).for_each(|danger| output.note(&format!("Note: {danger}")));
+        for danger in probe::dangers(&findings) {
+            output.note(&format!("Note: {danger}"));
+        }
         plan.remains.relocate(env, &primary, &credential)?;
         if let Some(objects) = &plan.objects
             && !answers::is_adopted(&state.data_dir)?
         {
-            output.status("Filling the new storage. If you interrupt this, `nuthatch setup` continues it.");
+            output.status(&format!(
+                "Filling the new storage. If you interrupt this, {} continues it.",
+                command!("nuthatch setup").as_written()
+            ));
             let to = env.storages.store(&primary, &credential)?;
             let fill = Fill { from: &*plan.source.store, to: &*to, clock: &*env.clock };
             let unreadable = fill.run(objects, output).await?;
             if let Some(first) = unreadable.first() {
                 output.note(&format!(
-                    "Warning: {} of the copy turned out to be damaged or unreadable; for example, {first}. `nuthatch verify` on each \
-                     machine lists the affected files.",
-                    human::counted(unreadable.len() as u64, "object")
+                    "Warning: {} of the copy turned out to be damaged or unreadable; for example, {first}. {verify} on \
+                     each machine lists the affected files.",
+                    human::counted(unreadable.len() as u64, "object"),
+                    verify = command!("nuthatch verify")
                 ));
                 exit = Exit::FileErrors;
             }
@@ -286,12 +299,15 @@ async fn carry_out(
     state.save(home)?;
 
     rebuild::next_steps(&remains, key.trust.keyset_floor, output);
-    output.note(
+    output.note(&format!(
         "Note: The keys that were on the lost server are still valid. If it may be in other hands, remove them: \
-         `nuthatch admin list` and `nuthatch person list` show them.",
-    );
+         {admin_list} and {person_list} show them.",
+        admin_list = command!("nuthatch admin list"),
+        person_list = command!("nuthatch person list")
+    ));
     if is_moved {
-        output.note(&format!("Note: On each remaining machine, run `nuthatch reconnect {address}`."));
+        output
+            .note(&format!("Note: On each remaining machine, run {}.", command!("nuthatch reconnect").words(&address)));
     }
     Ok(exit)
 }

@@ -16,7 +16,8 @@ use node_admin::cluster::rebuild;
 use node_host::{host_name, human, os};
 use node_s3::client::{Address, S3Storages};
 use node_session::{
-    error::CliError,
+    command,
+    error::{CliError, ErrorCode},
     home::{EncryptedKeyFile, Home, key_text},
     keys::root::RootCopy,
     storage::{
@@ -129,26 +130,44 @@ impl Plan {
     /// Records the primary in `state`, and returns whether it is a new one.
     async fn choose_primary(&mut self, args: &Args, state: &mut State, output: Output) -> Result<bool, CliError> {
         let old = self.remains.lost_storage()?.primary();
-        let old_port = split(&old.storage.endpoint).filter(|_| is_built_in(&old.storage)).map(|(_, port)| port);
-        let port = old_port.unwrap_or(STORAGE_PORT);
+        let port = match split(&old.storage.endpoint) {
+            Some((_, old_port)) if is_built_in(&old.storage) => old_port,
+            _ => STORAGE_PORT,
+        };
         // A disk that the cluster no longer lists is still a copy.
         let is_former_copy = self.source.copy_mount_point().is_some() && !old.settings.is_removable;
         let is_primary = self.remains.promoted.is_none() && !is_former_copy;
 
-        let mut given = args.rebuild.from.as_ref().and(args.storage_address());
-        if given.is_none() && is_primary && self.source.is_bucket {
-            state.bucket = Some(storage::location(&self.source.storage));
-            return Ok(false);
-        }
-        if let Some(directory) = self.source.directory.as_ref().filter(|_| given.is_none() && is_primary) {
-            until_valid(false, async || storage::plan_directory(args, state, directory, port)).await?;
-            return Ok(false);
-        }
-        if given.as_deref().is_some_and(|given| matches!(location::parse(given), Ok(Address::Bucket(_)))) {
-            Box::pin(self.plan_bucket(args, state)).await?;
-            return Ok(true);
+        let given = new_primary_address(args);
+        if given.is_none() && is_primary {
+            if self.source.is_bucket {
+                state.bucket = Some(storage::location(&self.source.storage));
+                return Ok(false);
+            }
+            if let Some(directory) = &self.source.directory {
+                until_valid(false, async || storage::plan_directory(args, state, directory, port)).await?;
+                return Ok(false);
+            }
         }
 
+        let is_bucket = given.as_deref().is_some_and(|given| matches!(location::parse(given), Ok(Address::Bucket(_))));
+        if is_bucket {
+            Box::pin(self.plan_bucket(args, state)).await?;
+        } else {
+            Box::pin(self.plan_new_directory(args, state, port, output)).await?;
+        }
+        Ok(true)
+    }
+
+    /// Plans a new primary on the given disk, or asks for one.
+    async fn plan_new_directory(
+        &self,
+        args: &Args,
+        state: &mut State,
+        port: u16,
+        output: Output,
+    ) -> Result<(), CliError> {
+        let mut given = new_primary_address(args);
         let source = &self.source.address;
         let is_typed = given.is_none();
         if is_typed && !input::can_ask(output) {
@@ -173,13 +192,17 @@ impl Plan {
             storage::plan_directory(args, state, &directory, port)
         })
         .await?;
-        Ok(true)
+        Ok(())
     }
 
     async fn plan_bucket(&mut self, args: &Args, state: &mut State) -> Result<(), CliError> {
         if self.source.is_bucket {
-            return Err(CliError::usage("the S3 options cannot describe both the copy and a new bucket")
-                .hint("Give a directory with --dir, or make the copy the primary with `nuthatch cluster rebuild`."));
+            return Err(CliError::usage("the S3 options cannot describe both the copy and a new bucket").hint(
+                format!(
+                    "Give a directory with --dir, or make the copy the primary with {}.",
+                    command!("nuthatch cluster rebuild")
+                ),
+            ));
         }
         let (bucket, keys) = new_bucket(args, args.storage.as_deref().unwrap_or_default())?;
         if let Keys::Cluster(credential) = &keys
@@ -199,11 +222,13 @@ impl Plan {
             return Err(CliError::not_found(format!("this rebuild stores in {}, which is gone", directory.display()))
                 .hint("Mount that disk, and run this command again."));
         }
-        if let Some(rebuild) = state.rebuild.as_mut().filter(|rebuild| rebuild.source != self.source.address) {
+        if let Some(rebuild) = &mut state.rebuild
+            && rebuild.source != self.source.address
+        {
             // The primary is not filled again once the cluster has begun to use it.
             if answers::is_adopted(&state.data_dir)? {
                 return Err(CliError::invalid(format!("this rebuild has begun from {}", rebuild.source))
-                    .hint("Connect that location, and continue with `nuthatch setup`."));
+                    .hint(format!("Connect that location, and continue with {}.", command!("nuthatch setup"))));
             }
             rebuild.source.clone_from(&self.source.address);
         }
@@ -216,7 +241,7 @@ impl Plan {
                 is_same
             }
             (_, Some(bucket)) => storage::location(&self.source.storage) == *bucket,
-            (Some(directory), _) if has_new_primary => match args.rebuild.from.as_ref().and(args.storage_address()) {
+            (Some(directory), _) if has_new_primary => match new_primary_address(args) {
                 Some(given) => storage::subdirectory(&location::expand_home(given.into()))? == *directory,
                 None => true,
             },
@@ -249,6 +274,11 @@ impl Plan {
         });
         would
     }
+}
+
+/// The storage's address names a new primary only if --from names the source.
+fn new_primary_address(args: &Args) -> Option<String> {
+    if args.rebuild.from.is_some() { args.storage_address() } else { None }
 }
 
 async fn open_source(args: &Args, earlier: Option<&State>, output: Output) -> Result<Source, CliError> {
@@ -311,7 +341,9 @@ async fn unlock(args: &Args, home: &Home, output: Output) -> Result<RootCopy, Cl
     until_valid(args.is_guided(output), async || {
         let passphrase = args.root.passphrase().map_err(Rejected::Fatal)?;
         let opened = RootCopy::of(home, encrypted.clone(), &passphrase, &[]);
-        opened.map_err(|error| if error.code == "denied" { Rejected::Answer(error) } else { Rejected::Fatal(error) })
+        opened.map_err(
+            |error| if error.code == ErrorCode::Denied { Rejected::Answer(error) } else { Rejected::Fatal(error) },
+        )
     })
     .await
 }

@@ -12,7 +12,7 @@ use node_s3::{
     server::Access,
 };
 use node_session::{
-    error::CliError,
+    error::{CliError, ErrorCode},
     remote::{OpenRemote, RemoteAddress},
     storage::{
         args::CredentialArgs,
@@ -133,7 +133,7 @@ impl Source {
     async fn find_in_bucket(args: &Args, address: &str, output: Output) -> Result<Option<Self>, CliError> {
         let storage = location::read_storage(address, &args.options, STORAGE)?;
         let credential = match read_credential(&args.options.credential) {
-            Err(missing) if missing.code == "usage" && input::can_ask(output) => storage::ask_credential()?,
+            Err(missing) if missing.code == ErrorCode::Usage && input::can_ask(output) => storage::ask_credential()?,
             credential => credential?,
         };
         let as_given = Self::in_bucket(args, storage.clone(), credential.clone()).await;

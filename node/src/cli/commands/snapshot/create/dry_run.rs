@@ -10,7 +10,7 @@ use node_host::{
     text::{listed_path, safe},
 };
 use node_session::{
-    error::{CliError, Exit},
+    error::{CliError, ErrorCode, Exit},
     render::{
         job_result::{FileError, JobFailure, finish, stopped},
         json_lines::json_line,
@@ -81,14 +81,18 @@ pub async fn run(
         bytes_excluded: outcome.bytes_excluded,
         problems: outcome.problems.count,
         problem_list: FileError::list(&outcome.problems.named),
-        failure: (!failures.is_empty()).then(|| JobFailure::new("invalid", failure)),
+        failure: (!failures.is_empty()).then(|| JobFailure::new(ErrorCode::Invalid, failure)),
     };
     output.result(report, || summary(&outcome));
-    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", safe(warning))));
+    for warning in progress.warnings() {
+        output.note(&format!("Warning: {}", safe(&warning)));
+    }
     finish(&outcome.problems, "could not be backed up", output);
     if !failures.is_empty() {
         output.note("\nThe run would count as failed:");
-        failures.iter().for_each(|reason| output.note(&format!("  {}", safe(reason))));
+        for reason in &failures {
+            output.note(&format!("  {}", safe(reason)));
+        }
     }
     Ok(super::exit_code(&run, is_by_policy))
 }

@@ -11,6 +11,7 @@ use std::{sync::Arc, time::Duration};
 use actors_client::{
     BackupRequest, Contention, JobLimits, RetryPolicy,
     policy::{Followed, path_rules},
+    runs::Finished,
 };
 use clap::FromArgMatches as _;
 use control::{
@@ -20,7 +21,8 @@ use control::{
 use env::Clock;
 use node_host::{host_name, human, text};
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     keys::clones,
     options::{args::DataArgs, patterns, value_parsers::label},
     render::{
@@ -189,6 +191,55 @@ struct Report {
     failure: Option<JobFailure>,
 }
 
+impl Report {
+    /// The facts of the snapshot, without those of the machine and the command.
+    fn new(outcome: &Outcome, run: &Run, seconds: f64) -> Self {
+        Self {
+            snapshot: outcome.snapshot.to_string(),
+            outcome: RunOutcome::of(run).name(),
+            files: outcome.stats.files,
+            bytes_source: outcome.stats.bytes_source,
+            bytes_stored: outcome.stats.bytes_stored,
+            stats: DetailedStats::new(&outcome.stats),
+            seconds,
+            problems: outcome.problems.count,
+            problem_list: FileError::list(&outcome.problems.named),
+            read: readings::json(&outcome.readings),
+            cloud_only: outcome.not_stored.cloud_only,
+            files_kept: outcome.shortfall.kept_files,
+            files_with_streams: outcome.not_stored.with_streams,
+            has_kit: false,
+            in_escrow: false,
+            overridden: Vec::new(),
+            failure: None,
+        }
+    }
+}
+
+/// A run that has made a snapshot and still counts as failed.
+struct FailedRun {
+    cause: &'static str,
+    details: String,
+}
+
+impl FailedRun {
+    fn of(finished: Finished) -> Option<Self> {
+        let (cause, _) = control::health::words(finished.run.failed?);
+        Some(Self { cause, details: finished.details })
+    }
+
+    fn json(&self) -> JobFailure {
+        JobFailure::new(ErrorCode::Invalid, format!("a snapshot was made, but {}: {}", self.cause, self.details))
+    }
+
+    fn print(&self, output: Output) {
+        output.note(&format!("\nThe snapshot was made, but the run counts as failed because {}:", self.cause));
+        for line in self.details.lines() {
+            output.note(&format!("  {}", text::safe(line)));
+        }
+    }
+}
+
 /// Runs `snapshot create` without options, which makes the policy's backup.
 pub async fn by_policy(data: DataArgs, output: Output) -> Result<Exit, CliError> {
     let command = <Args as clap::Args>::augment_args(clap::Command::new("create"));
@@ -237,6 +288,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let done = Box::pin(dry_run::run(&mut session.client, clock, request, args.quiet, output)).await;
         return session.close(done).await;
     }
+
     clones::warn(&session.client).await;
     let started = clock.monotonic();
     let mut finished = None;
@@ -257,10 +309,16 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let done = done.and_then(|done| {
         done.map_err(stopped("backup", "Existing snapshots are unchanged. Run the backup again to resume it."))
     });
-    if let Some(followed) = session.client.followed().filter(|_| !args.quiet) {
+
+    if !args.quiet
+        && let Some(followed) = session.client.followed()
+    {
+        note_overridden_fields(&followed, &job, &overrides, output);
         note_policy(&followed, &job, &overrides, has_paths, has_rules, output);
     }
-    progress.warnings().iter().for_each(|warning| output.note(&format!("Warning: {}", text::safe(warning))));
+    for warning in progress.warnings() {
+        output.note(&format!("Warning: {}", text::safe(&warning)));
+    }
     let done = done.map(|stored| {
         let run = finished.as_ref().map_or_else(|| run_of_named_sources(&stored, is_stream), |finished| finished.run);
         (stored, run)
@@ -275,6 +333,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             tracing::warn!(%failure, "the missing files could not be reported to the orchestrators");
         }
     }
+
     let has_kit = session.client.profile().present().is_kit_kept();
     let is_in_escrow = session.client.deposited().is_some_and(|custody| custody.escrow.is_some());
     let (outcome, run) = session.close(done).await?;
@@ -283,27 +342,13 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     }
     readings::note_torn_files(&outcome, output);
     let seconds = (clock.monotonic() - started).as_secs_f64();
-    let failed = finished.and_then(|finished| Some((control::health::words(finished.run.failed?).0, finished.details)));
+    let failed = finished.and_then(FailedRun::of);
     let report = Report {
-        snapshot: outcome.snapshot.to_string(),
-        outcome: RunOutcome::of(&run).name(),
-        files: outcome.stats.files,
-        bytes_source: outcome.stats.bytes_source,
-        bytes_stored: outcome.stats.bytes_stored,
-        stats: DetailedStats::new(&outcome.stats),
-        seconds,
-        problems: outcome.problems.count,
-        problem_list: FileError::list(&outcome.problems.named),
-        read: readings::json(&outcome.readings),
-        cloud_only: outcome.not_stored.cloud_only,
-        files_kept: outcome.shortfall.kept_files,
-        files_with_streams: outcome.not_stored.with_streams,
         has_kit,
         in_escrow: is_in_escrow,
         overridden,
-        failure: failed
-            .as_ref()
-            .map(|(cause, details)| JobFailure::new("invalid", format!("a snapshot was made, but {cause}: {details}"))),
+        failure: failed.as_ref().map(FailedRun::json),
+        ..Report::new(&outcome, &run, seconds)
     };
     if args.quiet {
         output.object(report)
@@ -311,16 +356,16 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         output.result(report, || outcome_text(&outcome, seconds))
     }
     if !has_kit && !is_in_escrow {
-        output.note(
+        output.note(&format!(
             "No recovery kit has been saved and checked. Without one, the backups of a lost machine cannot be \
-             decrypted. Save one with `nuthatch key export`, and then verify your copy with `nuthatch key check`.",
-        );
+             decrypted. Save one with {key_export}, and then verify your copy with {key_check}.",
+            key_export = command!("nuthatch key export"),
+            key_check = command!("nuthatch key check")
+        ));
     }
-    if let Some((cause, details)) = failed {
-        output.note(&format!("\nThe snapshot was made, but the run counts as failed because {cause}:"));
-        details.lines().for_each(|line| output.note(&format!("  {}", text::safe(line))));
-    } else {
-        problems::print(&outcome.problems, output);
+    match failed {
+        Some(failed) => failed.print(output),
+        None => problems::print(&outcome.problems, output),
     }
     Ok(exit_code(&run, is_by_policy))
 }
@@ -377,30 +422,37 @@ fn note_policy(
     has_rules: bool,
     output: Output,
 ) {
-    let note = |line: String| output.note(&text::safe(&line));
-    let own = followed.layers.of_job(job).resolve();
-    let resolved = followed.of_run(job, overrides).resolve();
-    for field in overrides.settings.keys() {
-        note(match (own.texts(field).join(" "), resolved.texts(field).join(" ")) {
-            _ if resolved.unheeded.iter().skip(own.unheeded.len()).any(|it| it.field == *field) => {
-                format!("An admin has fixed {field}, so --set does not change it.")
-            }
-            (policy, now) => format!("For this run {field} is {now:?}; the policy says {policy:?}."),
-        });
-    }
-    let has_path_rules = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
     if !job.is_main() && followed.layers.job(job).is_none_or(|job| job.is_run_by_hand()) {
         return;
     }
-    match !has_paths || !job.is_main() {
-        true if has_paths || has_rules || !overrides.is_empty() => {
-            output.note("The options override the policy for this run, so it does not count as a scheduled backup.")
-        }
-        false if has_path_rules => output.note(
-            "The given paths replace the policy's sources and hooks. Its exclusions still apply; `nuthatch snapshot \
-             show` lists them.",
-        ),
-        _ => {}
+    let is_by_policy = !has_paths || !job.is_main();
+    let has_options = has_paths || has_rules || !overrides.is_empty();
+    let has_path_rules = !path_rules(&followed.layers, Resolved::without_default_exclusions).is_empty();
+    if is_by_policy && has_options {
+        output.note("The options override the policy for this run, so it does not count as a scheduled backup.");
+    }
+    if !is_by_policy && has_path_rules {
+        output.note(&format!(
+            "The given paths replace the policy's sources and hooks. Its exclusions still apply; {} lists them.",
+            command!("nuthatch snapshot show")
+        ));
+    }
+}
+
+/// Says for each field of --set whether it takes effect, and what the policy has instead.
+fn note_overridden_fields(followed: &Followed, job: &JobName, overrides: &Layer, output: Output) {
+    let of_policy = followed.layers.of_job(job).resolve();
+    let of_run = followed.of_run(job, overrides).resolve();
+    for field in overrides.settings.keys() {
+        let mut ignored_overrides = of_run.unheeded.iter().skip(of_policy.unheeded.len());
+        let note = if ignored_overrides.any(|ignored| ignored.field == *field) {
+            format!("An admin has fixed {field}, so --set does not change it.")
+        } else {
+            let value = of_run.texts(field).join(" ");
+            let policy_value = of_policy.texts(field).join(" ");
+            format!("For this run {field} is {value:?}; the policy says {policy_value:?}.")
+        };
+        output.note(&text::safe(&note));
     }
 }
 

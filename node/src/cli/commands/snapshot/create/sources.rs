@@ -18,6 +18,7 @@ use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValuePa
 use env::Clock;
 use node_host::{os, text::safe_path};
 use node_session::{
+    command,
     error::CliError,
     options::{paths, patterns},
     terminal::{
@@ -110,38 +111,61 @@ pub struct Sources {
 
 /// Checks and converts the options. The command of --stdin-from-command does not start yet.
 pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<Sources, CliError> {
-    let StreamArgs { stdin, stdin_from_command, stdin_filename } = args.stream;
-    if !stdin && !stdin_from_command {
-        if stdin_filename.is_some() {
-            return Err(CliError::usage("--stdin-filename names a stream, but no stream was given")
-                .hint("Add --stdin to back up standard input, or --stdin-from-command to run a command."));
-        }
-        if cfg!(not(target_os = "linux")) && args.read_special {
-            return Err(CliError::linux_only("--read-special"));
-        }
-        let given = [&args.paths[..], &args.lists.paths()?].concat();
-        if given.is_empty() && args.read_special {
-            return Err(CliError::usage("--read-special needs a PATH").hint("Name the block device to back up."));
-        }
-        // A list from `find` may have every disk of the machine, and --allow-empty asks for the device's node.
-        let is_named_device = |path: &Path| {
-            let may_follow = is_device_name(&from_host(path)) || !path.is_symlink();
-            !args.allow_empty && may_follow && path.metadata().is_ok_and(|found| is_block_device(&found))
-        };
-        let arguments: BTreeSet<&Path> = args.paths.iter().map(PathBuf::as_path).collect();
-        let reads_device = |path: &Path| args.read_special || arguments.contains(path) && is_named_device(path);
-        let found = naming_stalls(&given, |path| Source::find(path, reads_device(path)))?;
-        check_content(&found, args.allow_empty, output)?;
-        let paths: Vec<StoredPathBuf> = found.iter().map(|source| source.path.clone()).collect();
-        let devices = found.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect();
-        let aliases: Vec<_> = found.into_iter().filter_map(|source| Some((source.path, source.link?))).collect();
-        // The sources of a backup by policy are not known yet.
-        let roots = paths.iter().map(StoredPathBuf::as_path).chain(paths.is_empty().then_some(StoredPath::new("/")));
-        let reports_excluded_sources = !paths.is_empty();
-        let rules =
-            Rules { aliases, devices, reports_excluded_sources, ..rules(args.rules, &roots.collect::<Vec<_>>())? };
-        return Ok(Sources { paths, rules, stream: None });
+    if args.stream.stdin || args.stream.stdin_from_command {
+        return stream_source(args, clock);
     }
+    if args.stream.stdin_filename.is_some() {
+        return Err(CliError::usage("--stdin-filename names a stream, but no stream was given")
+            .hint("Add --stdin to back up standard input, or --stdin-from-command to run a command."));
+    }
+    file_sources(args, output)
+}
+
+fn file_sources(args: SourceArgs, output: Output) -> Result<Sources, CliError> {
+    let found = find_sources(&args)?;
+    check_content(&found, args.allow_empty, output)?;
+
+    let paths: Vec<StoredPathBuf> = found.iter().map(|source| source.path.clone()).collect();
+    let mut roots: Vec<&StoredPath> = paths.iter().map(StoredPathBuf::as_path).collect();
+    // The sources of a backup by policy are not known yet.
+    if roots.is_empty() {
+        roots.push(StoredPath::new("/"));
+    }
+    let rules = Rules {
+        devices: found.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect(),
+        aliases: found.into_iter().filter_map(|source| Some((source.path, source.link?))).collect(),
+        reports_excluded_sources: !paths.is_empty(),
+        ..rules(args.rules, &roots)?
+    };
+    Ok(Sources { paths, rules, stream: None })
+}
+
+/// Looks up the paths of the command line and of the lists.
+fn find_sources(args: &SourceArgs) -> Result<Vec<Source>, CliError> {
+    if cfg!(not(target_os = "linux")) && args.read_special {
+        return Err(CliError::linux_only("--read-special"));
+    }
+    let given = [&args.paths[..], &args.lists.paths()?].concat();
+    if given.is_empty() && args.read_special {
+        return Err(CliError::usage("--read-special needs a PATH").hint("Name the block device to back up."));
+    }
+
+    let arguments: BTreeSet<&Path> = args.paths.iter().map(PathBuf::as_path).collect();
+    naming_stalls(&given, |path| {
+        // A list from `find` may have every disk of the machine, and --allow-empty asks for the device's node.
+        let may_name_device = arguments.contains(path) && !args.allow_empty;
+        let reads_device = args.read_special || (may_name_device && names_block_device(path));
+        Source::find(path, reads_device)
+    })
+}
+
+fn names_block_device(path: &Path) -> bool {
+    let may_follow = is_device_name(&from_host(path)) || !path.is_symlink();
+    may_follow && path.metadata().is_ok_and(|metadata| is_block_device(&metadata))
+}
+
+fn stream_source(args: SourceArgs, clock: &dyn Clock) -> Result<Sources, CliError> {
+    let StreamArgs { stdin_from_command, stdin_filename, .. } = args.stream;
     let rules = rules(args.rules, &[])?;
     let stdin_filename = stdin_filename.unwrap_or_else(|| "stdin".into());
     // The name is checked before anything is run.
@@ -157,10 +181,10 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
             stream::output_of(command.as_os_str(), &more, clock, args.allow_empty)
         }
         _ if io::stdin().is_terminal() => {
-            return Err(CliError::usage("standard input is a terminal").hint(
-                "Pipe the data into nuthatch. Or let nuthatch run the command, so that it detects a failure: \
-                 nuthatch snapshot create --stdin-from-command -- pg_dump db",
-            ));
+            return Err(CliError::usage("standard input is a terminal").hint(format!(
+                "Pipe the data into nuthatch. Or let nuthatch run the command, so that it detects a failure: {}",
+                command!("nuthatch snapshot create --stdin-from-command -- pg_dump db").line()
+            )));
         }
         _ => stream::stdin(clock, args.allow_empty),
     };
@@ -232,11 +256,17 @@ fn stored_name(name: &OsStr) -> protocol::path::OsString {
 /// Warns of sources without content, and fails if there are no others.
 fn check_content(sources: &[Source], allow_empty: bool, output: Output) -> Result<(), CliError> {
     let messages: Vec<&str> = sources.iter().filter_map(|source| source.no_content.as_deref()).collect();
-    if let Some(first) = messages.first().filter(|_| messages.len() == sources.len() && !allow_empty) {
+    let has_content = messages.len() < sources.len();
+    if !has_content
+        && !allow_empty
+        && let Some(first) = messages.first()
+    {
         return Err(CliError::invalid(format!("the snapshot would have no content: {first}"))
             .hint("To store only the name and its attributes, use --allow-empty."));
     }
-    messages.into_iter().for_each(|message| output.note(message));
+    for message in messages {
+        output.note(message);
+    }
     Ok(())
 }
 

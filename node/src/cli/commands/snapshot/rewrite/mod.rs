@@ -7,7 +7,8 @@ mod report;
 use actors_client::{Reader as _, RetryPolicy, RewritePlan, RewriteState};
 use node_host::{human, text::safe_path};
 use node_session::{
-    error::{CliError, Exit},
+    command,
+    error::{CliError, ErrorCode, Exit},
     options::{
         args::{DataArgs, HomeArgs},
         paths,
@@ -85,7 +86,7 @@ fn paths_to_remove(args: &Args) -> Result<Vec<PathBuf>, CliError> {
         let path = paths::in_snapshot(typed)?;
         if path.parent().is_none() {
             return Err(CliError::usage("removing / would leave nothing of any snapshot")
-                .hint("To give up whole snapshots, use `nuthatch snapshot forget`."));
+                .hint(format!("To give up whole snapshots, use {}.", command!("nuthatch snapshot forget"))));
         }
         if !all.contains(&path) {
             all.push(path);
@@ -183,8 +184,8 @@ async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output)
     let rewritten = session.client.rewrite(plan, &retry_policy, &report).await.map_err(|error| {
         let error = CliError::from(error);
         match error.code {
-            "busy" | "superseded" => error.hint("Run this command again when that backup has ended."),
-            "retry" => error.hint("Run this command again to continue."),
+            ErrorCode::Busy | ErrorCode::Superseded => error.hint("Run this command again when that backup has ended."),
+            ErrorCode::Retry => error.hint("Run this command again to continue."),
             _ => error,
         }
     })?;
@@ -196,8 +197,10 @@ async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output)
 /// Refuses a path that no snapshot has, and a replacement that is not the original without these paths.
 fn require_sound(plan: &RewritePlan) -> Result<(), CliError> {
     if let Some(path) = plan.unknown.first().filter(|_| !report::has_unreadable(plan)) {
-        return Err(CliError::not_found(format!("no listed snapshot has {}", safe_path(path)))
-            .hint("Give the path as the snapshots have it. `nuthatch find` searches them by name."));
+        return Err(CliError::not_found(format!("no listed snapshot has {}", safe_path(path))).hint(format!(
+            "Give the path as the snapshots have it. {} searches them by name.",
+            command!("nuthatch find")
+        )));
     }
     let Some((original, replacement)) = plan.mismatch() else { return Ok(()) };
     let client = plan.affected.iter().find(|it| it.record.id == original).map(|it| it.record.client.short());
@@ -209,6 +212,7 @@ fn require_sound(plan: &RewritePlan) -> Result<(), CliError> {
     ))
     .hint(format!(
         "If it comes from a rewrite of other paths, finish that one first, with --forget. Otherwise keep the original, \
-         and have an admin run: nuthatch snapshot forget --client {client} {replacement} --yes"
+         and have an admin run: {}",
+        command!("nuthatch snapshot forget --client {} {} --yes", client, replacement).line()
     )))
 }

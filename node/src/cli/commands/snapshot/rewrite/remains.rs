@@ -3,11 +3,8 @@
 use std::path::PathBuf;
 
 use actors_client::{RewritePlan, state};
-use node_host::{
-    human,
-    text::{safe_path, word},
-};
-use node_session::{error::CliError, session::OperatorSession};
+use node_host::{human, text::safe_path};
+use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     ids::ClientId,
     limits,
@@ -40,11 +37,11 @@ impl Remains {
     /// One paragraph for each place.
     pub fn places(&self, has_listed_originals: bool) -> Vec<String> {
         let mut places = vec![self.in_snapshots(has_listed_originals)];
-        places.push(
+        places.push(format!(
             "Among the storage's deleted objects, in its trash or as old versions, for 14 days after that prune.\n    \
-             `nuthatch node empty-trash --help` says how to empty a built-in storage's trash sooner."
-                .into(),
-        );
+             {} says how to empty a built-in storage's trash sooner.",
+            command!("nuthatch node empty-trash --help").as_written()
+        ));
         places.extend(self.storage.copies().iter().map(in_copy));
         for location in self.storage.locations().iter().filter(|it| it.settings.renews_locks_since().is_some()) {
             places.push(format!(
@@ -61,7 +58,7 @@ impl Remains {
 
     fn in_snapshots(&self, has_listed_originals: bool) -> String {
         let unpurged = self.forgotten.iter().filter(|forgotten| forgotten.purged.is_none());
-        let prune = format!("nuthatch storage prune {} --max-unused 0", word(&self.storage.name));
+        let prune = command!("nuthatch storage prune {} --max-unused 0", self.storage.name).as_written().line();
         let place = match unpurged.map(Forgotten::grace_ends).max() {
             _ if has_listed_originals => {
                 "In the originals, until a prune seven days after they are forgotten.".to_owned()
@@ -69,11 +66,11 @@ impl Remains {
             Some(end) => format!("In the forgotten and expired snapshots, until a prune after {}.", human::time(end)),
             None => return format!("In partly used packs, unless this has run since the last purge: {prune}"),
         };
+        let forget = command!("nuthatch snapshot forget --client {} --forgotten --now --yes", self.client.short());
         format!(
             "{place}\n    A weekly prune leaves some unused data, so an admin must then run: {prune}\n    \
-             To erase it without waiting or undo, run: nuthatch snapshot forget --client {} --forgotten --now --yes \
-             && {prune} --now",
-            self.client.short()
+             To erase it without waiting or undo, run: {} && {prune} --now",
+            forget.as_written().line()
         )
     }
 
@@ -98,8 +95,7 @@ fn in_copy(copy: &Location) -> String {
     };
     let connected = if copy.settings.is_disk() { ", once the disk is plugged in" } else { "" };
     format!(
-        "In the copy {name:?}, until `nuthatch storage copy run {} --prune` or its weekly sweep {when}{connected}, and \
-         then among its deleted objects.",
-        word(name)
+        "In the copy {name:?}, until {} or its weekly sweep {when}{connected}, and then among its deleted objects.",
+        command!("nuthatch storage copy run {} --prune", name).as_written()
     )
 }

@@ -2,7 +2,7 @@
 
 use actors_client::{Affected, Refusal, RewritePlan, RewriteState};
 use node_host::{human, text::safe_path};
-use node_session::{advice, error::Exit, terminal::output::Output};
+use node_session::{advice, command, error::Exit, terminal::output::Output};
 use protocol::{path::PathBuf, replicated::SnapshotRecord};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -78,19 +78,11 @@ impl Outcome {
     pub fn show(&self, output: Output) -> Exit {
         let warnings = self.warnings();
         let commands = self.commands();
-        let has_listed_originals = !self.is_complete() || self.forgotten.is_none() && !self.plan.affected.is_empty();
+        let awaits_forgetting = self.forgotten.is_none() && !self.plan.affected.is_empty();
+        let has_listed_originals = !self.is_complete() || awaits_forgetting;
         let remains = self.remains.as_ref().map(|it| it.places(has_listed_originals)).unwrap_or_default();
 
-        let mut advice: Vec<String> = warnings.iter().map(|warning| format!("Warning: {warning}")).collect();
-        advice.push(self.summary());
-        if !commands.is_empty() {
-            advice.push("An admin completes the rewrite with:".into());
-            advice.extend(commands.iter().zip(1..).map(|(command, step)| format!("  Step {step}: {command}")));
-        }
-        if !remains.is_empty() {
-            advice.push("\nThe removed data is still in these places:".into());
-            advice.extend(remains.iter().map(|place| format!("  - {place}")));
-        }
+        let advice = self.advice_text(&warnings, &commands, &remains);
 
         let rewritten = if let Stage::Rewritten { count, .. } = self.stage { count } else { 0 };
         let report = Report {
@@ -104,8 +96,26 @@ impl Outcome {
             remains,
         };
         // The users' paths stay out of the rendering, because a name may look like a command.
-        output.result(report, || format!("{}{}{}", self.table(), self.paths(), advice::render(&advice.join("\n"))));
+        output.result(report, || format!("{}{}{}", self.table(), self.paths(), advice::render(&advice)));
         if self.is_complete() || matches!(self.stage, Stage::Preview { .. }) { Exit::Success } else { Exit::FileErrors }
+    }
+
+    fn advice_text(&self, warnings: &[String], commands: &[String], remains: &[String]) -> String {
+        let mut lines: Vec<String> = warnings.iter().map(|warning| format!("Warning: {warning}")).collect();
+        lines.push(self.summary());
+        if !commands.is_empty() {
+            lines.push("An admin completes the rewrite with:".into());
+            for (step, command) in (1..).zip(commands) {
+                lines.push(format!("  Step {step}: {command}"));
+            }
+        }
+        if !remains.is_empty() {
+            lines.push("\nThe removed data is still in these places:".into());
+            for place in remains {
+                lines.push(format!("  - {place}"));
+            }
+        }
+        lines.join("\n")
     }
 
     /// Whether every affected snapshot can be forgotten.
@@ -166,23 +176,30 @@ impl Outcome {
             let refused = self.plan.in_state(&RewriteState::Refused(refusal));
             let Some(first) = refused.first() else { continue };
             let client = first.client.short();
-            let ids = refused.iter().map(|record| record.id.short()).collect::<Vec<_>>().join(" ");
-            let forget = format!("nuthatch snapshot forget --client {client} {ids} --yes");
+            let ids: Vec<String> = refused.iter().map(|record| record.id.short()).collect();
+            let forget = command!("nuthatch snapshot forget --client {}", client).args(&ids).words("--yes");
+            let forget = forget.as_written().line();
             let (why, next) = match refusal {
                 Refusal::Damaged => (
                     "because of damage",
                     format!(
-                        "`nuthatch verify` shows what is missing. If it cannot be repaired, an admin can run: {forget}"
+                        "{} shows what is missing. If it cannot be repaired, an admin can run: {forget}",
+                        command!("nuthatch verify").as_written()
                     ),
                 ),
                 Refusal::Shared => (
                     "while shared",
-                    "`nuthatch share list` shows the shares, and `nuthatch share end` ends one.".to_owned(),
+                    format!(
+                        "{share_list} shows the shares, and {share_end} ends one.",
+                        share_list = command!("nuthatch share list").as_written(),
+                        share_end = command!("nuthatch share end").as_written()
+                    ),
                 ),
                 Refusal::Held => (
                     "while a hold applies, which deleting a large file can cause",
                     format!(
-                        "If the later backups are right, an admin can run: nuthatch snapshot release-holds {client} --yes"
+                        "If the later backups are right, an admin can run: {}",
+                        command!("nuthatch snapshot release-holds {} --yes", client).as_written().line()
                     ),
                 ),
                 Refusal::Unfinished => {
@@ -191,7 +208,8 @@ impl Outcome {
                 Refusal::PinnedPart => (
                     "as a pinned part of a backup",
                     format!(
-                        "To give up the whole part, an admin can run: nuthatch snapshot unpin --client {client} {ids}"
+                        "To give up the whole part, an admin can run: {}",
+                        command!("nuthatch snapshot unpin --client {}", client).args(&ids).as_written().line()
                     ),
                 ),
                 Refusal::Elsewhere => (
