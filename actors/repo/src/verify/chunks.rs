@@ -10,9 +10,9 @@ use protocol::{
 };
 
 use super::{
-    ReadData, TABLES_IN_FLIGHT, Verifier, local,
+    ReadData, TABLES_IN_FLIGHT, Verifier, is_damage,
     packs::read_table,
-    report::{Cost, Thing, culprit},
+    report::{Cost, DamagedItem},
     sample::Choice,
 };
 use crate::{
@@ -20,190 +20,231 @@ use crate::{
     index::Home,
     packs::{RangeLimits, join_ranges},
     view::{
-        downloads::{BATCH_BYTES, BATCHES_IN_FLIGHT},
+        downloads::{BATCH_BYTES, batches_in_flight},
         fetch::Fetched,
     },
 };
 
-/// Chunks to be checked, and the files that need them.
+/// A batch of chunks to check, and the files that need them.
 #[derive(Default)]
 pub struct Wave {
     /// Chunks of files.
     pub data: Vec<(ChunkRef, usize)>,
-    /// Chunks of trees, which were read and opened already.
+    /// Chunks of trees, which the walk has already read and decrypted.
     pub trees: Vec<(ChunkId, usize)>,
     /// The paths that `data` and `trees` refer to by index.
     pub files: Vec<String>,
 }
 
 /// A chunk that must be found.
-struct Wanted {
+struct WantedChunk {
     id: ChunkId,
     file: usize,
-    /// Whether it is of a file, and not of a tree.
+    /// Whether it holds file data rather than a tree node.
     is_data: bool,
-    /// The pack that should have it, and cannot be read.
-    lost_in: Option<ObjectName>,
+    /// The unreadable pack that an earlier lookup has named.
+    unreadable_pack: Option<ObjectName>,
 }
 
 /// A chunk whose data is read.
-struct Chosen {
+struct ChunkToRead {
     reference: ChunkRef,
     file: usize,
     home: Home,
 }
 
 impl Verifier {
+    /// Checks that each chunk of a wave is where the index says, and reads the data of those in the sample.
     pub(super) async fn check(&mut self, wave: Wave) -> Result<(), RepoError> {
-        let mut fresh: Vec<(ChunkRef, usize)> = Vec::new();
-        for (reference, file) in &wave.data {
+        let mut new_chunks = Vec::new();
+        let mut wanted = Vec::new();
+        for &(reference, file) in &wave.data {
             if self.checked.insert(&reference.id) {
-                fresh.push((*reference, *file));
+                self.report.chunks += 1;
+                self.report.bytes += u64::from(reference.len);
+                new_chunks.push((reference, file));
+                wanted.push(WantedChunk { id: reference.id, file, is_data: true, unreadable_pack: None });
             }
         }
-        self.report.chunks += fresh.len() as u64;
-        self.report.bytes += fresh.iter().map(|(reference, _)| u64::from(reference.len)).sum::<u64>();
-        let mut wanted: Vec<Wanted> = fresh
-            .iter()
-            .map(|(reference, file)| Wanted { id: reference.id, file: *file, is_data: true, lost_in: None })
-            .collect();
-        for (id, file) in &wave.trees {
-            if self.checked.insert(id) {
-                wanted.push(Wanted { id: *id, file: *file, is_data: false, lost_in: None });
+        for &(id, file) in &wave.trees {
+            if self.checked.insert(&id) {
+                wanted.push(WantedChunk { id, file, is_data: false, unreadable_pack: None });
             }
         }
+
         while !wanted.is_empty() {
-            wanted = self.resolve(wanted, &wave.files).await?;
+            wanted = self.check_locations(wanted, &wave.files).await?;
         }
-        self.read(fresh, &wave.files).await?;
+        self.read_chunks(new_chunks, &wave.files).await?;
+
+        // A damaged chunk is checked only once, but every file that needs it is affected.
         for (reference, file) in &wave.data {
-            if let Some(thing) = self.bad.get(&reference.id).cloned() {
-                self.damage(&thing, &RepoError::corrupt("damaged"), Cost::Files, Some(&wave.files[*file]));
+            if let Some(item) = self.damaged_chunks.get(&reference.id).cloned() {
+                self.record_damage(&item, &RepoError::corrupt("damaged"), Cost::Files, Some(&wave.files[*file]));
             }
         }
         Ok(())
     }
 
-    fn blame(&mut self, id: ChunkId, thing: Thing, error: &RepoError, file: &str) {
-        self.damage(&thing, error, Cost::Files, Some(file));
-        self.remember(id, thing);
-    }
-
-    fn remember(&mut self, id: ChunkId, thing: Thing) {
-        if self.bad.len() < super::BAD_MAX {
-            self.bad.insert(id, thing);
+    fn record_damaged_chunk(&mut self, id: ChunkId, item: DamagedItem, error: &RepoError, file: &str) {
+        self.record_damage(&item, error, Cost::Files, Some(file));
+        if self.damaged_chunks.len() < super::DAMAGED_CHUNKS_MAX {
+            self.damaged_chunks.insert(id, item);
         }
     }
 
-    /// Finds the chunks in the index, and compares with the packs' own tables. Returns those of packs
-    /// that turned out to be unreadable: they may be somewhere else as well.
-    async fn resolve(&mut self, wanted: Vec<Wanted>, files: &[String]) -> Result<Vec<Wanted>, RepoError> {
+    /// Looks chunks up in the index, and compares the result with the packs' tables of contents. Returns the chunks of
+    /// the packs that turn out to be unreadable, because another pack may have them too.
+    async fn check_locations(
+        &mut self,
+        wanted: Vec<WantedChunk>,
+        files: &[String],
+    ) -> Result<Vec<WantedChunk>, RepoError> {
         let ids: Vec<ChunkId> = wanted.iter().map(|wanted| wanted.id).collect();
         let homes = self.index.find_all(&ids).await?;
-        let mut by_pack: BTreeMap<PackRow, Vec<(Home, Wanted)>> = BTreeMap::new();
-        for (mut chunk, home) in wanted.into_iter().zip(homes) {
-            let unread = home.map(|home| home.pack.name).filter(|pack| self.unread.contains_key(pack));
-            chunk.lost_in = unread.or(chunk.lost_in);
-            match (home.filter(|_| unread.is_none()), chunk.lost_in) {
-                (Some(home), _) => by_pack.entry(home.pack).or_default().push((home, chunk)),
-                (None, Some(pack)) => {
-                    let error = self.unread[&pack].clone();
-                    self.blame(chunk.id, Thing::Object(self.context.keys.pack(pack)), &error, &files[chunk.file]);
-                }
-                (None, None) => {
-                    let unreadable = self.index.damaged_so_far();
-                    let thing = culprit(&self.context.keys, &unreadable, &chunk.id.to_string());
-                    let error = match unreadable.into_iter().next() {
-                        Some((_, error)) => error,
-                        None => RepoError::corrupt("it is in no index segment"),
-                    };
-                    self.blame(chunk.id, thing, &error, &files[chunk.file]);
-                }
+        let mut table_reads = Vec::new();
+        for (pack, chunks) in self.group_by_pack(wanted, homes, files) {
+            let has_data = chunks.iter().any(|(_, chunk)| chunk.is_data);
+            if !has_data || self.sample_data_pack(pack.name) {
+                table_reads.push((pack, has_data, chunks));
             }
         }
-        let mut elsewhere = Vec::new();
+
         let context = self.context.clone();
         let index = self.index.clone();
         let data_tables = self.tables.clone();
-        let is_check = matches!(self.read_data, ReadData::Slice { .. });
-        let mut reads = Vec::new();
-        for (pack, chunks) in by_pack {
-            let has_data = chunks.iter().any(|(_, chunk)| chunk.is_data);
-            if has_data && self.chooser.choose(&pack.name, &*context.rng) == Choice::Chosen {
-                self.report.reads(context.keys.pack(pack.name));
-            }
-            // The index returns a suspect pack only for chunks that have no other copy. No check may pass over that.
-            let is_due = self.chooser.is_chosen(&pack.name) || index.avoids(&pack.name);
-            if is_check && has_data && !is_due {
-                continue;
-            }
-            reads.push((pack, has_data, chunks));
-        }
-        let mut tables = stream::iter(reads)
+        let mut tables = stream::iter(table_reads)
             .map(|(pack, has_data, chunks)| {
                 let table = read_table(&context, if has_data { &data_tables } else { &index.spool }, pack);
                 async move { (pack, table.await, chunks) }
             })
             .buffered(TABLES_IN_FLIGHT);
+
+        let mut to_retry = Vec::new();
         while let Some((pack, table, chunks)) = tables.next().await {
-            self.report.packs += u64::from(self.met.insert(pack.name));
+            if self.counted_packs.insert(pack.name) {
+                self.report.packs += 1;
+            }
             match table {
                 Ok(rows) => {
                     // An intact table says nothing about the chunks of a pack that is known to be damaged.
                     if index.avoids(&pack.name) {
-                        self.odd.insert(pack.name);
+                        self.suspect_packs.insert(pack.name);
                     }
-                    self.compare(&rows, chunks, files);
+                    self.compare_with_table(&rows, chunks, files);
                 }
-                Err((error, _)) if is_check && error.is_intended_archive() => _ = self.archived.insert(pack.name),
-                Err((error, cost)) if local(&error) => {
-                    let key = context.keys.pack(pack.name);
-                    if cost == Cost::Files {
-                        // This makes the index return other copies of its chunks.
-                        context.damaged.add(key);
-                        // The index keeps naming a lost pack after a backup has stored its chunks again. It counts
-                        // only if some chunk has no other home, but the orchestrators hear of it in any case.
-                        if error.kind != Kind::NotFound {
-                            self.damage(&Thing::Object(key), &error, Cost::Nothing, None);
-                        }
-                        self.unread.insert(pack.name, error);
-                        let lost = chunks.into_iter().map(|(_, chunk)| Wanted { lost_in: Some(pack.name), ..chunk });
-                        elsewhere.extend(lost);
-                        continue;
-                    }
-                    // Its chunks may still be intact, so read them.
-                    self.odd.insert(pack.name);
+                Err((error, _)) if self.read_data.is_scheduled_check() && error.is_intended_archive() => {
+                    self.archived_packs.insert(pack.name);
+                }
+                Err((error, _)) if !is_damage(&error) => return Err(error),
+                Err((error, Cost::Files)) => {
+                    self.record_unreadable_pack(pack.name, error);
                     for (_, chunk) in chunks {
-                        self.damage(&Thing::Object(key), &error, cost, Some(&files[chunk.file]));
+                        to_retry.push(WantedChunk { unreadable_pack: Some(pack.name), ..chunk });
                     }
                 }
-                Err((error, _)) => return Err(error),
+                Err((error, cost)) => {
+                    // Only the header or the table is damaged. The chunks may be intact, so they will be read.
+                    self.suspect_packs.insert(pack.name);
+                    let item = self.pack_item(pack.name);
+                    for (_, chunk) in chunks {
+                        self.record_damage(&item, &error, cost, Some(&files[chunk.file]));
+                    }
+                }
             }
         }
-        Ok(elsewhere)
+        Ok(to_retry)
     }
 
-    fn compare(&mut self, rows: &[Row], chunks: Vec<(Home, Wanted)>, files: &[String]) {
-        for (home, Wanted { id, file, .. }) in chunks {
+    /// Groups chunks by the pack that the index names, and reports those that are in no readable pack.
+    fn group_by_pack(
+        &mut self,
+        wanted: Vec<WantedChunk>,
+        homes: Vec<Option<Home>>,
+        files: &[String],
+    ) -> BTreeMap<PackRow, Vec<(Home, WantedChunk)>> {
+        let mut by_pack: BTreeMap<PackRow, Vec<(Home, WantedChunk)>> = BTreeMap::new();
+        for (chunk, home) in wanted.into_iter().zip(homes) {
+            let unreadable_pack = match home {
+                Some(home) if self.unreadable_packs.contains_key(&home.pack.name) => Some(home.pack.name),
+                Some(home) => {
+                    by_pack.entry(home.pack).or_default().push((home, chunk));
+                    continue;
+                }
+                None => chunk.unreadable_pack,
+            };
+            let (item, error) = match unreadable_pack {
+                Some(pack) => (self.pack_item(pack), self.unreadable_packs[&pack].clone()),
+                None => self.cause_of_unindexed(chunk.id),
+            };
+            self.record_damaged_chunk(chunk.id, item, &error, &files[chunk.file]);
+        }
+        by_pack
+    }
+
+    /// The item to report for a chunk that the index lacks: the first unreadable segment, or else the chunk itself.
+    fn cause_of_unindexed(&self, id: ChunkId) -> (DamagedItem, RepoError) {
+        match self.index.damaged_so_far().into_iter().next() {
+            Some((segment, error)) => (DamagedItem::Object(self.context.keys.segment(segment)), error),
+            None => (DamagedItem::Other(format!("chunk {id}")), RepoError::corrupt("it is in no index segment")),
+        }
+    }
+
+    /// Offers a pack of file data to the sampler, and returns whether its table of contents must be read.
+    fn sample_data_pack(&mut self, pack: ObjectName) -> bool {
+        if self.sampler.choose(&pack, &*self.context.rng) == Choice::Chosen {
+            self.report.note_pack_read(self.context.keys.pack(pack));
+        }
+        // The index returns a suspect pack only for chunks that have no other copy, so no check may skip it.
+        self.sampler.is_chosen(&pack) || self.index.avoids(&pack) || !self.read_data.is_scheduled_check()
+    }
+
+    fn record_unreadable_pack(&mut self, pack: ObjectName, error: RepoError) {
+        let key = self.context.keys.pack(pack);
+        // This makes the index return other copies of its chunks, and informs the orchestrators.
+        self.context.damaged.add(key);
+        // The index keeps naming a missing pack after a backup has stored its chunks again. Such a pack is reported
+        // only if one of its chunks has no other copy.
+        if error.kind != Kind::NotFound {
+            self.record_damage(&DamagedItem::Object(key), &error, Cost::Nothing, None);
+        }
+        self.unreadable_packs.insert(pack, error);
+    }
+
+    fn pack_item(&self, pack: ObjectName) -> DamagedItem {
+        DamagedItem::Object(self.context.keys.pack(pack))
+    }
+
+    /// Reports each chunk that a pack's table of contents does not list where the index says.
+    fn compare_with_table(&mut self, rows: &[Row], chunks: Vec<(Home, WantedChunk)>, files: &[String]) {
+        for (home, WantedChunk { id, file, .. }) in chunks {
             let wanted = Row { id, offset: home.offset, len: home.len };
             let row = rows.binary_search_by_key(&home.offset, |row| row.offset).ok().map(|at| rows[at]);
             if row != Some(wanted) {
                 let error = RepoError::corrupt("its table of contents does not match the index");
-                self.blame(id, Thing::Object(self.context.keys.pack(home.pack.name)), &error, &files[file]);
+                self.record_damaged_chunk(id, self.pack_item(home.pack.name), &error, &files[file]);
             }
         }
     }
 
     /// Fetches and decrypts the chunks in sampled packs, in suspect ones, and in those with a damaged header or table.
-    async fn read(&mut self, fresh: Vec<(ChunkRef, usize)>, files: &[String]) -> Result<(), RepoError> {
-        if matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. }) && self.odd.is_empty() {
+    async fn read_chunks(&mut self, new_chunks: Vec<(ChunkRef, usize)>, files: &[String]) -> Result<(), RepoError> {
+        if matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. })
+            && self.suspect_packs.is_empty()
+        {
             return Ok(());
         }
-        let ids: Vec<ChunkId> = fresh.iter().map(|(reference, _)| reference.id).collect();
+        let ids: Vec<ChunkId> = new_chunks.iter().map(|(reference, _)| reference.id).collect();
         let homes = self.index.find_all(&ids).await?;
-        let located = fresh.into_iter().zip(homes);
-        let located = located.filter_map(|((reference, file), home)| Some(Chosen { reference, file, home: home? }));
-        let batches = in_pack_order(located.filter(|chunk| self.reads_data_of(&chunk.home.pack.name)).collect());
+        let mut to_read = Vec::new();
+        for ((reference, file), home) in new_chunks.into_iter().zip(homes) {
+            if let Some(home) = home
+                && self.reads_data_of(&home.pack.name)
+            {
+                to_read.push(ChunkToRead { reference, file, home });
+            }
+        }
+        let batches = in_pack_order(to_read);
 
         let references: Vec<Vec<ChunkRef>> =
             batches.iter().map(|batch| batch.iter().map(|chunk| chunk.reference).collect()).collect();
@@ -211,7 +252,7 @@ impl Verifier {
         let deliveries = downloads.plan(&references).await?;
         let mut loads = stream::iter(deliveries.into_iter().zip(references))
             .map(|(delivery, references)| async move { downloads.load(delivery, &references).await })
-            .buffered(BATCHES_IN_FLIGHT)
+            .buffered(batches_in_flight(&self.context))
             .zip(stream::iter(batches));
         while let Some((fetched, batch)) = loads.next().await {
             self.record_read(fetched?, batch, files);
@@ -220,27 +261,23 @@ impl Verifier {
     }
 
     fn reads_data_of(&self, pack: &ObjectName) -> bool {
-        self.odd.contains(pack) || self.chooser.is_chosen(pack) && !self.archived.contains(pack)
+        let is_sampled = self.sampler.is_chosen(pack) && !self.archived_packs.contains(pack);
+        is_sampled || self.suspect_packs.contains(pack)
     }
 
-    fn record_read(&mut self, mut fetched: Fetched, batch: Vec<Chosen>, files: &[String]) {
+    fn record_read(&mut self, mut fetched: Fetched, batch: Vec<ChunkToRead>, files: &[String]) {
         self.progress.bytes_moved.add(fetched.bytes_fetched);
         for (pack, error) in std::mem::take(&mut fetched.damaged) {
-            self.damage(&Thing::Object(self.context.keys.pack(pack)), &error, Cost::Nothing, None);
+            self.record_damage(&self.pack_item(pack), &error, Cost::Nothing, None);
         }
-        for Chosen { reference, file, home } in batch {
+        for ChunkToRead { reference, file, home } in batch {
             match fetched.chunks.remove(&reference.id) {
                 Some(Ok(plain)) => {
                     self.report.bytes_read += plain.len() as u64;
                     self.progress.bytes.add(plain.len() as u64);
                 }
                 Some(Err(error)) => {
-                    self.blame(
-                        reference.id,
-                        Thing::Object(self.context.keys.pack(home.pack.name)),
-                        &error,
-                        &files[file],
-                    );
+                    self.record_damaged_chunk(reference.id, self.pack_item(home.pack.name), &error, &files[file]);
                 }
                 None => {}
             }
@@ -248,8 +285,8 @@ impl Verifier {
     }
 }
 
-/// Divides chunks into batches in the order of their packs, in which none has to be spooled.
-fn in_pack_order(mut chunks: Vec<Chosen>) -> Vec<Vec<Chosen>> {
+/// Divides chunks into batches in the order of their packs. In that order, no download has to wait in the spool.
+fn in_pack_order(mut chunks: Vec<ChunkToRead>) -> Vec<Vec<ChunkToRead>> {
     chunks.sort_unstable_by_key(|chunk| chunk.home);
     let limits = RangeLimits { gap: u32::MAX, len: u32::MAX, plain_len: BATCH_BYTES as u64 };
     join_ranges(chunks, limits, |it| (it.home.pack.name, it.home.offset, it.home.len, it.reference.len))

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 
 use protocol::ids::ChunkId;
 
-/// Chunks remembered as checked, so that those that snapshots share are checked once:
-/// about 24 MiB. Beyond that they are checked again.
+/// The limit on remembered ids, which take about 24 MiB.
 const CHECKED_MAX: usize = 1 << 20;
 
-/// Chunks that were checked.
+/// Remembers chunks, so that those which snapshots share are checked only once. A full set starts again empty, and some
+/// chunks are then checked twice.
 #[derive(Default)]
-pub struct Checked(BTreeSet<[u8; 16]>);
+pub struct ChunkSet(BTreeSet<[u8; 16]>);
 
-impl Checked {
-    /// Notes a chunk; false if it was noted before.
+impl ChunkSet {
+    /// Adds a chunk, and returns whether it is new.
     pub fn insert(&mut self, id: &ChunkId) -> bool {
         if self.0.len() >= CHECKED_MAX {
             self.0.clear();
@@ -26,7 +26,7 @@ impl Checked {
         self.0.insert(leading)
     }
 
-    /// Forgets all.
+    /// Removes all chunks.
     pub fn clear(&mut self) {
         self.0.clear();
     }

@@ -36,9 +36,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     chunks::Wave,
-    ids::Checked,
-    report::{Damages, Thing},
-    sample::Chooser,
+    ids::ChunkSet,
+    report::{DamagedItem, Damages},
+    sample::PackSampler,
 };
 pub use self::{
     report::{Cost, Damage, VerifyReport},
@@ -60,12 +60,13 @@ use crate::{
     },
 };
 
-/// Chunks and paths that are checked together, in about 30 MB. Each wave may have to decrypt most of the index.
+/// The number of chunks and paths in a wave, which is a batch that is checked together and takes about 30 MB. Waves are
+/// large because each may have to decrypt most of the index.
 const WAVE_ITEMS: usize = 128 << 10;
 /// The packs whose ends are read at the same time.
 const TABLES_IN_FLIGHT: usize = 16;
 /// The limit on damaged chunks whose cause is remembered: 4 MiB.
-const BAD_MAX: usize = 32 << 10;
+const DAMAGED_CHUNKS_MAX: usize = 32 << 10;
 
 /// The parameters of a verification.
 #[derive(Debug, Clone)]
@@ -84,11 +85,11 @@ pub struct VerifyJob {
     pub cancel: CancellationToken,
 }
 
-/// A cache that has nothing: the store itself is to be verified.
-struct Bypass(Arc<dyn Cache>);
+/// A cache that never has an entry, so that every read goes to the storage.
+struct EmptyCache(Arc<dyn Cache>);
 
 #[async_trait]
-impl Cache for Bypass {
+impl Cache for EmptyCache {
     async fn get(&self, _: &[u8; 32]) -> Option<Bytes> {
         None
     }
@@ -110,46 +111,19 @@ pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -
 }
 
 async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
-    let found = context.damaged.clone();
-    // Start with an empty set, so that objects found damaged earlier are checked too.
-    let distrust = Arc::new(DamagedObjects::with_listener(found.clone()));
-    let context = Context { cache: Arc::new(Bypass(context.cache)), damaged: distrust, ..context };
-    let view = View::new(context.clone(), job.segments.clone());
-    let mut verifier = Verifier {
-        downloads: Arc::new(Downloads::new(&view, job.downloads, job.memory_bytes)),
-        tables: Arc::new(context.spool(DiskLimits::METADATA)),
-        trees: view.trees.remembering(),
-        chooser: Chooser::new(job.read, &*context.rng),
-        context,
-        index: view.index,
-        read_data: job.read,
-        progress,
-        report: VerifyReport::default(),
-        damages: Damages::default(),
-        found,
-        checked: Checked::default(),
-        walked: Checked::default(),
-        bad: BTreeMap::new(),
-        unread: BTreeMap::new(),
-        odd: BTreeSet::new(),
-        archived: BTreeSet::new(),
-        met: BTreeSet::new(),
-    };
-    verifier.all(&job.snapshots).await?;
-    let more = verifier.chooser.choose_more(verifier.report.bytes);
-    if !more.is_empty() {
-        verifier.again(&job.snapshots).await?;
+    let mut verifier = Verifier::new(context, &job, progress);
+    verifier.verify_snapshots(&job.snapshots).await?;
+
+    let added_packs = verifier.sampler.choose_more(verifier.report.bytes);
+    if !added_packs.is_empty() {
+        verifier.verify_again(&job.snapshots).await?;
     }
-    for pack in more {
-        verifier.report.reads(verifier.context.keys.pack(pack));
+    for pack in added_packs {
+        verifier.report.note_pack_read(verifier.context.keys.pack(pack));
     }
-    // Skip suspect segments: their loss is known, and any affected file is already in the report.
-    let damaged = verifier.index.damaged().await?.into_iter();
-    for (name, error) in damaged.filter(|(name, _)| !job.segments.suspects.contains(name)) {
-        let thing = Thing::Object(verifier.context.keys.segment(name));
-        verifier.damage(&thing, &error, Cost::Nothing, None);
-    }
-    verifier.report.next_slice = verifier.chooser.next_slice();
+
+    verifier.record_damaged_segments(&job.segments).await?;
+    verifier.report.next_slice = verifier.sampler.next_slice();
     verifier.damages.finish(&mut verifier.report);
     Ok(verifier.report)
 }
@@ -159,72 +133,115 @@ struct Verifier {
     index: Arc<Index>,
     trees: TreeReader,
     downloads: Arc<Downloads>,
-    chooser: Chooser,
+    sampler: PackSampler,
     read_data: ReadData,
     progress: Arc<Progress>,
     report: VerifyReport,
     damages: Damages,
     /// Damaged objects, for the caller.
-    found: Arc<DamagedObjects>,
-    checked: Checked,
+    damaged_objects: Arc<DamagedObjects>,
+    /// The chunks that have been checked.
+    checked: ChunkSet,
     /// The top nodes of the directories that a scheduled check has entered.
-    walked: Checked,
-    /// Damaged chunks, and what is to blame.
-    bad: BTreeMap<ChunkId, Thing>,
+    walked: ChunkSet,
+    /// The damaged chunks, each with the item under which it is reported.
+    damaged_chunks: BTreeMap<ChunkId, DamagedItem>,
     /// Packs that could not be read at all, and why.
-    unread: BTreeMap<ObjectName, RepoError>,
+    unreadable_packs: BTreeMap<ObjectName, RepoError>,
     /// Packs that are suspect, or have a damaged header or table of contents. Their data is always read.
-    odd: BTreeSet<ObjectName>,
+    suspect_packs: BTreeSet<ObjectName>,
     /// Packs in the share of a check that are archived on purpose.
-    archived: BTreeSet<ObjectName>,
+    archived_packs: BTreeSet<ObjectName>,
     /// The ends of data packs. They are so many that they would displace the index from the job's other spool.
     tables: Arc<Spool<ObjectName>>,
     /// Packs whose header and table were read, at 44 bytes of memory per 16 MiB pack.
-    met: BTreeSet<ObjectName>,
+    counted_packs: BTreeSet<ObjectName>,
 }
 
 impl Verifier {
-    async fn all(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
+    fn new(context: Context, job: &VerifyJob, progress: Arc<Progress>) -> Self {
+        let damaged_objects = context.damaged.clone();
+        // Start with an empty set, so that objects found damaged earlier are checked too.
+        let newly_damaged = Arc::new(DamagedObjects::with_listener(damaged_objects.clone()));
+        let context = Context { cache: Arc::new(EmptyCache(context.cache)), damaged: newly_damaged, ..context };
+        let view = View::new(context.clone(), job.segments.clone());
+        Self {
+            downloads: Arc::new(Downloads::new(&view, job.downloads, job.memory_bytes)),
+            tables: Arc::new(context.spool(DiskLimits::METADATA)),
+            trees: view.trees.remembering(),
+            sampler: PackSampler::new(job.read, &*context.rng),
+            context,
+            index: view.index,
+            read_data: job.read,
+            progress,
+            report: VerifyReport::default(),
+            damages: Damages::default(),
+            damaged_objects,
+            checked: ChunkSet::default(),
+            walked: ChunkSet::default(),
+            damaged_chunks: BTreeMap::new(),
+            unreadable_packs: BTreeMap::new(),
+            suspect_packs: BTreeSet::new(),
+            archived_packs: BTreeSet::new(),
+            counted_packs: BTreeSet::new(),
+        }
+    }
+
+    async fn verify_snapshots(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
         let mut previous = None;
         for object in snapshots {
-            previous = self.snapshot(*object, previous).await?;
+            previous = self.verify_snapshot(*object, previous).await?;
         }
         Ok(())
     }
 
-    /// Goes through everything once more, for the data of the packs that were chosen late.
-    async fn again(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
+    /// Walks the snapshots a second time, to read the packs that were added to the sample after the first walk.
+    async fn verify_again(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
         let first = std::mem::take(&mut self.report);
         self.checked.clear();
         self.walked.clear();
-        self.all(snapshots).await?;
+        self.verify_snapshots(snapshots).await?;
         let VerifyReport { bytes_read, packs, .. } = self.report;
         self.report = VerifyReport { bytes_read: first.bytes_read + bytes_read, packs: first.packs + packs, ..first };
         Ok(())
     }
 
-    fn damage(&mut self, thing: &Thing, error: &RepoError, cost: Cost, file: Option<&str>) {
-        if let Thing::Object(key) = thing {
-            self.found.add(*key);
-            self.chooser.note_damage(&key.name);
+    /// Reports the index segments that could not be read.
+    async fn record_damaged_segments(&mut self, segments: &Segments) -> Result<(), RepoError> {
+        let damaged = self.index.damaged().await?;
+        for (name, error) in damaged {
+            // The loss of a suspect segment is known, and any affected file is already in the report.
+            if !segments.suspects.contains(&name) {
+                let item = DamagedItem::Object(self.context.keys.segment(name));
+                self.record_damage(&item, &error, Cost::Nothing, None);
+            }
         }
-        if self.damages.add(thing, error, cost, file) {
+        Ok(())
+    }
+
+    /// Adds damage to the report, and marks a damaged object as suspect.
+    fn record_damage(&mut self, item: &DamagedItem, error: &RepoError, cost: Cost, file: Option<&str>) {
+        if let DamagedItem::Object(key) = item {
+            self.damaged_objects.add(*key);
+            self.sampler.note_damage(&key.name);
+        }
+        if self.damages.add(item, error, cost, file) {
             self.progress.problems.add(1);
         }
     }
 
-    /// Verifies one snapshot; returns it if it could be read.
-    async fn snapshot(
+    /// Verifies one snapshot, and returns it if its commit could be read.
+    async fn verify_snapshot(
         &mut self,
         object: ObjectName,
         previous: Option<Snapshot>,
     ) -> Result<Option<Snapshot>, RepoError> {
         self.report.snapshots += 1;
-        let thing = Thing::Object(self.context.keys.commit(object));
+        let item = DamagedItem::Object(self.context.keys.commit(object));
         let snapshot = match snapshot::show(&self.context, object).await {
             Ok(snapshot) => snapshot,
-            Err(error) if local(&error) => {
-                self.damage(&thing, &error, Cost::Snapshot, None);
+            Err(error) if is_damage(&error) => {
+                self.record_damage(&item, &error, Cost::Snapshot, None);
                 return Ok(None);
             }
             Err(error) => return Err(error),
@@ -237,13 +254,13 @@ impl Verifier {
                 "it does not name snapshot {} as its predecessor, although its sequence number follows it",
                 SnapshotId(previous.object.hash.0).short()
             ));
-            self.damage(&thing, &error, Cost::Nothing, None);
+            self.record_damage(&item, &error, Cost::Nothing, None);
         }
-        self.tree(&snapshot).await?;
+        self.verify_tree(&snapshot).await?;
         Ok(Some(snapshot))
     }
 
-    async fn tree(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
+    async fn verify_tree(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
         let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
         let mut wave = Wave::default();
         while let Some(event) = walk.next(&self.trees).await? {
@@ -254,33 +271,36 @@ impl Verifier {
                     }
                     self.report.entries += 1;
                     self.progress.directories.add(1);
-                    self.take_trees(&mut wave, &path);
+                    self.add_tree_chunks(&mut wave, &path);
                 }
                 Event::Other(path, entry) => {
                     self.report.entries += 1;
                     self.progress.files.add(1);
-                    self.take_trees(&mut wave, &path);
+                    self.add_tree_chunks(&mut wave, &path);
                     for content in entry.contents() {
-                        self.file(&path, content, &mut wave).await?;
+                        self.add_file_chunks(&path, content, &mut wave).await?;
                     }
                 }
-                Event::Leave(path) | Event::Withheld(path) => self.take_trees(&mut wave, &path),
+                Event::Leave(path) | Event::Withheld(path) => self.add_tree_chunks(&mut wave, &path),
                 Event::Damaged(path, error) => {
                     let file = path.to_string_lossy();
-                    let thing = Thing::Other(format!("tree of {file}"));
-                    self.damage(&thing, &error, Cost::Files, Some(&file));
-                    self.take_trees(&mut wave, &path);
+                    let item = DamagedItem::Other(format!("tree of {file}"));
+                    self.record_damage(&item, &error, Cost::Files, Some(&file));
+                    self.add_tree_chunks(&mut wave, &path);
                 }
             }
-            self.flush(&mut wave).await?;
+            self.check_if_full(&mut wave).await?;
         }
-        self.take_trees(&mut wave, Path::new("/"));
+        self.add_tree_chunks(&mut wave, Path::new("/"));
         self.check(wave).await
     }
 
     /// A scheduled check walks a directory that snapshots share only once, so that a long history costs only its changes.
     fn should_enter(&mut self, entry: &Entry) -> bool {
-        let (ReadData::Slice { .. }, What::Directory { content }) = (self.read_data, &entry.what) else { return true };
+        if !self.read_data.is_scheduled_check() {
+            return true;
+        }
+        let What::Directory { content } = &entry.what else { return true };
         let mut has_new_node = false;
         for branch in content {
             has_new_node |= self.walked.insert(&branch.node.id);
@@ -289,15 +309,15 @@ impl Verifier {
     }
 
     /// Checks a wave when it is full.
-    async fn flush(&mut self, wave: &mut Wave) -> Result<(), RepoError> {
+    async fn check_if_full(&mut self, wave: &mut Wave) -> Result<(), RepoError> {
         if wave.data.len() + wave.trees.len() + wave.files.len() >= probe::limit(Limit::PlanItems, WAVE_ITEMS) {
             self.check(std::mem::take(wave)).await?;
         }
         Ok(())
     }
 
-    /// Notes the chunks of trees that were read on the way to a path.
-    fn take_trees(&mut self, wave: &mut Wave, path: &Path) {
+    /// Adds the tree chunks that were read since the last call to the wave. Damage to them is reported under `path`.
+    fn add_tree_chunks(&mut self, wave: &mut Wave, path: &Path) {
         let read = self.trees.take_read();
         if read.is_empty() {
             return;
@@ -308,7 +328,8 @@ impl Verifier {
         wave.trees.extend(read.into_iter().map(|id| (id, number)));
     }
 
-    async fn file(&mut self, path: &Path, content: &Content, wave: &mut Wave) -> Result<(), RepoError> {
+    /// Adds the chunks of a file's content to the wave. A large file may fill several waves.
+    async fn add_file_chunks(&mut self, path: &Path, content: &Content, wave: &mut Wave) -> Result<(), RepoError> {
         let file = path.to_string_lossy().into_owned();
         let mut cursor = Cursor::new(content.clone());
         wave.files.push(file.clone());
@@ -316,28 +337,28 @@ impl Verifier {
             match self.trees.next_piece(&mut cursor).await {
                 Ok(Some(piece)) => {
                     let Piece::Chunk(reference) = piece else { continue };
-                    self.flush(wave).await?;
+                    self.check_if_full(wave).await?;
                     if wave.files.is_empty() {
                         wave.files.push(file.clone());
                     }
                     wave.data.push((reference, wave.files.len() - 1));
                 }
                 Ok(None) => break,
-                Err(error) if local(&error) => {
-                    let thing = Thing::Other(format!("chunk list of {file}"));
-                    self.damage(&thing, &error, Cost::Files, Some(&file));
+                Err(error) if is_damage(&error) => {
+                    let item = DamagedItem::Other(format!("chunk list of {file}"));
+                    self.record_damage(&item, &error, Cost::Files, Some(&file));
                     break;
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.take_trees(wave, path);
+        self.add_tree_chunks(wave, path);
         Ok(())
     }
 }
 
 /// Whether an error concerns one object and not the whole store. An unknown version counts as damage, since a corrupt
 /// byte looks the same.
-fn local(error: &RepoError) -> bool {
+fn is_damage(error: &RepoError) -> bool {
     matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid)
 }

@@ -16,8 +16,8 @@ use crate::{
     spool::Spool,
 };
 
-/// Reads both ends of a pack, and checks them against each other and against what the
-/// index says of it. If they are damaged, the chunks between them may be whole all the same.
+/// Reads a pack's header and table of contents, and checks them against each other and against the index. The error's
+/// `Cost` says whether the pack's chunks are unreadable too.
 pub async fn read_table(
     context: &Context,
     spool: &Spool<ObjectName>,
@@ -26,7 +26,7 @@ pub async fn read_table(
     let was_spooled = spool.has(pack.name, pack.tail_range());
     let table = read_once(context, spool, pack).await;
     if table.is_err() && was_spooled {
-        // Only the storage's own answer can condemn a pack.
+        // The local copy in the spool may be the damaged one, so read the storage before reporting the pack.
         spool.forget(pack.name);
         return read_once(context, spool, pack).await;
     }

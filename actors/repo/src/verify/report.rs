@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{limits, names::ObjectKey};
 
-use crate::{error::RepoError, keys::Keys};
+use crate::error::RepoError;
 
 /// The limit on damaged objects listed in a report.
 const DAMAGES_MAX: usize = 1000;
@@ -44,19 +44,19 @@ pub struct VerifyReport {
     pub snapshots: u64,
     /// Entries of all trees.
     pub entries: u64,
-    /// Tree chunks read and opened.
+    /// Tree chunks that were read and decrypted.
     pub trees: u64,
-    /// Chunks of files resolved, each once.
+    /// The distinct chunks of files that were looked up.
     pub chunks: u64,
     /// Packs whose header and table of contents were read.
     pub packs: u64,
-    /// Of them: packs whose data was read.
+    /// The packs whose data was read too.
     pub packs_read: u64,
     /// The first of those, as they are named in the storage.
     pub packs_read_named: Vec<String>,
     /// Bytes of the chunks of files.
     pub bytes: u64,
-    /// Of them: bytes read and opened.
+    /// The part of `bytes` that was read and decrypted.
     pub bytes_read: u64,
     /// The position at which the next slice starts, if a slice was read.
     pub next_slice: Option<u32>,
@@ -79,7 +79,7 @@ impl VerifyReport {
     }
 
     /// Notes a pack whose data is read.
-    pub(super) fn reads(&mut self, pack: ObjectKey) {
+    pub(super) fn note_pack_read(&mut self, pack: ObjectKey) {
         self.packs_read += 1;
         if self.packs_read_named.len() < PACKS_NAMED_MAX {
             self.packs_read_named.push(pack.to_string());
@@ -87,15 +87,16 @@ impl VerifyReport {
     }
 }
 
-/// A damaged item.
+/// The subject of one entry in the report.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Thing {
+pub(super) enum DamagedItem {
+    /// A commit, index segment or pack.
     Object(ObjectKey),
     /// A tree, chunk list or chunk.
     Other(String),
 }
 
-impl Thing {
+impl DamagedItem {
     fn name(&self) -> String {
         match self {
             Self::Object(key) => key.to_string(),
@@ -107,7 +108,7 @@ impl Thing {
 /// Collects each damaged item once, with the affected files.
 #[derive(Default)]
 pub(super) struct Damages {
-    named: BTreeMap<Thing, Damage>,
+    named: BTreeMap<DamagedItem, Damage>,
     /// Hashes of the items beyond `DAMAGES_MAX`, so that each is counted once.
     others: BTreeSet<u64>,
     /// The number of damaged items.
@@ -116,18 +117,12 @@ pub(super) struct Damages {
 
 impl Damages {
     /// Records damage. Returns whether the item is new.
-    pub fn add(&mut self, thing: &Thing, error: &RepoError, cost: Cost, file: Option<&str>) -> bool {
-        let known = self.named.contains_key(thing);
-        let mut is_new = !known;
-        if !known && self.named.len() < DAMAGES_MAX {
-            let damage = Damage { object: thing.name(), reason: error.full_message(), cost, files: Vec::new() };
-            self.named.insert(thing.clone(), damage);
-        } else if !known && self.others.len() < limits::DAMAGED_OBJECTS_MAX {
-            let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(thing.name().as_bytes()).as_bytes();
-            is_new = self.others.insert(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
+    pub fn add(&mut self, item: &DamagedItem, error: &RepoError, cost: Cost, file: Option<&str>) -> bool {
+        let is_new = self.insert(item, error, cost);
+        if is_new {
+            self.count += 1;
         }
-        self.count += u64::from(is_new);
-        if let Some(damage) = self.named.get_mut(thing) {
+        if let Some(damage) = self.named.get_mut(item) {
             damage.cost = damage.cost.max(cost);
             if let Some(file) = file
                 && damage.files.len() < FILES_MAX
@@ -139,17 +134,27 @@ impl Damages {
         is_new
     }
 
-    /// Puts them into the report.
+    /// Remembers an item by name or, beyond `DAMAGES_MAX`, by hash. Returns whether it is new. Once both are full,
+    /// every unnamed item counts as new.
+    fn insert(&mut self, item: &DamagedItem, error: &RepoError, cost: Cost) -> bool {
+        if self.named.contains_key(item) {
+            return false;
+        }
+        if self.named.len() < DAMAGES_MAX {
+            let damage = Damage { object: item.name(), reason: error.full_message(), cost, files: Vec::new() };
+            self.named.insert(item.clone(), damage);
+            return true;
+        }
+        if self.others.len() < limits::DAMAGED_OBJECTS_MAX {
+            let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(item.name().as_bytes()).as_bytes();
+            return self.others.insert(u64::from_le_bytes([a, b, c, d, e, f, g, h]));
+        }
+        true
+    }
+
+    /// Moves the collected damage into the report.
     pub fn finish(self, report: &mut VerifyReport) {
         report.damages_count = self.count;
         report.damages = self.named.into_values().collect();
-    }
-}
-
-/// The item to report for an unindexed chunk: the first unreadable segment, or else the chunk itself.
-pub(super) fn culprit(keys: &Keys, unreadable: &[(protocol::names::ObjectName, RepoError)], chunk: &str) -> Thing {
-    match unreadable.first() {
-        Some((segment, _)) => Thing::Object(keys.segment(*segment)),
-        None => Thing::Other(format!("chunk {chunk}")),
     }
 }

@@ -26,64 +26,73 @@ pub enum ReadData {
         /// The range is widened until it has about this much file data, unless it is empty.
         bytes_min: u64,
     },
-    /// All.
+    /// All file data.
     All,
+}
+
+impl ReadData {
+    pub(super) fn is_scheduled_check(self) -> bool {
+        matches!(self, Self::Slice { .. })
+    }
 }
 
 /// The sampling decision for a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     /// It was decided earlier.
-    Known,
+    AlreadyDecided,
     /// Its data is read.
     Chosen,
     /// Its data is not read.
-    Passed,
+    Skipped,
 }
 
 /// Samples packs systematically: every n-th from a random start, so that each is equally likely and the fraction is
 /// exact to within one pack.
-pub struct Chooser {
+pub struct PackSampler {
     read: ReadData,
     /// Decreases by the fraction for each pack. A pack is chosen when this falls below zero.
-    due: f64,
+    credit: f64,
     chosen: BTreeMap<ObjectName, bool>,
     /// The pack that is read if no other is: a uniformly random one, or the first one after a slice.
-    spare: Option<ObjectName>,
+    fallback: Option<ObjectName>,
     /// The smallest distance from the start of a slice to a damaged pack in it.
     first_damaged: Option<u32>,
 }
 
-impl Chooser {
+impl PackSampler {
     pub fn new(read: ReadData, rng: &dyn Rng) -> Self {
-        Self { read, due: unit(rng), chosen: BTreeMap::new(), spare: None, first_damaged: None }
+        Self { read, credit: random_fraction(rng), chosen: BTreeMap::new(), fallback: None, first_damaged: None }
     }
 
     /// Decides whether to read a pack's data.
     pub fn choose(&mut self, pack: &ObjectName, rng: &dyn Rng) -> Choice {
         if self.chosen.contains_key(pack) {
-            return Choice::Known;
+            return Choice::AlreadyDecided;
         }
         let chosen = match self.read {
             ReadData::Nothing => false,
             ReadData::All => true,
             ReadData::Slice { from, percent, .. } => u64::from(distance(from, pack)) < slice_width(percent),
             ReadData::Sample(share) => {
-                self.due -= share;
-                let chosen = self.due < 0.0;
-                self.due += f64::from(u8::from(chosen));
+                self.credit -= share;
+                let chosen = self.credit < 0.0;
+                if chosen {
+                    self.credit += 1.0;
+                }
                 chosen
             }
         };
         self.chosen.insert(*pack, chosen);
-        let is_spare = match self.read {
-            ReadData::Slice { from, .. } => self.spare.is_none_or(|it| distance(from, pack) < distance(from, &it)),
-            _ => unit(rng) * self.chosen.len() as f64 <= 1.0,
+        let is_fallback = match self.read {
+            ReadData::Slice { from, .. } => self.fallback.is_none_or(|it| distance(from, pack) < distance(from, &it)),
+            // Reservoir sampling: the n-th pack replaces the fallback with a probability of 1/n.
+            _ => random_fraction(rng) * self.chosen.len() as f64 <= 1.0,
         };
-        if is_spare {
-            self.spare = Some(*pack);
+        if is_fallback {
+            self.fallback = Some(*pack);
         }
-        if chosen { Choice::Chosen } else { Choice::Passed }
+        if chosen { Choice::Chosen } else { Choice::Skipped }
     }
 
     /// Whether a pack's data is read.
@@ -96,7 +105,7 @@ impl Chooser {
     pub fn choose_more(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
         let more = self.widen(bytes_total);
         if more.is_empty() {
-            return self.choose_spare().into_iter().collect();
+            return self.choose_fallback().into_iter().collect();
         }
         for (pack, is_chosen) in &mut self.chosen {
             *is_chosen = more.contains(pack);
@@ -115,17 +124,19 @@ impl Chooser {
         let percent = percent.max(percent_min);
         self.read = ReadData::Slice { from, percent, bytes_min };
 
-        let passed = self.chosen.iter().filter(|(_, is_chosen)| !**is_chosen).map(|(pack, _)| *pack);
-        passed.filter(|pack| u64::from(distance(from, pack)) < slice_width(percent)).collect()
+        let skipped = self.chosen.iter().filter(|(_, is_chosen)| !**is_chosen).map(|(pack, _)| *pack);
+        skipped.filter(|pack| u64::from(distance(from, pack)) < slice_width(percent)).collect()
     }
 
     /// Chooses one pack if the sample is empty.
-    fn choose_spare(&mut self) -> Option<ObjectName> {
+    fn choose_fallback(&mut self) -> Option<ObjectName> {
         let is_partial = matches!(self.read, ReadData::Sample(_) | ReadData::Slice { percent: 1.., .. });
-        let is_empty = is_partial && !self.chosen.values().any(|chosen| *chosen);
-        let spare = self.spare.filter(|_| is_empty)?;
-        self.chosen.insert(spare, true);
-        Some(spare)
+        if !is_partial || self.chosen.values().any(|is_chosen| *is_chosen) {
+            return None;
+        }
+        let fallback = self.fallback?;
+        self.chosen.insert(fallback, true);
+        Some(fallback)
     }
 
     /// Notes a damaged pack, so that the next slice reads it again.
@@ -133,15 +144,16 @@ impl Chooser {
         if let ReadData::Slice { from, .. } = self.read
             && self.is_chosen(pack)
         {
-            self.first_damaged = self.first_damaged.into_iter().chain([distance(from, pack)]).min();
+            let position = distance(from, pack);
+            self.first_damaged = Some(self.first_damaged.map_or(position, |first| first.min(position)));
         }
     }
 
     /// The position at which the next slice starts: that of the first damaged pack, or else after all that were read.
     pub fn next_slice(&self) -> Option<u32> {
         let ReadData::Slice { from, percent: percent @ 1.., .. } = self.read else { return None };
-        let after_spare = self.spare.map_or(0, |spare| u64::from(distance(from, &spare)) + 1);
-        let advance = self.first_damaged.map_or(slice_width(percent).max(after_spare), u64::from);
+        let after_fallback = self.fallback.map_or(0, |fallback| u64::from(distance(from, &fallback)) + 1);
+        let advance = self.first_damaged.map_or(slice_width(percent).max(after_fallback), u64::from);
         // The cast wraps, as positions do.
         Some(from.wrapping_add(advance as u32))
     }
@@ -159,7 +171,7 @@ fn slice_width(percent: u8) -> u64 {
 }
 
 /// A random number in `0.0..1.0`.
-fn unit(rng: &dyn Rng) -> f64 {
+fn random_fraction(rng: &dyn Rng) -> f64 {
     let mut bytes = [0; 4];
     rng.fill(&mut bytes);
     f64::from(u32::from_le_bytes(bytes)) / (f64::from(u32::MAX) + 1.0)
@@ -182,21 +194,21 @@ mod tests {
     fn sample_size_matches_the_fraction_for_any_seed() {
         for start in 0..50 {
             let rng = CountingRng(AtomicU64::new(start * 1000));
-            let mut chooser = Chooser::new(ReadData::Sample(0.05), &rng);
-            let chosen = (0..200).filter(|number| chooser.choose(&pack(*number), &rng) == Choice::Chosen).count();
+            let mut sampler = PackSampler::new(ReadData::Sample(0.05), &rng);
+            let chosen = (0..200).filter(|number| sampler.choose(&pack(*number), &rng) == Choice::Chosen).count();
             assert!((9..=11).contains(&chosen), "{chosen}");
-            assert_eq!(chooser.choose_spare(), None);
+            assert_eq!(sampler.choose_fallback(), None);
         }
     }
 
     /// The packs that a slice reads, and the start of the next slice.
     fn slice(packs: &[ObjectName], from: u32, percent: u8) -> (Vec<ObjectName>, u32) {
         let rng = CountingRng(AtomicU64::new(0));
-        let mut chooser = Chooser::new(ReadData::Slice { from, percent, bytes_min: 0 }, &rng);
+        let mut sampler = PackSampler::new(ReadData::Slice { from, percent, bytes_min: 0 }, &rng);
         let mut read = packs.to_vec();
-        read.retain(|pack| chooser.choose(pack, &rng) == Choice::Chosen);
-        read.extend(chooser.choose_more(1));
-        (read, chooser.next_slice().unwrap())
+        read.retain(|pack| sampler.choose(pack, &rng) == Choice::Chosen);
+        read.extend(sampler.choose_more(1));
+        (read, sampler.next_slice().unwrap())
     }
 
     fn hashed_packs(numbers: std::ops::Range<u32>) -> Vec<ObjectName> {
@@ -241,10 +253,10 @@ mod tests {
         let mut taken = [0; 3];
         for start in 0..600 {
             let rng = CountingRng(AtomicU64::new(start * 1000));
-            let mut chooser = Chooser::new(ReadData::Sample(0.001), &rng);
+            let mut sampler = PackSampler::new(ReadData::Sample(0.001), &rng);
             let chosen: Vec<u8> =
-                (0..3).filter(|number| chooser.choose(&pack(*number), &rng) == Choice::Chosen).collect();
-            let taken_now = chosen.first().copied().or(chooser.choose_spare().map(|name| name.hash.0[0]));
+                (0..3).filter(|number| sampler.choose(&pack(*number), &rng) == Choice::Chosen).collect();
+            let taken_now = chosen.first().copied().or(sampler.choose_fallback().map(|name| name.hash.0[0]));
             taken[usize::from(taken_now.unwrap())] += 1;
         }
         assert!(taken.iter().all(|count| *count > 120), "{taken:?}");
