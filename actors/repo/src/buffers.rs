@@ -63,7 +63,9 @@ mod tests {
     #[test]
     fn pool_reuses_buffers_up_to_its_limit() {
         let buffers = Buffers::new(2);
-        (1..=3).for_each(|len| buffers.give(vec![0; len]));
+        for len in 1..=3 {
+            buffers.give(vec![0; len]);
+        }
         assert_eq!([buffers.take().len(), buffers.take().len(), buffers.take().len()], [2, 1, 0]);
     }
 

@@ -51,27 +51,39 @@ pub async fn search_path(
         }
         for snapshot in join_all(reads).await {
             let manifest = match snapshot {
+                Ok(snapshot) => snapshot.manifest,
                 Err(_) if found.first.is_some() => return Ok(found),
-                snapshot => snapshot?.manifest,
+                Err(error) => return Err(error),
             };
+            // Every snapshot has the root.
             if names.is_empty() {
                 return Ok(PathSearch { first: Some(position), whole: Some(position), behind_link: None });
             }
-            let is_covered = manifest.paths.iter().any(|source| {
-                crate::spelling::starts_with(path, Path::new(&paths::os(source)), protocol::path::is_windows(path))
-            });
-            if is_covered || found.first.is_none() {
-                let entry = match view.trees.find(manifest.directory(), &names).await {
-                    Err(_) if found.first.is_some() => return Ok(found),
-                    entry => entry?,
-                };
-                if found.first.is_none()
-                    && let Some(real) = real_path(&view, &manifest, path, entry.as_ref()).await?
-                {
-                    return Ok(PathSearch { behind_link: Some((position, real)), ..found });
-                }
-                found.first = found.first.or(entry.is_some().then_some(position));
-                if entry.is_some_and(|entry| is_covered && !was_unreadable(&manifest, &entry.what, path)) {
+
+            let ignores_case = protocol::path::is_windows(path);
+            let is_in_source = manifest
+                .paths
+                .iter()
+                .any(|source| crate::spelling::starts_with(path, Path::new(&paths::os(source)), ignores_case));
+            // Once the path is found, only a snapshot that has all of it is of interest.
+            if found.first.is_some() && !is_in_source {
+                position += 1;
+                continue;
+            }
+
+            let entry = match view.trees.find(manifest.directory(), &names).await {
+                Ok(entry) => entry,
+                Err(_) if found.first.is_some() => return Ok(found),
+                Err(error) => return Err(error),
+            };
+            if found.first.is_none()
+                && let Some(real) = real_path(&view, &manifest, path, entry.as_ref()).await?
+            {
+                return Ok(PathSearch { behind_link: Some((position, real)), ..found });
+            }
+            if let Some(entry) = entry {
+                found.first.get_or_insert(position);
+                if is_in_source && !was_unreadable(&manifest, &entry.what, path) {
                     return Ok(PathSearch { whole: Some(position), ..found });
                 }
             }

@@ -7,7 +7,7 @@
 
 use env::{
     client_files,
-    files::{Directory, Kind, Metadata, Name, Names},
+    files::{Directory, Kind, Name, Names},
 };
 use protocol::path::OsStr;
 
@@ -112,30 +112,40 @@ pub struct DataDir {
 impl DataDir {
     /// Examines a directory. With its sorted `names`, an ordinary one costs no system call. Blocks.
     pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<Self> {
+        let mut candidates = ROLES.iter().filter(|role| names.is_none_or(|names| role.is_suggested_by(names)));
+        candidates.find_map(|role| Self::recognize_as(role, directory, names))
+    }
+
+    /// Tests whether a directory has the files of one role, and whether their owner can be trusted.
+    fn recognize_as(role: &'static Role, directory: &dyn Directory, names: Option<&Names>) -> Option<Self> {
         let stat_any = |name: &str| {
-            let is_listed = names.is_none_or(|names| names.has(name.as_ref()));
-            directory.stat_cached(Name::new(name).ok().filter(|_| is_listed)?).ok()
-        };
-        let stat = |name: &str| stat_any(name).filter(|found| is_of_expected_type(name, found.kind == Kind::File));
-        ROLES.iter().filter(|role| names.is_none_or(|names| role.is_suggested_by(names))).find_map(|role| {
-            let anchor = stat(role.anchor).filter(|found| found.len > 0)?;
-            let is_lock = |found: Metadata| found.len == 0;
-            let has_lock = role.locks.is_empty() || role.locks.iter().any(|name| stat(name).is_some_and(is_lock));
-            if !has_lock || role.companions.iter().filter_map(|name| stat(name)).count() < COMPANIONS_MIN {
+            if names.is_some_and(|names| !names.has(name.as_ref())) {
                 return None;
             }
+            directory.stat_cached(Name::new(name).ok()?).ok()
+        };
+        let stat = |name: &str| stat_any(name).filter(|found| is_of_expected_type(name, found.kind == Kind::File));
 
-            let found = directory.metadata().ok()?;
-            let is_private = !found.is_shared(|| directory.xattrs()) && [0, found.uid].contains(&anchor.uid);
-            let owns_keys = || {
-                role.keys
-                    .iter()
-                    .chain(role.irreplaceable)
-                    .filter_map(|name| stat_any(name))
-                    .all(|key| key.uid == anchor.uid)
-            };
-            (is_private || owns_keys()).then_some(Self { role, is_whole: role.is_whole && is_private })
-        })
+        let anchor = stat(role.anchor).filter(|found| found.len > 0)?;
+        let is_lock = |name: &str| stat(name).is_some_and(|found| found.len == 0);
+        let has_lock = role.locks.is_empty() || role.locks.iter().any(|name| is_lock(name));
+        if !has_lock {
+            return None;
+        }
+        let companions = role.companions.iter().filter_map(|name| stat(name));
+        if companions.count() < COMPANIONS_MIN {
+            return None;
+        }
+
+        let metadata = directory.metadata().ok()?;
+        let is_private = !metadata.is_shared(|| directory.xattrs()) && [0, metadata.uid].contains(&anchor.uid);
+        if !is_private {
+            let mut keys = role.keys.iter().chain(role.irreplaceable).filter_map(|name| stat_any(name));
+            if keys.any(|key| key.uid != anchor.uid) {
+                return None;
+            }
+        }
+        Some(Self { role, is_whole: role.is_whole && is_private })
     }
 
     /// Whether backups leave out an entry.

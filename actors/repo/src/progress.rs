@@ -253,7 +253,9 @@ mod tests {
         let progress = Progress::default();
         for (files, most) in [(5, 5), (3, 5), (7, 7)] {
             progress.walk_again();
-            (0..files).for_each(|_| progress.files.add(1));
+            for _ in 0..files {
+                progress.files.add(1);
+            }
             assert_eq!(progress.files.get(), most);
         }
     }

@@ -40,7 +40,7 @@ async fn assert_comes_back(world: &World, target: &str) {
     let restored = world.restore(Some("/src"), target).await.unwrap();
     assert_eq!(restored.problems.count, 0, "{:?}", restored.problems);
     assert_eq!(world.files.seen("/src"), world.files.seen(target));
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]
@@ -96,7 +96,9 @@ async fn new_device_numbers_after_reboot_change_no_tree() {
     world.files.hard_link("/src/1/1".as_ref(), "/src/2/same".as_ref()).unwrap();
     let renumber = |world: &World, device| {
         let all: Vec<_> = world.files.seen("/src").into_keys().map(|path| Path::new("/src").join(path)).collect();
-        all.iter().for_each(|path| world.files.change(path, |metadata| metadata.device = device));
+        for path in &all {
+            world.files.change(path, |metadata| metadata.device = device);
+        }
     };
     renumber(&world, 70);
     world.backup(SOURCE).await;
@@ -143,7 +145,7 @@ async fn the_holes_of_a_huge_file_cost_nothing() {
     let opens = world.files.opens();
     let second = world.backup(SOURCE).await;
     assert_eq!((world.files.opens() - opens, second.stats.files_unchanged), (0, 2));
-    assert!(world.verify(false).await.is_sound());
+    assert!(world.verify_metadata().await.is_sound());
 
     // Change only the end. The rest is deduplicated or still a hole.
     let pieces = [(0, noise(1, 100_000)), (5 << 30, noise(2, 3 << 20)), (TIB - 4096, noise(4, 4096))];
@@ -388,7 +390,7 @@ proptest! {
                 let restored = world.restore(Some("/src"), target).await.unwrap();
                 prop_assert_eq!(restored.problems.count, 0);
                 prop_assert_eq!(world.files.seen("/src"), world.files.seen(target));
-                prop_assert!(world.verify(true).await.is_sound());
+                prop_assert!(world.verify_all_data().await.is_sound());
                 world.backup(SOURCE).await;
             }
             Ok(())

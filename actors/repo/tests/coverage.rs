@@ -26,7 +26,9 @@ fn patterns(patterns: &[&str]) -> Rules {
 
 fn world_with(paths: &[&str]) -> World {
     let world = World::new();
-    paths.iter().for_each(|path| world.files.write(path, "content"));
+    for path in paths {
+        world.files.write(path, "content");
+    }
     world
 }
 
@@ -35,9 +37,9 @@ async fn link_in_place_of_stored_data_is_reported_until_somebody_decides() {
     let mut world = world_with(&["/src/config", "/src/inside/f", "/src/mail", "/src/music/f", "/src/photos/f"]);
     let rules = Rules::default();
     back_up(&mut world, &["/src"], &rules).await;
-    ["/disk/mail", "/disk/music/f", "/disk/photos/f", "/src/new/f"]
-        .iter()
-        .for_each(|it| world.files.write(it, "content"));
+    for path in ["/disk/mail", "/disk/music/f", "/disk/photos/f", "/src/new/f"] {
+        world.files.write(path, "content");
+    }
     world.files.write("/usr/share/config", "content");
     for (name, target) in [
         ("config", "/usr/share/config"),
@@ -79,7 +81,9 @@ async fn file_that_outgrows_the_limit_and_new_exclusions_are_reported_once() {
     let limit = Rules { largest_file: Some(10), if_present: vec![".nobackup".into()], ..Rules::default() };
     back_up(&mut world, &["/src"], &limit).await;
     world.files.write("/src/mailbox", "more than ten bytes");
-    ["/src/marked/.nobackup", "/src/never.iso"].iter().for_each(|path| world.files.write(path, ""));
+    for path in ["/src/marked/.nobackup", "/src/never.iso"] {
+        world.files.write(path, "");
+    }
 
     let rules = Rules { patterns: vec!["*.iso".into()], ..limit };
     let (outcome, warnings) = back_up(&mut world, &["/src"], &rules).await;

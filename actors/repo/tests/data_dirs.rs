@@ -33,7 +33,9 @@ async fn backup_leaves_out_the_keys_of_every_role() {
     let mut world = World::new();
     write_roles(&world, "/src", "x");
     // Scripts that happen to have these names.
-    ["backup", "client", "enroll"].iter().for_each(|name| world.files.write(format!("/src/bin/{name}"), "x"));
+    for name in ["backup", "client", "enroll"] {
+        world.files.write(format!("/src/bin/{name}"), "x");
+    }
     assert_eq!(world.backup(&["/src"]).await.problems.count, 0);
     world.restore(Some("/src"), "/out").await.unwrap();
     let expected = [

@@ -26,9 +26,13 @@ fn write_encrypted(world: &World, suffix: &str) {
 /// A machine whose documents were backed up, and then replaced by encrypted files with this suffix.
 async fn attacked(suffix: &str) -> World {
     let mut world = World::with_chunker(CHUNKER);
-    (0..FILES).for_each(|number| world.files.write(document(number), format!("Letter {number}\n").repeat(100)));
+    for number in 0..FILES {
+        world.files.write(document(number), format!("Letter {number}\n").repeat(100));
+    }
     world.backup(SOURCE).await;
-    (0..FILES).for_each(|number| world.files.unlink(document(number)));
+    for number in 0..FILES {
+        world.files.unlink(document(number));
+    }
     write_encrypted(&world, suffix);
     world
 }
@@ -60,7 +64,9 @@ async fn encrypted_files_count_once_and_not_again_when_they_are_renamed() {
     let first = world.backup(SOURCE).await;
     assert_eq!(count(&world, &first).await, FILES);
 
-    (0..FILES).for_each(|number| world.files.unlink(document(number)));
+    for number in 0..FILES {
+        world.files.unlink(document(number));
+    }
     write_encrypted(&world, ".old");
     let renamed = world.backup(SOURCE).await;
     assert_eq!(count(&world, &renamed).await, 0);

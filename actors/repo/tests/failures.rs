@@ -193,7 +193,7 @@ async fn a_damaged_commit_is_named() {
     let error = world.restore(None, "/out").await.unwrap_err();
     assert_eq!(error.kind, Kind::Corrupt);
     assert!(error.message.contains(&path), "{error:?}");
-    let report = world.verify(false).await;
+    let report = world.verify_metadata().await;
     assert_eq!((report.damages_count, report.damages[0].object.as_str()), (1, path.as_str()));
     // The next backup reads everything again, and is whole.
     let second = world.backup(&["/src"]).await;
@@ -209,7 +209,7 @@ async fn a_damaged_segment_is_named() {
     world.cache.pages.lock().unwrap().clear();
     let path = world.objects.paths("/index/").remove(0);
     world.objects.damage(&path, |bytes| bytes[200] ^= 1);
-    let report = world.verify(false).await;
+    let report = world.verify_metadata().await;
     assert!(report.damages.iter().any(|damage| damage.object == path), "{report:?}");
     let outcome = world.restore(None, "/out").await.unwrap();
     assert!(outcome.problems.count > 0);
@@ -225,7 +225,7 @@ async fn a_damaged_block_of_a_segment_costs_savings_but_no_backup() {
     world.cache.pages.lock().unwrap().clear();
     let path = world.objects.paths("/index/").remove(0);
     world.objects.damage(&path, |bytes| *bytes.last_mut().unwrap() ^= 1);
-    let report = world.verify(false).await;
+    let report = world.verify_metadata().await;
     assert!(report.damages.iter().any(|damage| damage.object == path), "{report:?}");
     // Without its index the parent cannot be read either: everything is stored again.
     let second = world.backup(&["/src"]).await;
@@ -243,9 +243,9 @@ async fn a_damaged_pack_costs_the_files_in_it_and_no_others() {
     let data = packs.iter().max_by_key(|path| world.objects.bytes(path)).unwrap().clone();
     world.objects.damage(&data, |bytes| flip(bytes));
 
-    let structure = world.verify(false).await;
+    let structure = world.verify_metadata().await;
     assert!(structure.is_sound(), "the structure is whole: {structure:?}");
-    let report = world.verify(true).await;
+    let report = world.verify_all_data().await;
     assert_eq!((report.damages_count, report.damages[0].object.as_str()), (1, data.as_str()));
     assert_eq!(report.damages[0].files.len(), 1, "{report:?}");
 
@@ -256,7 +256,7 @@ async fn a_damaged_pack_costs_the_files_in_it_and_no_others() {
     assert!(problem.reason.contains(&data), "{problem:?}");
 
     world.objects.remove(&data);
-    let report = world.verify(false).await;
+    let report = world.verify_metadata().await;
     assert!(report.damages.iter().any(|damage| damage.object == data && damage.files.len() > 1));
     let outcome = world.restore(Some("/src"), "/out2").await.unwrap();
     assert_eq!((outcome.files, outcome.problems.count), (0, 60));
@@ -307,7 +307,7 @@ async fn a_damaged_tree_is_reported_and_the_rest_restored() {
     let first = packs.iter().filter(|path| path.contains("/000000010000000000000001-"));
     let tree = first.min_by_key(|path| world.objects.bytes(path)).unwrap().clone();
     world.objects.damage(&tree, |bytes| bytes[100] ^= 1);
-    assert!(!world.verify(false).await.is_sound());
+    assert!(!world.verify_metadata().await.is_sound());
     assert_eq!(world.restore(None, "/out").await.unwrap().problems.count, 0);
     assert_eq!(world.files.read("/out/other/file"), b"fine");
 }
@@ -316,7 +316,9 @@ async fn a_damaged_tree_is_reported_and_the_rest_restored() {
 async fn a_damaged_part_of_a_directory_costs_what_is_in_it() {
     const FILES: usize = 3000;
     let mut world = World::new();
-    (0..FILES).for_each(|number| world.files.write(format!("/src/f{number:04}"), [7; 1000]));
+    for number in 0..FILES {
+        world.files.write(format!("/src/f{number:04}"), [7; 1000]);
+    }
     world.backup(&["/src"]).await;
     world.cache.pages.lock().unwrap().clear();
     let tree = world.objects.paths("/pack/").into_iter().max_by_key(|path| world.objects.bytes(path)).unwrap();

@@ -63,7 +63,9 @@ fn kept_by_git(directory: &Path, ignore_files: &[(&str, String)]) -> BTreeSet<St
 async fn kept_by_backup(ignore_files: &[(&str, String)]) -> BTreeSet<String> {
     let mut world = World::new();
     let source = Path::new("/src");
-    files().iter().for_each(|path| world.files.write(source.join(path), ""));
+    for path in files().iter() {
+        world.files.write(source.join(path), "");
+    }
     for (parent, text) in ignore_files {
         world.files.write(source.join(parent).join(".nuthatchignore"), text.clone());
     }
@@ -87,8 +89,12 @@ fn ignore_files_agree_with_git() {
     let initialized =
         git(directory.path()).args(["init", "--quiet", "--template="]).status().expect("git is installed");
     assert!(initialized.success());
-    DIRECTORIES.iter().for_each(|path| fs::create_dir(directory.path().join(path)).unwrap());
-    files().iter().for_each(|path| fs::write(directory.path().join(path), "").unwrap());
+    for path in DIRECTORIES.iter() {
+        fs::create_dir(directory.path().join(path)).unwrap();
+    }
+    for path in files().iter() {
+        fs::write(directory.path().join(path), "").unwrap();
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let text = || {
         let lines = proptest::collection::vec(line(), 0..8);

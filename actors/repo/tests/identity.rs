@@ -40,7 +40,7 @@ async fn everything_comes_back() {
     assert_eq!(restored.problems.count, 0, "{:?}", restored.problems);
     assert_eq!(world.files.seen("/home/u"), world.files.seen("/out/home/u"));
     assert_eq!(world.files.seen("/etc"), world.files.seen("/out/etc"));
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 /// Current readers must accept padding, which future writers may add to hide chunk lengths.
@@ -112,13 +112,13 @@ async fn a_huge_directory_and_a_long_file_have_indirect_lists() {
     world.backup(&["/d"]).await;
     world.restore(Some("/d"), "/out").await.unwrap();
     assert_eq!(world.files.seen("/d"), world.files.seen("/out"));
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 
     let opens = world.files.opens();
     let second = world.backup(&["/d"]).await;
     assert_eq!(world.files.opens(), opens, "unchanged files are not opened");
     assert_eq!((second.stats.files_unchanged, second.stats.packs), (5001, 0));
-    assert!(world.verify(false).await.is_sound());
+    assert!(world.verify_metadata().await.is_sound());
 }
 
 #[tokio::test]
@@ -194,7 +194,7 @@ proptest! {
             let restored = world.restore(Some("/src"), "/out").await.unwrap();
             prop_assert_eq!(restored.problems.count, 0);
             prop_assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
-            prop_assert!(world.verify(true).await.is_sound());
+            prop_assert!(world.verify_all_data().await.is_sound());
             Ok(())
         })?;
     }

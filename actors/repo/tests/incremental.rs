@@ -27,7 +27,7 @@ async fn unchanged_files_are_not_opened_and_little_is_fetched() {
     assert_eq!((second.stats.files_unchanged, second.stats.bytes_read, second.stats.chunks_new), (200, 0, 0));
     assert_eq!(world.objects.puts.load(Ordering::SeqCst) - puts, 1, "only the commit is written");
     assert_eq!(world.objects.gets.load(Ordering::SeqCst) - gets, 2, "the parent's commit, and that it is there");
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn one_change_costs_one_change() {
     assert!(second.stats.bytes_stored < first.stats.bytes_stored / 20, "{:?}", second.stats);
     world.restore(Some("/src"), "/out").await.unwrap();
     assert_eq!(world.files.seen("/src"), world.files.seen("/out"));
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn a_large_file_that_changed_is_stored_by_its_changes() {
     let second = world.backup(SOURCE).await;
     assert_eq!(second.stats.bytes_read, (20 << 20) + 3000);
     assert!(second.stats.bytes_new < first.stats.bytes_new / 50, "{:?}", second.stats);
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 /// The chunks are long enough for their boundaries to be predicted, and the file spans several batches.

@@ -33,18 +33,24 @@ impl Journal for Recorder {
     }
 }
 
-/// Runs a backup that fails at PUT number `put`, counted from 0. Returns the uncommitted packs.
-async fn interrupt(world: &World, lease: u64, put: usize) -> Vec<StoredPack> {
+struct Interruption {
+    lease: u64,
+    /// The number of the first PUT that fails, counted from 0.
+    at_put: usize,
+}
+
+/// Runs a backup that fails, and returns its uncommitted packs.
+async fn interrupt(world: &World, Interruption { lease, at_put }: Interruption) -> Vec<StoredPack> {
     let journal = Arc::new(Recorder::default());
     let mut job = job_under(world, lease, &[]);
     job.journal = journal.clone();
     job.uploads = Some(1);
     let puts = world.objects.puts.load(std::sync::atomic::Ordering::SeqCst);
-    *world.objects.fail_put_from.lock().unwrap() = Some((puts + put, RepoError::new(Kind::Retry, "gone")));
+    *world.objects.fail_put_from.lock().unwrap() = Some((puts + at_put, RepoError::new(Kind::Retry, "gone")));
     assert_eq!(world.try_backup(job).await.unwrap_err().kind, Kind::Retry);
     *world.objects.fail_put_from.lock().unwrap() = None;
     let left = journal.0.lock().unwrap().clone();
-    assert_eq!(left.len(), put.min(3));
+    assert_eq!(left.len(), at_put.min(3));
     left
 }
 
@@ -81,8 +87,8 @@ async fn packs_of_ended_leases_are_not_uploaded_again() {
     // Dead after one pack of contents, and just before the commit.
     for put in [1, 3] {
         let mut world = world();
-        let mut left = interrupt(&world, 1, put).await;
-        left.extend(interrupt(&world, 2, 0).await);
+        let mut left = interrupt(&world, Interruption { lease: 1, at_put: put }).await;
+        left.extend(interrupt(&world, Interruption { lease: 2, at_put: 0 }).await);
         let stored = packs_len(&world);
         let mut job = job_under(&world, 3, &[1, 2]);
         job.left = left;
@@ -97,14 +103,14 @@ async fn packs_of_ended_leases_are_not_uploaded_again() {
             assert_eq!(outcome.facts.segments.len(), 1, "one for all that is adopted");
         }
         same_as_source(&world, "/out").await;
-        assert!(world.verify(true).await.is_sound());
+        assert!(world.verify_all_data().await.is_sound());
     }
 }
 
 #[tokio::test]
 async fn adopted_packs_are_available_to_the_next_backup() {
     let mut world = world();
-    let left = interrupt(&world, 1, 2).await;
+    let left = interrupt(&world, Interruption { lease: 1, at_put: 2 }).await;
     let mut job = job_under(&world, 2, &[1]);
     job.left = left;
     let outcome = world.try_backup(job).await.unwrap();
@@ -118,7 +124,7 @@ async fn adopted_packs_are_available_to_the_next_backup() {
 #[tokio::test]
 async fn backup_resumes_only_from_leases_in_the_view() {
     let world = world();
-    let left = interrupt(&world, 1, 2).await;
+    let left = interrupt(&world, Interruption { lease: 1, at_put: 2 }).await;
     let mut job = job_under(&world, 2, &[7]);
     job.left = left.clone();
     assert!(world.try_backup(job).await.unwrap().stats.bytes_new >= FILES * FILE_LEN as u64);
@@ -130,13 +136,13 @@ async fn backup_resumes_only_from_leases_in_the_view() {
         .collect();
     job.left = left;
     let outcome = world.try_backup(job).await.unwrap();
-    assert!(outcome.stats.bytes_new >= FILES * FILE_LEN as u64, "doubted beats all");
+    assert!(outcome.stats.bytes_new >= FILES * FILE_LEN as u64, "a suspect pack is never reused");
 }
 
 #[tokio::test]
 async fn packs_that_are_lost_or_damaged_are_stored_again() {
     let mut world = world();
-    let mut left = interrupt(&world, 1, 3).await;
+    let mut left = interrupt(&world, Interruption { lease: 1, at_put: 3 }).await;
     let path = |left: &StoredPack| {
         let hash = left.pack.name.hash.to_string();
         world.objects.paths("/pack/").into_iter().find(|path| path.ends_with(&hash)).unwrap()
@@ -161,7 +167,7 @@ async fn packs_that_are_lost_or_damaged_are_stored_again() {
 #[tokio::test]
 async fn store_error_while_adopting_packs_fails_the_backup() {
     let world = world();
-    let left = interrupt(&world, 1, 2).await;
+    let left = interrupt(&world, Interruption { lease: 1, at_put: 2 }).await;
     *world.objects.fail_gets.lock().unwrap() = Some(RepoError::new(Kind::Retry, "no answer"));
     let mut job = job_under(&world, 2, &[1]);
     job.left = left;
@@ -171,7 +177,7 @@ async fn store_error_while_adopting_packs_fails_the_backup() {
 #[tokio::test]
 async fn loss_of_an_adopted_pack_prevents_the_commit() {
     let mut world = world();
-    let left = interrupt(&world, 1, 3).await;
+    let left = interrupt(&world, Interruption { lease: 1, at_put: 3 }).await;
     let is_index = |prefix: &ObjectPrefix| matches!(prefix, ObjectPrefix::Index(_));
     world.context.objects = Arc::new(Exchanged(world.objects.clone(), is_index, |_| false));
     let mut job = job_under(&world, 2, &[1]);
@@ -211,7 +217,7 @@ async fn a_long_backup_is_a_chain_of_parts() {
     let reach: Vec<u64> = parts.iter().map(|part| part.stats.bytes_source).collect();
     assert!(reach.is_sorted_by(|a, b| a < b), "{reach:?}");
     same_as_source(&world, "/out").await;
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]

@@ -22,12 +22,18 @@ fn rollback_journal() -> Vec<u8> {
     [&b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"[..], &[1; 512]].concat()
 }
 
+#[derive(PartialEq)]
+enum Wal {
+    Present,
+    Absent,
+}
+
 /// A world whose snapshot has a database, with or without a WAL.
-async fn backed_up(has_wal: bool) -> World {
+async fn backed_up(stored_wal: Wal) -> World {
     let mut world = World::new();
     world.files.write(DATABASE, database("old"));
     world.files.write("/src/data/app.db-notes", "sorts between the database and its WAL");
-    if has_wal {
+    if stored_wal == Wal::Present {
         world.files.write(WAL, wal("old"));
     }
     world.backup(&["/src"]).await;
@@ -70,7 +76,7 @@ fn exists(world: &World, path: &str) -> bool {
 async fn newer_journal_is_reported_from_every_starting_point() {
     for (path, target) in [(Some("/src"), "/src"), (Some("/src/data"), "/src/data"), (Some(DATABASE), "/src/data")] {
         for (name, content) in [("app.db-wal", wal("new")), ("app.db-journal", rollback_journal())] {
-            let world = backed_up(false).await;
+            let world = backed_up(Wal::Absent).await;
             let journal = format!("/src/data/{name}");
             // The database itself is unchanged, as it is until the next checkpoint.
             world.files.write(&journal, content.clone());
@@ -84,7 +90,7 @@ async fn newer_journal_is_reported_from_every_starting_point() {
 #[tokio::test]
 async fn journal_is_reported_in_every_mode_that_restores_the_database() {
     for overwrite in [Overwrite::Never, Overwrite::IfNewer, Overwrite::IfChanged, Overwrite::Always] {
-        let world = backed_up(false).await;
+        let world = backed_up(Wal::Absent).await;
         world.files.write(DATABASE, database("newer"));
         world.files.write(WAL, wal("new"));
         let outcome = restore(&world, in_place(&world, overwrite)).await;
@@ -99,7 +105,7 @@ async fn journal_is_reported_in_every_mode_that_restores_the_database() {
 #[tokio::test]
 async fn journal_of_the_snapshot_is_reported_only_if_another_version_stays() {
     let both = "restore app.db and app.db-wal again";
-    let world = backed_up(true).await;
+    let world = backed_up(Wal::Present).await;
     let only_database = || job(&world, Some(DATABASE), "/src/data", Overwrite::Always);
     assert_eq!(restore(&world, only_database()).await.problems.count, 0);
     world.files.unlink(DATABASE);
@@ -121,13 +127,13 @@ async fn journal_of_the_snapshot_is_reported_only_if_another_version_stays() {
 #[tokio::test]
 async fn harmless_files_are_not_reported() {
     for (path, content) in [(WAL, Vec::new()), (WAL, wal("")), ("/src/data/app.db-journal", vec![0; 512])] {
-        let world = backed_up(false).await;
+        let world = backed_up(Wal::Absent).await;
         world.files.write(path, content);
         world.files.write("/src/data/app.db-notes-journal", "a diary, and no database");
         assert_eq!(restore(&world, in_place(&world, Overwrite::Always)).await.problems.count, 0, "{path}");
     }
 
-    let world = backed_up(false).await;
+    let world = backed_up(Wal::Absent).await;
     world.files.write(WAL, wal("new"));
     let mut without_database = in_place(&world, Overwrite::Always);
     without_database.options.selection.exclude = vec!["app.db".into()];
@@ -137,7 +143,7 @@ async fn harmless_files_are_not_reported() {
 #[tokio::test]
 async fn kept_database_does_not_get_the_journal_of_the_snapshot() {
     for overwrite in [Overwrite::Never, Overwrite::IfNewer] {
-        let world = backed_up(true).await;
+        let world = backed_up(Wal::Present).await;
         // An interrupted restore has left the snapshot's database, which needs its WAL.
         world.files.unlink(WAL);
         restore(&world, in_place(&world, overwrite)).await;
@@ -159,7 +165,7 @@ async fn mirror(world: &World, job: RestoreJob) -> bool {
 
 #[tokio::test]
 async fn deletion_removes_a_journal_only_if_its_database_is_restored() {
-    let world = backed_up(false).await;
+    let world = backed_up(Wal::Absent).await;
     world.files.write(DATABASE, database("newer"));
     world.files.write(WAL, wal("new"));
     let excluding = |pattern: &str| {
@@ -178,7 +184,7 @@ async fn deletion_removes_a_journal_only_if_its_database_is_restored() {
 
 #[tokio::test]
 async fn journal_of_a_database_that_the_snapshot_lacks_is_deleted_only_with_it() {
-    let world = backed_up(false).await;
+    let world = backed_up(Wal::Absent).await;
     world.files.write("/src/data/new.db", database("new"));
     world.files.write("/src/data/new.db-notes", "sorts between the database and its WAL");
     world.files.write("/src/data/new.db-wal", wal("new"));
@@ -193,7 +199,7 @@ async fn journal_of_a_database_that_the_snapshot_lacks_is_deleted_only_with_it()
 
 #[tokio::test]
 async fn deletion_covers_a_stale_journal_in_a_target_of_another_case() {
-    let world = backed_up(false).await;
+    let world = backed_up(Wal::Absent).await;
     world.files.write("/C:/Out/data/app.db-wal", wal("new"));
     world.files.set_system(System::Windows);
     let into = |target: &str| job(&world, Some("/src"), target, Overwrite::Always);
@@ -226,7 +232,7 @@ async fn database_that_a_power_failure_truncated_gets_its_journal() {
 #[tokio::test]
 async fn empty_journal_that_is_kept_in_place_of_the_snapshots_is_reported() {
     for content in [Vec::new(), wal("")] {
-        let world = backed_up(true).await;
+        let world = backed_up(Wal::Present).await;
         world.files.unlink(DATABASE);
         world.files.write(WAL, content);
         // The second restore finds the database in place.
@@ -239,7 +245,7 @@ async fn empty_journal_that_is_kept_in_place_of_the_snapshots_is_reported() {
 #[tokio::test]
 async fn restore_of_one_database_file_names_the_wal_that_it_leaves_behind() {
     for has_wal in [true, false] {
-        let world = backed_up(has_wal).await;
+        let world = backed_up(if has_wal { Wal::Present } else { Wal::Absent }).await;
         let progress = Arc::new(repo::Progress::default());
         let job = job(&world, Some(DATABASE), "/out", Overwrite::Never);
         repo::restore(world.context.clone(), job, progress.clone()).await.unwrap();

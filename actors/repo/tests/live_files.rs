@@ -97,9 +97,13 @@ async fn always_read_finds_changes_that_leave_the_times_alone() {
     ] {
         let mut world = World::new();
         let names = ["disk.hc", "note"];
-        names.iter().for_each(|name| world.files.write(format!("/src/vault/{name}"), "old"));
+        for name in &names {
+            world.files.write(format!("/src/vault/{name}"), "old");
+        }
         world.backup(&["/src"]).await;
-        names.iter().for_each(|name| world.files.store(format!("/src/vault/{name}"), 0, b"new"));
+        for name in &names {
+            world.files.store(format!("/src/vault/{name}"), 0, b"new");
+        }
         let always_read = patterns.iter().map(ToString::to_string).collect();
         let rules = machine_wide(Rules { always_read, ..Rules::default() });
         let outcome = world.try_backup(BackupJob { rules, ..world.job(&["/src"]) }).await.unwrap();

@@ -100,7 +100,7 @@ async fn comes_back(world: &World, is_stream: bool, target: &str) {
     } else {
         assert_eq!(world.files.seen("/src"), world.files.seen(format!("{target}/src")))
     }
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn a_file_that_takes_many_parts_is_read_once() {
     world.restore(None, "/part").await.unwrap();
     assert_eq!(world.files.read("/part/src/a"), noise(1, 100_000));
     assert!(world.files.metadata("/part/src/d/huge".as_ref()).is_err());
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
     world.history = whole;
 
     // The next backup finds every file unchanged.
@@ -174,7 +174,9 @@ async fn assert_parts_need_all_chunks(world: &World, parts: &[Outcome]) {
         while let Some(node) = waiting.pop() {
             let needs = &nodes[&node];
             waiting.extend(&needs.nodes);
-            needs.chunks.iter().for_each(|id| _ = chunks.remove(id));
+            for id in &needs.chunks {
+                chunks.remove(id);
+            }
         }
         assert!(chunks.is_empty(), "part {number} needs {} chunks that nothing names", chunks.len());
     }
@@ -228,7 +230,7 @@ async fn an_import_outlasts_its_leases_and_a_second_one_stores_nothing() {
     for (path, content) in imported_files() {
         assert!(world.files.read(format!("/out/dump/{path}")) == content, "{path}");
     }
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
     let again = BackupJob { lease: lease(&world, 4, &[]), ..job(&world, &Some(import())) };
     let stats = world.try_backup(again).await.unwrap().stats;
     assert_eq!((stats.files, stats.packs), (600, 0));

@@ -91,7 +91,9 @@ async fn paths(world: &World, agent: &Arc<Agent>) -> Vec<String> {
 }
 
 fn give(world: &World, uid: u32, paths: &[&str]) {
-    paths.iter().for_each(|path| world.files.change(path, |metadata| metadata.uid = uid));
+    for path in paths {
+        world.files.change(path, |metadata| metadata.uid = uid);
+    }
 }
 
 /// Two homes. Ann's also has a file of root, a hard link to Bob's file, and a file of hers in a directory of root.
@@ -158,7 +160,9 @@ async fn agent_on_a_mac_withholds_protected_folders() {
         world.files.write(format!("/Users/ann/{file}"), "content");
     }
     // This directory needs several nodes.
-    (0..1500).for_each(|number| world.files.write(format!("/Users/ann/{number}"), noise(number, 400)));
+    for number in 0..1500 {
+        world.files.write(format!("/Users/ann/{number}"), noise(number, 400));
+    }
     world.backup(&["/Users"]).await;
 
     let ann = agent(&world, "user-1000", "/Users/ann").await.unwrap();
@@ -207,7 +211,9 @@ async fn user_restores_large_files_and_directories_without_keys() {
     let mut world = World::new();
     // This file needs lists of pieces and two answers, and the directory needs several nodes.
     world.files.write("/home/ann/large", noise(1, 9 << 20));
-    (0..1500).for_each(|number| world.files.write(format!("/home/ann/many/{number}"), noise(number, 400)));
+    for number in 0..1500 {
+        world.files.write(format!("/home/ann/many/{number}"), noise(number, 400));
+    }
     world.files.write("/home/ann/many/0-of-root", "secret");
     give(&world, 0, &["/home/ann/many/0-of-root"]);
     world.backup(&["/home"]).await;

@@ -77,7 +77,9 @@ fn record(world: &World, latency_ms: u64) -> Arc<Mutex<Calls>> {
 }
 
 fn write_files(world: &World, directory: &str, count: usize) {
-    (0..count).for_each(|number| world.files.write(format!("{directory}/f{number:05}"), "content"));
+    for number in 0..count {
+        world.files.write(format!("{directory}/f{number:05}"), "content");
+    }
 }
 
 /// A world whose first files make the walk notice the latency.
@@ -178,7 +180,9 @@ async fn fast_file_system_gets_no_worker_and_one_stat_for_each_file() {
 async fn workers_make_the_calls_of_first_and_unchanged_backups_once() {
     let mut world = world(Pool::Inline);
     write_files(&world, "/src/flat", 3000);
-    (0..50).for_each(|number| write_files(&world, &format!("/src/tree/{}/{number}", number % 10), 20));
+    for number in 0..50 {
+        write_files(&world, &format!("/src/tree/{}/{number}", number % 10), 20);
+    }
     for _ in 0..2 {
         let calls = record(&world, 1);
         world.backup(&["/src"]).await;
@@ -193,7 +197,9 @@ async fn workers_make_the_calls_of_first_and_unchanged_backups_once() {
 #[tokio::test]
 async fn thirty_two_directories_are_listed_at_once() {
     let mut world = world(Pool::Threads);
-    (0..100).for_each(|number| write_files(&world, &format!("/src/d{number}"), 1));
+    for number in 0..100 {
+        write_files(&world, &format!("/src/d{number}"), 1);
+    }
     let clock = world.clock.clone();
     let listings = Mutex::new(0);
     let changed = Condvar::new();

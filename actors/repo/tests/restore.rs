@@ -738,17 +738,19 @@ async fn target_keeps_its_attributes_when_another_directory_is_restored_into_it(
     let mut world = World::new();
     world.files.write("/home/ada/f", "hers");
     world.files.change("/home/ada", |metadata| (metadata.uid, metadata.mode) = (1001, 0o700));
-    ["/", "/home"].iter().for_each(|path| world.files.change(path, |metadata| metadata.uid = 0));
+    for path in ["/", "/home"] {
+        world.files.change(path, |metadata| metadata.uid = 0);
+    }
     world.backup(&["/home"]).await;
     let target = |world: &World, path: &str| {
         let found = world.files.metadata(path.as_ref()).unwrap();
         (found.uid, found.mode)
     };
     let hers = (1001, 0o700);
-    ["/mnt", "/mnt/home"].iter().for_each(|path| {
+    for path in ["/mnt", "/mnt/home"] {
         world.files.dir(path);
         world.files.change(path, |metadata| metadata.uid = 0);
-    });
+    }
     for (path, expected) in [("/srv", (0, 0o755)), ("/home/ada", hers), ("/new", hers), ("/mnt/home/ada", hers)] {
         let is_another = u64::from(path == "/srv");
         if path != "/new" {
@@ -791,7 +793,9 @@ async fn user_named_in_an_acl_gains_no_access_from_a_restore() {
     let found = world.files.metadata("/srv/project/mallory".as_ref()).unwrap();
     assert_eq!((outcome.problems.count, found.uid, found.mode), (1, 0, 0o700), "{outcome:?}");
     // Root takes it away.
-    ["/srv/project/mallory/f", "/srv/project/mallory"].iter().for_each(|path| world.files.unlink(path));
+    for path in ["/srv/project/mallory/f", "/srv/project/mallory"] {
+        world.files.unlink(path);
+    }
     let outcome = world.restore_over(Some("/srv"), "/srv", Overwrite::IfChanged).await;
     let found = world.files.metadata("/srv/project/mallory".as_ref()).unwrap();
     assert_eq!((outcome.problems.count, found.uid), (0, 1001), "{outcome:?}");
@@ -803,7 +807,9 @@ async fn killed_restore_to_a_new_disk_resumes() {
     let mut world = World::new();
     world.files.write("/srv/www/f", noise(1, 500_000));
     world.files.change("/srv/www", |metadata| metadata.mode = 0o2775);
-    ["/", "/srv"].iter().for_each(|path| world.files.change(path, |metadata| metadata.uid = 0));
+    for path in ["/", "/srv"] {
+        world.files.change(path, |metadata| metadata.uid = 0);
+    }
     world.backup(&["/srv"]).await;
     let mut begun = 0;
     for answered in 0..12 {

@@ -133,7 +133,7 @@ async fn replacements_equal_their_originals_without_the_paths_and_need_no_file_d
         expected.get_mut(&PathBuf::from("src")).unwrap().links = found[&PathBuf::from("src")].links;
         assert!(found == expected, "replacement {index} differs");
     }
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]

@@ -159,7 +159,9 @@ async fn a_member_that_lies_is_noticed_before_the_commit() {
     let true_packs = packs(&honest);
     let mut writer = PackWriter::new(0);
     let ids = true_packs.iter().flat_map(|(_, rows)| rows).map(|row| row.id);
-    ids.enumerate().for_each(|(number, id)| writer.push(id, &noise(100 + number as u64, 5_000)));
+    for (number, id) in ids.enumerate() {
+        writer.push(id, &noise(100 + number as u64, 5_000));
+    }
     let lie = writer.finish(&index_keys());
     let name = ObjectName { lease: LeaseId { incarnation: 1, index: 666 }, hash: Sha256::of(&lie.bytes) };
     let row = PackRow { name, len: lie.bytes.len() as u32, tail: lie.tail };
@@ -206,7 +208,9 @@ async fn chunk_is_found_despite_a_wrong_offset_in_the_index() {
     let outcome = first.backup(SOURCE).await;
     let mut reported = packs(&first);
     let truth = publish(&first, &reported);
-    reported.iter_mut().flat_map(|(_, rows)| rows).for_each(|row| row.offset += 1);
+    for row in reported.iter_mut().flat_map(|(_, rows)| rows) {
+        row.offset += 1;
+    }
     let lie = publish(&first, &reported);
     for shared in [[truth, lie], [lie, truth]] {
         let reading = Segments { shared: shared.to_vec(), ..Segments::default() };

@@ -13,7 +13,9 @@ async fn measured(world: &World, path: &str, mut sizes: Sizes) -> Vec<(String, O
     let job = ListJob { snapshot, segments: world.segments(), path: path.into(), recursive: true };
     let mut found = Vec::new();
     let mut visit = |path: &Path, entry: &Entry, size| {
-        found.extend(entry.contents().next().is_none().then(|| (path.display().to_string(), size)));
+        if entry.contents().next().is_none() {
+            found.push((path.display().to_string(), size));
+        }
         true
     };
     repo::ls_measured(&world.context, job, &mut sizes, &mut visit).await.unwrap();
@@ -34,7 +36,9 @@ async fn directory_has_the_size_of_all_files_below_it() {
     world.files.write("/src/a/file", noise(1, 3000));
     world.files.write("/src/a/deep/er/file", noise(2, 70_000));
     world.files.dir("/src/empty");
-    (0..1500).for_each(|number| world.files.write(format!("/src/many/{number}"), noise(number, 400)));
+    for number in 0..1500 {
+        world.files.write(format!("/src/many/{number}"), noise(number, 400));
+    }
     world.backup(&["/src"]).await;
 
     let expected = [
@@ -60,13 +64,17 @@ async fn largest_additions_are_named_with_patterns_that_exclude_them() {
     let files = world.files.clone();
     files.write("/src/unchanged", noise(1, 500_000));
     files.write("/src/log", "short");
-    (0..50).for_each(|number| files.dir(format!("/src/cache/{number}")));
+    for number in 0..50 {
+        files.dir(format!("/src/cache/{number}"));
+    }
     world.backup(&["/src"]).await;
     files.write("/src/new [1]/a/one", noise(2, 250_000));
     files.write("/src/new [1]/b/two", noise(3, 150_000));
     files.write("/src/film*.iso", noise(4, 300_000));
     files.write("/src/log", noise(5, 200_000));
-    (0..50).for_each(|number| files.write(format!("/src/cache/{number}/entry"), noise(10 + number, 2000)));
+    for number in 0..50 {
+        files.write(format!("/src/cache/{number}/entry"), noise(10 + number, 2000));
+    }
     files.write("/src/film-notes.iso", noise(6, 1000));
     world.backup(&["/src"]).await;
 
@@ -91,7 +99,9 @@ async fn source_is_never_offered_for_exclusion() {
     let mut world = World::new();
     world.files.dir("/src");
     world.backup(&["/src"]).await;
-    (0..50).for_each(|number| world.files.write(format!("/src/{number}"), noise(number, 1000)));
+    for number in 0..50 {
+        world.files.write(format!("/src/{number}"), noise(number, 1000));
+    }
     world.files.write("/new/source/film", noise(99, 50_000));
     world.backup(&["/new/source", "/src"]).await;
 

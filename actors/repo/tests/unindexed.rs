@@ -62,11 +62,15 @@ async fn restores(world: &World, segments: Segments, target: &str) {
 #[tokio::test]
 async fn everything_is_found_by_packs_alone() {
     let mut world = World::new();
-    (0..2).for_each(|number| world.files.write(format!("/src/f{number}"), noise(number, 300_000)));
+    for number in 0..2 {
+        world.files.write(format!("/src/f{number}"), noise(number, 300_000));
+    }
     world.backup(&["/src"]).await;
     world.files.write("/src/f2", noise(2, 300_000));
     world.backup(&["/src"]).await;
-    world.objects.paths("/index/").iter().for_each(|path| world.objects.remove(path));
+    for path in world.objects.paths("/index/").iter() {
+        world.objects.remove(path);
+    }
     let packs = Packs::of(&world);
     restores(&world, Segments::default().reading(packs.clone()), "/target").await;
     assert_eq!(packs.asked.load(Ordering::SeqCst), 1, "they are asked once");
@@ -82,7 +86,9 @@ async fn everything_is_found_by_packs_alone() {
 #[tokio::test]
 async fn a_segment_that_is_not_understood_does_not_stop_a_restore() {
     let mut world = World::new();
-    (0..3).for_each(|number| world.files.write(format!("/src/f{number}"), noise(number, 300_000)));
+    for number in 0..3 {
+        world.files.write(format!("/src/f{number}"), noise(number, 300_000));
+    }
     world.backup(&["/src"]).await;
     let segment = world.objects.paths("/index/").pop().unwrap();
     world.objects.damage(&segment, |bytes| bytes[8] = 99);
@@ -91,7 +97,9 @@ async fn a_segment_that_is_not_understood_does_not_stop_a_restore() {
 
 /// Backs everything up again, as if nothing were known of the first time. Returns the packs of that.
 async fn twice(world: &mut World) -> Vec<String> {
-    (0..3).for_each(|number| world.files.write(format!("/src/f{number}"), noise(number, 300_000)));
+    for number in 0..3 {
+        world.files.write(format!("/src/f{number}"), noise(number, 300_000));
+    }
     world.backup(&["/src"]).await;
     let first = world.objects.paths("/pack/");
     let mut again = world.job(&["/src"]);
@@ -118,7 +126,9 @@ async fn second_copy_of_a_chunk_is_found_without_an_index() {
 #[tokio::test]
 async fn verify_reports_no_loss_if_a_second_copy_exists() {
     let mut world = World::new();
-    twice(&mut world).await.iter().for_each(|path| world.objects.remove(path));
+    for path in twice(&mut world).await.iter() {
+        world.objects.remove(path);
+    }
     // Those of the first backup are asked first.
     let segments = world.objects.paths("/index/").iter().map(|path| path.parse::<ObjectKey>().unwrap().name).collect();
     let segments = Mutex::new(segments);

@@ -42,14 +42,20 @@ async fn generations(world: &World) -> Vec<String> {
 async fn unreadable_entries_keep_their_version_and_date_in_every_backup() {
     let mut world = World::new();
     let paths = ["/src/broken", "/src/closed/a", "/src/closed/sub/b", "/src/denied", "/src/ghost", "/src/sound"];
-    (0..).zip(paths).for_each(|(seed, path)| world.files.write(path, noise(seed, 200_000)));
+    for (seed, path) in (0..).zip(paths) {
+        world.files.write(path, noise(seed, 200_000));
+    }
     world.files.link("a", "/src/closed/link");
     back_up(&mut world).await;
     let before = world.files.seen("/src");
 
-    paths[..5].iter().for_each(|path| world.files.write(path, "changed"));
+    for path in paths[..5].iter() {
+        world.files.write(path, "changed");
+    }
     world.files.when_read("/src/broken", u32::MAX, Happening::Breaks);
-    ["/src/closed", "/src/denied"].iter().for_each(|path| world.files.deny(path));
+    for path in ["/src/closed", "/src/denied"] {
+        world.files.deny(path);
+    }
     world.files.unlink("/src/ghost");
     world.files.haunt("/src/ghost", u32::MAX);
     for _ in 0..3 {
@@ -98,10 +104,14 @@ async fn file_whose_data_contradicts_its_size_keeps_its_version() {
 #[tokio::test]
 async fn kept_entries_end_when_they_are_deleted_or_excluded() {
     let mut world = World::new();
-    ["closed/a.tmp", "closed/b", "denied", "z"].iter().for_each(|name| world.files.write(format!("/src/{name}"), [1]));
+    for name in ["closed/a.tmp", "closed/b", "denied", "z"] {
+        world.files.write(format!("/src/{name}"), [1]);
+    }
     back_up(&mut world).await;
     world.files.write("/src/denied", [2]);
-    ["/src/closed", "/src/denied"].iter().for_each(|path| world.files.deny(path));
+    for path in ["/src/closed", "/src/denied"] {
+        world.files.deny(path);
+    }
     assert_eq!(back_up(&mut world).await.shortfall.kept_files, 3);
 
     world.files.unlink("/src/denied");
@@ -113,10 +123,14 @@ async fn kept_entries_end_when_they_are_deleted_or_excluded() {
 async fn source_below_an_unlistable_directory_is_still_read() {
     let mut world = World::new();
     let paths = ["a", "m/inner/new", "m/other", "z"].map(|name| format!("/src/closed/{name}"));
-    paths.iter().for_each(|path| world.files.write(path, [1]));
+    for path in &paths {
+        world.files.write(path, [1]);
+    }
     let sources = ["/src", "/src/closed/m/inner"];
     back_up_with(&mut world, &sources, Rules::default()).await;
-    paths.iter().for_each(|path| world.files.write(path, [2]));
+    for path in &paths {
+        world.files.write(path, [2]);
+    }
     world.files.deny("/src/closed");
     back_up_with(&mut world, &sources, Rules::default()).await;
     assert_eq!(generations(&world).await, ["closed/a=1", "closed/m/inner/new=2", "closed/m/other=1", "closed/z=1"]);
@@ -151,7 +165,9 @@ async fn locked_directory_is_kept_and_is_current_again_once_it_is_unlocked() {
 async fn database_and_its_journals_have_one_age() {
     let mut world = World::new();
     let write = |world: &World, names: &[&str], generation| {
-        names.iter().for_each(|name| world.files.write(format!("/src/{name}"), page(generation)));
+        for name in names {
+            world.files.write(format!("/src/{name}"), page(generation));
+        }
     };
     write(&world, &["a", "a-between", "a-wal", "b", "b-wal", "c", "d", "d-wal", "e", "e-wal"], 1);
     back_up(&mut world).await;
@@ -161,7 +177,9 @@ async fn database_and_its_journals_have_one_age() {
     world.files.unlink("/src/b-wal");
     // The database of an unreadable journal has changed (d) or has not (e).
     write(&world, &["d", "d-wal", "e-wal"], 2);
-    ["a", "b", "c", "d-wal", "e-wal"].iter().for_each(|name| world.files.deny(format!("/src/{name}")));
+    for name in ["a", "b", "c", "d-wal", "e-wal"] {
+        world.files.deny(format!("/src/{name}"));
+    }
     for _ in 0..2 {
         let outcome = back_up(&mut world).await;
         assert_eq!(reported(&outcome), ["/src/a", "/src/b", "/src/c", "/src/c-wal", "/src/d-wal", "/src/e-wal"]);
@@ -179,7 +197,9 @@ async fn kept_version_comes_from_the_complete_parent_and_outlasts_pauses() {
     back_up(&mut world).await;
 
     // An abandoned backup has a newer database with a journal.
-    ["/src/a", "/src/a-wal"].iter().for_each(|path| world.files.write(path, page(2)));
+    for path in ["/src/a", "/src/a-wal"] {
+        world.files.write(path, page(2));
+    }
     world.files.write("/src/big", [vec![2], noise(1, 13 << 20)].concat());
     let part = world.try_backup(BackupJob { part_bytes: 1, ..world.job(SOURCE) }).await.unwrap();
     assert!(!part.facts.complete);
@@ -187,7 +207,9 @@ async fn kept_version_comes_from_the_complete_parent_and_outlasts_pauses() {
 
     world.objects.accept_repeats.store(true, std::sync::atomic::Ordering::SeqCst);
     world.files.write("/src/a", page(3));
-    ["/src/a", "/src/closed"].iter().for_each(|path| world.files.deny(path));
+    for path in ["/src/a", "/src/closed"] {
+        world.files.deny(path);
+    }
     let mut checkpoint = None;
     while !world.history.last().unwrap().facts.complete {
         let part = world.go_on(BackupJob { part_bytes: 1, ..world.job(SOURCE) }, &mut checkpoint).await.unwrap();

@@ -60,7 +60,7 @@ async fn both_ends_of_every_pack_are_checked() {
                 let offset = if at < 0 { bytes.len() - at.unsigned_abs() as usize } else { at as usize };
                 bytes[offset] ^= 4;
             });
-            let report = world.verify(false).await;
+            let report = world.verify_metadata().await;
             assert_eq!(only(&report), (path.as_str(), Cost::Nothing, only(&report).2), "at {at}");
             assert!(!report.damages[0].files.is_empty());
             assert_eq!(world.restore(None, "/out").await.unwrap().problems.count, 0, "nothing was lost by it");
@@ -114,7 +114,7 @@ async fn packs_that_were_cut_or_swapped_are_found() {
     let path = data_pack(&world);
     let whole = world.objects.objects.lock().unwrap()[&path].clone();
     world.objects.damage(&path, |bytes| bytes.truncate(bytes.len() / 2));
-    let report = world.verify(true).await;
+    let report = world.verify_all_data().await;
     let (object, cost, files) = only(&report);
     assert_eq!((object, cost), (path.as_str(), Cost::Files), "{report:?}");
     assert!(!files.is_empty());
@@ -122,11 +122,11 @@ async fn packs_that_were_cut_or_swapped_are_found() {
     let other = world.objects.paths("/pack/").into_iter().find(|other| *other != path).unwrap();
     let swapped = world.objects.objects.lock().unwrap()[&other].clone();
     world.objects.damage(&path, |bytes| *bytes = swapped.to_vec());
-    assert_eq!(only(&world.verify(true).await).0, path);
+    assert_eq!(only(&world.verify_all_data().await).0, path);
     world.objects.damage(&path, |bytes| *bytes = [&whole[..], b"more"].concat());
-    assert!(world.verify(true).await.is_sound(), "what stands behind a pack is never read");
+    assert!(world.verify_all_data().await.is_sound(), "what stands behind a pack is never read");
     world.objects.damage(&path, |bytes| *bytes = whole[..HEADER_LEN].to_vec());
-    assert_eq!(only(&world.verify(false).await).0, path);
+    assert_eq!(only(&world.verify_metadata().await).0, path);
 }
 
 #[tokio::test]
@@ -134,8 +134,8 @@ async fn damaged_data_is_found_by_reading_it_and_named_by_file() {
     let world = sample().await;
     let path = data_pack(&world);
     world.objects.damage(&path, |bytes| bytes[300_000] ^= 1);
-    assert!(world.verify(false).await.is_sound());
-    let report = world.verify(true).await;
+    assert!(world.verify_metadata().await.is_sound());
+    let report = world.verify_all_data().await;
     assert_eq!((only(&report).0, only(&report).1, only(&report).2.len()), (path.as_str(), Cost::Files, 1));
     assert_eq!(report.packs_read, 1);
     assert_eq!(report.packs_read_named, std::slice::from_ref(&path));
@@ -176,7 +176,7 @@ async fn a_pack_of_directories_that_is_gone_is_named() {
     let world = sample().await;
     let path = tree_pack(&world);
     world.objects.remove(&path);
-    let (report, found) = world.verify_with_suspects(false).await;
+    let (report, found) = world.verify_with_suspects(ReadData::Nothing).await;
     assert!(report.damages.iter().any(|damage| damage.reason.contains(&path)), "{report:?}");
     assert!(found.contains(&path), "{found:?}");
 }
@@ -186,13 +186,13 @@ async fn files_in_a_pack_that_cannot_be_read_are_lost_though_no_data_was_asked_f
     let world = sample().await;
     let path = data_pack(&world);
     *world.objects.unreadable.lock().unwrap() = Some(path.clone());
-    let (report, found) = world.verify_with_suspects(false).await;
+    let (report, found) = world.verify_with_suspects(ReadData::Nothing).await;
     assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Files), "{report:?}");
     assert_eq!(found, std::slice::from_ref(&path));
     // Likewise one of which little is left.
     *world.objects.unreadable.lock().unwrap() = None;
     world.objects.damage(&path, |bytes| bytes.truncate(100));
-    let (report, found) = world.verify_with_suspects(false).await;
+    let (report, found) = world.verify_with_suspects(ReadData::Nothing).await;
     assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Files), "{report:?}");
     assert_eq!(found, [path]);
 }
@@ -208,14 +208,14 @@ async fn a_damaged_index_costs_all_files() {
             1 => bytes.truncate(200),
             _ => bytes.clear(),
         });
-        let (report, found) = world.verify_with_suspects(false).await;
+        let (report, found) = world.verify_with_suspects(ReadData::Nothing).await;
         let damage = report.damages.iter().find(|damage| damage.object == path);
         let damage = damage.unwrap_or_else(|| panic!("{path} {change}: {report:?}"));
         assert!(found.contains(&path));
         assert_eq!(damage.cost, Cost::Files, "{report:?}");
         world.objects.damage(&path, |bytes| *bytes = whole.to_vec());
     }
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]
@@ -223,7 +223,7 @@ async fn a_lost_segment_is_one_damage_however_many_chunks_it_knew() {
     let world = sample().await;
     let path = world.objects.paths("/index/").remove(0);
     world.objects.remove(&path);
-    let report = world.verify(true).await;
+    let report = world.verify_all_data().await;
     assert!(report.damages.iter().any(|damage| damage.object == path), "{report:?}");
     assert!(report.damages_count <= 2, "{report:?}");
     world.cache.pages.lock().unwrap().clear();
@@ -255,7 +255,7 @@ async fn a_lost_commit_costs_its_snapshot() {
     world.backup(&["/src"]).await;
     let path = world.objects.paths("/snapshot/").remove(0);
     world.objects.remove(&path);
-    let report = world.verify(false).await;
+    let report = world.verify_metadata().await;
     assert_eq!((only(&report).0, only(&report).1), (path.as_str(), Cost::Snapshot));
     assert_eq!(report.snapshots, 2);
 }
@@ -338,17 +338,16 @@ async fn slice_is_widened_to_its_floor_and_counts_no_pack_twice() {
         world.files.write(format!("/src/f{number}"), noise(number, 100_000));
         world.backup(&["/src"]).await;
     }
-    let check =
-        async |from, percent, bytes_min| verify_as(&world, ReadData::Slice { from, percent, bytes_min }).await.unwrap();
+    let check = async |slice| verify_as(&world, slice).await.unwrap();
 
     for percent in [1, 50] {
-        let all = check(7, percent, u64::MAX).await;
+        let all = check(ReadData::Slice { from: 7, percent, bytes_min: u64::MAX }).await;
         assert_eq!((all.bytes_read, all.bytes, all.packs_read, all.next_slice), (800_000, 800_000, 8, Some(7)));
     }
-    let widened = check(7, 1, 400_000).await;
-    let half = check(7, 50, 0).await;
+    let widened = check(ReadData::Slice { from: 7, percent: 1, bytes_min: 400_000 }).await;
+    let half = check(ReadData::Slice { from: 7, percent: 50, bytes_min: 0 }).await;
     assert_eq!((widened.bytes_read, widened.next_slice), (half.bytes_read, half.next_slice));
-    assert_eq!(check(7, 0, u64::MAX).await.bytes_read, 0);
+    assert_eq!(check(ReadData::Slice { from: 7, percent: 0, bytes_min: u64::MAX }).await.bytes_read, 0);
 }
 
 #[tokio::test]

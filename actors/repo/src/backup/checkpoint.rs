@@ -58,8 +58,16 @@ pub struct Checkpoint {
 
 impl Checkpoint {
     pub(super) fn at_start(scanner: Scanner, assembly: Assembly, memory: Memory) -> Self {
-        let (unstored, packs, known) = Default::default();
-        Self { scanner, assembly, memory, unstored, packs, commit: None, epoch: 0, known }
+        Self {
+            scanner,
+            assembly,
+            memory,
+            unstored: Vec::new(),
+            packs: Vec::new(),
+            commit: None,
+            epoch: 0,
+            known: BTreeSet::new(),
+        }
     }
 
     /// The checkpoint at the end of a part.

@@ -52,7 +52,9 @@ const SIGNATURES: [&[u8]; 33] = [
 pub(super) fn looks_encrypted(start: &[u8]) -> bool {
     let Some(window) = start.get(WINDOW) else { return false };
     let mut is_present = [false; 256];
-    window.iter().for_each(|byte| is_present[usize::from(*byte)] = true);
+    for byte in window.iter() {
+        is_present[usize::from(*byte)] = true;
+    }
     let values = is_present.into_iter().filter(|is_present| *is_present).count();
     values >= RANDOM_VALUES_MIN && !SIGNATURES.iter().any(|signature| start.starts_with(signature))
 }

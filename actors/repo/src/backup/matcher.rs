@@ -258,12 +258,17 @@ impl Matcher {
                 .iter()
                 .rposition(|(directory, _)| spelling::starts_with(path, directory, self.rules.ignores_case))
         };
+        // Without aliases, a path has one spelling. This case runs for every file, so it must not allocate.
         if self.rules.aliases.is_empty() {
             return deepest(path).into_iter().chain(Vec::new());
         }
-        let all: Vec<usize> = self.spellings(path).filter_map(|path| deepest(&path)).collect();
-        let is_parent =
-            |one: usize| all.iter().any(|other| *other != one && path_rules[*other].0.starts_with(&path_rules[one].0));
-        None.into_iter().chain(all.iter().copied().filter(|one| !is_parent(*one)).collect::<Vec<_>>())
+
+        let sections: Vec<usize> = self.spellings(path).filter_map(|path| deepest(&path)).collect();
+        let directory = |section: usize| &path_rules[section].0;
+        let is_parent = |section: usize| {
+            sections.iter().any(|&other| other != section && directory(other).starts_with(directory(section)))
+        };
+        let innermost: Vec<usize> = sections.iter().copied().filter(|&section| !is_parent(section)).collect();
+        None.into_iter().chain(innermost)
     }
 }

@@ -321,7 +321,7 @@ async fn first_checkpoint(
     };
     let keys = context.keys.clone();
     disks.linked = job.rules.aliases.iter().map(|(target, _)| target.clone()).collect();
-    let memory = Memory::new(context.memory_budget(job.memory_bytes));
+    let memory = Memory::new(context.memory_budget(job.memory_bytes), context.host.memory_bytes());
 
     let files = context.files.clone();
     let rules = job.rules.clone();
@@ -363,7 +363,7 @@ async fn first_checkpoint(
         })
         .await?;
 
-    let assembly = Assembly::new(assembly_arguments, memory.encrypted_buffers.clone())?;
+    let assembly = Assembly::new(assembly_arguments, memory.encrypted_buffers.clone(), memory.pack_bytes)?;
     Ok(Checkpoint::at_start(scanner, assembly, memory))
 }
 

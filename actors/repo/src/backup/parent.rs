@@ -96,7 +96,9 @@ impl Parents {
             }
             *loaded = Some(None);
         }
-        self.directories.iter_mut().for_each(|(_, loaded)| *loaded = None);
+        for (_, loaded) in &mut self.directories {
+            *loaded = None;
+        }
         let names = self.directories.iter_mut().filter_map(|(directory, _)| Some(&directory.entries.peek()?.name));
         names.min().cloned().map_or(Next::End, Next::Name)
     }

@@ -56,7 +56,9 @@ impl Ready {
         let pack_of = |rows: &[Row]| {
             let mut writer =
                 PackWriter::new(rows.iter().map(|row| row.len as usize + size_of::<Row>()).sum::<usize>() + TAIL_BYTES);
-            rows.iter().for_each(|row| writer.push(row.id, &self.bytes[row.offset as usize..end(row)]));
+            for row in rows {
+                writer.push(row.id, &self.bytes[row.offset as usize..end(row)]);
+            }
             Self::pack(writer, index, *trees, Bytes::from)
         };
         let mut front = pack_of(front);

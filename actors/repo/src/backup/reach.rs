@@ -10,8 +10,8 @@ use super::{
 };
 
 impl Rules {
-    /// Whether a backup of `sources` stores all that a backup of `path` would store. In doubt it does not: an ignore
-    /// file or a marker on the way counts whatever it says. Blocks.
+    /// Whether a backup of `sources` stores all that a backup of `path` would store. The answer errs towards no: any
+    /// ignore file or marker on the way counts as an exclusion, whatever it contains. Blocks.
     pub fn reaches(&self, files: &dyn Files, sources: &[PathBuf], path: &Path) -> bool {
         let mut above = sources.iter().filter(|source| path.starts_with(source)).peekable();
         if above.peek().is_none() {

@@ -94,7 +94,7 @@ impl Actor for Reader {
             known_trees,
             last_complete,
             suspects,
-            memory: Memory { credit, buffers, encrypted_buffers: sealed_buffers },
+            memory: Memory { credit, buffers, encrypted_buffers: sealed_buffers, .. },
             part,
             writer,
             root,
@@ -216,7 +216,9 @@ impl ReaderState {
             && let Some((names, window)) = self.read_ahead.take(branch)
         {
             self.remember(branch.node);
-            window.branches().for_each(|branch| self.remember(branch.node));
+            for branch in window.branches() {
+                self.remember(branch.node);
+            }
             scanner.supply(Supply::Names(Some(names)));
             scanner.supply_ahead(window);
             return Ok(());

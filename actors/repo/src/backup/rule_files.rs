@@ -162,12 +162,17 @@ pub fn marker<'a>(
         }
         Ok(())
     };
-    let markers = rules.if_present.iter().map(|name| (name.as_os_str(), false));
-    let mut present =
-        markers.chain(rules.caches.then_some((CACHE_TAG.as_ref(), true))).filter(|(name, _)| names.has(name));
-    let found = present
-        .find(|(name, is_cache_tag)| check(name, *is_cache_tag).inspect_err(|error| report(name, error)).is_ok());
-    found.map(|(name, _)| name)
+    let excludes = |name: &OsStr, is_cache_tag: bool| {
+        names.has(name) && check(name, is_cache_tag).inspect_err(|error| report(name, error)).is_ok()
+    };
+
+    for name in &rules.if_present {
+        if excludes(name.as_os_str(), false) {
+            return Some(name.as_os_str());
+        }
+    }
+    let cache_tag: &OsStr = CACHE_TAG.as_ref();
+    (rules.caches && excludes(cache_tag, true)).then_some(cache_tag)
 }
 
 /// The first bytes of a file.

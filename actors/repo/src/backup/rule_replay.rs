@@ -59,7 +59,9 @@ impl Replay {
         rules: &Rules,
     ) -> Result<Self, RepoError> {
         let mut matcher = Matcher::new(rules)?;
-        sources.for_each(|source| matcher.resolve_links(files, source));
+        for source in sources {
+            matcher.resolve_links(files, source);
+        }
         Ok(Self(matcher))
     }
 

@@ -138,7 +138,9 @@ impl Rules {
         for (path, rules) in &self.path_rules {
             // Omit the rules already listed for the root directory.
             let said: Vec<String> = rules.describe().into_iter().filter(|one| !above.contains(one)).collect();
-            all.extend((!said.is_empty()).then(|| format!("[{}: {}]", path.display(), said.join(" "))));
+            if !said.is_empty() {
+                all.push(format!("[{}: {}]", path.display(), said.join(" ")));
+            }
             above.extend(said.into_iter().filter(|_| path.parent().is_none()));
         }
         all

@@ -65,7 +65,9 @@ impl PausedCount {
             }
             let lag_before = count.lag(progress);
             count = run_blocking(blocking, move || {
-                (0..STEP_NAMES).for_each(|_| _ = count.next());
+                for _ in 0..STEP_NAMES {
+                    count.next();
+                }
                 count
             })
             .await;
@@ -136,23 +138,32 @@ impl Count {
 
     fn enter(&mut self, directory: Arc<dyn Directory>, path: PathBuf) -> Option<()> {
         let metadata = directory.metadata().ok()?;
-        let rules = || self.matcher.rules_at(&path);
-        let is_elsewhere = self.open.first().is_some_and(|source| source.device != metadata.device);
-        if is_elsewhere && directory.is_virtual().ok()? {
+        let is_other_device = self.open.first().is_some_and(|source| source.device != metadata.device);
+        if is_other_device && directory.is_virtual().ok()? {
             return None;
         }
+
         let mut names = directory.names().ok()?;
         names.sort();
-        if rules().any(|rules| rule_files::marker(rules, (&*directory, &metadata, &names), &|_, _| ()).is_some()) {
+        let listing = (&*directory, &metadata, &names);
+        let has_marker =
+            self.matcher.rules_at(&path).any(|rules| rule_files::marker(rules, listing, &|_, _| ()).is_some());
+        if has_marker {
             return None;
         }
         if DataDir::recognize(&*directory, Some(&names)).is_some_and(|found| found.is_whole) {
             return None;
         }
+
         let ignores_case = self.matcher.rules().ignores_case;
-        let present = IgnoreFile::names(&self.matcher, &path).into_iter().filter(|name| names.has(name));
-        let read = present.filter_map(|name| IgnoreFile::read(&path, &name, &*directory, &metadata, ignores_case).ok());
-        let ignore_files = read.map(|(file, _)| file).collect();
+        let mut ignore_files = Vec::new();
+        for name in IgnoreFile::names(&self.matcher, &path) {
+            if names.has(&name)
+                && let Ok((file, _)) = IgnoreFile::read(&path, &name, &*directory, &metadata, ignores_case)
+            {
+                ignore_files.push(file);
+            }
+        }
         self.open.push(DirectoryFrame { path, directory, device: metadata.device, names, next: 0, ignore_files });
         Some(())
     }
@@ -164,23 +175,31 @@ impl Count {
         let is_dir = || cached_dir().is_some();
         let ignore_files = self.open.iter().flat_map(|level| &level.ignore_files);
         let ignored = ignore_files.rev().find_map(|file| file.decide(path, &is_dir));
-        let decided = self.matcher.decide(path, &is_dir, self.source.as_slice(), ignored);
-        let device = self.open.first()?.device;
+        let pattern = self.matcher.decide(path, &is_dir, self.source.as_slice(), ignored);
+
+        let source_device = self.open.first()?.device;
         let names = &self.open.last()?.names;
         let is_excluded_mount = || {
             self.matcher.rules_at(path).any(|rules| rules.one_file_system)
                 && names.may_be_directory(name.as_os())
-                && cached_dir().is_some_and(|found| found.device != device)
+                && cached_dir().is_some_and(|found| found.device != source_device)
         };
-        if decided.is_some_and(|pattern| !pattern.is_negated) || is_excluded_mount() {
+        if pattern.is_some_and(|pattern| !pattern.is_negated) || is_excluded_mount() {
             return None;
         }
+
         let found = here.stat(name).ok()?;
         let source = &self.source.as_ref()?.path;
-        if decided.is_none() && tool_data::exclusion(&self.matcher, source, here, path, &found).is_some() {
+        // A negated pattern overrides the built-in exclusions.
+        if pattern.is_none() && tool_data::exclusion(&self.matcher, source, here, path, &found).is_some() {
             return None;
         }
-        let is_too_large = found.kind == Kind::File && self.matcher.is_too_large(path, found.len);
-        (!is_too_large && self.protected.of_entry(here, path, &found).is_none()).then_some(found)
+        if found.kind == Kind::File && self.matcher.is_too_large(path, found.len) {
+            return None;
+        }
+        if self.protected.of_entry(here, path, &found).is_some() {
+            return None;
+        }
+        Some(found)
     }
 }

@@ -24,7 +24,9 @@ pub fn prepare(
         matcher.resolve_links(files, source);
     }
     progress.access(None);
-    review::before_walk(&matcher, sources).into_iter().for_each(|warning| progress.warn(warning));
+    for warning in review::before_walk(&matcher, sources) {
+        progress.warn(warning);
+    }
     Ok((matcher, identify(files, rules)?))
 }
 

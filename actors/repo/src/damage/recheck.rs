@@ -14,7 +14,9 @@ use crate::{
 /// Fails if one of these objects is missing or has the wrong length.
 pub async fn recheck(context: &Context, objects: &[ExpectedObject]) -> Result<(), RepoError> {
     let gone = context.objects.gone(objects).await?;
-    gone.iter().for_each(|object| context.damaged.add(object.key));
+    for object in gone.iter() {
+        context.damaged.add(object.key);
+    }
     let Some(ExpectedObject { key, .. }) = gone.first() else { return Ok(()) };
     Err(RepoError::new(
         Kind::Poisoned,

@@ -109,7 +109,9 @@ impl Collector {
         for path in above.into_iter().rev().skip(self.parents.len()) {
             self.parents.push(Addition { path: path.into(), bytes: 0, is_directory: true, is_new: false });
         }
-        self.parents.iter_mut().for_each(|parent| parent.bytes = parent.bytes.saturating_add(addition.bytes));
+        for parent in &mut self.parents {
+            parent.bytes = parent.bytes.saturating_add(addition.bytes);
+        }
         self.bytes = self.bytes.saturating_add(addition.bytes);
         self.candidates.offer(addition.bytes, addition);
     }

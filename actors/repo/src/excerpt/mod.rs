@@ -93,12 +93,17 @@ pub(crate) fn assemble(
     nodes: Vec<Blob>,
 ) -> Excerpt {
     let (manifest, root_nodes) = manifest.encode();
-    let (held, ring, sealed) = Default::default();
     Excerpt {
         path: paths::blob(path.as_os_str()),
         follows: false,
         object: snapshot.object,
-        commit: CommitBody { nodes: root_nodes, held, ring, manifest: sealed, ..snapshot.commit.clone() },
+        commit: CommitBody {
+            nodes: root_nodes,
+            held: Vec::new(),
+            ring: Default::default(),
+            manifest: Default::default(),
+            ..snapshot.commit.clone()
+        },
         manifest: Blob(manifest),
         nodes,
         commit_keys: keys.commit_keys().to_vec(),
@@ -111,22 +116,21 @@ pub(crate) fn assemble(
 pub(crate) fn manifest(snapshot: &Snapshot, path: &Path, root: Entry) -> Manifest {
     let Manifest { host, paths: sources, started, finished, program, problems, .. } = snapshot.manifest.clone();
     let problems = problems.iter().filter(|problem| Path::new(&problem.path).starts_with(path)).count() as u64;
-    let (description, tags, excludes, volumes, users, groups, more) = Default::default();
     let mut manifest = Manifest {
         host,
         paths: if path == Path::new("/") { sources } else { vec![paths::blob(path.as_os_str())] },
         started,
         finished,
-        description,
-        tags,
-        excludes,
+        description: Default::default(),
+        tags: Default::default(),
+        excludes: Default::default(),
         program,
         stats: Stats { problems, ..Stats::default() },
-        volumes,
-        users,
-        groups,
+        volumes: Default::default(),
+        users: Default::default(),
+        groups: Default::default(),
         problems: Vec::new(),
-        more,
+        more: Default::default(),
         root,
     };
     manifest.set_origin(snapshot.manifest.system(), Default::default());

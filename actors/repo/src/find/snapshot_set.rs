@@ -14,7 +14,9 @@ impl SnapshotSet {
 
     pub(super) fn add_all(&mut self, other: &Self) {
         self.grow(other.0.len());
-        self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word |= other);
+        for (word, other) in self.0.iter_mut().zip(&other.0) {
+            *word |= other;
+        }
     }
 
     fn grow(&mut self, words: usize) {

@@ -363,7 +363,9 @@ impl Index {
             let questions = wanted.by_block(named, &opened.segment);
             first_round.push(select(&questions, |number| !is_asked[number]));
             second_round.push(select(&questions, |number| is_asked[number]));
-            questions.values().flatten().for_each(|number| is_asked[*number] = true);
+            for number in questions.values().flatten() {
+                is_asked[*number] = true;
+            }
         }
         self.ask_round(segments, first_round, wanted).await?;
 

@@ -52,7 +52,9 @@ impl NamedPaths {
         let mut named = BTreeMap::new();
         for snapshot in newest_first.iter().filter(|snapshot| series.insert(snapshot.commit.series)) {
             let role = if is_stream(snapshot) { Role::Apart } else { Role::Wanted };
-            sources(snapshot).for_each(|source| assign(&mut named, source, role));
+            for source in sources(snapshot) {
+                assign(&mut named, source, role);
+            }
 
             let region = Region::of(sources(snapshot));
             let disks = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::os(path)));
@@ -91,9 +93,15 @@ impl Gaps {
     pub async fn find(lookup: &mut Lookup<'_>, uncovered: &Region, named: &NamedPaths) -> Result<Self, RepoError> {
         let snapshot = lookup.snapshot;
         let mut roles = named.0.clone();
-        uncovered.roots().for_each(|root| assign(&mut roles, root.into(), Role::Wanted));
-        losses(snapshot).for_each(|problem| assign(&mut roles, problem.path.as_str().into(), Role::Reported));
-        sources(snapshot).for_each(|source| assign(&mut roles, source, Role::Source));
+        for root in uncovered.roots() {
+            assign(&mut roles, root.into(), Role::Wanted);
+        }
+        for problem in losses(snapshot) {
+            assign(&mut roles, problem.path.as_str().into(), Role::Reported);
+        }
+        for source in sources(snapshot) {
+            assign(&mut roles, source, Role::Source);
+        }
         let in_sources = Region::of(sources(snapshot));
         roles.retain(|path, _| in_sources.contains(path) && uncovered.overlaps(path));
 

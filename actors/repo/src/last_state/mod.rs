@@ -127,7 +127,9 @@ impl<'a> LastState<'a> {
 
         // Newer layers hand over the parts of their hollow directories that this snapshot fills.
         if !self.hollow.is_empty() {
-            self.layers.iter_mut().for_each(|layer| layer.region = layer.region.minus(&region));
+            for layer in &mut self.layers {
+                layer.region = layer.region.minus(&region);
+            }
         }
         self.covered = self.covered.union(&covered).union(&Region::of(journal_paths));
         self.hollow.retain(|path| !supplied.contains(path));

@@ -99,7 +99,9 @@ impl Filter {
             Names::Entries(entries) => {
                 has_withheld = !entries.iter().all(|entry| self.admits(entry));
                 entries.retain(|entry| self.admits(entry));
-                entries.iter_mut().for_each(|entry| self.below().mask_entry(keys, user, entry));
+                for entry in entries.iter_mut() {
+                    self.below().mask_entry(keys, user, entry);
+                }
             }
         }
         OwnNames { names, has_withheld }
@@ -112,13 +114,17 @@ impl Filter {
     }
 
     fn mask_branches(self, keys: &Keys, user: &LocalUser, branches: &mut [Branch]) {
-        branches.iter_mut().for_each(|branch| self.toggle_mask(keys, user, &mut branch.node));
+        for branch in branches.iter_mut() {
+            self.toggle_mask(keys, user, &mut branch.node);
+        }
     }
 
     /// Masks a stored reference, or unmasks a masked one.
     pub fn toggle_mask(self, keys: &Keys, user: &LocalUser, reference: &mut ChunkRef) {
         let pad = keys.mask(&codec::encode(&(&user.name, self.code(), reference.id)));
-        reference.key.0.iter_mut().zip(pad).for_each(|(byte, pad)| *byte ^= pad);
+        for (byte, pad) in reference.key.0.iter_mut().zip(pad) {
+            *byte ^= pad;
+        }
         reference.under = self.code();
     }
 }

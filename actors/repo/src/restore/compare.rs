@@ -28,7 +28,9 @@ pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<P
         let keys = context.keys.clone();
         context.run(move || {
             let mut comparer = Comparer { keys, buffer: Vec::new(), encryptor: None };
-            parts.iter_mut().for_each(|part| comparer.part(part));
+            for part in parts.iter_mut() {
+                comparer.part(part);
+            }
             Ok(parts)
         })
     });

@@ -343,7 +343,9 @@ impl PartWriter {
         }
 
         if let Ok(identity) = identity {
-            planned.part.first_name.iter().for_each(|first| first.is(&planned.destination, identity));
+            if let Some(first) = &planned.part.first_name {
+                first.is(&planned.destination, identity);
+            }
             self.lock(planned, identity);
         }
 

@@ -118,7 +118,9 @@ impl Prepared {
 
         match (&kept, &options.dry_run) {
             (Some(_), None) if stays || !is_selected => {
-                found.into_iter().for_each(|it| toctou_guard::warn_if_exposed(it, wanted, target))
+                if let Some(found) = found {
+                    toctou_guard::warn_if_exposed(found, wanted, target);
+                }
             }
             (Some(_), _) => {}
             (None, Some(listing)) => {
@@ -137,12 +139,20 @@ impl Prepared {
     /// counts as the same if its path ends with `from` (/mnt/home/ada), a restore left it unfinished, or its owner and
     /// mode match. This matters only to root. If other users could swap it, `SwapRisk::keep` decides.
     fn is_another(&self, found: &Metadata, wanted: &Attributes, from: Option<&Path>, target: &Path) -> bool {
-        let is_roots = self.rights.all && (self.swap_risk == SwapRisk::Nobody || self.rights.trusts_directories);
+        let is_safe_from_swaps = self.swap_risk == SwapRisk::Nobody || self.rights.trusts_directories;
+        if !self.rights.all || !is_safe_from_swaps || self.is_fresh {
+            return false;
+        }
         let has_its_path = from.is_some_and(|from| target.ends_with(from.strip_prefix("/").unwrap_or(from)));
-        // Any user with write access could forge the marker.
-        let is_begun = |held| self.within.all != SwapRisk::Several && toctou_guard::is_begun(held, found, target);
-        let is_begun = || self.directory.as_deref().is_some_and(is_begun);
-        is_roots && !self.is_fresh && !has_its_path && !has_same_owner_and_mode(found, wanted) && !is_begun()
+        if has_its_path || has_same_owner_and_mode(found, wanted) {
+            return false;
+        }
+
+        // Any user with write access could forge the marker of an unfinished restore.
+        let trusts_marker = self.within.all != SwapRisk::Several;
+        let is_unfinished =
+            trusts_marker && self.directory.as_deref().is_some_and(|held| toctou_guard::is_begun(held, found, target));
+        !is_unfinished
     }
 
     /// Sets the mode of a newly created target that corresponds to no single directory of the snapshot. It is private,

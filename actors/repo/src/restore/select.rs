@@ -155,7 +155,9 @@ impl Chooser {
             let patterns = quoted(&unmatched);
             progress.warn(format!("Nothing in the restored part of the snapshot matches --include {patterns}."));
         }
-        self.review(has_selected).iter().for_each(|finding| progress.warn(finding.to_string()));
+        for finding in self.review(has_selected).iter() {
+            progress.warn(finding.to_string());
+        }
         Ok(())
     }
 

@@ -133,7 +133,9 @@ pub fn has_access_of(held: &dyn Directory, rights: &Rights, found: &Metadata, wa
 /// As root, sets the attributes of an empty directory before it is filled. Errors are reported when the attributes are
 /// set again at the end.
 pub fn set_attributes_early(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
-    if let (true, Ok(found)) = (rights.all, held.metadata()) {
+    if rights.all
+        && let Ok(found) = held.metadata()
+    {
         let _ = destination::adjust(held, rights, &found, &Attributes { mtime: found.mtime, ..wanted.clone() });
     }
 }

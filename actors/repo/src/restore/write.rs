@@ -42,14 +42,24 @@ impl Target {
         let at = prepared.directory.iter().filter_map(|at| Some((at.metadata().ok()?.device, at.clone())));
         let disks = at.collect();
         let outcome = RestoreOutcome::default();
-        let (locks, linked_in) = Default::default();
-        Self { rights: prepared.rights, overwrite, open: None, write_failures, disks, locks, linked_in, outcome }
+        Self {
+            rights: prepared.rights,
+            overwrite,
+            open: None,
+            write_failures,
+            disks,
+            locks: Vec::new(),
+            linked_in: BTreeMap::new(),
+            outcome,
+        }
     }
 
     /// Sets the remaining locks and flushes everything. Most disks report a failed write only when they are flushed.
     pub async fn end(mut self, context: &Context, flusher: Flusher, path: &Path) -> RestoreOutcome {
         let locked = context.run(move || {
-            std::mem::take(&mut self.locks).into_iter().for_each(|lock| lock.set(&mut self.outcome));
+            for lock in std::mem::take(&mut self.locks) {
+                lock.set(&mut self.outcome);
+            }
             self
         });
         let Self { disks, mut outcome, .. } = locked.await;
@@ -74,12 +84,20 @@ impl Target {
     ) {
         // Retry the smallest first, so that as many as possible fit.
         crowded.sort_by_key(|(placed, _)| placed.part.len);
-        crowded.into_iter().for_each(|(placed, _)| writer.part(placed));
-        after.into_iter().for_each(|step| self.after(step));
+        for (placed, _) in crowded {
+            writer.part(placed);
+        }
+        for step in after {
+            self.after(step);
+        }
         writer.is_retry = false;
-        begins.into_iter().for_each(|placed| writer.part(placed));
+        if let Some(placed) = begins {
+            writer.part(placed);
+        }
         let failed = std::mem::take(&mut writer.retries);
-        failed.into_iter().for_each(|(placed, writing)| writer.put_aside(writing, placed.part.last));
+        for (placed, writing) in failed {
+            writer.put_aside(writing, placed.part.last);
+        }
         self.outcome.merge(writer.outcome);
         self.locks.extend(writer.locks);
         self.open = writer.open.or_else(|| self.open.take());
@@ -122,7 +140,9 @@ impl Target {
     /// Creates a hard link, or a copy if the file system refuses the link.
     fn link(&mut self, destination: &Destination, link: &HardLink) -> io::Result<()> {
         let found = destination.stat()?;
-        if let (Some(_), Some(parent)) = (&found, destination.path.parent()) {
+        if found.is_some()
+            && let Some(parent) = destination.path.parent()
+        {
             self.linked_in.entry(parent.to_path_buf()).or_default().check(destination)?;
         }
         if found.as_ref().is_some_and(|found| self.overwrite.keeps_file(found, &link.attributes, link.len)) {
@@ -206,7 +226,9 @@ pub async fn write(
             // Only the first part can continue a file from the previous wave.
             let mut writer = new_writer(open.take_if(|_| number == 0), false);
             context.run(move || {
-                parts.into_iter().for_each(|part| writer.part(part));
+                for part in parts {
+                    writer.part(part);
+                }
                 writer
             })
         })

@@ -35,7 +35,12 @@ impl Storage {
     }
 }
 
-fn spool(free_bytes: u64, file_bytes_max: u64) -> Spool<u64> {
+struct Space {
+    free_bytes: u64,
+    file_bytes_max: u64,
+}
+
+fn spool(Space { free_bytes, file_bytes_max }: Space) -> Spool<u64> {
     let limits = DiskLimits { file_bytes_max, reserved_bytes: MIB };
     Spool::new(Arc::new(TemporaryFiles { free_bytes }), Arc::new(Inline(1)), limits)
 }
@@ -43,7 +48,7 @@ fn spool(free_bytes: u64, file_bytes_max: u64) -> Spool<u64> {
 #[tokio::test]
 async fn overlapping_readers_fetch_each_byte_once_at_ten_times_the_memory() {
     let storage = Storage::new(MEMORY_BYTES as u64);
-    let spool = spool(u64::MAX, u64::MAX);
+    let spool = spool(Space { free_bytes: u64::MAX, file_bytes_max: u64::MAX });
     let ranges = [100..200, 150..MIB, 3 * MIB..4 * MIB, 5..5, 0..9 * MIB, 199..201, 7 * MIB..20 * MIB];
     for object in (0..10).chain(0..10) {
         join_all(ranges.clone().map(|range| storage.check_read(&spool, object, range))).await;
@@ -54,7 +59,11 @@ async fn overlapping_readers_fetch_each_byte_once_at_ten_times_the_memory() {
 
 #[tokio::test]
 async fn a_full_disk_or_file_costs_only_repeated_downloads() {
-    for spool in [spool(0, u64::MAX), spool(10 * MIB, u64::MAX), spool(u64::MAX, 32 * MIB)] {
+    for spool in [
+        spool(Space { free_bytes: 0, file_bytes_max: u64::MAX }),
+        spool(Space { free_bytes: 10 * MIB, file_bytes_max: u64::MAX }),
+        spool(Space { free_bytes: u64::MAX, file_bytes_max: 32 * MIB }),
+    ] {
         let storage = Storage::new(4 * MIB);
         for object in (0..80).chain(0..80) {
             storage.check_read(&spool, object, 0..4 * MIB).await;
@@ -68,7 +77,7 @@ async fn a_full_disk_or_file_costs_only_repeated_downloads() {
 #[tokio::test]
 async fn a_failed_or_abandoned_request_does_not_block_the_next_reader() {
     let storage = Storage::new(100);
-    let spool = spool(0, 0);
+    let spool = spool(Space { free_bytes: 0, file_bytes_max: 0 });
     assert_eq!(spool.read(1, 0..50, |_| async { Err("no answer") }).await, Err("no answer"));
     assert_eq!(spool.read(1, 0..50, |_| std::future::pending::<Result<Bytes, ()>>()).now_or_never(), None);
     storage.check_read(&spool, 1, 0..100).await;
@@ -81,7 +90,7 @@ async fn a_failed_or_abandoned_request_does_not_block_the_next_reader() {
 #[tokio::test]
 async fn the_file_is_given_up_when_a_restore_needs_its_space() {
     let storage = Storage::new(10 * MIB);
-    let spool = spool(20 * MIB, u64::MAX);
+    let spool = spool(Space { free_bytes: 20 * MIB, file_bytes_max: u64::MAX });
     storage.check_read(&spool, 1, 0..10 * MIB).await;
     for (needed, is_kept) in [(9 * MIB, true), (10 * MIB, false)] {
         spool.make_space_for(needed).await;

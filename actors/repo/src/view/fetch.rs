@@ -145,24 +145,28 @@ impl Fetcher {
         let start = first.range().start;
         let end = last.range().end;
         let key = self.context.keys.pack(pack);
+
         // The semaphore is never closed.
-        let turn = self.requests.clone().acquire_owned().await;
-        let got = match self.read_ahead.as_ref().filter(|_| is_scattered) {
+        let permit = self.requests.clone().acquire_owned().await;
+        let response = match self.read_ahead.as_ref().filter(|_| is_scattered) {
             Some(read_ahead) => read_ahead.read(&first.pack, start..end).await,
             None => self.context.objects.get(&key, Some(start..end)).await,
         };
-        drop(turn);
-        let (sealed, unread) = match got {
+        drop(permit);
+        // If the pack is missing or damaged, each chunk fails to decrypt, and is then looked for elsewhere.
+        let (sealed, read_error) = match response {
             Ok(sealed) => (sealed, None),
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => (Bytes::new(), Some(error)),
             Err(error) => return Err(error),
         };
         reply.bytes_fetched = sealed.len() as u64;
-        let stored = range.iter().map(|(home, it)| (*it, cut(&sealed, start, &home.range()).unwrap_or_default()));
-        let stored = stored.collect();
+
+        let sealed_chunk = |home: &Home| cut(&sealed, start, &home.range()).unwrap_or_default();
+        let stored = range.iter().map(|(home, reference)| (*reference, sealed_chunk(home))).collect();
         let decryptor = self.decryptor();
         let opened = self.context.run(move || decryptor.open_all(stored)).await?;
-        let archived = unread.as_ref().filter(|error| error.is_intended_archive());
+
+        let archived = read_error.as_ref().filter(|error| error.is_intended_archive());
         for ((home, reference), (_, opened)) in range.into_iter().zip(opened) {
             if let Some(archived) = archived {
                 let elsewhere = self.again(&reference, home, Some(archived)).await?;
@@ -172,16 +176,17 @@ impl Fetcher {
             let chunk = match opened {
                 Err(error) if error.kind == Kind::Corrupt => {
                     let damaged = RepoError::corrupt(format!("{key} is damaged at chunk {}", reference.id));
-                    let damaged = damaged.because(unread.clone().unwrap_or(error));
-                    let again = self.again(&reference, home, unread.as_ref()).await?;
+                    let damaged = damaged.because(read_error.clone().unwrap_or(error));
+                    let retried = self.again(&reference, home, read_error.as_ref()).await?;
                     // If a retry from the same pack succeeded, only the response was corrupt.
-                    let was_once = unread.is_none() && again.as_ref().is_some_and(|(_, home)| *home == pack);
-                    if reply.damaged.is_empty() && !was_once {
+                    let was_transient =
+                        read_error.is_none() && retried.as_ref().is_some_and(|(_, source)| *source == pack);
+                    if reply.damaged.is_empty() && !was_transient {
                         tracing::warn!(%key, error = damaged.full_message(), "a pack is damaged");
                         self.context.damaged.add(key);
                         reply.damaged.push((pack, damaged.clone()));
                     }
-                    again.map(|(plain, _)| plain).ok_or(damaged)
+                    retried.map(|(plain, _)| plain).ok_or(damaged)
                 }
                 opened => opened,
             };

@@ -169,7 +169,9 @@ impl TreePacks {
             bytes.get(start..start + row.len as usize).filter(|node| chunk::id_of(node) == row.id)
         };
         for row in rows {
-            intact(row).into_iter().for_each(|node| self.context.cache.insert_node(row.id.0, node));
+            if let Some(node) = intact(row) {
+                self.context.cache.insert_node(row.id.0, node);
+            }
         }
         // Copies, so that a node does not keep a whole pack alive.
         let copies = wanted.iter().map(|row| intact(row).map(Bytes::copy_from_slice));

@@ -113,7 +113,9 @@ impl Machine {
             Edit::Remove if exists => files.unlink(path),
             Edit::Remove => {}
             Edit::Crowd => {
-                (0..200).for_each(|number| files.write(format!("{SOURCE}/crowd/{number}"), noise(number, 512)))
+                for number in 0..200 {
+                    files.write(format!("{SOURCE}/crowd/{number}"), noise(number, 512));
+                }
             }
         }
     }
@@ -185,7 +187,9 @@ impl Machine {
     pub fn prune(&mut self, keep: usize) -> usize {
         let kept = &mut self.cluster.kept;
         kept.drain(..kept.len().saturating_sub(keep));
-        kept.iter_mut().for_each(|kept| kept.is_checked = false);
+        for kept in kept.iter_mut() {
+            kept.is_checked = false;
+        }
         self.checkpoint.take_if(|_| !self.cluster.may_go_on());
         prune::prune(&self.world, &mut self.cluster)
     }
@@ -198,7 +202,9 @@ impl Machine {
                 Err(why) => assert!(kept.is_damaged, "snapshot {number} does not restore: {why}"),
             }
         }
-        self.cluster.kept.iter_mut().for_each(|kept| kept.is_checked = true);
+        for kept in &mut self.cluster.kept {
+            kept.is_checked = true;
+        }
     }
 
     /// Restores on another machine, which has nothing in its cache.

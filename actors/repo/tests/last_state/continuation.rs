@@ -13,14 +13,21 @@ fn continued(overwrite: Overwrite) -> Overwrite {
     overwrite.continued(UnixMillis(u64::from(BEGAN_SECS) * 1000))
 }
 
-/// Writes a file after the first run began. It keeps its mtime if a power failure does that, and not a user.
-fn write_later(world: &World, path: &str, content: &str, keeps_mtime: bool) {
+#[derive(PartialEq)]
+enum ChangedBy {
+    /// The file keeps its mtime.
+    PowerFailure,
+    User,
+}
+
+/// Changes a file after the first run began.
+fn write_later(world: &World, path: &str, content: &str, changed_by: ChangedBy) {
     let mtime = world.files.metadata(path.as_ref()).unwrap().mtime;
     let now = FileTime { secs: i64::from(BEGAN_SECS) + 60, nanos: 1 };
     world.files.write(path, content);
     world.files.change(path, |found| {
         found.ctime = now;
-        found.mtime = if keeps_mtime { mtime } else { now };
+        found.mtime = if changed_by == ChangedBy::PowerFailure { mtime } else { now };
     });
 }
 
@@ -34,9 +41,9 @@ async fn continued_restore_repairs_its_own_files_and_keeps_edits() {
         world.files.hard_link("/home/cut".as_ref(), "/home/link".as_ref()).unwrap();
         world.backup(&["/home"]).await;
         world.restore(None, "/out").await.unwrap();
-        write_later(&world, "/out/home/cut", "sto", true);
-        write_later(&world, "/out/home/zeroed", "\0\0\0\0\0\0", true);
-        write_later(&world, "/out/home/edited", "edited", false);
+        write_later(&world, "/out/home/cut", "sto", ChangedBy::PowerFailure);
+        write_later(&world, "/out/home/zeroed", "\0\0\0\0\0\0", ChangedBy::PowerFailure);
+        write_later(&world, "/out/home/edited", "edited", ChangedBy::User);
         world.files.unlink("/out/home/missing");
 
         let outcome = world.restore_over(None, "/out", continued(overwrite)).await;
@@ -72,10 +79,10 @@ async fn restore_without_a_known_first_run_repairs_only_cut_files() {
         world.files.hard_link("/home/cut".as_ref(), "/home/link".as_ref()).unwrap();
         world.backup(&["/home"]).await;
         world.restore(None, "/out").await.unwrap();
-        write_later(&world, "/out/home/container", "secret", true);
-        write_later(&world, "/out/home/cut", "sto", true);
-        write_later(&world, "/out/home/edited", "new", false);
-        write_later(&world, "/out/home/stripped", "red", true);
+        write_later(&world, "/out/home/container", "secret", ChangedBy::PowerFailure);
+        write_later(&world, "/out/home/cut", "sto", ChangedBy::PowerFailure);
+        write_later(&world, "/out/home/edited", "new", ChangedBy::User);
+        write_later(&world, "/out/home/stripped", "red", ChangedBy::PowerFailure);
 
         world.restore_over(None, "/out", overwrite).await;
         assert_eq!(world.files.read("/out/home/stripped"), b"red");

@@ -35,7 +35,9 @@ struct Desk {
 impl Desk {
     fn with(files: &[&str]) -> Self {
         let world = World::new();
-        files.iter().for_each(|path| world.files.write(path, "old"));
+        for path in files {
+            world.files.write(path, "old");
+        }
         Self { world, taken: Vec::new(), old_imports: 0 }
     }
 
@@ -183,7 +185,9 @@ fn unreadable_paths_come_from_an_older_backup_but_databases_stay_whole() {
     let paths = names.map(|name| format!("/home/{name}"));
     let mut desk = Desk::with(&paths.each_ref().map(String::as_str));
     desk.backup(&["/home"]);
-    paths.iter().for_each(|path| desk.world.files.write(path, "new"));
+    for path in paths.iter() {
+        desk.world.files.write(path, "new");
+    }
     desk.world.files.unlink("/home/c.db-wal");
     for name in ["a.db", "b.db-wal", "c.db", "closed", "photo"] {
         desk.world.files.deny(format!("/home/{name}"));
@@ -262,7 +266,9 @@ fn damaged_directory_is_filled_from_the_newest_snapshot_that_can_read_it() {
     let mut desk = Desk::with(&["/home/photos/one"]);
     // Enough names give the directory nodes of its own.
     let mut edit_papers = |content: &str| {
-        (0..300).for_each(|number| desk.world.files.write(format!("/home/papers/{number}"), content));
+        for number in 0..300 {
+            desk.world.files.write(format!("/home/papers/{number}"), content);
+        }
         let earlier = desk.world.objects.paths("/pack/");
         desk.backup(&["/home"]);
         let mut packs = desk.world.objects.paths("/pack/");
@@ -299,7 +305,9 @@ fn damaged_directory_is_filled_from_the_newest_snapshot_that_can_read_it() {
 fn source_that_was_always_empty_costs_no_search_of_the_history() {
     let mut desk = Desk::with(&["/home/f"]);
     desk.world.files.dir("/srv");
-    (0..5).for_each(|_| desk.backup(&["/home", "/srv"]));
+    for _ in 0..5 {
+        desk.backup(&["/home", "/srv"]);
+    }
     assert_eq!(block_on(desk.restore_last_state(Overwrite::Never)), 1);
     assert!(desk.world.files.metadata("/out/srv".as_ref()).is_ok());
 }

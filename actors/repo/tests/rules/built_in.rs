@@ -24,8 +24,12 @@ async fn snapshots_of_other_tools_are_excluded_unless_they_are_named() {
     ];
     for (home, snapshot, files, subvolume) in cases {
         let mut world = World::new();
-        files.iter().for_each(|file| world.files.write(format!("/src/{snapshot}/{file}"), noise(1, 1000)));
-        subvolume.iter().for_each(|path| world.files.change(format!("/src/{path}"), |found| found.device = 8));
+        for file in files.iter() {
+            world.files.write(format!("/src/{snapshot}/{file}"), noise(1, 1000));
+        }
+        if let Some(path) = &subvolume {
+            world.files.change(format!("/src/{path}"), |found| found.device = 8);
+        }
         backup(&mut world, &["/src"], Rules::default()).await;
         assert!(!stored(&world).await.contains(snapshot), "{snapshot}");
 
@@ -49,7 +53,9 @@ async fn folders_that_are_only_named_like_snapshots_are_backed_up() {
         "timeshift/snapshots/monday/recording",
     ]);
     let mut world = World::new();
-    files.iter().for_each(|file| world.files.write(format!("/src/{file}"), "x"));
+    for file in files.iter() {
+        world.files.write(format!("/src/{file}"), "x");
+    }
     backup(&mut world, &["/src"], Rules::default()).await;
     assert!(stored(&world).await.is_superset(&files));
 }

@@ -19,7 +19,9 @@ use crate::support::World;
 const CACHE_TAG: &str = "Signature: 8a477f597d28d172789f06886806bc55";
 
 fn write(world: &World, paths: &[&str]) {
-    paths.iter().for_each(|path| world.files.write(format!("/src/{path}"), "x"));
+    for path in paths {
+        world.files.write(format!("/src/{path}"), "x");
+    }
 }
 
 fn job(world: &World, path: &str, target: &str) -> RestoreJob {
@@ -63,12 +65,16 @@ async fn in_place(world: &World) -> BTreeSet<String> {
 async fn new_paths_are_deleted_and_links_are_not_followed() {
     let mut world = World::new();
     write(&world, &["kept", "dir/kept", "was-dir/kept"]);
-    ["/outside/precious", "/outside/kept"].iter().for_each(|path| world.files.write(path, "x"));
+    for path in ["/outside/precious", "/outside/kept"] {
+        world.files.write(path, "x");
+    }
     backup(&mut world, &["/src"], Rules::default()).await;
     let original = world.files.seen("/src");
     write(&world, &["new", "dir/new", "tree/a/b"]);
     world.files.link("/outside", "/src/tree/link");
-    ["/src/was-dir/kept", "/src/was-dir"].iter().for_each(|path| world.files.unlink(path));
+    for path in ["/src/was-dir/kept", "/src/was-dir"] {
+        world.files.unlink(path);
+    }
     world.files.link("/outside", "/src/was-dir");
     // The restore reports the link in a directory's place as an error, so nothing is deleted.
     let before = world.files.seen("/");
@@ -96,7 +102,9 @@ async fn excluded_paths_are_spared_whether_old_or_new() {
         ..patterns(&["*.tmp", "build/"])
     };
     backup(&mut world, &["/src"], rules).await;
-    ["/src/marked/.nobackup", "/src/cache/CACHEDIR.TAG"].iter().for_each(|path| world.files.unlink(path));
+    for path in ["/src/marked/.nobackup", "/src/cache/CACHEDIR.TAG"] {
+        world.files.unlink(path);
+    }
     write(&world, &["shrunk", "new.tmp", "New.Iso", "private/new", "marked/new", "cache/new", "new"]);
     write(&world, &["mixed/new", "mixed/build/new", "later/.nobackup", "later/new", "later-cache/CACHEDIR.TAG"]);
     world.files.write("/src/large", vec![0; 200]);
@@ -164,7 +172,9 @@ fn mount_other(world: &World, point: &str, device: u64) {
 async fn disks_that_were_not_mounted_during_the_backup_are_not_emptied() {
     let mut world = World::new();
     write(&world, &["kept", "stray/dir/kept", "source/kept", "mounted/kept"]);
-    ["/src/empty", "/src/bound"].iter().for_each(|path| world.files.dir(path));
+    for path in ["/src/empty", "/src/bound"] {
+        world.files.dir(path);
+    }
     mount(&world, "/src/mounted", 8);
     backup(&mut world, &["/src", "/src/source", "/src/mounted"], Rules::default()).await;
     write(&world, &["new", "mounted/new", "empty/data", "bound/data", "stray/dir/data", "source/data"]);
@@ -261,7 +271,9 @@ async fn snapshots_that_do_not_show_their_omissions_are_refused() {
 
     backup(&mut world, &["/src"], Rules::default()).await;
     assert!(refusal(&world, "/src/file").await.contains("needs a directory"));
-    world.objects.paths("/pack/").iter().for_each(|pack| world.objects.remove(pack));
+    for pack in world.objects.paths("/pack/").iter() {
+        world.objects.remove(pack);
+    }
     world.cache.pages.lock().unwrap().clear();
     assert!(plan(&world, &job(&world, "/src", "/src")).await.is_err());
 
@@ -278,7 +290,9 @@ async fn snapshots_that_do_not_show_their_omissions_are_refused() {
 async fn a_parent_of_the_restored_directory_is_refused() {
     let mut world = World::new();
     write(&world, &["home/ada/a", "home/bob/b", "src/kept"]);
-    ["/mnt/src/home/ada/a", "/copy/src/kept"].iter().for_each(|path| world.files.write(path, "x"));
+    for path in ["/mnt/src/home/ada/a", "/copy/src/kept"] {
+        world.files.write(path, "x");
+    }
     backup(&mut world, &["/src"], Rules::default()).await;
     for target in ["/", "/src", "/src/home", "/mnt", "/mnt/src/home"] {
         let refusal = plan(&world, &job(&world, "/src/home/ada", target)).await.unwrap_err();
@@ -336,10 +350,14 @@ proptest! {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let mut world = World::new();
             write(&world, &["a/a/old", "a/b/old", "b/a/old"]);
-            first.iter().for_each(|(path, text)| world.files.write(path, text.as_str()));
+            for (path, text) in first.iter() {
+                world.files.write(path, text.as_str());
+            }
             backup(&mut world, &["/src", inner], Rules { if_present: vec![".nobackup".into()], ..patterns(&texts) }).await;
             write(&world, &["a/a/new", "a/b/new", "b/a/new"]);
-            later.iter().for_each(|(path, text)| world.files.write(path, text.as_str()));
+            for (path, text) in later.iter() {
+                world.files.write(path, text.as_str());
+            }
             let from_source = doomed(&world, "/src").await.unwrap();
             for start in ["a/", "b/", "a/a/", "a/b/", "b/a/"] {
                 let Some(deleted) = doomed(&world, &format!("/src/{start}")).await else { continue };
@@ -357,15 +375,21 @@ proptest! {
             let mut world = World::new();
             let rules = Rules { if_present: vec![".nobackup".into()], largest_file: Some(8), ..patterns(&texts) };
             world.files.dir("/src");
-            first.iter().for_each(|(path, text)| world.files.write(path, text.as_str()));
+            for (path, text) in first.iter() {
+                world.files.write(path, text.as_str());
+            }
             let old: BTreeSet<String> = world.files.seen("/src").keys().map(|path| relative(path)).collect();
             let predicted = dry_run(&world, &rules).await;
             assert!(world.objects.paths("/").is_empty());
             backup(&mut world, &["/src"], rules.clone()).await;
             assert_eq!(stored(&world).await, predicted);
 
-            removed.iter().for_each(|(path, _)| _ = world.files.remove(path.as_ref()));
-            later.iter().for_each(|(path, text)| world.files.write(path, text.as_str()));
+            for (path, _) in removed.iter() {
+                let _ = world.files.remove(path.as_ref());
+            }
+            for (path, text) in later.iter() {
+                world.files.write(path, text.as_str());
+            }
             let storable = dry_run(&world, &rules).await;
             let deleted = in_place(&world).await;
             assert!(deleted.is_disjoint(&old) && deleted.is_subset(&storable), "{deleted:?}");

@@ -75,7 +75,7 @@ async fn patterns_leave_out_and_directories_left_out_are_not_walked() {
     backup(&mut world, &["/src"], patterns(&["node_modules"])).await;
     let third = backup(&mut world, &["/src"], patterns(&["node_modules", "*.o"])).await;
     assert_eq!((third.stats.files, third.stats.files_unchanged), (2, 2));
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]
@@ -141,7 +141,9 @@ async fn a_mount_point_is_an_empty_directory_with_its_attributes() {
     world.files.write("/src/bound", "elsewhere");
     world.files.write("/src/here", "here");
     let elsewhere = |files: &MemoryFiles, path: &str| files.change(path, |metadata| metadata.device = 8);
-    ["/src/mnt/disk", "/src/mnt/disk/file", "/src/bound"].iter().for_each(|path| elsewhere(&world.files, path));
+    for path in ["/src/mnt/disk", "/src/mnt/disk/file", "/src/bound"] {
+        elsewhere(&world.files, path);
+    }
     world.files.change("/src/mnt/disk", |metadata| metadata.mode = 0o1711);
     let rules = Rules { one_file_system: true, ..Rules::default() };
     let outcome = backup(&mut world, &["/src"], rules.clone()).await;
@@ -247,9 +249,9 @@ async fn virtual_file_system_is_excluded_unless_it_is_a_source() {
     let mut world = World::new();
     world.files.write("/src/proc/kcore", "all memory there could be");
     world.files.write("/src/here", "here");
-    ["/src/proc", "/src/proc/kcore"]
-        .iter()
-        .for_each(|path| world.files.change(path, |metadata| metadata.device = PROC));
+    for path in ["/src/proc", "/src/proc/kcore"] {
+        world.files.change(path, |metadata| metadata.device = PROC);
+    }
     let outcome = backup(&mut world, &["/src"], Rules::default()).await;
     assert_eq!((stored(&world).await, outcome.stats.excluded), (set(&["here", "proc"]), 1));
     backup(&mut world, &["/src/proc"], Rules::default()).await;
@@ -269,7 +271,9 @@ async fn a_source_that_is_mounted_on_demand_is_not_left_out() {
 async fn unmounted_disk_below_a_source_is_reported_until_acknowledged() {
     let mut world = World::new();
     let mount = |world: &World, paths: &[&str], device| {
-        paths.iter().for_each(|path| world.files.change(path, |metadata| metadata.device = device));
+        for path in paths {
+            world.files.change(path, |metadata| metadata.device = device);
+        }
     };
     world.files.write("/src/disk/file", "x");
     mount(&world, &["/src/disk", "/src/disk/file"], 8);
@@ -297,10 +301,16 @@ async fn a_mount_point_that_disappears_is_reported_unless_it_is_transient() {
     for (mount, sources, expected) in cases {
         let mut world = World::new();
         let file = format!("{mount}/file");
-        ["/var/keep", &file].iter().for_each(|path| world.files.write(path, "x"));
-        [mount, &file].iter().for_each(|path| world.files.change(path, |metadata| metadata.device = 8));
+        for path in ["/var/keep", &file] {
+            world.files.write(path, "x");
+        }
+        for path in [mount, &file] {
+            world.files.change(path, |metadata| metadata.device = 8);
+        }
         assert_eq!(backup(&mut world, sources, Rules::default()).await.problems.count, 0);
-        [&file, mount].iter().for_each(|path| world.files.unlink(path));
+        for path in [&file, mount] {
+            world.files.unlink(path);
+        }
         let problems = backup(&mut world, &sources[..1], Rules::default()).await.problems;
         assert_eq!(problems.count, expected, "{mount}, {sources:?}: {problems:?}");
     }
@@ -364,7 +374,7 @@ async fn a_stream_becomes_a_file() {
     let longer = [&bytes[..], &noise(2, 100_000)].concat();
     let outcome = stream(&mut world, longer, false).await.unwrap();
     assert!(outcome.stats.bytes_new < 300_000, "{:?}", outcome.stats);
-    assert!(world.verify(true).await.is_sound());
+    assert!(world.verify_all_data().await.is_sound());
 }
 
 #[tokio::test]

@@ -14,7 +14,9 @@ fn wildcard_matches_leave_out_virtual_file_systems_and_the_data_directory() {
         files.write(path, "x");
     }
     files.change("/disk", |found| found.device = 8);
-    ["/proc", "/proc/sys"].iter().for_each(|path| files.change(path, |found| found.device = PROC));
+    for path in ["/proc", "/proc/sys"] {
+        files.change(path, |found| found.device = PROC);
+    }
     let storage = Storage {
         repository: RepositoryId([1; 16]),
         name: "main".into(),

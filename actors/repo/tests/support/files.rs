@@ -203,7 +203,9 @@ impl MemoryFiles {
     pub fn write_sparse(&self, path: impl AsRef<Path>, len: u64, pieces: &[(u64, Vec<u8>)]) {
         self.write(&path, "");
         let mut data = Data::default();
-        pieces.iter().for_each(|(offset, bytes)| data.write(*offset, bytes));
+        for (offset, bytes) in pieces {
+            data.write(*offset, bytes);
+        }
         data.set_len(len);
         let mut tree = self.tree.lock().unwrap();
         let inode = tree.names[path.as_ref()];
@@ -590,7 +592,9 @@ impl MemoryFiles {
             assert!(names.push_listed(child.file_name().unwrap(), kind == Some(Kind::Directory)));
         }
         let ghosts = tree.ghosts.iter_mut().filter(|(name, _)| name.parent() == Some(path));
-        ghosts.for_each(|(_, times)| *times = times.saturating_sub(1));
+        for (_, times) in ghosts {
+            *times = times.saturating_sub(1);
+        }
         names.set_has_all_types(true);
         Ok(names)
     }
@@ -711,7 +715,9 @@ impl Files for MemoryFiles {
         if tree.on_demand.remove(path) {
             let Tree { names, inodes, .. } = &mut *tree;
             let below = names.iter().filter(|(name, _)| name.starts_with(path));
-            below.for_each(|(_, inode)| inodes.get_mut(inode).unwrap().metadata.device = 9);
+            for (_, inode) in below {
+                inodes.get_mut(inode).unwrap().metadata.device = 9;
+            }
         }
         drop(tree);
         let found = self.metadata(path)?;
@@ -744,7 +750,9 @@ impl Files for MemoryFiles {
 
     fn mapped(&self) -> Option<BTreeSet<u64>> {
         let program = self.tree.lock().unwrap().during_scan.take();
-        program.into_iter().for_each(|program| program(self));
+        if let Some(program) = program {
+            program(self);
+        }
         Some(self.tree.lock().unwrap().mapped.clone())
     }
 }
@@ -760,7 +768,9 @@ impl Held {
     fn at(&self, name: Name<'_>) -> PathBuf {
         let path = self.path.join(name.as_os());
         let tree = self.files.tree.lock().unwrap();
-        tree.on_access.get(&path).into_iter().for_each(|callback| callback());
+        if let Some(callback) = tree.on_access.get(&path) {
+            callback();
+        }
         if tree.system == System::Windows {
             return windows::resolve(&tree.names, &self.path, name.as_os());
         }

@@ -345,16 +345,20 @@ impl World {
         repo::restore(self.context.clone(), self.restore_job(path, target), Arc::new(Progress::default())).await
     }
 
-    pub async fn verify(&self, read_data: bool) -> VerifyReport {
-        self.verify_with_suspects(read_data).await.0
+    pub async fn verify_metadata(&self) -> VerifyReport {
+        self.verify_with_suspects(ReadData::Nothing).await.0
     }
 
-    /// Verifies, and tells which objects no later backup may rely upon.
-    pub async fn verify_with_suspects(&self, read_data: bool) -> (VerifyReport, Vec<String>) {
+    pub async fn verify_all_data(&self) -> VerifyReport {
+        self.verify_with_suspects(ReadData::All).await.0
+    }
+
+    /// Verifies all snapshots, and also returns the objects that became suspect.
+    pub async fn verify_with_suspects(&self, read: ReadData) -> (VerifyReport, Vec<String>) {
         let job = VerifyJob {
             snapshots: self.history.iter().map(|outcome| outcome.facts.object).collect(),
             segments: self.segments(),
-            read: if read_data { ReadData::All } else { ReadData::Nothing },
+            read,
             memory_bytes: 96 << 20,
             downloads: Some(4),
             cancel: CancellationToken::new(),

@@ -30,7 +30,9 @@ async fn freed_file_keeps_its_previous_version_until_it_changes() {
         world.files.set_system(system);
         world.files.write(at("same"), noise(1, 3 << 20));
         world.backup(&[HOME]).await;
-        ["longer", "newer", "same"].iter().for_each(|name| set_cloud_only(&world, name, true));
+        for name in ["longer", "newer", "same"] {
+            set_cloud_only(&world, name, true);
+        }
         let opens = world.files.opens();
         assert_eq!(counts(&world.backup(&[HOME]).await), (3, 0));
 
@@ -53,7 +55,9 @@ async fn freed_file_keeps_its_previous_version_until_it_changes() {
 async fn freed_directory_keeps_its_previous_contents_and_is_reported() {
     let mut world = windows_with(&["docs/a.tmp", "docs/deep/er/file", "z"]);
     // These take several nodes.
-    (0..600).for_each(|number| world.files.write(at(&format!("docs/n{number}")), noise(number, 1000)));
+    for number in 0..600 {
+        world.files.write(at(&format!("docs/n{number}")), noise(number, 1000));
+    }
     world.files.link("z", at("docs/link"));
     let first = world.backup(&[HOME]).await;
     set_cloud_only(&world, "docs", true);
@@ -81,7 +85,9 @@ async fn freed_directory_keeps_its_previous_contents_and_is_reported() {
 #[tokio::test]
 async fn freed_directory_still_counts_the_files_that_it_lacked() {
     let mut world = windows_with(&["docs/a", "docs/b", "docs/sub/c", "docs/sub/local"]);
-    ["docs/a", "docs/b", "docs/sub/c"].iter().for_each(|name| set_cloud_only(&world, name, true));
+    for name in ["docs/a", "docs/b", "docs/sub/c"] {
+        set_cloud_only(&world, name, true);
+    }
     assert_eq!(counts(&world.backup(&[HOME]).await), (0, 3));
     set_cloud_only(&world, "docs", true);
     for _ in 0..2 {
@@ -121,7 +127,9 @@ async fn previous_version_whose_chunks_are_lost_is_reported() {
     world.files.write(at("file"), noise(1, 200_000));
     world.files.write(at("folder/file"), noise(2, 200_000));
     world.backup(&[HOME]).await;
-    ["file", "folder"].iter().for_each(|name| set_cloud_only(&world, name, true));
+    for name in ["file", "folder"] {
+        set_cloud_only(&world, name, true);
+    }
     let packs = world.objects.paths("/pack/");
     let data = packs.iter().max_by_key(|path| world.objects.whole(path).len()).unwrap();
     let mut job = world.job(&[HOME]);
@@ -135,7 +143,9 @@ async fn previous_version_whose_chunks_are_lost_is_reported() {
 #[tokio::test]
 async fn restore_counts_only_the_cloud_only_items_of_its_directories() {
     let mut world = windows_with(&["top", "local/file", "drive/a", "drive/sub/b", "drive/sub/c"]);
-    ["top", "drive/a", "drive/sub/b"].iter().for_each(|name| set_cloud_only(&world, name, true));
+    for name in ["top", "drive/a", "drive/sub/b"] {
+        set_cloud_only(&world, name, true);
+    }
     world.backup(&[HOME]).await;
     let cases = [("", None, 3), ("local", None, 0), ("drive", None, 2), ("", Some("drive/sub"), 1)];
     for (number, (start, selected, expected)) in cases.into_iter().enumerate() {

@@ -27,7 +27,9 @@ fn at(name: &str) -> String {
 fn windows_with(names: &[&str]) -> World {
     let world = World::new();
     world.files.set_system(System::Windows);
-    names.iter().for_each(|name| world.files.write(at(name), *name));
+    for name in names {
+        world.files.write(at(name), *name);
+    }
     world
 }
 
@@ -93,7 +95,9 @@ async fn root_of_a_windows_snapshot_restores_on_every_system() {
 async fn cloud_only_entries_are_counted_and_never_deleted() {
     let mut world = windows_with(&["local", "old", "old-folder/file"]);
     let evict = |world: &World, name: &str| world.files.native(at(name), |native| native.is_cloud_only = true);
-    ["old", "old-folder"].iter().for_each(|name| evict(&world, name));
+    for name in ["old", "old-folder"] {
+        evict(&world, name);
+    }
     let named = world.try_backup(world.job(&[&at("local"), &at("old")])).await.unwrap();
     assert_eq!(named.problems.count, 1, "a source was left out without an error");
     world.history.push(named);
@@ -101,8 +105,12 @@ async fn cloud_only_entries_are_counted_and_never_deleted() {
     assert_eq!((outcome.not_stored.cloud_only, outcome.stats.files, outcome.problems.count), (2, 1, 0));
 
     world.files.native(at("old"), |native| native.is_cloud_only = false);
-    ["new", "new-folder/file"].iter().for_each(|name| world.files.write(at(name), "x"));
-    ["new", "new-folder"].iter().for_each(|name| evict(&world, name));
+    for name in ["new", "new-folder/file"] {
+        world.files.write(at(name), "x");
+    }
+    for name in ["new", "new-folder"] {
+        evict(&world, name);
+    }
     let expected = listed(&world, HOME);
     world.files.write(at("extra"), "x");
     restore_and_delete(&world, world.restore_job(Some(HOME), HOME), Overwrite::IfChanged).await;
@@ -121,7 +129,9 @@ async fn rules_ignore_case_in_the_backup_and_in_a_later_deletion() {
     world.history.push(outcome);
 
     world.files.set_system(System::Linux);
-    ["b.Tmp", "b.Iso", "b.Log", "extra"].iter().for_each(|name| world.files.write(format!("/out/{name}"), "x"));
+    for name in ["b.Tmp", "b.Iso", "b.Log", "extra"] {
+        world.files.write(format!("/out/{name}"), "x");
+    }
     world.files.change("/out", |metadata| metadata.mode = 0o700);
     restore_and_delete(&world, world.restore_job(Some("/C:/USERS/ada"), "/out"), Overwrite::Always).await;
     assert_eq!(listed(&world, "/out"), [".nuthatchignore", "b.Iso", "b.Log", "b.Tmp", "kept"]);

@@ -97,7 +97,9 @@ impl Owners {
         self.know(true, entry.attributes.uid);
         self.know(false, entry.attributes.gid);
         for list in entry.xattrs.iter().filter(|xattr| is_access_list(xattr)) {
-            named(&mut list.value.0.clone()).for_each(|(is_user, id)| self.know(is_user, u32::from_le_bytes(*id)));
+            for (is_user, id) in named(&mut list.value.0.clone()) {
+                self.know(is_user, u32::from_le_bytes(*id));
+            }
         }
     }
 
@@ -157,7 +159,11 @@ struct Linked {
 }
 
 impl Assembly {
-    pub fn new(arguments: AssemblyArguments, sealed_buffers: Arc<Buffers>) -> Result<Self, RepoError> {
+    pub fn new(
+        arguments: AssemblyArguments,
+        sealed_buffers: Arc<Buffers>,
+        pack_bytes: usize,
+    ) -> Result<Self, RepoError> {
         Ok(Self {
             encryptor: ChunkEncryptor::new(arguments.keys.domain.codec)?,
             arguments,
@@ -172,7 +178,7 @@ impl Assembly {
             owners: Owners::default(),
             volumes: Vec::new(),
             coverage: Coverage::default(),
-            data: OpenPack::new(probe::limit(Limit::PackBytes, limits::PACK_BYTES_TARGET)),
+            data: OpenPack::new(probe::limit(Limit::PackBytes, pack_bytes)),
             trees: OpenPack::new(probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET)),
             pending: BTreeSet::new(),
             ready: Vec::new(),
@@ -210,9 +216,9 @@ impl Assembly {
 
     /// Forgets chunks that an index segment now has.
     pub fn settle<'a>(&mut self, ids: impl Iterator<Item = &'a ChunkId>) {
-        ids.for_each(|id| {
+        for id in ids {
             self.pending.remove(id);
-        });
+        }
     }
 
     fn item(&mut self, item: Item) -> Result<(), RepoError> {
@@ -304,7 +310,9 @@ impl Assembly {
 
     fn end_file(&mut self, mut entry: Entry, linked: bool) -> Result<(), RepoError> {
         let file = std::mem::take(&mut self.file);
-        if let (Some(true), Some(directory)) = (self.is_encrypted.take(), self.directories.last_mut()) {
+        if self.is_encrypted.take() == Some(true)
+            && let Some(directory) = self.directories.last_mut()
+        {
             directory.encrypted_files += 1;
         }
         let whole = file.finish(&mut |node| self.node(node))?;

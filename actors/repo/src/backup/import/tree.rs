@@ -137,7 +137,9 @@ impl Tree {
                     waiting.push(inode);
                 }
             }
-            resolved.into_iter().for_each(|(name, inode)| self.insert(directory, name, inode));
+            for (name, inode) in resolved {
+                self.insert(directory, name, inode);
+            }
         }
         Ok(counts)
     }
@@ -189,20 +191,41 @@ impl Tree {
     /// Finds the full path of each name in the root, as after `tar -C /srv www -C /var mail`. Returns `None` if a name
     /// fits no source or several, or would replace another entry.
     fn full_paths<'a>(&self, sources: &'a [Vec<Blob>]) -> Option<BTreeMap<&'a [Blob], usize>> {
-        let mut inodes_by_path = BTreeMap::new();
-        for (name, &inode) in self.children(self.root).filter(|_| sources.len() <= PLACED_SOURCES_MAX)? {
-            let paths = sources.iter().flat_map(|source| (1..=source.len()).map(move |len| &source[..len]));
-            let mut paths: BTreeSet<&[Blob]> = paths.filter(|path| path.last() == Some(name)).collect();
-            paths
-                .retain(|path| self.is_within(inode, sources.iter().filter_map(|it| it.strip_prefix(*path)).collect()));
-            inodes_by_path.insert(*paths.first().filter(|_| paths.len() == 1)?, inode);
+        if sources.len() > PLACED_SOURCES_MAX {
+            return None;
         }
-        let is_taken = |outer: usize, name: &Blob| self.children(outer).is_none_or(|names| names.contains_key(name));
-        let collides = |path: &&[Blob]| {
-            (1..path.len())
-                .any(|len| inodes_by_path.get(&path[..len]).is_some_and(|&outer| is_taken(outer, &path[len])))
-        };
-        (!inodes_by_path.keys().any(collides)).then_some(inodes_by_path)
+        let mut inodes_by_path = BTreeMap::new();
+        for (name, &inode) in self.children(self.root)? {
+            inodes_by_path.insert(self.full_path(name, inode, sources)?, inode);
+        }
+
+        // A path may lie below another only if that one is a directory, and has no entry of the same name.
+        for path in inodes_by_path.keys() {
+            for len in 1..path.len() {
+                let Some(&outer) = inodes_by_path.get(&path[..len]) else { continue };
+                if self.children(outer)?.contains_key(&path[len]) {
+                    return None;
+                }
+            }
+        }
+        Some(inodes_by_path)
+    }
+
+    /// The one source, or ancestor of sources, that ends with `name` and fits the content of `inode`.
+    fn full_path<'a>(&self, name: &Blob, inode: usize, sources: &'a [Vec<Blob>]) -> Option<&'a [Blob]> {
+        let mut candidates: BTreeSet<&[Blob]> = BTreeSet::new();
+        for source in sources {
+            for (index, component) in source.iter().enumerate() {
+                if component == name {
+                    candidates.insert(&source[..=index]);
+                }
+            }
+        }
+        candidates.retain(|path| {
+            let sources_below = sources.iter().filter_map(|source| source.strip_prefix(*path)).collect();
+            self.is_within(inode, sources_below)
+        });
+        if candidates.len() == 1 { candidates.pop_first() } else { None }
     }
 
     /// Gives each implied directory the attributes that `local` finds at its path, except for the time.

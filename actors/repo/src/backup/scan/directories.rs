@@ -62,7 +62,9 @@ impl Scanner {
             self.note_vanished(&name, &before);
         }
         if error.kind() != io::ErrorKind::NotFound || named.is_empty() {
-            named.iter().for_each(|source| self.record_emptied(source));
+            for source in named.iter() {
+                self.record_emptied(source);
+            }
             return self.unvisited(&path, error);
         }
         self.report_missing_sources(named, UNREACHABLE);

@@ -138,12 +138,16 @@ impl Scanner {
 
     /// Whether mounts at this path come and go by design. Those in hidden directories are snapshots or containers.
     fn is_transient(&self, path: &Path) -> bool {
-        let depth = self.within.last().map_or(usize::MAX, |source| source.depth);
-        let mut below_source = path.iter().skip(depth).peekable();
-        below_source.peek().is_some() && TRANSIENT.iter().any(|directory| path.starts_with(directory))
-            || below_source.any(|name| name.as_encoded_bytes().starts_with(b"."))
-            || path.parent().is_some_and(|above| above.iter().any(|name| SNAPSHOTS.iter().any(|it| name == *it)))
-            || self.disks.linked.iter().any(|target| target.starts_with(path))
+        let source_depth = self.within.last().map_or(usize::MAX, |source| source.depth);
+        let below_source = || path.iter().skip(source_depth);
+        let is_below_source = below_source().next().is_some();
+
+        let is_in_transient = is_below_source && TRANSIENT.iter().any(|directory| path.starts_with(directory));
+        let is_hidden = below_source().any(|name| name.as_encoded_bytes().starts_with(b"."));
+        let mut ancestors = path.parent().into_iter().flat_map(|parent| parent.iter());
+        let is_in_snapshots = ancestors.any(|name| SNAPSHOTS.iter().any(|directory| name == *directory));
+        let leads_to_link_target = self.disks.linked.iter().any(|target| target.starts_with(path));
+        is_in_transient || is_hidden || is_in_snapshots || leads_to_link_target
     }
 }
 

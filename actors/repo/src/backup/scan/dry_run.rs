@@ -92,7 +92,9 @@ pub async fn dry_run(
     let start = move |parents: Vec<Snapshot>| {
         let mut disks = Disks::default();
         let of_series = parents.iter().filter(|parent| Some(parent.commit.series) == series);
-        of_series.for_each(|parent| disks.expect_from(parent, &keys, &rules));
+        for parent in of_series {
+            disks.expect_from(parent, &keys, &rules);
+        }
         sources::check(&*files, &sources, &rules, &progress)?;
         let (matcher, protected) = sources::prepare(&*files, &sources, &rules, &progress)?;
         let arguments = ScannerArguments {

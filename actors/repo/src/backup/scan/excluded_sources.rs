@@ -32,7 +32,9 @@ impl Scanner {
         if let Some((_, reason)) = outermost.as_ref().filter(|_| is_source) {
             let (count, named) = self.excluded_sources.found.entry(reason.clone()).or_default();
             *count += 1;
-            named.extend((*count <= NAMED_MAX).then(|| path.display().to_string()));
+            if *count <= NAMED_MAX {
+                named.push(path.display().to_string());
+            }
         }
         self.excluded_sources.outermost = outermost;
     }
@@ -47,12 +49,16 @@ impl Scanner {
         } else {
             self.exclusion_by_pattern(here, path, &self.sources)
         };
-        let by_size = || (is_file && self.matcher.is_too_large(path, metadata.len)).then(|| TOO_LARGE.into());
-        by_pattern.or_else(by_size).or_else(|| {
-            let mut markers = self.matcher.markers(&self.path).filter(|name| path.file_name() != Some(name));
-            let marker = markers.find(|name| Name::new(*name).and_then(|name| here.stat_cached(name)).is_ok())?;
-            Some(format!("it is in a directory that contains {}", marker.to_string_lossy()))
-        })
+        if by_pattern.is_some() {
+            return by_pattern;
+        }
+        if is_file && self.matcher.is_too_large(path, metadata.len) {
+            return Some(TOO_LARGE.into());
+        }
+
+        let mut markers = self.matcher.markers(&self.path).filter(|name| path.file_name() != Some(name));
+        let marker = markers.find(|name| Name::new(*name).and_then(|name| here.stat_cached(name)).is_ok())?;
+        Some(format!("it is in a directory that contains {}", marker.to_string_lossy()))
     }
 
     /// Gives one warning for each exclusion, at the end of the walk.

@@ -133,7 +133,9 @@ impl Scanner {
                 );
             }
             Ok((file, errors)) => {
-                errors.into_iter().for_each(|reason| self.problem(&path, reason));
+                for reason in errors {
+                    self.problem(&path, reason);
+                }
                 let is_in_source = self.sources.last().is_some_and(|source| source.path == above);
                 for warning in review::of_ignore_file(&self.matcher, &file, is_in_source) {
                     self.progress.warn(warning);

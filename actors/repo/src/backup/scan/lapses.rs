@@ -114,14 +114,19 @@ impl Scanner {
             return false;
         };
 
+        // With a name appended, the link is one of the parents that get resolved.
         let mut target = paths::resolve_parents(&*self.files, &path.join("_"));
         target.pop();
         if SYSTEM_DIRECTORIES.iter().any(|directory| target.starts_with(directory)) && !target.starts_with(MEDIA) {
             return false;
         }
+
         let found = self.files.stat(&target).ok();
-        let is_moved =
-            file_len(was).is_none_or(|len| len >= MOVED_BYTES_MIN || found.as_ref().is_some_and(|it| it.len == len));
+        let is_moved = match file_len(was) {
+            // A small file counts as moved only if the target has its length.
+            Some(len) if len < MOVED_BYTES_MIN => found.as_ref().is_some_and(|found| found.len == len),
+            _ => true,
+        };
         // A link that leads nowhere may lead to a disk that is not mounted.
         let may_have_data = found.as_ref().is_none_or(|found| matches!(found.kind, Kind::File | Kind::Directory));
         let is_lapsed = is_moved && may_have_data && !self.is_in_sources(&target, found.as_ref());
@@ -140,17 +145,25 @@ impl Scanner {
     fn is_in_sources(&self, path: &Path, found: Option<&Metadata>) -> bool {
         let rules = self.matcher.rules();
         let is_dir = found.is_some_and(|found| found.kind == Kind::Directory);
-        let is_reached = |source: &Path| {
-            let is_same_device =
-                || found.zip(self.files.stat(source).ok()).is_none_or(|(found, top)| found.device == top.device);
-            !self.is_one_file_system(path) || is_same_device()
+        let is_excluded = |source: &Path| {
+            decide_within(&self.matcher, source, path, is_dir).is_some_and(|pattern| !pattern.is_negated)
         };
-        let is_included =
-            |source: &Path| decide_within(&self.matcher, source, path, is_dir).is_none_or(|it| it.is_negated);
-        let mut sources = self.lapses.sources.iter().chain(rules.aliases.iter().map(|(_, other)| other));
-        sources.any(|source| {
-            spelling::starts_with(path, source, rules.ignores_case) && is_included(source) && is_reached(source)
-        })
+        let is_on_other_device = |source: &Path| match (found, self.files.stat(source)) {
+            (Some(found), Ok(of_source)) => found.device != of_source.device,
+            _ => false,
+        };
+
+        let aliases = rules.aliases.iter().map(|(_, alias)| alias);
+        for source in self.lapses.sources.iter().chain(aliases) {
+            if !spelling::starts_with(path, source, rules.ignores_case) || is_excluded(source) {
+                continue;
+            }
+            let is_skipped_mount = self.is_one_file_system(path) && is_on_other_device(source);
+            if !is_skipped_mount {
+                return true;
+            }
+        }
+        false
     }
 
     fn report_lapse(&mut self, path: &Path, reason: &str) {

@@ -189,7 +189,9 @@ impl Scanner {
 
     /// Something may have been moved into any open directory.
     fn mark_listings_stale(&mut self) {
-        self.stack.iter_mut().filter_map(|frame| frame.watch.as_mut()).for_each(|watch| watch.is_stale = true);
+        for watch in self.stack.iter_mut().filter_map(|frame| frame.watch.as_mut()) {
+            watch.is_stale = true;
+        }
     }
 
     /// Lists the current directory again, and picks up the directories that were moved into it. Those that come too
@@ -219,7 +221,9 @@ impl Scanner {
             return;
         }
 
-        late.iter().for_each(|moved| frame.omitted.visit(&moved.name));
+        for moved in late.iter() {
+            frame.omitted.visit(&moved.name);
+        }
         for moved in late {
             let path = paths::join(&self.path, &moved.name);
             let is_old = moved.created.secs.saturating_add(TEMPORARY_SECS) < self.moves.began.secs;

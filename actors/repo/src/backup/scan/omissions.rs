@@ -59,7 +59,9 @@ mod tests {
             let mut omitted = Omitted::default();
             omitted.visit(&Blob(b"stored".to_vec()));
             omitted.stored();
-            (0..omitted_count).for_each(|number| omitted.visit(&Blob(number.to_string().into_bytes())));
+            for number in 0..omitted_count {
+                omitted.visit(&Blob(number.to_string().into_bytes()));
+            }
             omitted.finish()
         };
         assert_eq!(visited(0), None);

@@ -50,7 +50,9 @@ mod tests {
 
     fn previous(count: usize) -> PreviousLengths {
         let mut previous = PreviousLengths::default();
-        (0..count).for_each(|number| previous.push(BASE + number));
+        for number in 0..count {
+            previous.push(BASE + number);
+        }
         previous
     }
 

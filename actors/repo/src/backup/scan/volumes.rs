@@ -34,17 +34,20 @@ impl Volumes {
             return Some(*number);
         }
         let mount_point = paths::blob(directory.as_os_str());
-        let is_known = |(number, was): &(u32, &Blob)| !self.met.contains(number) && **was == mount_point;
-        let numbered = || (0..).zip(&self.paths);
-        let free = numbered().find(|(_, was)| was.0.is_empty());
-        let (number, _) = numbered().find(is_known).or(free).unwrap_or((self.paths.len() as u32, &mount_point));
+        // Prefer the number that this mount point had before, then a free one, and only then a new one.
+        let numbered = || (0_u32..).zip(&self.paths);
+        let former = numbered().find(|(number, path)| !self.met.contains(number) && **path == mount_point);
+        let free = numbered().find(|(_, path)| path.0.is_empty());
+        let number = former.or(free).map_or(self.paths.len() as u32, |(number, _)| number);
+
         let at = number as usize;
         let bytes = self.paths.iter().map(|mount_point| mount_point.0.len()).sum::<usize>() + mount_point.0.len();
         if at >= limits::VOLUMES_MAX || bytes > limits::VOLUMES_BYTES_MAX {
             return None;
         }
+
         match self.paths.get_mut(at) {
-            Some(was) => *was = mount_point,
+            Some(path) => *path = mount_point,
             None => self.paths.push(mount_point),
         }
         self.met.insert(number);

@@ -132,7 +132,9 @@ impl Scanner {
             named_source.as_ref().is_some_and(|named_source| named_source.plan.is_source || !named_source.is_listed);
         let listed = here.as_ref().ok().filter(|_| !is_named);
         let exclusion = listed.and_then(|here| self.exclusion_of_listed(&**here, &path, !before.is_empty()));
-        if let (Ok(here), None) = (&here, &named_source) {
+        if named_source.is_none()
+            && let Ok(here) = &here
+        {
             if let Some(reason) = &exclusion {
                 self.skipped.excluded += 1;
                 self.note_excluded(&path, &before, reason);
@@ -324,7 +326,9 @@ impl Scanner {
                  target instead",
                 path.display()
             );
-            below.iter().for_each(|source| self.problem(source, &*reason));
+            for source in below.iter() {
+                self.problem(source, &*reason);
+            }
         }
 
         let unsettled = metadata.kind == Kind::Symlink && self.report_new_link(&path, &metadata, &before);

@@ -228,19 +228,18 @@ impl Examiner {
     }
 
     fn push(&mut self, directory: Arc<dyn Directory>, relative: PathBuf, inherited: Inherited, is_doomed: bool) {
-        let (stored, hold, names, next, deferred, removed) = Default::default();
         let spared_before = self.plan.spared;
         let steps_before = self.plan.steps.len();
         self.stack.push(Frame {
             directory,
             relative,
             inherited,
-            stored,
-            hold,
-            names,
-            next,
-            deferred,
-            removed,
+            stored: None,
+            hold: None,
+            names: Names::default(),
+            next: 0,
+            deferred: Vec::new(),
+            removed: Vec::new(),
             spared_before,
             steps_before,
             is_doomed,

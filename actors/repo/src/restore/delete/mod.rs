@@ -178,6 +178,7 @@ async fn plan(
              as in latest:C:\\Users",
         ));
     }
+
     Box::pin(respell(&view, &snapshot, &mut job)).await?;
     let typed_target = job.target.clone();
     if system.ignores_case() {
@@ -186,13 +187,16 @@ async fn plan(
         let typed = job.target.clone();
         job.target = context.run(move || on_disk_spelling(&*files, &typed)).await;
     }
+
     let start: PathBuf = job.path.as_deref().unwrap_or(Path::new("/")).components().collect();
     let entry = view.lookup(&snapshot, &start).await?;
     if !matches!(entry.what, What::Directory { .. }) {
         return Err(RepoError::invalid(format!("--delete needs a directory, and {} is not one", start.display())));
     }
-    let sources = snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::os(path)));
-    let sources: BTreeSet<PathBuf> = sources.filter(|it| it.starts_with(&start) || start.starts_with(it)).collect();
+
+    let all_sources = snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::os(path)));
+    let overlaps_start = |source: &PathBuf| source.starts_with(&start) || start.starts_with(source);
+    let sources: BTreeSet<PathBuf> = all_sources.filter(overlaps_start).collect();
     let chooser = Chooser::new(&job.options.selection, Some(&start), &job.target, system.ignores_case())?;
     let files = context.files.clone();
     let target = job.target.clone();
@@ -205,6 +209,8 @@ async fn plan(
         counterparts.push((path, stored));
     }
     let may_keep = job.options.overwrite.may_keep();
+
+    // Check that the target is safe to delete in, and set up the examiner. Both may block.
     let prepare = move || {
         let data_dirs = DataDirGuard::new(&*files, &data_dirs);
         data_dirs.check_target(&*files, &target)?;
@@ -226,6 +232,7 @@ async fn plan(
         let path = path.to_owned();
         examiner = context.run(move || examiner.pass_through(&path, &stored)).await;
     }
+
     let stored = reader.read(entry, examiner.ignore_file_names(&start)).await?;
     let files = context.files.clone();
     let path = job.target.clone();
@@ -233,6 +240,8 @@ async fn plan(
         target::refuse_parent(&*files, &path, &start, |name| stored.entries.contains_key(name)).map(|()| stored)
     };
     let stored = context.run(check).await?;
+
+    // The examiner walks the target on a blocking thread, and returns whenever it needs a directory of the snapshot.
     let unreadable = |error: io::Error| RepoError::invalid(format!("cannot open {}: {error}", job.target.display()));
     let (mut examiner, mut next) = context.run(move || examiner.start(stored)).await.map_err(unreadable)?;
     while let Some((path, entry)) = next {

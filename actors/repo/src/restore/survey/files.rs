@@ -25,7 +25,7 @@ const MAY_BE_CUT: &str = "it is kept, but it is shorter than in the snapshot alt
 enum Existing {
     Kept,
     /// It is kept, although it may be the cut file of an earlier restore.
-    Doubtful,
+    MaybeTruncated,
     Replaced,
 }
 
@@ -95,7 +95,7 @@ impl Survey {
             Start::Same => Existing::Replaced,
             Start::Different => Existing::Kept,
             Start::Unknown if found.len.is_multiple_of(PAGE_BYTES) => Existing::Replaced,
-            Start::Unknown => Existing::Doubtful,
+            Start::Unknown => Existing::MaybeTruncated,
         }
     }
 
@@ -124,7 +124,7 @@ impl Survey {
         existing: Existing,
     ) -> io::Result<Option<TargetState>> {
         let wanted = &part.attributes;
-        if existing == Existing::Doubtful {
+        if existing == Existing::MaybeTruncated {
             return Err(io::Error::other(MAY_BE_CUT));
         }
         if existing == Existing::Kept {
