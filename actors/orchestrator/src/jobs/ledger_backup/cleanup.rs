@@ -24,9 +24,9 @@ const REMOVED_MAX: usize = 4;
 /// The number of rounds in which an unreadable head is tried before it is ignored.
 const READS_MAX: usize = 3;
 /// A lower number of backups to keep, for the simulator.
-const FEW: usize = 2;
+const KEPT_IN_SIMULATION: usize = 2;
 /// The pause after a storage refuses a deletion, which is normal with a restricted credential.
-const REFUSED: Duration = Duration::from_secs(24 * 3600);
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The backups in one storage.
 #[derive(Default)]
@@ -34,90 +34,128 @@ pub struct Heads {
     /// The volumes that each head references. `None` for a damaged head or one of another cluster.
     known: BTreeMap<String, Option<Vec<ObjectName>>>,
     /// The number of failed reads of each head.
-    unread: BTreeMap<String, usize>,
+    failed_reads: BTreeMap<String, usize>,
     /// The monotonic time until which no deletion is tried.
     refused_until: Duration,
 }
 
 impl Heads {
     /// Deletes the oldest backups. Failures are retried after the next backup.
-    pub async fn tidy(&mut self, env: &Env, store: &dyn ObjectStore, cluster: &ClusterId, newest: &ObjectName) {
+    pub async fn delete_old(&mut self, env: &Env, store: &dyn ObjectStore, cluster: &ClusterId, newest: &ObjectName) {
         let now = env.clock.monotonic();
         if now < self.refused_until {
             return;
         }
-        let most = if probe::buggify(Point::FewBackupsKept) { FEW } else { limits::LEDGER_BACKUPS_KEPT };
-        let Some(own) = self.own(store, cluster, newest, most).await else {
-            self.refused_until = now + REFUSED;
+        let keep = if probe::buggify(Point::FewBackupsKept) { KEPT_IN_SIMULATION } else { limits::LEDGER_BACKUPS_KEPT };
+        let Some(heads) = self.list(store, newest).await else { return };
+        if heads.len() <= keep {
             return;
-        };
-        let volumes: Vec<Vec<ObjectName>> = own.iter().map(|(_, volumes)| volumes.clone()).collect();
-        let mut old = Vec::new();
-        let mut rest = Vec::new();
-        for (one, stays) in own.into_iter().zip(kept(&volumes, most)) {
-            if stays || old.len() >= REMOVED_MAX { rest.push(one) } else { old.push(one) }
         }
-        let needed: BTreeSet<ObjectName> = rest.into_iter().flat_map(|(_, volumes)| volumes).collect();
-        for (path, volumes) in old {
-            let volumes = volumes.iter().filter(|volume| !needed.contains(volume));
-            // Delete the head last: it is the only reference to the volumes.
-            for path in volumes.map(|volume| format!("{VOLUMES}/{volume}")).chain([path]) {
-                match tokio::time::timeout(TIMEOUT, store.delete(&path)).await {
-                    Ok(Ok(())) => probe::sometimes("an old backup of the ledger is removed"),
-                    // The storage may have a retention lock on recent objects.
-                    Ok(Err(StoreError::Refused { .. })) => return self.refused_until = now + REFUSED,
-                    _ => return,
+        // Where deletion is refused, heads pile up and reading them is wasted.
+        if refuses_deletion(store, newest).await {
+            self.refused_until = now + PAUSE_AFTER_REFUSAL;
+            return;
+        }
+        let Some(backups) = self.read_backups(store, cluster, heads).await else { return };
+
+        for path in paths_to_delete(backups, keep) {
+            match tokio::time::timeout(TIMEOUT, store.delete(&path)).await {
+                Ok(Ok(())) => probe::sometimes("an old backup of the ledger is removed"),
+                // The storage may have a retention lock on recent objects.
+                Ok(Err(StoreError::Refused { .. })) => {
+                    self.refused_until = now + PAUSE_AFTER_REFUSAL;
+                    return;
                 }
+                _ => return,
             }
         }
     }
 
-    /// This cluster's heads, oldest first, if there are more than `most`. `None` if the storage refuses deletions.
-    async fn own(
+    /// Lists the paths and lengths of the heads, oldest first, and forgets the heads that are gone.
+    async fn list(&mut self, store: &dyn ObjectStore, newest: &ObjectName) -> Option<Vec<(String, u64)>> {
+        let Ok(Ok(mut heads)) = tokio::time::timeout(TIMEOUT, store.list(HEADS)).await else { return None };
+        // Ignore names that sort after the newest backup: they must not displace real backups.
+        heads.retain(|(path, _)| object_name(path).is_some_and(|name| name <= *newest));
+
+        let is_listed = |path: &String| heads.iter().any(|(listed, _)| listed == path);
+        self.known.retain(|path, _| is_listed(path));
+        self.failed_reads.retain(|path, _| is_listed(path));
+        Some(heads)
+    }
+
+    /// The backups that these heads describe, without damaged heads and those of other clusters. Returns `None` while a
+    /// failed read may be temporary, because the volumes of that head must survive.
+    async fn read_backups(
         &mut self,
         store: &dyn ObjectStore,
         cluster: &ClusterId,
-        newest: &ObjectName,
-        most: usize,
-    ) -> Option<Vec<(String, Vec<ObjectName>)>> {
-        let Ok(Ok(listed)) = tokio::time::timeout(TIMEOUT, store.list(HEADS)).await else { return Some(Vec::new()) };
-        // Ignore names that sort after the newest backup: they must not displace real backups.
-        let named = |path: &str| path.rsplit_once('/').and_then(|(_, name)| name.parse::<ObjectName>().ok());
-        let listed: Vec<(String, u64)> =
-            listed.into_iter().filter(|(path, _)| named(path).is_some_and(|name| name <= *newest)).collect();
-        self.known.retain(|path, _| listed.iter().any(|(listed, _)| listed == path));
-        self.unread.retain(|path, _| listed.iter().any(|(listed, _)| listed == path));
-        if listed.len() <= most {
-            return Some(Vec::new());
-        }
-        // Test deletion on a nonexistent object first. Where it is refused, heads pile up and reading them is wasted.
-        let nothing = name(newest.lease.incarnation, newest.lease.index, Sha256([0; 32]));
-        let tried = tokio::time::timeout(TIMEOUT, store.delete(&format!("{VOLUMES}/{nothing}"))).await;
-        if matches!(tried, Ok(Err(StoreError::Refused { .. }))) {
-            return None;
-        }
-        let mut own = Vec::new();
-        for (path, len) in listed {
+        heads: Vec<(String, u64)>,
+    ) -> Option<Vec<Backup>> {
+        let mut backups = Vec::new();
+        for (path, len) in heads {
             if !self.known.contains_key(&path) {
                 let len = usize::try_from(len).unwrap_or(usize::MAX).min(limits::OBJECT_BYTES_MAX);
-                // Skip another cluster's heads, and damaged ones, whose volumes are unknown.
                 let volumes = match tokio::time::timeout(TIMEOUT, store.get(&path, len)).await {
                     Ok(Ok(bytes)) => Head::open(&bytes, cluster).ok().map(|(_, head)| head.volumes),
                     _ => {
-                        let reads = self.unread.entry(path.clone()).or_default();
-                        *reads += 1;
-                        // Delete nothing yet: the failure may be temporary, and this head's volumes must survive.
-                        if *reads < READS_MAX {
-                            return Some(Vec::new());
+                        let failed_reads = self.failed_reads.entry(path.clone()).or_default();
+                        *failed_reads += 1;
+                        if *failed_reads < READS_MAX {
+                            return None;
                         }
                         None
                     }
                 };
                 self.known.insert(path.clone(), volumes);
             }
-            let volumes = self.known.get(&path).cloned().flatten();
-            own.extend(volumes.map(|volumes| (path, volumes)));
+            if let Some(Some(volumes)) = self.known.get(&path) {
+                backups.push(Backup { head_path: path, volumes: volumes.clone() });
+            }
         }
-        Some(own)
+        Some(backups)
     }
+}
+
+/// The objects of one backup.
+struct Backup {
+    head_path: String,
+    volumes: Vec<ObjectName>,
+}
+
+fn object_name(path: &str) -> Option<ObjectName> {
+    let (_, name) = path.rsplit_once('/')?;
+    name.parse().ok()
+}
+
+/// Tests the credential by deleting an object that does not exist.
+async fn refuses_deletion(store: &dyn ObjectStore, newest: &ObjectName) -> bool {
+    let nonexistent = name(newest.lease.incarnation, newest.lease.index, Sha256([0; 32]));
+    let deleted = tokio::time::timeout(TIMEOUT, store.delete(&format!("{VOLUMES}/{nonexistent}"))).await;
+    matches!(deleted, Ok(Err(StoreError::Refused { .. })))
+}
+
+/// The objects that only the oldest backups need, in the order of their deletion.
+fn paths_to_delete(backups: Vec<Backup>, keep: usize) -> Vec<String> {
+    let volumes: Vec<Vec<ObjectName>> = backups.iter().map(|backup| backup.volumes.clone()).collect();
+    let mut expired = Vec::new();
+    let mut needed = BTreeSet::new();
+    for (backup, is_kept) in backups.into_iter().zip(kept(&volumes, keep)) {
+        if is_kept || expired.len() >= REMOVED_MAX {
+            needed.extend(backup.volumes);
+        } else {
+            expired.push(backup);
+        }
+    }
+
+    let mut paths = Vec::new();
+    for backup in expired {
+        for volume in backup.volumes {
+            if !needed.contains(&volume) {
+                paths.push(format!("{VOLUMES}/{volume}"));
+            }
+        }
+        // Delete the head last: it is the only reference to the volumes.
+        paths.push(backup.head_path);
+    }
+    paths
 }

@@ -35,11 +35,19 @@ pub struct CopyTargets {
 }
 
 impl CopyTargets {
-    /// The copies to back up now. With `joins`, a storage is due, and all copies that are behind join it.
-    pub fn due(&mut self, context: &Context, state: &Fingerprint, joins: bool, now: Duration) -> Vec<CopyKey> {
+    /// The copies to back up now. If a storage is due, all copies that are behind are backed up with it.
+    pub fn due(
+        &mut self,
+        context: &Context,
+        fingerprint: &Fingerprint,
+        is_storage_due: bool,
+        now: Duration,
+    ) -> Vec<CopyKey> {
         self.busy.retain(|_, task| !task.is_finished());
-        while let Some(done) = self.tasks.try_join_next() {
-            self.idle.extend(done.ok());
+        while let Some(joined) = self.tasks.try_join_next() {
+            if let Ok((copy, target)) = joined {
+                self.idle.insert(copy, target);
+            }
         }
         let mut known = BTreeSet::new();
         for storage in context.records.set().read().storages() {
@@ -49,11 +57,14 @@ impl CopyTargets {
         let mut due = Vec::new();
         for copy in known.into_iter().filter(|copy| !self.busy.contains_key(copy)) {
             let target = self.idle.entry(copy).or_default();
-            target.last.iter_mut().for_each(|last| last.written.forget(now));
+            if let Some(last) = &mut target.last {
+                last.written.free_ledger_if_ended(now);
+            }
             let last = target.last(now);
-            let is_outdated = is_due(last.as_ref(), state, false) || joins && is_behind(last.as_ref(), state);
+            let is_outdated =
+                is_due(last.as_ref(), fingerprint, false) || (is_storage_due && is_behind(last.as_ref(), fingerprint));
             let is_wanted = context.copy_backups.read().get(&copy) == Some(&CopyBackup::Wanted);
-            if is_wanted || is_outdated && target.rests_until <= now {
+            if is_wanted || (is_outdated && target.retry_at <= now) {
                 due.push(copy);
             }
         }
@@ -68,7 +79,7 @@ impl CopyTargets {
         let content = content.clone();
         let task = self.tasks.spawn(async move {
             if let Err(Failed { why, bytes }) = Box::pin(write(&context, copy, &mut target, &content)).await {
-                target.rests_until = context.env.clock.monotonic() + RETRY_DELAY.max(time_for(bytes));
+                target.retry_at = context.env.clock.monotonic() + RETRY_DELAY.max(time_for(bytes));
                 publish(&context, copy, CopyBackup::Failed(why.text));
             }
             (copy, target)
@@ -83,11 +94,11 @@ async fn write(context: &Context, copy: CopyKey, target: &mut BackupTarget, cont
     let before = target.last.as_ref().map(|last| &last.written);
     let written = writing::write(&context.env, &*store, &copy.0, content, before).await?;
     let head = written.head;
-    target.last = Some(Newest { of: content.of, began, written });
-    target.rests_until = Duration::ZERO;
+    target.last = Some(Newest { fingerprint: content.fingerprint, began, written });
+    target.retry_at = Duration::ZERO;
     // Old backups are removed first, because a disk may be unplugged as soon as its round has ended.
-    target.heads.tidy(&context.env, &*store, &content.head.cluster, &head).await;
-    publish(context, copy, CopyBackup::Written(head, content.of));
+    target.heads.delete_old(&context.env, &*store, &content.head.cluster, &head).await;
+    publish(context, copy, CopyBackup::Written(head, content.fingerprint));
     Ok(())
 }
 

@@ -29,7 +29,7 @@ use protocol::{
 /// The timeout for a request on a small object.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest expected throughput, which extends the timeout for large objects.
-const LINE_BYTES_PER_SEC: usize = 16 << 10;
+const BYTES_PER_SEC_MIN: usize = 16 << 10;
 /// The number of attempts for an upload whose outcome is unclear.
 const PUTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(1);
@@ -39,13 +39,13 @@ const CHECKS_AT_ONCE: usize = 16;
 /// The number of attempts for a check whose outcome is unclear.
 const CHECK_ATTEMPTS_MAX: usize = 3;
 /// A full backup is made when the chain comes this close to the limit on volumes.
-const WHOLE_MARGIN: usize = 16;
+const VOLUMES_MARGIN: usize = 16;
 
 const NO_ANSWER: &str = "the request timed out";
 
 /// The content of one backup.
 pub struct Content {
-    pub of: Fingerprint,
+    pub fingerprint: Fingerprint,
     /// Its head, without volumes.
     pub head: Head,
     pub ledger: Ledger,
@@ -68,9 +68,11 @@ pub struct Written {
     secrets: BTreeMap<SecretId, Hash>,
     /// The name and length of each volume.
     volumes: Vec<(ObjectName, u64)>,
-    /// The monotonic time of the full backup. `whole` is its size in volumes and bytes.
+    /// The monotonic time of the full backup.
     began: Duration,
-    whole: (usize, u64),
+    /// The number of volumes in the full backup.
+    pub full_volumes: usize,
+    full_bytes: u64,
     /// The size in bytes up to which every backup is a full one.
     small: u64,
     checks: Checks,
@@ -129,49 +131,42 @@ impl From<String> for Failed {
 
 /// The timeout for transferring an object of this length.
 fn timeout(len: usize) -> Duration {
-    TIMEOUT + Duration::from_secs((len / LINE_BYTES_PER_SEC) as u64)
+    TIMEOUT + Duration::from_secs((len / BYTES_PER_SEC_MIN) as u64)
 }
 
 impl Written {
     /// Whether the next backup must be a full one.
-    fn ends(&self, now: Duration) -> bool {
-        let (volumes, whole) = self.whole;
-        let all = total_len(&self.volumes);
+    fn has_ended(&self, now: Duration) -> bool {
         let chain = Series {
             age: now.saturating_sub(self.began),
-            whole,
-            changes: all.saturating_sub(whole),
-            volumes: self.volumes.len().saturating_sub(volumes),
+            whole: self.full_bytes,
+            changes: total_len(&self.volumes).saturating_sub(self.full_bytes),
+            volumes: self.volumes.len().saturating_sub(self.full_volumes),
         };
-        chain.ends(self.small) || self.volumes.len() >= limits::LEDGER_VOLUMES_MAX - WHOLE_MARGIN
+        chain.ends(self.small) || self.volumes.len() >= limits::LEDGER_VOLUMES_MAX - VOLUMES_MARGIN
     }
 
     /// The bytes that count toward the delay before the next backup. A large full backup counts as 0, because
     /// `Series::ends` already limits how often those happen.
     pub fn bytes_awaited(&self) -> u64 {
-        let is_whole = self.volumes.len() == self.whole.0;
-        if is_whole && self.whole.1 > self.small { 0 } else { self.bytes }
-    }
-
-    /// The number of volumes in the full backup.
-    pub fn whole_volumes(&self) -> usize {
-        self.whole.0
+        let is_full = self.volumes.len() == self.full_volumes;
+        if is_full && self.full_bytes > self.small { 0 } else { self.bytes }
     }
 
     /// Frees the copy of the ledger once the chain has ended, since a storage may be offline for long.
-    pub fn forget(&mut self, now: Duration) {
-        if self.ledger.is_some() && self.ends(now) {
+    pub fn free_ledger_if_ended(&mut self, now: Duration) {
+        if self.ledger.is_some() && self.has_ended(now) {
             self.ledger = None;
         }
     }
 
     /// Whether a backup can extend this chain. After a change of keyset or secrets it cannot, because a rebuild would
     /// bring back what is no longer valid.
-    fn fits(&self, content: &Content, storage: Option<Hash>) -> bool {
-        let counts = |(id, hash): (&SecretId, &Hash)| {
+    fn can_extend(&self, content: &Content, storage: Option<Hash>) -> bool {
+        let is_still_valid = |(id, hash): (&SecretId, &Hash)| {
             content.secrets.contains_key(id) || content.records.commitment(id) == Some(*hash)
         };
-        self.storage == storage && self.keyset == content.head.keyset.hash() && self.secrets.iter().all(counts)
+        self.storage == storage && self.keyset == content.head.keyset.hash() && self.secrets.iter().all(is_still_valid)
     }
 
     /// Whether the storage still has this chain. It checks the newest volume, and all volumes if that is due.
@@ -184,20 +179,20 @@ impl Written {
     ) -> Result<bool, Failed> {
         // A rolled-back storage lacks the newest volume.
         let Some((name, len)) = self.volumes.last() else { return Ok(false) };
-        let has_newest = has(env, store, VOLUMES, name, *len).await.ok_or_else(|| NO_ANSWER.to_owned())?;
+        let has_newest = has_object(env, store, VOLUMES, name, *len).await.ok_or_else(|| NO_ANSWER.to_owned())?;
         let is_check_due = now.saturating_sub(checks.last) >= CHECK_INTERVAL;
         if !has_newest || !is_check_due {
             return Ok(has_newest);
         }
         *checks = Checks { last: now, count: checks.count + 1 };
-        Ok(self.is_there(env, store).await)
+        Ok(self.has_all_volumes(env, store).await)
     }
 
     /// Whether the storage, which may have been rolled back or damaged, still has all volumes. A volume that cannot be
     /// checked counts as missing.
-    async fn is_there(&self, env: &Env, store: &dyn ObjectStore) -> bool {
+    async fn has_all_volumes(&self, env: &Env, store: &dyn ObjectStore) -> bool {
         let checks = self.volumes.clone().into_iter();
-        let checks = checks.map(|(name, len)| async move { has(env, store, VOLUMES, &name, len).await });
+        let checks = checks.map(|(name, len)| async move { has_object(env, store, VOLUMES, &name, len).await });
         let mut checks = stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE);
         while let Some(is_there) = checks.next().await {
             if is_there != Some(true) {
@@ -219,7 +214,7 @@ impl Written {
 }
 
 /// Whether the storage has this object with the expected length. `None` if it gives no clear answer.
-async fn has(env: &Env, store: &dyn ObjectStore, directory: &str, name: &ObjectName, len: u64) -> Option<bool> {
+async fn has_object(env: &Env, store: &dyn ObjectStore, directory: &str, name: &ObjectName, len: u64) -> Option<bool> {
     for _ in 0..CHECK_ATTEMPTS_MAX {
         match tokio::time::timeout(TIMEOUT, store.head(&format!("{directory}/{name}"))).await {
             Ok(Ok(found)) => return Some(found == len),
@@ -241,24 +236,25 @@ pub async fn write(
     let storage = content.records.winner(&Subject::Storage(*storage)).map(|record| *record.hash());
     let now = env.clock.monotonic();
     let mut checks = before.map_or(Checks::none(now), |before| before.checks);
-    let mut base =
-        before.filter(|before| before.ledger.is_some() && !before.ends(now) && before.fits(content, storage));
-    if let Some(chain) = base {
-        let is_intact = chain.is_intact(env, store, now, &mut checks).await?;
-        base = is_intact.then_some(chain);
+    let mut base = before
+        .filter(|before| before.ledger.is_some() && !before.has_ended(now) && before.can_extend(content, storage));
+    if let Some(chain) = base
+        && !chain.is_intact(env, store, now, &mut checks).await?
+    {
+        base = None;
     }
     if base.is_some() {
         probe::sometimes("a backup of the ledger writes what has changed");
     }
 
     let mut volumes = base.map(|before| before.volumes.clone()).unwrap_or_default();
-    let known = volumes.len();
+    let old_count = volumes.len();
     if let Err(why) = put_changes(env, store, content, base, &mut volumes).await {
         // No head references the new volumes, so cleanup would never find them.
-        delete_volumes(store, &volumes[known..]).await;
-        return Err(Failed { why, bytes: total_len(&volumes[known..]) });
+        delete_volumes(store, &volumes[old_count..]).await;
+        return Err(Failed { why, bytes: total_len(&volumes[old_count..]) });
     }
-    let new_volumes = &volumes[known..];
+    let new_volumes = &volumes[old_count..];
     let bytes = total_len(new_volumes);
 
     let head = Head { volumes: volumes.iter().map(|(name, _)| *name).collect(), ..content.head.clone() };
@@ -279,11 +275,12 @@ pub async fn write(
         ledger: Some(content.ledger.clone()),
         storage,
         keyset: content.head.keyset.hash(),
-        records: lasting(&content.records).map(|record| *record.hash()).collect(),
+        records: records_for_rebuild(&content.records).map(|record| *record.hash()).collect(),
         secrets,
         began: base.map_or(now, |before| before.began),
-        whole: base.map_or((volumes.len(), bytes), |before| before.whole),
-        small: base.map_or_else(small, |before| before.small),
+        full_volumes: base.map_or(volumes.len(), |before| before.full_volumes),
+        full_bytes: base.map_or(bytes, |before| before.full_bytes),
+        small: base.map_or_else(small_backup_bytes, |before| before.small),
         volumes,
         checks: if base.is_some() { checks } else { Checks::none(now) },
         head,
@@ -315,18 +312,18 @@ async fn has_backup(
     head_len: u64,
     volumes: &[(ObjectName, u64)],
 ) -> bool {
-    if has(env, store, HEADS, head, head_len).await != Some(true) {
+    if has_object(env, store, HEADS, head, head_len).await != Some(true) {
         return false;
     }
     for (name, len) in volumes {
-        if has(env, store, VOLUMES, name, *len).await != Some(true) {
+        if has_object(env, store, VOLUMES, name, *len).await != Some(true) {
             return false;
         }
     }
     true
 }
 
-fn small() -> u64 {
+fn small_backup_bytes() -> u64 {
     if probe::buggify(Point::BackupOfChanges) { 0 } else { limits::LEDGER_VOLUME_BYTES as u64 }
 }
 
@@ -341,8 +338,8 @@ async fn put_changes(
     let mut volume = Vec::new();
     let mut bytes = 0;
     let mut changes = changes(content, before).peekable();
-    while let Some((one, len)) = changes.next() {
-        volume.push(one);
+    while let Some((item, len)) = changes.next() {
+        volume.push(item);
         bytes += len;
         if bytes < limits::LEDGER_VOLUME_BYTES && changes.peek().is_some() {
             continue;
@@ -354,10 +351,10 @@ async fn put_changes(
                 limits::LEDGER_VOLUMES_MAX
             )));
         }
-        let sealed = seal(env, content.root, std::mem::take(&mut volume)).await?;
+        let sealed = encrypt(env, content.root, std::mem::take(&mut volume)).await?;
         bytes = 0;
         // List it before the upload, so that it is cleaned up even if the outcome is unknown.
-        volumes.push((named(&content.head, &sealed), sealed.len() as u64));
+        volumes.push((object_name(&content.head, &sealed), sealed.len() as u64));
         put(env, store, VOLUMES, &content.head, &sealed).await?;
     }
     Ok(())
@@ -365,40 +362,45 @@ async fn put_changes(
 
 /// The items that changed since `before`, each with its approximate size.
 fn changes<'a>(content: &'a Content, before: Option<&'a Written>) -> impl Iterator<Item = (Kept, usize)> + 'a {
-    let is_new = move |record: &&Record| before.is_none_or(|before| !before.records.contains(record.hash()));
-    let records = lasting(&content.records).filter(is_new).map(|record| Kept::Record(record.signed().clone()));
-    let is_new = move |(id, secret): &(&SecretId, &Committed)| {
-        before.is_none_or(|before| before.secrets.get(id) != Some(&secret.hash(id)))
-    };
-    let secrets = content.secrets.iter().filter(is_new);
-    let secrets = secrets.map(|(id, secret)| Kept::Secret { id: *id, secret: secret.to_bytes().to_vec() });
-    let parts = content.ledger.changed_since(before.and_then(|before| before.ledger.as_ref()));
-    let parts = parts.map(|(key, part)| {
+    let records = records_for_rebuild(&content.records)
+        .filter(move |record| before.is_none_or(|before| !before.records.contains(record.hash())))
+        .map(|record| with_size(Kept::Record(record.signed().clone())));
+
+    let secrets = content
+        .secrets
+        .iter()
+        .filter(move |&(id, secret)| before.is_none_or(|before| before.secrets.get(id) != Some(&secret.hash(id))))
+        .map(|(id, secret)| with_size(Kept::Secret { id: *id, secret: secret.to_bytes().to_vec() }));
+
+    let earlier_ledger = before.and_then(|before| before.ledger.as_ref());
+    let parts = content.ledger.changed_since(earlier_ledger).map(|(key, part)| {
         let key = codec::encode(&key);
         let len = key.len() + part.as_ref().map_or(0, Vec::len);
         (Kept::Part { key: Blob(key), part: part.map(Blob) }, len)
     });
-    let measured = |kept: Kept| {
-        let len = codec::encode(&kept).len();
-        (kept, len)
-    };
-    records.chain(secrets).map(measured).chain(parts)
+
+    records.chain(secrets).chain(parts)
+}
+
+fn with_size(item: Kept) -> (Kept, usize) {
+    let len = codec::encode(&item).len();
+    (item, len)
 }
 
 /// The records that a rebuild needs. Tokens do not survive it, and secrets are encrypted to lost orchestrator keys.
-fn lasting(records: &RecordSet) -> impl Iterator<Item = &Record> {
+fn records_for_rebuild(records: &RecordSet) -> impl Iterator<Item = &Record> {
     records.iter().filter(|record| !matches!(record.payload(), Payload::Secret(_) | Payload::Token(_)))
 }
 
-async fn seal(env: &Env, root: EncryptionKey, volume: Vec<Kept>) -> Result<Bytes, String> {
+async fn encrypt(env: &Env, root: EncryptionKey, volume: Vec<Kept>) -> Result<Bytes, String> {
     let rng = env.rng.clone();
-    let seal = move || encrypt_volume(&root, &volume, &mut |bytes| rng.fill(bytes));
-    let sealed = run_blocking(&*env.blocking, seal).await;
+    let work = move || encrypt_volume(&root, &volume, &mut |bytes| rng.fill(bytes));
+    let sealed = run_blocking(&*env.blocking, work).await;
     sealed.map(Bytes::from).map_err(|error| error.to_string())
 }
 
 /// The name of an object of a backup.
-fn named(head: &Head, bytes: &[u8]) -> ObjectName {
+fn object_name(head: &Head, bytes: &[u8]) -> ObjectName {
     name(head.incarnation, head.applied, Sha256::of(bytes))
 }
 
@@ -410,7 +412,7 @@ async fn put(
     head: &Head,
     bytes: &Bytes,
 ) -> Result<ObjectName, Reason> {
-    let named = named(head, bytes);
+    let named = object_name(head, bytes);
     let path = format!("{directory}/{named}");
     let put = async {
         for _ in 1..PUTS_MAX {
@@ -436,6 +438,6 @@ mod tests {
     #[test]
     fn timeout_grows_with_object_size() {
         assert_eq!(timeout(100), TIMEOUT);
-        assert_eq!(timeout(10 * LINE_BYTES_PER_SEC), TIMEOUT + Duration::from_secs(10));
+        assert_eq!(timeout(10 * BYTES_PER_SEC_MIN), TIMEOUT + Duration::from_secs(10));
     }
 }
