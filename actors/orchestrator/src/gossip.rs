@@ -318,32 +318,18 @@ impl State {
         let text = encode(&mine);
         let me = self.start.me;
         let others: BTreeSet<NodeId> = self.peers.others().iter().map(Orchestrator::id).collect();
-        let seen: Vec<(NodeId, Option<String>)> = self
-            .handle
-            .with_chitchat(|chitchat| {
-                let own = chitchat.self_node_state();
-                if own.get(DIGEST_KEY) != Some(text.as_str()) {
-                    own.set(DIGEST_KEY, text.as_str());
-                }
-                let live: Vec<ChitchatId> = chitchat.live_nodes().cloned().collect();
-                live.iter()
-                    .filter_map(|id| {
-                        let digest = chitchat.node_state(id).and_then(|state| state.get(DIGEST_KEY));
-                        Some((id.node_id.parse().ok()?, digest.map(str::to_owned)))
-                    })
-                    .collect()
-            })
-            .await;
+        let mut live = self.handle.with_chitchat(|chitchat| exchange_digests(chitchat, &text)).await;
         // Ignore nodes that are not in the roster.
-        let seen: Vec<_> = seen.into_iter().filter(|(node, _)| *node == me || others.contains(node)).collect();
-        self.note_alive(seen.iter().map(|(node, _)| *node).collect());
-        for (node, digest) in seen.into_iter().filter(|(node, _)| *node != me) {
-            if let Some(theirs) = digest.as_deref().and_then(decode) {
-                let shards = Prefix::ALL.children().zip(mine.iter().zip(&theirs));
-                let differing: Vec<Prefix> =
-                    shards.filter(|(_, (mine, theirs))| mine != theirs).map(|(shard, _)| shard).collect();
-                if !differing.is_empty() {
-                    self.records.reconcile(node, differing);
+        live.retain(|(node, _)| *node == me || others.contains(node));
+        self.note_alive(live.iter().map(|(node, _)| *node).collect());
+
+        for (node, digests) in live {
+            if node != me
+                && let Some(theirs) = digests.as_deref().and_then(decode)
+            {
+                let shards = differing_shards(&mine, &theirs);
+                if !shards.is_empty() {
+                    self.records.reconcile(node, shards);
                 }
             }
         }
@@ -352,6 +338,32 @@ impl State {
 
 /// Eight bytes of each shard's digest, in hex: enough to see a difference.
 type Digests = Vec<[u8; 8]>;
+
+/// Publishes this node's encoded digests, and returns each live node with those that it has published.
+fn exchange_digests(chitchat: &mut chitchat::Chitchat, digests: &str) -> Vec<(NodeId, Option<String>)> {
+    let own = chitchat.self_node_state();
+    if own.get(DIGEST_KEY) != Some(digests) {
+        own.set(DIGEST_KEY, digests);
+    }
+
+    let mut live = Vec::new();
+    for id in chitchat.live_nodes() {
+        let Ok(node) = id.node_id.parse::<NodeId>() else { continue };
+        let digests = chitchat.node_state(id).and_then(|state| state.get(DIGEST_KEY));
+        live.push((node, digests.map(str::to_owned)));
+    }
+    live
+}
+
+fn differing_shards(mine: &Digests, theirs: &Digests) -> Vec<Prefix> {
+    let mut differing = Vec::new();
+    for (shard, (mine, theirs)) in Prefix::ALL.children().zip(mine.iter().zip(theirs)) {
+        if mine != theirs {
+            differing.push(shard);
+        }
+    }
+    differing
+}
 
 fn first_eight(digest: &Hash) -> [u8; 8] {
     let mut eight = [0; 8];

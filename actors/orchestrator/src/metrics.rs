@@ -6,7 +6,7 @@ use protocol::{
     failure::Code,
     replicated::{HealthIssue, IssueKind, PassedCheck},
     time::UnixMillis,
-    wire::{Answer, JobHealth, StorageHealth},
+    wire::{Answer, Health, JobHealth, StorageHealth},
 };
 
 use super::{context::Context, health};
@@ -56,43 +56,50 @@ pub fn measure(context: Option<Context>, page: &mut Page) {
         &[],
         Some(context.connections.open().len() as u64),
     );
-    {
-        let records = context.records.set().read();
-        let ledger = context.log.ledger().read();
-        page.time(
-            "ledger_backup_timestamp_seconds",
-            "Time of the last ledger backup.",
-            &[],
-            ledger.backup().map(|last| last.at),
-        );
-        let index = records.policy_index().ok().flatten();
-        page.gauge("policy_number", "Current policy revision.", &[], index.map(|index| index.number));
-        let suspect_count = ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum();
-        page.gauge(
-            "objects_doubted",
-            "Number of objects that were found to be missing or damaged.",
-            &[],
-            Some(suspect_count),
-        );
-        for (target, _) in records.targets() {
-            let owed = ledger.alerts(None).filter(|(_, alert)| alerts::is_owed(target, alert)).count() as u64;
-            page.gauge(
-                "alerts_untold",
-                "Number of alerts that have not been delivered to the target yet.",
-                &[("target", &target.name)],
-                Some(owed),
-            );
-        }
-    }
+    replicated_state(&context, page);
     cluster_issues(&context.health.issues.read(), page);
     let storages = health::storages::describe(&context);
-    storages.iter().for_each(|state| storage(state, page));
+    for state in storages.iter() {
+        storage(state, page);
+    }
     for ((storage, copy), calls) in context.secrets.storage_calls() {
         page.calls(&STORAGE_CALLS, &[("storage", &storage), ("copy", &copy)], &calls);
     }
     usage(&context, page);
-    let incomplete = storages.iter().flat_map(|it| it.shortfalls().into_values()).filter(|it| it.snapshots > 0);
-    clients(&context, incomplete.map(|it| it.began).max(), page);
+
+    let shortfalls = storages.iter().flat_map(|storage| storage.shortfalls().into_values());
+    let incomplete_rounds = shortfalls.filter(|shortfall| shortfall.snapshots > 0).map(|shortfall| shortfall.began);
+    clients(&context, incomplete_rounds.max(), page);
+}
+
+/// The metrics that follow from the records and the ledger.
+fn replicated_state(context: &Context, page: &mut Page) {
+    let records = context.records.set().read();
+    let ledger = context.log.ledger().read();
+    page.time(
+        "ledger_backup_timestamp_seconds",
+        "Time of the last ledger backup.",
+        &[],
+        ledger.backup().map(|last| last.at),
+    );
+    let index = records.policy_index().ok().flatten();
+    page.gauge("policy_number", "Current policy revision.", &[], index.map(|index| index.number));
+    let suspect_count = ledger.reuses().map(|(_, reuse)| reuse.suspects().count() as u64).sum();
+    page.gauge(
+        "objects_doubted",
+        "Number of objects that were found to be missing or damaged.",
+        &[],
+        Some(suspect_count),
+    );
+    for (target, _) in records.targets() {
+        let owed = ledger.alerts(None).filter(|(_, alert)| alerts::is_owed(target, alert)).count() as u64;
+        page.gauge(
+            "alerts_untold",
+            "Number of alerts that have not been delivered to the target yet.",
+            &[("target", &target.name)],
+            Some(owed),
+        );
+    }
 }
 
 /// Adds the counts and durations of requests.
@@ -235,6 +242,32 @@ fn usage(context: &Context, page: &mut Page) {
     }
 }
 
+fn client_info(who: [(&str, &str); 2], health: &Health, domain: &str, page: &mut Page) {
+    let tags = health.tags.join(",");
+    let agent = health.report.as_ref().map_or("", |(_, report)| &report.agent);
+    let labels = [who[0], who[1], ("domain", domain), ("tags", &tags), ("agent", agent)];
+    page.gauge("client_info", "A client that is expected to back up; the value is always 1.", &labels, Some(1));
+}
+
+fn client_schedule(who: [(&str, &str); 2], health: &Health, page: &mut Page) {
+    let help = "Time of the client's newest complete snapshot that has no known missing data.";
+    page.time("client_last_success_timestamp_seconds", help, &who, health.newest);
+    let help = "Age of the last successful backup at which the client counts as late.";
+    page.gauge("client_overdue_after_seconds", help, &who, health.overdue_secs);
+    let help = "Time at which the client's next backup is due, as reported by the client.";
+    page.time("client_next_run_timestamp_seconds", help, &who, NextRun::of_health(health).at);
+}
+
+/// A client whose snapshots may have been lost from every copy gets the time 0, so that a rule on the age keeps firing.
+fn client_copied(who: [(&str, &str); 2], health: &Health, predates_incomplete_round: bool, page: &mut Page) {
+    let copied = match health.newest_copied() {
+        Some(None) if health.newest.is_some() && predates_incomplete_round => Some(UnixMillis(0)),
+        newest_copied => newest_copied.flatten(),
+    };
+    let help = "Time of the client's newest snapshot that a copy of the storage holds.";
+    page.time("client_last_copied_timestamp_seconds", help, &who, copied);
+}
+
 fn client_check(who: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut Page) {
     let Some(PassedCheck { at, scope }) = check else { return };
     page.time("client_last_check_timestamp_seconds", "Time of the client's last passed check.", &who, Some(at));
@@ -259,49 +292,18 @@ fn clients(context: &Context, incomplete_round: Option<UnixMillis>, page: &mut P
             after = Some(enrollment.client);
             let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) else { continue };
             let id = enrollment.client.to_string();
-            let tags = health.tags.join(",");
             let who = [("client", &*id), ("name", records.client_name(enrollment))];
-            let report = health.report.as_ref();
-            let domain = records.domain(&enrollment.domain);
-            let agent = report.map_or("", |(_, report)| &report.agent);
-            let info =
-                [who[0], who[1], ("domain", domain.map_or("", |it| &it.name)), ("tags", &tags), ("agent", agent)];
-            page.gauge("client_info", "A client that is expected to back up; the value is always 1.", &info, Some(1));
-            let help = "Time of the client's newest complete snapshot that has no known missing data.";
-            page.time("client_last_success_timestamp_seconds", help, &who, health.newest);
-            page.gauge(
-                "client_overdue_after_seconds",
-                "Age of the last successful backup at which the client counts as late.",
-                &who,
-                health.overdue_secs,
-            );
-            let next_run = NextRun::of_health(&health).at;
-            page.time(
-                "client_next_run_timestamp_seconds",
-                "Time at which the client's next backup is due, as reported by the client.",
-                &who,
-                next_run,
-            );
+            client_info(who, &health, records.domain(&enrollment.domain).map_or("", |domain| &domain.name), page);
+            client_schedule(who, &health, page);
             for storage in records.storages() {
                 let usage = ledger.client_usage(&enrollment.client, &storage.repository);
                 let labels = [who[0], who[1], ("storage", &storage.name)];
-                page.gauge(
-                    "client_own_bytes",
-                    "Size of the data that only this client needs.",
-                    &labels,
-                    usage.map(|it| it.own),
-                );
-                page.gauge(
-                    "client_shared_bytes",
-                    "Size of this client's data that other clients also need.",
-                    &labels,
-                    usage.map(|it| it.shared),
-                );
+                let help = "Size of the data that only this client needs.";
+                page.gauge("client_own_bytes", help, &labels, usage.map(|usage| usage.own));
+                let help = "Size of this client's data that other clients also need.";
+                page.gauge("client_shared_bytes", help, &labels, usage.map(|usage| usage.shared));
             }
-            let help = "Time of the client's newest snapshot that a copy of the storage holds.";
-            let may_have_lost = health.newest.is_some() && Some(enrollment.at) < incomplete_round;
-            let copied = health.newest_copied().and_then(|at| at.or(may_have_lost.then_some(UnixMillis(0))));
-            page.time("client_last_copied_timestamp_seconds", help, &who, copied);
+            client_copied(who, &health, Some(enrollment.at) < incomplete_round, page);
             client_check(who, ledger.last_passed_check(&enrollment.client), page);
             client_verdict(who, &MachineVerdict::of(&health), page);
             client_issues(who, &health.issues, page);

@@ -89,11 +89,14 @@ impl Secrets {
         let storage_record = storage_record.ok_or_else(|| {
             Failure::retry(format!("the storage of repository {repository} has not reached this orchestrator yet"))
         })?;
+
+        // A store is reused until its record changes.
         let from = *storage_record.hash();
         let mut made = lock(&inner.made);
         if let Some(made) = made.get(&(*repository, slot)).filter(|made| made.from == from) {
             return Ok(made.store.clone());
         }
+
         let Payload::Storage(storage) = storage_record.payload() else {
             return Err(Failure::internal("a record is stored under the wrong subject"));
         };
@@ -105,14 +108,16 @@ impl Secrets {
             Some(slot) => storage.location(slot).ok_or_else(|| Failure::not_found("that copy was removed"))?,
         };
         let is_primary = location.slot == storage.primary().slot;
-        let name = (storage.name.clone(), if is_primary { String::new() } else { location.storage.name.clone() });
+        let copy_name = if is_primary { String::new() } else { location.storage.name.clone() };
+        let metric_labels = (storage.name.clone(), copy_name);
         let storage = if slot.is_some() { &location.storage } else { storage };
+
         let opened = self.find(&records, &location.secret())?;
         let credential: StorageCredential = codec::decode("storage credential", opened.secret())?;
         let store =
             inner.env.storages.store(storage, &credential).map_err(|error| Failure::invalid(error.to_string()))?;
         let clock = &inner.env.clock;
-        let calls = lock(&inner.calls).entry(name).or_insert_with(|| Calls::new(clock.clone())).clone();
+        let calls = lock(&inner.calls).entry(metric_labels).or_insert_with(|| Calls::new(clock.clone())).clone();
         let mut store = VerifiedStore::new(Arc::new(MeasuredStore { store, calls }), storage, clock.clone());
         store.is_credential_temporary = credential.session_token.is_some();
         let store = Arc::new(store);

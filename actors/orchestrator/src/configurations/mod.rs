@@ -47,16 +47,30 @@ impl Configurations {
 
     /// Wakes all watchers if the policies or orders have changed.
     pub fn update_fleet(&self, records: &RecordSet, ledger: &Ledger) {
-        let policies = records.policy_index().ok().flatten().into_iter().flat_map(|index| index.policies.values());
-        let storages = records.storages().map(|storage| Subject::Storage(storage.repository));
-        let people = ledger.orders().map(|kept| Subject::Person(kept.record.head.author));
-        let subjects =
-            policies.map(|hash| Subject::Policy(*hash)).chain(storages).chain(people).chain([Subject::Policies]);
         let mut hasher = blake3::Hasher::new();
-        subjects.filter_map(|subject| records.winner(&subject)).for_each(|record| _ = hasher.update(&record.hash().0));
-        ledger.orders().for_each(|kept| _ = hasher.update(&kept.order.id.0));
-        let now = Hash(*hasher.finalize().as_bytes());
-        self.fleet.send_if_modified(|known| std::mem::replace(known, now) != now);
+        let mut add = |subject: Subject| {
+            if let Some(record) = records.winner(&subject) {
+                hasher.update(&record.hash().0);
+            }
+        };
+        if let Ok(Some(index)) = records.policy_index() {
+            for hash in index.policies.values() {
+                add(Subject::Policy(*hash));
+            }
+        }
+        for storage in records.storages() {
+            add(Subject::Storage(storage.repository));
+        }
+        for kept in ledger.orders() {
+            add(Subject::Person(kept.record.head.author));
+        }
+        add(Subject::Policies);
+        for kept in ledger.orders() {
+            hasher.update(&kept.order.id.0);
+        }
+
+        let digest = Hash(*hasher.finalize().as_bytes());
+        self.fleet.send_if_modified(|known| std::mem::replace(known, digest) != digest);
     }
 
     /// Subscribes to a domain's configuration.
@@ -104,16 +118,20 @@ pub fn of_member(
 ) -> Result<Vec<SignedRecord>, Failure> {
     let selection = Selection::of(records, enrollment)?;
     let orders = orders::to_send(ledger, enrollment, &selection.member, now);
+
     let mut subjects: BTreeSet<Subject> = storages(&enrollment.domain, records, ledger).collect();
     subjects.extend(selection.storage_candidates(records)?.iter().map(|storage| Subject::Storage(storage.repository)));
-    records
-        .domain(&enrollment.domain)
-        .iter()
-        .for_each(|domain| _ = subjects.remove(&Subject::Storage(domain.repository)));
-    subjects.extend(orders.iter().map(|kept| Subject::Person(kept.record.head.author)).chain([Subject::Policies]));
-    let sent = subjects.iter().filter_map(|subject| records.winner(subject));
-    let sent = sent.chain(selection.policies.iter().map(|(_, record, _)| *record)).map(|record| record.signed());
-    Ok(sent.chain(orders.iter().map(|kept| &kept.record)).cloned().collect())
+    if let Some(domain) = records.domain(&enrollment.domain) {
+        subjects.remove(&Subject::Storage(domain.repository));
+    }
+    subjects.extend(orders.iter().map(|kept| Subject::Person(kept.record.head.author)));
+    subjects.insert(Subject::Policies);
+
+    let winners = subjects.iter().filter_map(|subject| records.winner(subject));
+    let mut to_send: Vec<SignedRecord> = winners.map(|record| record.signed().clone()).collect();
+    to_send.extend(selection.policies.iter().map(|(_, record, _)| record.signed().clone()));
+    to_send.extend(orders.iter().map(|kept| kept.record.clone()));
+    Ok(to_send)
 }
 
 fn newest(domain: &DomainId, records: &RecordSet) -> Newest {

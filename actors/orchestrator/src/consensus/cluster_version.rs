@@ -25,17 +25,17 @@ pub struct VersionMarker {
 
 impl VersionMarker {
     /// Fails unless this program supports the saved mark. `directory` names the directory in the error.
-    pub fn new(levels: ClusterVersions, marker: u8, directory: &str) -> Result<Self, Failure> {
-        if levels.speaks(marker) {
-            return Ok(Self { versions: levels, marker: Arc::new(AtomicU8::new(marker)) });
+    pub fn new(versions: ClusterVersions, marker: u8, directory: &str) -> Result<Self, Failure> {
+        if versions.speaks(marker) {
+            return Ok(Self { versions, marker: Arc::new(AtomicU8::new(marker)) });
         }
-        let remedy = if marker > levels.last {
+        let remedy = if marker > versions.last {
             "run the newer version of nuthatch that wrote it"
         } else {
             "upgrade nuthatch in smaller steps, as the changelog describes"
         };
         Err(Failure::invalid(format!(
-            "the Raft log in {directory} is at cluster version {marker}, but this program supports {levels}: {remedy}; \
+            "the Raft log in {directory} is at cluster version {marker}, but this program supports {versions}: {remedy}; \
              nothing was changed"
         )))
     }

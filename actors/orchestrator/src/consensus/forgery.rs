@@ -41,7 +41,8 @@ impl Forgeries {
 
     /// Records a forgery if `contradictions` is not empty.
     pub fn note(&self, by: Option<u64>, contradictions: &[String]) {
-        let (Some(first), count) = (contradictions.first(), contradictions.len() as u64) else { return };
+        let Some(first) = contradictions.first() else { return };
+        let count = contradictions.len() as u64;
         probe::sometimes(probe::FORGERY);
         tracing::error!(by, first, count, "the leader's ledger contradicts committed entries");
         let forgery = Forgery { by, at: self.env.clock.now(), first: first.clone(), count };

@@ -163,7 +163,7 @@ impl Log {
         let memory = store.memory().clone();
         let marker = store.marker().clone();
         let is_lost = store.is_lost();
-        let arrivals = Arrivals::new(store.images().clone(), store.marker().clone(), env.blocking.clone());
+        let arrivals = Arrivals::new(store.snapshots().clone(), store.marker().clone(), env.blocking.clone());
         let acknowledgements = Acknowledgements::new(env.clock.clone());
         let network = Network {
             peers: peers.clone(),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use control::advice::Cure;
 use env::Clock;
 use protocol::failure::{Code, Failure};
 
@@ -9,10 +10,10 @@ use protocol::failure::{Code, Failure};
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) fn no_quorum() -> Failure {
-    Failure::retry(
-        "the cluster has no quorum, because a majority of the orchestrators does not respond: run `nuthatch cluster \
-         status`",
-    )
+    Failure::retry(format!(
+        "the cluster has no quorum, because a majority of the orchestrators does not respond: run {}",
+        Cure::ClusterStatus
+    ))
 }
 
 /// Retries until success, a non-retryable error or the timeout. An attempt returns `None` if it got no response.

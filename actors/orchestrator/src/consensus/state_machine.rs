@@ -37,9 +37,9 @@ pub struct Machine {
 impl Machine {
     /// Starts from the current Raft snapshot. `progress` publishes the applied index.
     pub fn restore(store: Store, forgeries: Forgeries, clock: Arc<dyn Clock>, progress: watch::Sender<u64>) -> Self {
-        let (applied, membership, image) = match store.images().kept() {
+        let (applied, membership, image) = match store.snapshots().kept() {
             Some(Kept { meta, snapshot: image }) => (meta.last_log_id, meta.last_membership, image),
-            None => (None, Membership::default(), store.images().empty()),
+            None => (None, Membership::default(), store.snapshots().empty()),
         };
         let ledger = Shared::new(Ledger::clone(&image.0));
         let machine = Self { ledger, applied, membership, progress, store, clock, forgeries, drops: Arc::default() };
@@ -137,7 +137,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     /// Required by openraft but never called: snapshots arrive through `network::snapshot_transfer`.
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<RaftSnapshot>, StorageError> {
-        Ok(Box::new(self.store.images().empty()))
+        Ok(Box::new(self.store.snapshots().empty()))
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Box<RaftSnapshot>) -> Result<(), StorageError> {
@@ -158,6 +158,6 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
-        Ok(self.store.images().kept().map(snapshot))
+        Ok(self.store.snapshots().kept().map(snapshot))
     }
 }

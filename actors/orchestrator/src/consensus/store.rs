@@ -80,39 +80,45 @@ struct Covered {
 impl Store {
     /// Opens the log in the data directory. `empty` is the ledger before the first entry. An unsupported cluster
     /// version is `Invalid`, and the log is left unchanged.
-    pub async fn open(env: &Env, voter: u64, levels: ClusterVersions, empty: Ledger) -> Result<Self, Failure> {
+    pub async fn open(env: &Env, voter: u64, versions: ClusterVersions, empty: Ledger) -> Result<Self, Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
-        let make = |transaction: &redb::WriteTransaction| {
+        let create_tables = |transaction: &redb::WriteTransaction| {
             transaction.open_table(ENTRIES)?;
             transaction.open_table(META)?;
             Ok(())
         };
-        let made = database.write(Durability::Immediate, make).await;
-        made.map_err(|error| database.failure(&error))?;
-        let level = database
+        database.write(Durability::Immediate, create_tables).await.map_err(|error| database.failure(&error))?;
+
+        let version = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        let marker = VersionMarker::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
-        let (images, image) = RaftSnapshotStore::open(env, levels, empty).await?;
-        image.iter().for_each(|image| marker.raise(image.snapshot.0.cluster_version()));
-        let last = image.and_then(|image| image.last());
-        let read = |transaction: &ReadTransaction| {
-            let is_lost = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && last.is_some();
-            let is_lost = is_lost || meta(transaction, LOST)?.unwrap_or(false);
-            let promises = (kept(transaction, last)?, meta(transaction, PROMISES)?);
+        let marker = VersionMarker::new(versions, version.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        let (snapshots, newest) = RaftSnapshotStore::open(env, versions, empty).await?;
+        if let Some(newest) = &newest {
+            marker.raise(newest.snapshot.0.cluster_version());
+        }
+        let last = newest.and_then(|newest| newest.last());
+
+        let read_state = |transaction: &ReadTransaction| {
+            let lacks_vote = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && last.is_some();
+            let is_lost = lacks_vote || meta(transaction, LOST)?.unwrap_or(false);
+            let promised = kept(transaction, last)?;
+            let promises = meta(transaction, PROMISES)?;
             let committed = meta::<Option<LogId>>(transaction, COMMITTED)?.flatten();
-            Ok((promises, committed, meta(transaction, PURGED)?, is_lost))
+            let purged = meta(transaction, PURGED)?;
+            Ok((promised, promises, committed, purged, is_lost))
         };
-        let read = database.read(read).map_err(|error| database.failure(&error))?;
-        let ((promised, promises), committed, purged, is_lost) = read;
+        let state = database.read(read_state).map_err(|error| database.failure(&error))?;
+        let (promised, promises, committed, purged, is_lost) = state;
+
         // A snapshot without a vote means that the log was lost. Save that fact, so that a later vote cannot hide it.
         if is_lost {
-            let note = |transaction: &redb::WriteTransaction| {
+            let mark_lost = |transaction: &redb::WriteTransaction| {
                 transaction.open_table(META)?.insert(LOST, codec::encode(&true).as_slice())?;
                 Ok(())
             };
-            database.write(Durability::Immediate, note).await.map_err(|error| database.failure(&error))?;
+            database.write(Durability::Immediate, mark_lost).await.map_err(|error| database.failure(&error))?;
         }
         if purged > last {
             return Err(Failure::corrupt(format!(
@@ -126,7 +132,7 @@ impl Store {
             database,
             memory: Memory::new(voter, promised, promises.unwrap_or_default()),
             marker,
-            snapshots: images,
+            snapshots,
             committed: Arc::new(Mutex::new(committed)),
             is_lost,
         })
@@ -219,7 +225,7 @@ impl Store {
         self.covered.send_modify(|covered| covered.is_broken = true);
     }
 
-    pub fn images(&self) -> &RaftSnapshotStore {
+    pub fn snapshots(&self) -> &RaftSnapshotStore {
         &self.snapshots
     }
 }

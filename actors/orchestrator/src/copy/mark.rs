@@ -126,7 +126,9 @@ impl<'a> CopiedDomain<'a> {
     async fn load(&self) -> Result<Mark, Failure> {
         let directory = Directory::Pack(self.domain);
         let mut packs = PackListing::new(&self.task.context.env);
-        self.listing.names_in(directory).into_iter().for_each(|(name, len)| packs.push(name, len));
+        for (name, len) in self.listing.names_in(directory) {
+            packs.push(name, len);
+        }
         let mark = packs.into_mark().await?;
         for pack in self.corrupt.clone() {
             if let Some(table) = self.intact_part(pack).await? {

@@ -321,7 +321,9 @@ impl Task {
             let is_required = |object: &Object| object.key().is_some_and(|key| start.required.contains(&key));
             let indexed = objects.extract(|object| object.directory == Directory::Pack(domain) && is_required(object));
             let lost = self.deletions(domain, &mut objects).await?.unrecorded;
-            lost.iter().chain(indexed.iter()).for_each(|(object, len)| objects.insert(object, len));
+            for (object, len) in lost.iter().chain(indexed.iter()) {
+                objects.insert(object, len);
+            }
         }
         self.progress.begin(CopyPhase::Copying, objects.count(), objects.bytes());
         // The last writes to a former primary are no sign of a failing disk.

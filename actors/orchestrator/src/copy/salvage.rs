@@ -66,7 +66,9 @@ impl<'a> Packs<'a> {
         }
         let context = &self.task.context;
         let mut packs = PackListing::new(&context.env);
-        self.usable.iter().chain(self.candidates.iter()).for_each(|(pack, len)| packs.push(pack.name, len));
+        for (pack, len) in self.usable.iter().chain(self.candidates.iter()) {
+            packs.push(pack.name, len);
+        }
         let mark = packs.into_mark().await?;
         mark.load(self, &context.secrets.index_keys(&self.domain)?, None, &Activity::default()).await?;
         mark.update(names(&self.usable), |pack| pack.indexed = Indexed::ForAll).await;
@@ -87,7 +89,9 @@ impl<'a> Packs<'a> {
     fn members(&self, snapshots: &BTreeSet<SnapshotId>) -> Vec<MemberRoots> {
         let input = self.task.context.log.ledger().read().mark_input(&self.task.repository(), &self.domain, &[]);
         let mut members = input.map(|input| input.members).unwrap_or_default();
-        members.iter_mut().for_each(|member| member.roots.retain(|root| snapshots.contains(&root.id)));
+        for member in members.iter_mut() {
+            member.roots.retain(|root| snapshots.contains(&root.id));
+        }
         members.retain(|member| !member.roots.is_empty());
         members
     }

@@ -7,7 +7,10 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use actors_net::{shared::Shared, throttle::FixedRate};
 use bytes::Bytes;
-use control::copies::{Digests, Directory, Listing, Object};
+use control::{
+    advice::Cure,
+    copies::{Digests, Directory, Listing, Object},
+};
 use env::{
     ObjectStore as _, TicketedStore, run_blocking,
     store::{StoreError, Throttle},
@@ -138,8 +141,11 @@ impl LocationStore {
             Marker::Missing => "does not hold the repository's marker",
             Marker::Foreign(_) => "holds another repository",
         };
-        let advice = "check that the right disk is mounted, and that the bucket has not been emptied. If it has, \
-                      `nuthatch storage undelete` may bring its objects back: see `nuthatch status`";
+        let advice = format!(
+            "check that the right disk is mounted, and that the bucket has not been emptied. If it has, \
+             `nuthatch storage undelete` may bring its objects back: see {}",
+            Cure::Status
+        );
         let failure = Failure::new(Code::Unavailable, format!("{} {holds}: {advice}", self.name()));
         Err(if marker == Marker::Missing { self.with_refill(failure) } else { failure })
     }
@@ -242,7 +248,9 @@ impl LocationStore {
             Ok(None) => return Ok(Content::Missing),
             Err(failure) => return Box::pin(self.require_damage(object, failure)).await.map(|()| Content::Unreadable),
         };
-        object.key().iter().for_each(|key| self.context.scrubber.was_read(key));
+        if let Some(key) = object.key() {
+            self.context.scrubber.was_read(&key);
+        }
         let hashed = bytes.clone();
         let hash = run_blocking(&*self.context.env.blocking, move || Sha256::of(&hashed)).await;
         Ok(if hash == object.name.hash && !bytes.is_empty() { Content::Intact(bytes) } else { Content::Corrupt })

@@ -27,40 +27,45 @@ impl Task {
         self.progress.begin_listing();
         self.check_current().await?;
         Box::pin(self.apply_waiver(request)).await?;
-        let (objects, bytes) = memory.deleted;
-        let mut sweep = CopySweep { at: self.context.now(), objects, bytes, ..CopySweep::default() };
+        let (objects_before, bytes_before) = memory.deleted;
+        let mut sweep =
+            CopySweep { at: self.context.now(), objects: objects_before, bytes: bytes_before, ..CopySweep::default() };
+
         // Records are dropped only after a round that began after their purge. If that round had to omit objects, it may
         // have held back the prune records too, and the copy's own records must decide.
         let trusts_floors = memory.round.as_ref().is_some_and(|round| round.is_unhindered);
-        let data = [DATA.to_owned()];
         let dropped = self.context.log.ledger().read().dropped_commits(&self.repository());
         let is_omitted = |object: Object| trusts_floors && object.key().is_some_and(|key| dropped.contains(&key));
+        let data = [DATA.to_owned()];
         let (primary, copy) = tokio::try_join!(self.primary.list(&data), self.own.list_all(is_omitted))?;
         let prunable = copy.objects.iter().filter(|(object, _)| object.prunable_in().is_some());
         let mut only_copy: Listing = prunable.filter(|(object, _)| !primary.contains(object)).collect();
         drop(primary);
+
         let mut leads = Leads::default();
         for domain in self.domains() {
-            let found = (&mut sweep, &mut leads);
-            let swept = Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, found)).await;
-            let Err(failure) = swept else { continue };
-            if failure.code != Code::Invalid {
-                memory.failed_sweeps += 1;
-                if failure.code != Code::Retry || memory.failed_sweeps < ATTEMPTS_MAX {
-                    return Err(failure);
-                }
+            let swept =
+                Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, &mut sweep, &mut leads))
+                    .await;
+            if let Err(failure) = swept {
+                let problem = retry_or_report(failure, memory)?;
+                sweep.problem.get_or_insert(problem);
             }
-            sweep.problem.get_or_insert(failure.message);
         }
         memory.failed_sweeps = 0;
+
         let CopySweep { objects, bytes, kept, problem, .. } = sweep.clone();
-        let stored = (bytes > memory.deleted.1).then(|| copy.bytes().saturating_sub(bytes - memory.deleted.1));
+        let stored = (bytes > bytes_before).then(|| copy.bytes().saturating_sub(bytes - bytes_before));
         drop(copy);
         Box::pin(self.update_round(stored, &leads)).await?;
         memory.deleted = (objects, bytes);
         tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
         self.step(CopyStep::Sweep(sweep)).await?;
-        problem.filter(|_| request.prune || request.read).map_or(Ok(()), |problem| Err(Failure::invalid(problem)))
+
+        match problem {
+            Some(problem) if request.prune || request.read => Err(Failure::invalid(problem)),
+            _ => Ok(()),
+        }
     }
 
     /// Corrects the last round by the copy's new size, and by the damage that the sweep has found or deleted.
@@ -82,8 +87,10 @@ impl Task {
     /// a prune's record of them.
     fn advice_on_lost_data(&self) -> String {
         format!(
-            "Run `nuthatch verify` on those machines to check the primary. If no location has the data, give these \
-             snapshots up with `nuthatch snapshot forget --client NAME --now ID`, and then run {}",
+            "Run {} on those machines to check the primary. If no location has the data, give these snapshots up with \
+             {}, and then run {}",
+            Cure::Verify,
+            Cure::ForgetNow("NAME"),
             Cure::Prune(&self.storage.name)
         )
     }
@@ -94,7 +101,8 @@ impl Task {
         copy: &Listing,
         only_copy: &mut Listing,
         request: CopyRequest,
-        (sweep, leads): (&mut CopySweep, &mut Leads),
+        sweep: &mut CopySweep,
+        leads: &mut Leads,
     ) -> Result<(), Failure> {
         self.progress.begin(CopyPhase::Checking, 0, 0);
         let copied = CopiedDomain::new(self, domain, copy)?;
@@ -170,4 +178,16 @@ impl Task {
         self.progress.advance(len);
         Ok(is_pruned)
     }
+}
+
+/// Returns a domain's failure as an error if the sweep must be retried, and otherwise as the problem to report.
+fn retry_or_report(failure: Failure, memory: &mut Memory) -> Result<String, Failure> {
+    if failure.code == Code::Invalid {
+        return Ok(failure.message);
+    }
+    memory.failed_sweeps += 1;
+    if failure.code == Code::Retry && memory.failed_sweeps >= ATTEMPTS_MAX {
+        return Ok(failure.message);
+    }
+    Err(failure)
 }

@@ -111,22 +111,27 @@ impl Prefetcher {
         let suspects = store.suspect_keys();
         let segments: BTreeSet<ObjectName> =
             segments.into_iter().filter(|name| !suspects.contains(&store.segment(*name))).collect();
+
+        // The commits, and the packs of segments that were read before, can be checked while the segments are read.
         let mut predicted: BTreeSet<ObjectKey> = commits.into_iter().collect();
         let mut reads = Vec::new();
         for name in segments {
             let known = self.segments().get(&name).cloned();
-            predicted.extend(known.iter().flat_map(|known| &known.packs).map(|pack| store.pack(pack.name)));
+            if let Some(known) = &known {
+                predicted.extend(known.packs.iter().map(|pack| store.pack(pack.name)));
+            }
             reads.push(self.read_segment(store, name, known));
         }
-        let first: Vec<ObjectKey> = predicted.difference(&suspects).copied().collect();
-        let rest = async {
+        let check_at_once: Vec<ObjectKey> = predicted.difference(&suspects).copied().collect();
+
+        let read_and_check_rest = async {
             let packs: BTreeMap<ObjectName, Vec<PackRow>> = join_all(reads).await.into_iter().flatten().collect();
             let mut keys: BTreeSet<ObjectKey> = packs.values().flatten().map(|pack| store.pack(pack.name)).collect();
             keys.retain(|key| !predicted.contains(key) && !suspects.contains(key));
             (self.lengths(store, keys.into_iter().collect()).await, packs)
         };
-        let ((more, packs), mut lengths) = join(rest, self.lengths(store, first)).await;
-        lengths.extend(more);
+        let ((other_lengths, packs), mut lengths) = join(read_and_check_rest, self.lengths(store, check_at_once)).await;
+        lengths.extend(other_lengths);
         Prefetched { period: Some(began..store.env.clock.monotonic() + LIFETIME), lengths, packs, is_crowded: false }
     }
 

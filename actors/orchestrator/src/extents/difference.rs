@@ -109,7 +109,9 @@ impl Difference {
     fn add(&mut self, ids: &[ChunkId], references: i32) {
         for id in ids {
             let sum = self.0.remove(id).unwrap_or(0).saturating_add(references);
-            self.0.extend((sum != 0).then_some((*id, sum)));
+            if sum != 0 {
+                self.0.insert(*id, sum);
+            }
         }
     }
 
@@ -144,7 +146,9 @@ impl Balance {
             return;
         }
         let sum = self.chunks.remove(&hash).map_or(0, |(sum, _)| sum).saturating_add(references);
-        self.chunks.extend((sum != 0).then_some((hash, (sum, length))));
+        if sum != 0 {
+            self.chunks.insert(hash, (sum, length));
+        }
         while self.chunks.len() > self.capacity {
             self.sample_bits += 1;
             self.chunks.retain(|hash, _| hash.leading_zeros() >= self.sample_bits);
@@ -286,13 +290,19 @@ mod tests {
     fn a_full_balance_estimates_the_loss_and_still_cancels_moved_data() {
         let id = |number: u32| ChunkId(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let mut balance = Balance::new(Identity::Id, 2000);
-        (0..20_000).for_each(|number| balance.add(&id(number), 10, -1));
-        (0..10_000).for_each(|number| balance.add(&id(number), 10, 1));
+        for number in 0..20_000 {
+            balance.add(&id(number), 10, -1);
+        }
+        for number in 0..10_000 {
+            balance.add(&id(number), 10, 1);
+        }
         let lost = balance.lost();
         assert!(balance.sample_bits > 0 && balance.chunks.len() <= 2000);
         assert!((9000..11_000).contains(&lost.chunks) && lost.bytes == 10 * lost.chunks, "{lost:?}");
 
-        (10_000..20_000).for_each(|number| balance.add(&id(number), 10, 1));
+        for number in 10_000..20_000 {
+            balance.add(&id(number), 10, 1);
+        }
         assert_eq!(balance.lost(), TreeSize::default());
     }
 }

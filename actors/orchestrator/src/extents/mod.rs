@@ -96,20 +96,25 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
         let Some(enrollment) = ledger.enrollment(client) else { return Ok(()) };
-        let judged = ledger
-            .extents(client)
-            .filter(|(it, disposition, _)| is_judged(*disposition) && !records.is_storage_removed(&it.repository));
-        let snapshots: Vec<_> = judged.map(|(it, _, extent)| (it.clone(), extent.map(|it| it.size))).collect();
+        let mut snapshots = Vec::new();
+        for (snapshot, disposition, extent) in ledger.extents(client) {
+            if is_judged(disposition) && !records.is_storage_removed(&snapshot.repository) {
+                snapshots.push((snapshot.clone(), extent.map(|extent| extent.size)));
+            }
+        }
         (enrollment.domain, ledger.keepers(client).to_vec(), snapshots)
     };
     let generation = context.records.set().read().domain(&domain).map_or(0, |domain| domain.generation);
+
+    // A chain is a run of snapshots in the same storage.
     for chain in snapshots.chunk_by(|(one, _), (next, _)| one.repository == next.repository) {
-        let store = DomainStore::open(context, chain[0].0.repository, domain)?;
+        let (first, _) = &chain[0];
+        let store = DomainStore::open(context, first.repository, domain)?;
         let finder = MissingChunkFinder::with_own_segments(&store, *client, keepers.clone(), reads);
         let trees = StoredTrees { context, reads, finder, chain };
         let mut predecessors = BTreeMap::new();
-        for (snapshot, known) in chain {
-            let mut size = *known;
+        for (snapshot, recorded_size) in chain {
+            let mut size = *recorded_size;
             if size.is_none() {
                 let predecessor = predecessors.get(&snapshot.commit.series).copied();
                 size = record(&trees, snapshot, predecessor, generation).await?;

@@ -61,7 +61,9 @@ pub async fn diagnostics_for(context: &Context, caller: &Standing) -> wire::Node
         return last;
     }
     context.backups_asked.store(true, Ordering::Relaxed);
-    storages::stores(context).iter().for_each(|store| store.request_expiry_check());
+    for store in storages::stores(context).iter() {
+        store.request_expiry_check();
+    }
     let (unreachable, ()) = tokio::join!(find_unreachable(context, STORAGE_TIMEOUT), refresh_space(context));
     context.health.has_status_missed_storage.write(|has_missed| *has_missed = !unreachable.is_empty());
     wire::NodeDiagnostics { unreachable, ..last }
@@ -142,20 +144,18 @@ fn marker_missing(storage: &Storage) -> String {
 /// The ledger backup's status, if this node leads. Until it has written a backup, the log's record is used.
 fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatus> {
     let reported = context.backups.borrow().clone();
-    let noted = ledger.backup().filter(|_| context.log.leads());
-    match (reported, noted) {
-        (reported, Some(noted)) if reported.as_ref().is_none_or(|reported| reported.at.is_none()) => {
-            Some(wire::BackupStatus {
-                at: Some(noted.at),
-                applied: noted.applied,
-                clients: noted.clients,
-                snapshots: noted.snapshots,
-                trouble: reported.as_ref().and_then(|reported| reported.trouble.clone()),
-                full: reported.map(|reported| reported.full).unwrap_or_default(),
-            })
-        }
-        (reported, _) => reported,
+    let Some(recorded) = ledger.backup().filter(|_| context.log.leads()) else { return reported };
+    let reported = reported.unwrap_or_default();
+    if reported.at.is_some() {
+        return Some(reported);
     }
+    Some(wire::BackupStatus {
+        at: Some(recorded.at),
+        applied: recorded.applied,
+        clients: recorded.clients,
+        snapshots: recorded.snapshots,
+        ..reported
+    })
 }
 
 /// The issue of a node that does not vote, because the peers that must rule out a rollback do not answer.
@@ -166,6 +166,70 @@ fn unconfirmed_disk(context: &Context) -> Option<HealthIssue> {
     (!names.is_empty()).then(|| issues::unconfirmed_disk(&names))
 }
 
+/// The health issues that only this node can report.
+fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_time: bool) -> Vec<HealthIssue> {
+    let mut found = Vec::new();
+    found.extend(context.forgery());
+    for (node, address) in context.peers.copies().iter() {
+        found.push(issues::cloned_orchestrator(&node.name, address));
+    }
+    if *context.health.clocks_disagree.read() && !has_cluster_time {
+        found.push(issues::clocks_disagree());
+    }
+    found.extend(unconfirmed_disk(context));
+    found.extend(super::limit_issues(context));
+    found.extend(context.integrity_issue.read().clone());
+
+    // The issues of storages count only from the leader, which may be the one that fails to renew the locks.
+    for (_, issue) in storages.iter().flat_map(|storage| &storage.issues) {
+        if issue.kind == IssueKind::Lock {
+            found.push(issue.clone());
+        }
+    }
+    found
+        .extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
+    for store in context.secrets.stores().iter() {
+        if let Some((_, issue)) = store.expiry_issue() {
+            found.push(issue);
+        }
+    }
+
+    found.extend(delivery_issues(context));
+    found
+}
+
+/// The issues of the targets that this node's alerts or reports have not reached.
+fn delivery_issues(context: &Context) -> Vec<HealthIssue> {
+    let mut found = Vec::new();
+    let unreached = context.unreached.read().clone();
+    for target in unreached.iter().take(UNREACHED_MAX) {
+        found.push(issues::unreached(target));
+    }
+    found.extend(crate::delivery::rejection_issues(context));
+
+    let unreported = context.unreported.read().clone();
+    let only_unreported = unreported.iter().filter(|target| !unreached.contains(target));
+    for target in only_unreported.take(UNREACHED_MAX) {
+        found.push(issues::unreported(target));
+    }
+    found
+}
+
+/// The number of connected machines, and the bytes received on the open connections of clients.
+fn connected_clients(context: &Context) -> (u64, u64) {
+    // A machine has several connections while it backs up or restores.
+    let mut machines = BTreeSet::<ClientId>::new();
+    let mut bytes_received = 0;
+    for (key, bytes) in context.connections.open().iter() {
+        let standing = context.standing(key);
+        if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) {
+            bytes_received += *bytes;
+        }
+        machines.extend(standing.client());
+    }
+    (machines.len() as u64, bytes_received)
+}
+
 /// This node's view of the cluster.
 pub fn status(context: &Context) -> wire::NodeStatus {
     let log = context.log.status();
@@ -173,35 +237,13 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     let now = context.log.time();
     let mut alive = context.gossip.alive();
     alive.retain(|node| *node == context.me || !context.peers.is_silent(*node));
-    let open = context.connections.open();
-    let clients: Vec<u64> = open
-        .iter()
-        .filter(|(key, _)| matches!(context.standing(key), Standing::Client(_) | Standing::Unauthenticated))
-        .map(|(_, bytes)| *bytes)
-        .collect();
-    // A machine has several connections while it backs up or restores.
-    let machines: BTreeSet<ClientId> = open.iter().filter_map(|(key, _)| context.standing(key).client()).collect();
+    let (clients_connected, open_bytes) = connected_clients(context);
     let storages = storages::with_redundancy(context, storages::describe(context));
-    let mut own: Vec<_> = context.forgery().into_iter().collect();
-    own.extend(context.peers.copies().iter().map(|(node, at)| issues::cloned_orchestrator(&node.name, at)));
-    own.extend((*context.health.clocks_disagree.read() && now.is_none()).then(issues::clocks_disagree));
-    own.extend(unconfirmed_disk(context));
-    own.extend(super::limit_issues(context));
-    own.extend(context.integrity_issue.read().clone());
-    // The issues of storages count only from the leader, which may be the one that fails to renew the locks.
-    let of_storages = storages.iter().flat_map(|storage| &storage.issues).map(|(_, issue)| issue);
-    own.extend(of_storages.filter(|issue| issue.kind == IssueKind::Lock).cloned());
-    own.extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
-    own.extend(context.secrets.stores().iter().filter_map(|store| store.expiry_issue()).map(|(_, issue)| issue));
-    let unreached = context.unreached.read().clone();
-    own.extend(unreached.iter().take(UNREACHED_MAX).map(|target| issues::unreached(target)));
-    own.extend(crate::delivery::rejection_issues(context));
-    let unreported = context.unreported.read().clone();
-    let only_unreported = unreported.iter().filter(|target| !unreached.contains(target));
-    own.extend(only_unreported.take(UNREACHED_MAX).map(|target| issues::unreported(target)));
+    let own_issues = own_issues(context, &storages, now.is_some());
+
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let number = records.keyset().map_or(0, |(number, _)| number);
+    let keyset = records.keyset().map_or(0, |(number, _)| number);
     let roster = records.roster();
     let peer = |other: &protocol::record::Orchestrator| wire::PeerStatus {
         node: other.id(),
@@ -210,10 +252,11 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         alive: other.id() == context.me || alive.contains(&other.id()),
         voter: log.voters.contains(&other.id()),
     };
-    let stored = || ledger.reuses().filter(|((repository, _), _)| !records.is_storage_removed(repository));
+    let stored_domains = || ledger.reuses().filter(|((repository, _), _)| !records.is_storage_removed(repository));
+
     wire::NodeStatus {
         node: context.me,
-        keyset: number,
+        keyset,
         leader: quorum.leader.filter(|_| quorum.has_quorum()),
         term: log.term,
         applied: log.applied,
@@ -222,20 +265,22 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         records: records.digest(),
         records_count: records.count() as u64,
         peers: roster.iter().map(peer).collect(),
-        clients_connected: machines.len() as u64,
-        client_bytes_received: context.client_bytes.closed() + clients.iter().sum::<u64>(),
+        clients_connected,
+        client_bytes_received: context.client_bytes.closed() + open_bytes,
         leases_overdue: now.map_or(0, |now| ledger.overdue_leases(now).count() as u64),
         clients_shared: ledger.cloned_clients().filter(|client| !records.client_revoked(client)).count() as u64,
         time_ahead: now.and_then(|now| ledger.misdated(now)),
         tokens_overused: ledger.refused_redemptions().filter(|(token, _)| !records.token_revoked(token)).count() as u64,
-        segments_waiting: stored().map(|(_, reuse)| reuse.own().len() as u64).sum(),
-        suspect_objects: stored().map(|((repository, domain), _)| ledger.unresolved_suspects(repository, domain)).sum(),
+        segments_waiting: stored_domains().map(|(_, reuse)| reuse.own().len() as u64).sum(),
+        suspect_objects: stored_domains()
+            .map(|((repository, domain), _)| ledger.unresolved_suspects(repository, domain))
+            .sum(),
         voters: log.voters,
         more: Default::default(),
     }
     .with_acknowledging(&quorum.acknowledging)
     .with_storages(storages)
     .with_alert_target(records.has_alert_target())
-    .with_health_issues(&own)
+    .with_health_issues(&own_issues)
     .with_records_backed_up(*context.records_backed_up.read())
 }

@@ -274,16 +274,24 @@ fn access_issues(
 pub(super) fn with_redundancy(context: &Context, storages: Vec<StorageHealth>) -> Vec<StorageHealth> {
     let watched = locations(context);
     let records = context.records.set().read();
-    let add = |state: StorageHealth| {
-        let own = || watched.iter().filter(|location| location.repository == state.repository);
-        let is_built_in = own().any(|location| location.is_primary && location.probe.findings.reading.disk.is_some());
-        let is_ready = |location: &Watched| {
-            !location.is_removable && location.probe.asked_at.is_some() && location.probe.outage.is_none()
-        };
-        let mut standby = records.storage(&state.repository).map(|storage| storage.copies()).unwrap_or_default();
-        standby.retain(|copy| own().any(|location| location.slot == copy.slot && is_ready(location)));
-        let names: Vec<String> = standby.into_iter().map(|copy| copy.storage.name).collect();
-        state.with_redundancy(is_built_in, &names)
+    let is_ready = |location: &Watched| {
+        !location.is_removable && location.probe.asked_at.is_some() && location.probe.outage.is_none()
     };
-    storages.into_iter().map(add).collect()
+
+    let mut described = Vec::new();
+    for health in storages {
+        let own: Vec<&Watched> = watched.iter().filter(|location| location.repository == health.repository).collect();
+        let is_built_in =
+            own.iter().any(|location| location.is_primary && location.probe.findings.reading.disk.is_some());
+
+        let copies = records.storage(&health.repository).map(|storage| storage.copies()).unwrap_or_default();
+        let mut standbys = Vec::new();
+        for copy in copies {
+            if own.iter().any(|location| location.slot == copy.slot && is_ready(location)) {
+                standbys.push(copy.storage.name);
+            }
+        }
+        described.push(health.with_redundancy(is_built_in, &standbys));
+    }
+    described
 }

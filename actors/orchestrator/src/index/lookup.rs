@@ -60,13 +60,16 @@ async fn seek_in(
     let mut blocks: Vec<usize> = ids.iter().flat_map(|id| segment.head.blocks_of_chunk(id)).collect();
     blocks.sort_unstable();
     blocks.dedup();
-    let mut packs = BTreeMap::new();
+
+    // Adjacent blocks are read with one request.
     let reads = &heads.reads;
     let at_once = if reads.has_share() { BLOCKS_WITH_SHARE } else { BLOCKS_AT_ONCE };
-    let neighbours: Vec<&[usize]> =
-        blocks.chunk_by(|one, next| one + 1 == *next).flat_map(|some| some.chunks(at_once)).collect();
-    for some in neighbours {
-        let Some((first, last)) = some.first().zip(some.last()) else { continue };
+    let adjacent = blocks.chunk_by(|one, next| one + 1 == *next);
+    let batches: Vec<&[usize]> = adjacent.flat_map(|run| run.chunks(at_once)).collect();
+
+    let mut packs = BTreeMap::new();
+    for batch in batches {
+        let Some((first, last)) = batch.first().zip(batch.last()) else { continue };
         let found = spooled_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
         let Some(found) = found else { return Ok(None) };
         for row in found.iter() {

@@ -219,7 +219,9 @@ impl Work {
             memory.aside.clone()
         });
         if let Some((present, earlier)) = few_waiting(reuse).zip(waiting) {
-            present.difference(earlier).for_each(|(client, name)| aside.never(Piece::Own(*client, *name)));
+            for (client, name) in present.difference(earlier) {
+                aside.never(Piece::Own(*client, *name));
+            }
         }
         let mut chore = publishing::next(reuse, trust, &aside, now)?;
         if let Chore::Publish { scope: Some(client), own } = &mut chore {

@@ -73,7 +73,9 @@ pub async fn publish(
             round.aside.never(piece);
             continue;
         }
-        lossy.extend((!fresh.is_empty()).then_some(piece));
+        if !fresh.is_empty() {
+            lossy.push(piece);
+        }
         lost.extend(fresh);
         let rows = match read {
             Ok(Own::Rows(rows)) => rows,

@@ -86,8 +86,9 @@ pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)
     while let Some(read) = reads.next().await {
         match read {
             Ok(Ok(more)) => rows.extend(more),
-            // Anybody can store junk, so it takes only a part of the room that there is for suspect objects.
-            Ok(Err(suspect)) => damaged.extend((damaged.len() < limits::SUSPECTS_OWN_MAX).then_some(suspect)),
+            // Any client can store junk, so such packs may fill only a part of the list of suspect objects.
+            Ok(Err(suspect)) if damaged.len() < limits::SUSPECTS_OWN_MAX => damaged.push(suspect),
+            Ok(Err(_)) => {}
             Err(failure) if failure.code == Code::Invalid => {
                 tracing::warn!(%failure, "leaving a pack out of the index")
             }

@@ -47,7 +47,7 @@ pub async fn index_returned(context: &Context, repository: RepositoryId, domain:
         let is_deleting = pruning.batch().is_some_and(|batch| batch.phase == Phase::Condemned);
         let withdrawn = pruning.withdrawn();
         packs.retain(|(name, _)| {
-            let is_being_pruned = pruning.retired().contains(name) || is_deleting && withdrawn.contains(name);
+            let is_being_pruned = pruning.retired().contains(name) || (is_deleting && withdrawn.contains(name));
             // A running backup brings its own segments.
             let is_being_written = ledger.open_lease(&name.lease).is_some();
             !is_being_pruned && !is_being_written && !reuse.is_suspect(&publisher.pack(*name))

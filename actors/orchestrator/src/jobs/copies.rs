@@ -13,7 +13,7 @@ use protocol::{
     ids::RepositoryId,
     names::ObjectKey,
     record::{Slot, Storage},
-    replicated::{CopyStep, LocationState, cluster_version},
+    replicated::{CopyRequest, CopyStep, LocationState, cluster_version},
 };
 use tokio::task::AbortHandle;
 
@@ -121,7 +121,7 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
         let due = due(task, &state, &memory);
         let is_requested = state.requested > state.answered;
         let has_work = due != Due::default() || state.error.is_some() || state.progress.is_some();
-        let may_run = is_requested || has_work && backoff.until <= clock.monotonic();
+        let may_run = is_requested || (has_work && backoff.until <= clock.monotonic());
         if !may_run {
             wait(&task.context).await;
             continue;
@@ -130,15 +130,8 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
             // Another disk may have returned the directories that lead to this copy's packs.
             memory.unsalvaged = None;
         }
-        let mut done = task.check_online().await.map_err(|offline| (offline, OFFLINE_PAUSE_MAX));
-        if done.is_ok()
-            && let Err(failure) = task.run(due, state.request, &mut memory).await
-        {
-            // A disk that was unplugged during the run explains the failure better than the request that noticed it.
-            let offline = task.check_online().await.err();
-            done = Err(offline.map_or((failure, PAUSE_MAX), |offline| (offline, OFFLINE_PAUSE_MAX)));
-        }
-        let error = match done {
+
+        let error = match run_if_online(task, due, state.request, &mut memory).await {
             Ok(()) => {
                 backoff = Retry { until: clock.monotonic() + INTERVAL, ..Retry::default() };
                 None
@@ -149,6 +142,7 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
                 Some(failure.message)
             }
         };
+
         // A disk that stays unplugged for weeks must not fill the logs.
         let is_news = error.as_ref() != state.error.as_ref().map(|error| &error.message);
         if is_news && error.is_some() {
@@ -156,12 +150,26 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
         }
         if is_news || is_requested || task.state()?.progress.is_some() {
             // A disk may be served only until its run has ended.
-            Box::pin(storages::refresh(&task.context, Scope::Location(task.repository(), task.own.location.slot)))
-                .await;
+            let location = Scope::Location(task.repository(), task.own.location.slot);
+            Box::pin(storages::refresh(&task.context, location)).await;
             task.step(CopyStep::Finish { request: state.requested, error }).await?;
             task.context.log.sync().await?;
         }
     }
+}
+
+/// Does the work that is due. The error includes the longest pause before the next attempt.
+async fn run_if_online(
+    task: &Task,
+    due: Due,
+    request: CopyRequest,
+    memory: &mut Memory,
+) -> Result<(), (Failure, Duration)> {
+    task.check_online().await.map_err(|offline| (offline, OFFLINE_PAUSE_MAX))?;
+    let Err(failure) = task.run(due, request, memory).await else { return Ok(()) };
+    // A disk that was unplugged during the run explains the failure better than the request that noticed it.
+    task.check_online().await.map_err(|offline| (offline, OFFLINE_PAUSE_MAX))?;
+    Err((failure, PAUSE_MAX))
 }
 
 fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {

@@ -70,22 +70,28 @@ impl Logged {
     /// The events that are dated before `time`.
     fn before(ledger: &Ledger, time: UnixMillis) -> Self {
         let is_old = |at: UnixMillis| ledger.corrected(at) < time;
-        let last_backup = |client: &ClientId| match ledger.snapshot_newest(client) {
-            Some(newest) if !is_old(newest.at) => {
-                backups(ledger, client).filter(|backup| is_old(backup.at)).map(|backup| backup.commit.lease).max()
+        let last_old_backup = |client: &ClientId| {
+            let newest = ledger.snapshot_newest(client)?;
+            if is_old(newest.at) {
+                return Some(newest.commit.lease);
             }
-            newest => newest.map(|newest| newest.commit.lease),
+            let old_backups = backups(ledger, client).filter(|backup| is_old(backup.at));
+            old_backups.map(|backup| backup.commit.lease).max()
         };
-        let reports = |client: ClientId| {
-            let change = ledger.kept_runs(&client).iter().rfind(|kept| is_old(kept.at)).map_or(0, |kept| kept.change);
-            (client, Reports { change, paused: paused_until(ledger, &client) })
-        };
-        let old_clients = ledger.enrollments().filter(|enrollment| is_old(enrollment.at));
-        Self {
-            audit: ledger.audit(0).filter(|entry| is_old(entry.at)).last().map_or(0, |entry| entry.number),
-            clients: old_clients.map(|enrollment| (enrollment.client, last_backup(&enrollment.client))).collect(),
-            reports: ledger.enrollments().map(|enrollment| reports(enrollment.client)).collect(),
+
+        let mut clients = BTreeMap::new();
+        let mut reports = BTreeMap::new();
+        for enrollment in ledger.enrollments() {
+            let client = enrollment.client;
+            if is_old(enrollment.at) {
+                clients.insert(client, last_old_backup(&client));
+            }
+            let change = ledger.kept_runs(&client).iter().rfind(|run| is_old(run.at)).map_or(0, |run| run.change);
+            reports.insert(client, Reports { change, paused: paused_until(ledger, &client) });
         }
+
+        let last_old_entry = ledger.audit(0).filter(|entry| is_old(entry.at)).last();
+        Self { audit: last_old_entry.map_or(0, |entry| entry.number), clients, reports }
     }
 
     fn log_acts(&mut self, records: &RecordSet, ledger: &Ledger, highest_version: u8) {

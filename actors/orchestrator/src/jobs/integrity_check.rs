@@ -97,12 +97,14 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
         let current = ForgottenBy::Policy(ledger.policy_entry());
-        let has_any = |client| ledger.forgotten(client).any(|it| retention::is_expired(it) || it.by == current);
-        ledger
-            .enrollments()
-            .filter(|it| has_any(&it.client))
-            .map(|it| (it.client, records.client_name(it).into()))
-            .collect()
+        let mut clients = Vec::new();
+        for enrollment in ledger.enrollments() {
+            let mut forgotten = ledger.forgotten(&enrollment.client);
+            if forgotten.any(|forgotten| retention::is_expired(forgotten) || forgotten.by == current) {
+                clients.push((enrollment.client, records.client_name(enrollment).into()));
+            }
+        }
+        clients
     };
     let mut failed = None;
     for (client, name) in clients {
@@ -145,8 +147,8 @@ async fn check_data(
     (repository, domain): (RepositoryId, DomainId),
 ) -> Result<Option<String>, Failure> {
     let store = DomainStore::open(context, repository, domain)?;
-    let lacking = census::take(context, &store, None, &Activity::default()).await?.missing_data;
-    Ok((!lacking.is_empty()).then(|| format!("the storage is missing data of {}", census::named(&lacking))))
+    let incomplete = census::take(context, &store, None, &Activity::default()).await?.missing_data;
+    Ok((!incomplete.is_empty()).then(|| format!("the storage is missing data of {}", census::named(&incomplete))))
 }
 
 #[cfg(test)]

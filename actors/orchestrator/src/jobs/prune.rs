@@ -41,8 +41,10 @@ type DomainKey = (RepositoryId, DomainId);
 struct Memory {
     /// The claim of its run.
     claim: Option<LeaseId>,
-    /// Failures in a row, and the time of the first.
-    failures: (u32, Duration),
+    /// The number of failures in a row.
+    failures: u32,
+    /// The time of the first of those failures.
+    failing_since: Duration,
     rest_until: Duration,
     measure_after: Duration,
     measure_doublings: u32,
@@ -81,7 +83,7 @@ pub async fn run(context: Context) {
             };
             match Box::pin(perform(&context, key, task, memory)).await {
                 Ok(()) => {
-                    memory.failures = Default::default();
+                    memory.failures = 0;
                     has_advanced |=
                         due(&context, key, false).is_some_and(|next| discriminant(&next) != discriminant(&task));
                 }
@@ -185,33 +187,54 @@ async fn report(context: &Context, run: &Run<'_>, activity: &Activity) -> Infall
 async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory, failure: Failure) {
     tracing::warn!(%failure, domain = key.1.short(), ?task, "pruning failed");
     let now = context.env.clock.monotonic();
-    let (count, since) = if memory.failures.0 == 0 { (1, now) } else { (memory.failures.0 + 1, memory.failures.1) };
-    memory.failures = (count, since);
-    memory.rest_until = now + Backoff::new(INTERVAL, REST_MAX).delay(count - 1);
+    if memory.failures == 0 {
+        memory.failing_since = now;
+    }
+    memory.rest_until = now + Backoff::new(INTERVAL, REST_MAX).delay(memory.failures);
+    memory.failures += 1;
+
     let is_transient = matches!(failure.code, Code::Retry | Code::Unavailable | Code::Fenced);
-    if count < if is_transient { ATTEMPTS_TRANSIENT } else { ATTEMPTS_PERMANENT } {
+    let attempts_max = if is_transient { ATTEMPTS_TRANSIENT } else { ATTEMPTS_PERMANENT };
+    if memory.failures < attempts_max {
         return;
     }
-    let ended = async {
-        if let PruneTask::Measure(request, _) = task {
-            let measurement = Measurement::Domain { request, result: Err(failure.message.clone()) };
-            context.log.propose(Command::RecordUsage { repository: key.0, domain: key.1, measurement }).await?;
-            return Ok(true);
+
+    // Cancelling needs the storage too, so an open batch outwaits an ordinary outage.
+    let may_batch_wait = is_transient && now < memory.failing_since + BATCH_TIMEOUT;
+    match end_failed_task(context, key, task, memory, &failure, may_batch_wait).await {
+        Ok(true) => {
+            memory.failures = 0;
+            memory.rest_until = Duration::ZERO;
         }
-        let activity = Activity::default();
-        let run = Run::open(context, key, memory.claim, &activity).await?;
-        memory.claim = Some(run.claim);
-        let progress = PruneProgress { error: Some(failure.message.clone()), ..PruneProgress::default() };
-        run.step(PruneStep::Progress(progress)).await?;
-        // Cancelling needs the storage too, so an open batch outwaits an ordinary outage.
-        if run.has_batch() && is_transient && now < since + BATCH_TIMEOUT {
-            return Ok(false);
-        }
-        run.cancel(&failure.message).await.map(|()| true)
-    };
-    match ended.await {
-        Ok(true) => (memory.failures, memory.rest_until) = Default::default(),
         Ok(false) => {}
         Err(failure) => tracing::warn!(%failure, domain = key.1.short(), "cannot end a failed prune run yet"),
     }
+}
+
+/// Records a task's failure in the ledger. Returns whether the task has ended, which it has not if its batch waits.
+async fn end_failed_task(
+    context: &Context,
+    key: DomainKey,
+    task: PruneTask,
+    memory: &mut Memory,
+    failure: &Failure,
+    may_batch_wait: bool,
+) -> Result<bool, Failure> {
+    if let PruneTask::Measure(request, _) = task {
+        let (repository, domain) = key;
+        let measurement = Measurement::Domain { request, result: Err(failure.message.clone()) };
+        context.log.propose(Command::RecordUsage { repository, domain, measurement }).await?;
+        return Ok(true);
+    }
+
+    let activity = Activity::default();
+    let run = Run::open(context, key, memory.claim, &activity).await?;
+    memory.claim = Some(run.claim);
+    let progress = PruneProgress { error: Some(failure.message.clone()), ..PruneProgress::default() };
+    run.step(PruneStep::Progress(progress)).await?;
+    if run.has_batch() && may_batch_wait {
+        return Ok(false);
+    }
+    run.cancel(&failure.message).await?;
+    Ok(true)
 }

@@ -144,26 +144,18 @@ pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
 
 /// Encrypts one secret to the whole roster, if that is needed and it is this node's turn.
 fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> Option<Record> {
-    let wanted = &records.commitment(&id)?;
-    let has_box = |record: &Record, member: &Orchestrator| box_for(record, member.sealing).is_some();
-    let covers = |record: &&Record| keyset.orchestrators.iter().all(|member| has_box(record, member));
-    let mut complete = records.about(Subject::Secret(id)).filter(covers);
-    if complete.any(|record| context.secrets.is_good(record, &id, wanted)) {
+    let commitment = records.commitment(&id)?;
+    let is_for_all = |record: &Record| keyset.orchestrators.iter().all(|member| is_encrypted_to(record, member));
+    let is_current = |record: &Record| is_for_all(record) && context.secrets.is_good(record, &id, &commitment);
+    if records.about(Subject::Secret(id)).any(is_current) {
         return None;
     }
     // The record's author may have been removed. Only the content is verified.
     let committed = context.secrets.find(records, &id).ok()?;
-    let alive = context.gossip.alive();
-    let is_holder = |member: &&Orchestrator| {
-        let is_there = member.id() == context.me || alive.contains(&member.id());
-        is_there && records.sealed(id).into_iter().any(|record| has_box(record, member))
-    };
-    // The first holder acts at once. In case it cannot, the others act after a random number of rounds.
-    let is_first = keyset.orchestrators.iter().find(is_holder).is_some_and(|holder| holder.id() == context.me);
-    let [chance] = context.env.rng.array();
-    if !is_first && chance >= OTHERS_CHANCE {
+    if !has_turn_to_rewrap(context, records, keyset, id) {
         return None;
     }
+
     let sealed = match SharedSecret::seal(id, &committed, keyset.orchestrators.iter().map(|member| member.sealing)) {
         Ok(sealed) => sealed,
         Err(error) => {
@@ -171,11 +163,29 @@ fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId)
             return None;
         }
     };
-    let own = records.about(Subject::Secret(id)).find(|record| *record.author() == context.identity.key());
-    let before = own.map(Record::version).unwrap_or_default();
+
+    let own_record = records.about(Subject::Secret(id)).find(|record| *record.author() == context.identity.key());
+    let before = own_record.map(Record::version).unwrap_or_default();
     tracing::info!(?id, "re-encrypted a shared secret for the new list of orchestrators");
     let cluster = *context.log.ledger().read().cluster();
     Some(Record::sign(&context.identity.signer(), cluster, before.next(before.keyset)?, Payload::Secret(sealed)))
+}
+
+/// The first live orchestrator that holds a secret acts at once. In case it cannot, the others act after a random
+/// number of rounds.
+fn has_turn_to_rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> bool {
+    let alive = context.gossip.alive();
+    let is_alive = |member: &Orchestrator| member.id() == context.me || alive.contains(&member.id());
+    let holds_secret =
+        |member: &Orchestrator| records.sealed(id).into_iter().any(|record| is_encrypted_to(record, member));
+    let first_holder = keyset.orchestrators.iter().find(|member| is_alive(member) && holds_secret(member));
+
+    let [chance] = context.env.rng.array();
+    first_holder.is_some_and(|holder| holder.id() == context.me) || chance < OTHERS_CHANCE
+}
+
+fn is_encrypted_to(record: &Record, member: &Orchestrator) -> bool {
+    box_for(record, member.sealing).is_some()
 }
 
 /// Maps the roster's voter ids to node ids.

@@ -109,7 +109,9 @@ async fn nothing_is_written_or_listed_where_the_disk_went_meanwhile() {
 async fn an_object_that_is_said_to_exist_must_be_whole() {
     for (stored, exists) in [(None, false), (Some("fou"), false), (Some("four"), true)] {
         let (bucket, storage) = guarded(Bucket { claims_to_exist: true, ..Bucket::default() });
-        stored.into_iter().for_each(|stored| bucket.set("a", stored));
+        if let Some(stored) = stored {
+            bucket.set("a", stored);
+        }
         let put = storage.put_new("a", four()).await.unwrap_err();
         assert_eq!(matches!(put, StoreError::Exists { .. }), exists, "{stored:?}: {put}");
     }

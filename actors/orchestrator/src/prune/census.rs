@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, ops::Range};
 use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
+    advice::Cure,
     damage::Rescue,
     ledger::{MarkInput, MemberRoots, Root},
     prune::{Indexed, Plan, Repacking},
@@ -189,8 +190,9 @@ async fn take_from(
             "the directories of {} cannot be read, so it is unknown which data they need. Check that the storage has \
              the right disk and all its objects. {rescue} If the client has not backed up since its keys changed, one \
              backup may be enough. Only if the objects are lost for good, restore what is left of these snapshots, and \
-             then give them up with `nuthatch snapshot forget --client NAME --now ID`",
-            named(&broken)
+             then give them up with {}",
+            named(&broken),
+            Cure::ForgetNow("NAME")
         )
     });
 
@@ -238,7 +240,9 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
     let input = ledger.mark_input(&store.repository, &store.domain, &abandoned);
     let mut input = input.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))?;
     for member in &mut input.members {
-        ledger.enrollment(&member.client).into_iter().for_each(|it| member.name = records.client_name(it).into());
+        if let Some(enrollment) = ledger.enrollment(&member.client) {
+            member.name = records.client_name(enrollment).into();
+        }
     }
     let mut usage = Usage { at: now, committed: input.committed, ..Usage::default() };
     for member in input.members.iter_mut().filter(|_| preview.is_some()) {
@@ -298,7 +302,9 @@ async fn classify(
         };
         let named: Vec<ObjectName> = named.iter().map(|row| row.name).filter(|it| !withdrawn.contains(it)).collect();
         if indexed.is_none() {
-            named.iter().for_each(|name| _ = vanished.remove(name));
+            for name in &named {
+                vanished.remove(name);
+            }
         }
         mark.update(named, move |pack| {
             pack.indexed = pack.indexed.max(indexed.unwrap_or_default());

@@ -121,7 +121,10 @@ impl Run<'_> {
 
             if needed.len() >= CHUNKS_AT_ONCE || number + 1 == sources.len() {
                 for id in self.chunks_without_copy(&needed, mark).await? {
-                    needed.get(&id).into_iter().flat_map(|(_, holders)| holders).for_each(|it| _ = unneeded.remove(it));
+                    let Some((_, holders)) = needed.get(&id) else { continue };
+                    for holder in holders {
+                        unneeded.remove(holder);
+                    }
                 }
                 needed.clear();
             }

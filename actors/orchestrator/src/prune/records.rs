@@ -54,7 +54,9 @@ impl Run<'_> {
         purged.extend(strays.abandoned.iter().map(|key| SnapshotId(key.name.hash.0)));
         let purged = Vec::from_iter(unrecorded(&self.store, purged.into_iter().collect()).await?);
         let mut records: Vec<Vec<u8>> = purged.chunks(limits::PRUNE_BATCH_MAX).map(pruned::encode).collect();
-        records.extend((always && purged.is_empty()).then(|| pruned::encode(&[])));
+        if always && purged.is_empty() {
+            records.push(pruned::encode(&[]));
+        }
         self.store_records(&pruned::directory(domain), records).await
     }
 

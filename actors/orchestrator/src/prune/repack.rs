@@ -130,7 +130,9 @@ impl Run<'_> {
             let name = source.row.name;
             if let Some(chunks) = self.read_needed(source, unread.gap).await? {
                 let new = chunks.iter().filter(|(id, _)| unread.copied.insert(*id));
-                new.for_each(|(id, sealed)| filled.writer.push(*id, sealed));
+                for (id, sealed) in new {
+                    filled.writer.push(*id, sealed);
+                }
                 filled.sources.push(name);
             }
             self.activity.advance(1);
@@ -257,7 +259,9 @@ mod tests {
     /// A pack of these chunks, of which the first is needed.
     fn source_of(index: &IndexKeys, chunks: [&[u8]; 2]) -> (MarkedPack, pack::Pack) {
         let mut writer = PackWriter::new(0);
-        chunks.into_iter().for_each(|sealed| writer.push(chunk::id_of(sealed), sealed));
+        for sealed in chunks {
+            writer.push(chunk::id_of(sealed), sealed);
+        }
         let built = writer.finish(index);
         let name = ObjectName { lease: LeaseId { incarnation: 0, index: 1 }, hash: Sha256::of(&built.bytes) };
         let pack = PackRow { name, len: built.bytes.len() as u32, tail: built.tail };

@@ -57,7 +57,9 @@ impl Run<'_> {
         segments.retain(|(name, _)| Some(name.lease) < batch && !clean.contains(name));
         segments.sort_by_key(|(name, segment)| (segment.first, segment.last, *name));
         let mut runs: BTreeMap<(Option<ClientId>, LeaseId), Vec<ObjectName>> = BTreeMap::new();
-        segments.into_iter().for_each(|(name, it)| runs.entry((it.scope, it.run)).or_default().push(name));
+        for (name, segment) in segments {
+            runs.entry((segment.scope, segment.run)).or_default().push(name);
+        }
         runs.into_iter().map(|((scope, _), names)| (scope, names)).collect()
     }
 
@@ -102,7 +104,9 @@ impl Run<'_> {
             for block in 0..whole.blocks() {
                 rows.extend(whole.locations(block)?.into_iter().filter(|row| spared.contains(&row.pack.name)));
             }
-            rows.iter().for_each(|row| _ = unindexed.remove(&row.pack.name));
+            for row in &rows {
+                unindexed.remove(&row.pack.name);
+            }
             if !rows.is_empty() {
                 let _publishing = self.context.publishing.lock().await;
                 publish_rows(&self.publisher().await?, segment.scope, rows).await?;

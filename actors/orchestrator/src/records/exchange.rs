@@ -36,12 +36,12 @@ impl Exchange {
     pub async fn run(&self, ranges: Vec<Prefix>, direction: Direction) {
         let mut session = Session::new(ranges, direction);
         // A failure is harmless: other peers may have the records, and this one is retried soon.
-        if let Err(failure) = self.go_on(&mut session).await {
+        if let Err(failure) = self.reconcile(&mut session).await {
             tracing::debug!(peer = %self.peer, %failure, "cannot synchronize records");
         }
     }
 
-    async fn go_on(&self, session: &mut Session) -> Result<(), Failure> {
+    async fn reconcile(&self, session: &mut Session) -> Result<(), Failure> {
         loop {
             let asked = session.ask(self.records.set().read().by_hash());
             let Some(probes) = asked else { return Ok(()) };
@@ -52,8 +52,8 @@ impl Exchange {
         }
     }
 
-    async fn fetch(&self, lacking: Vec<Hash>) -> Result<(), Failure> {
-        let mut rest = lacking.as_slice();
+    async fn fetch(&self, missing: Vec<Hash>) -> Result<(), Failure> {
+        let mut rest = missing.as_slice();
         while !rest.is_empty() {
             let asked = &rest[..rest.len().min(limits::RECORDS_PER_FRAME_MAX)];
             let call = wire::Fetch { hashes: asked.to_vec() };

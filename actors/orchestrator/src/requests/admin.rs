@@ -138,36 +138,29 @@ pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<w
 
 pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecords) -> wire::Page<SignedRecord> {
     let records = context.records.set().read();
-    let is_rest = |record: &&Record| match call.after {
+    let is_after_cursor = |record: &&Record| match call.after {
         Some(after) if call.all => record.subject_and_author() > after,
-        // Another one may win by now.
+        // Another record of that subject may win by now, so the whole subject is skipped.
         Some((subject, _)) => record.subject() > subject,
         None => true,
     };
     let page = |found: &mut dyn Iterator<Item = &Record>| {
-        wire::Page::of(
-            found
-                .filter(is_rest)
-                .filter(|record| may_see(&caller.standing, &record.subject()))
-                .map(|record| record.signed().clone()),
-        )
+        let visible = found.filter(is_after_cursor).filter(|record| may_see(&caller.standing, &record.subject()));
+        wire::Page::of(visible.map(|record| record.signed().clone()))
     };
+
     if call.subjects.is_empty() {
         let is_public = |record: &&Record| {
             !matches!(record.subject(), Subject::Secret(SecretId::StorageMinting(_) | SecretId::StorageLocation(..)))
         };
-        return if call.all {
-            page(&mut records.iter().filter(is_public))
-        } else {
-            // There is one for each client, and for each change of a policy.
-            page(
-                &mut records
-                    .winners()
-                    .filter(is_public)
-                    .filter(|record| !matches!(record.subject(), Subject::MemberSecrets(_) | Subject::Policy(_))),
-            )
-        };
+        if call.all {
+            return page(&mut records.iter().filter(is_public));
+        }
+        // There is one of these for each client, and for each change of a policy.
+        let is_numerous = |record: &Record| matches!(record.subject(), Subject::MemberSecrets(_) | Subject::Policy(_));
+        return page(&mut records.winners().filter(is_public).filter(|record| !is_numerous(record)));
     }
+
     let subjects: BTreeSet<Subject> = call.subjects.iter().copied().collect();
     if call.all {
         page(&mut subjects.into_iter().flat_map(|subject| records.about(subject)))

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use control::{
+    Ledger, RecordSet,
     ledger::{KeptOrder, check_report},
     orders::{self, Participation},
 };
 use env::notifier::Notice;
 use protocol::{
     failure::Failure,
+    ids::ClientId,
     record::{Channel, Order, Payload, Record, Selector, SignedRecord, Subject, Task},
     replicated::{Alert, Command, Condition, Enrollment, HealthIssue, Severity, cluster_version},
     wire,
@@ -124,39 +126,52 @@ pub async fn list_orders(
     context.log.sync().await?;
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let status = |kept: &KeptOrder| {
-        let one = caller.owns().or(if let Selector::Client(client) = kept.order.to { Some(client) } else { None });
-        let among: Vec<&Enrollment> =
-            one.map_or_else(|| ledger.enrollments().collect(), |one| ledger.enrollment(&one).into_iter().collect());
-        // Those that have failed, those that have not answered, and the rest.
-        let mut groups = [(); 3].map(|()| Vec::new());
-        for enrollment in among {
-            match orders::participation(&records, &ledger, kept, enrollment) {
-                Participation::None => {}
-                Participation::Answered(answer) if answer.run.failed.is_some() => {
-                    groups[0].push((enrollment, Some(answer)));
-                }
-                Participation::Waiting => groups[1].push((enrollment, None)),
-                Participation::Answered(answer) => groups[2].push((enrollment, Some(answer))),
-            }
-        }
-        let [failed, waiting, done] = groups.each_ref().map(|group| group.len() as u64);
-        let named = groups.iter().flatten().take(NAMED_MAX);
-        let clients: Vec<_> =
-            named.map(|(who, answer)| (who.client, records.client_name(who).to_owned(), answer.clone())).collect();
-        let is_shown = caller.owns().is_none() || !clients.is_empty();
-        is_shown.then(|| wire::OrderStatus {
-            id: kept.order.id,
-            order: kept.record.clone(),
-            done,
-            failed,
-            waiting,
-            clients,
-        })
-    };
     let is_asked =
         |kept: &&KeptOrder| call.only.is_none_or(|id| id == kept.order.id) && call.after < Some(kept.order.id);
+    let status = |kept: &KeptOrder| order_status(&records, &ledger, kept, caller.owns());
     Ok(wire::Page::of(ledger.orders().filter(is_asked).filter_map(status)))
+}
+
+/// Counts the answers to an order. The owner of one client sees only its answer, and only the orders that concern it.
+fn order_status(
+    records: &RecordSet,
+    ledger: &Ledger,
+    kept: &KeptOrder,
+    owned: Option<ClientId>,
+) -> Option<wire::OrderStatus> {
+    let addressed = if let Selector::Client(client) = kept.order.to { Some(client) } else { None };
+    let enrollments: Vec<&Enrollment> = match owned.or(addressed) {
+        Some(client) => ledger.enrollment(&client).into_iter().collect(),
+        None => ledger.enrollments().collect(),
+    };
+
+    let mut failed = Vec::new();
+    let mut waiting = Vec::new();
+    let mut done = Vec::new();
+    for enrollment in enrollments {
+        match orders::participation(records, ledger, kept, enrollment) {
+            Participation::None => {}
+            Participation::Answered(answer) if answer.run.failed.is_some() => failed.push((enrollment, Some(answer))),
+            Participation::Answered(answer) => done.push((enrollment, Some(answer))),
+            Participation::Waiting => waiting.push((enrollment, None)),
+        }
+    }
+
+    let mut clients = Vec::new();
+    for (enrollment, answer) in failed.iter().chain(&waiting).chain(&done).take(NAMED_MAX) {
+        clients.push((enrollment.client, records.client_name(enrollment).to_owned(), answer.clone()));
+    }
+    if owned.is_some() && clients.is_empty() {
+        return None;
+    }
+    Some(wire::OrderStatus {
+        id: kept.order.id,
+        order: kept.record.clone(),
+        done: done.len() as u64,
+        failed: failed.len() as u64,
+        waiting: waiting.len() as u64,
+        clients,
+    })
 }
 
 pub async fn list_alerts(context: &Context, call: &wire::ListAlerts) -> Result<wire::Page<Alert>, Failure> {
@@ -166,19 +181,23 @@ pub async fn list_alerts(context: &Context, call: &wire::ListAlerts) -> Result<w
 
 /// Sends a test alert from this node.
 pub async fn test_alert(context: &Context, call: &wire::TestAlert) -> Result<(), Failure> {
-    let (target, cluster, me) = {
+    let (target, cluster, own_name) = {
         let records = context.records.set().read();
-        let target = records.targets().map(|(target, _)| target).find(|target| target.name == call.target).cloned();
-        let target = target.ok_or_else(|| Failure::not_found(format!("there is no alert target {:?}", call.target)))?;
-        let me = records.roster().into_iter().find(|node| node.id() == context.me).map(|node| node.name);
-        (target, records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default(), me.unwrap_or_default())
+        let Some((target, _)) = records.targets().find(|(target, _)| target.name == call.target) else {
+            return Err(Failure::not_found(format!("there is no alert target {:?}", call.target)));
+        };
+        let cluster = records.keyset().map(|(_, keyset)| keyset.name.clone()).unwrap_or_default();
+        let own_entry = records.roster().into_iter().find(|node| node.id() == context.me);
+        (target.clone(), cluster, own_entry.map(|node| node.name).unwrap_or_default())
     };
+
     let text = "This is a test alert, sent on request to check that alerts are delivered.".into();
     let issue =
         HealthIssue { kind: "test".into(), severity: Severity::Info, text, advice: "No action is needed.".into() };
-    let condition = Condition { client: None, about: me, tags: Vec::new(), notify: Vec::new(), issue };
+    let condition = Condition { client: None, about: own_name, tags: Vec::new(), notify: Vec::new(), issue };
     let since = context.now();
     let alert = Alert { condition, entry: since.0, since, over: None, notified: Vec::new() };
+
     let id = alert.id();
     let is_heartbeat = matches!(target.channel, Some(Channel::Heartbeat { .. }));
     let notice = Notice::of_alerts(id, cluster, if is_heartbeat { Vec::new() } else { vec![alert] });

@@ -63,8 +63,14 @@ pub struct Requests {
 
 impl Requests {
     pub fn new(context: Context) -> Self {
-        let (commits, damage, budgets, naming, listing) = Default::default();
-        Self { context, commits, damage, budgets, naming, listing }
+        Self {
+            context,
+            commits: commits::Reading::default(),
+            damage: damage_reports::ReportScrubs::default(),
+            budgets: Arc::default(),
+            naming: Default::default(),
+            listing: Busy::default(),
+        }
     }
 
     /// Answers one call.
@@ -246,16 +252,10 @@ fn is_replicated(request: &Request) -> bool {
 /// here yet, which a linearizable read settles.
 async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Failure> {
     let standing = context.standing(&incoming.caller);
-    // A new node without the log knows no clients. Fail at once, so that the caller tries another.
-    if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) && !context.log.takes_part() {
-        return Err(not_here_yet());
-    }
     if matches!(standing, Standing::Client(_) | Standing::Unauthenticated) {
-        let ledger = context.log.ledger().read();
-        if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
-            return Err(Failure::retry("the cluster's ledger is being rebuilt from its backup: try again soon"));
-        }
+        check_clients_are_known(context)?;
     }
+
     let permitted = match may(&standing, &incoming.request) {
         Err(_) if standing == Standing::Unauthenticated => {
             context.log.sync().await?;
@@ -267,27 +267,48 @@ async fn permit(context: &Context, incoming: &Incoming) -> Result<Standing, Fail
         }
         permitted => permitted.map(|()| standing),
     }?;
-    if let Standing::Guest(_) = permitted {
-        context.log.check_clock()?;
-        let now = context.env.clock.now();
-        let ledger = context.log.ledger().read();
-        if ledger.share(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
-            return Err(Failure::denied("the share has expired"));
+
+    match permitted {
+        Standing::Guest(_) => check_share_is_valid(context, incoming)?,
+        Standing::Person(_) => check_role_is_valid(context, incoming)?,
+        Standing::Reader(client) if !matches!(incoming.request, Request::AdmitReader(_)) => {
+            readers::check(context, &client, &incoming.caller).await?;
         }
-    }
-    if let Standing::Reader(client) = permitted
-        && !matches!(incoming.request, Request::AdmitReader(_))
-    {
-        readers::check(context, &client, &incoming.caller).await?;
-    }
-    if let Standing::Person(_) = permitted {
-        context.log.check_clock()?;
-        let expires = context.records.set().read().person(&incoming.caller).map(|person| person.expires);
-        if expires.is_none_or(|expires| expires <= context.env.clock.now()) {
-            return Err(Failure::denied("your role has expired: ask an admin to renew it with `nuthatch person add`"));
-        }
+        _ => {}
     }
     Ok(permitted)
+}
+
+/// Fails while this node's ledger lacks the enrollments.
+fn check_clients_are_known(context: &Context) -> Result<(), Failure> {
+    // A new node without the log knows no clients. Fail at once, so that the caller tries another.
+    if !context.log.takes_part() {
+        return Err(not_here_yet());
+    }
+    let ledger = context.log.ledger().read();
+    if ledger.is_importing() || context.is_rebuilt_later(&ledger) {
+        return Err(Failure::retry("the cluster's ledger is being rebuilt from its backup: try again soon"));
+    }
+    Ok(())
+}
+
+fn check_share_is_valid(context: &Context, incoming: &Incoming) -> Result<(), Failure> {
+    context.log.check_clock()?;
+    let now = context.env.clock.now();
+    let ledger = context.log.ledger().read();
+    if ledger.share(&incoming.caller).is_none_or(|(_, share)| share.expires <= now) {
+        return Err(Failure::denied("the share has expired"));
+    }
+    Ok(())
+}
+
+fn check_role_is_valid(context: &Context, incoming: &Incoming) -> Result<(), Failure> {
+    context.log.check_clock()?;
+    let expires = context.records.set().read().person(&incoming.caller).map(|person| person.expires);
+    if expires.is_none_or(|expires| expires <= context.env.clock.now()) {
+        return Err(Failure::denied("your role has expired: ask an admin to renew it with `nuthatch person add`"));
+    }
+    Ok(())
 }
 
 /// Checks against this replica; if it says no, catches up and checks again.

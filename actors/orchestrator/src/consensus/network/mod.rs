@@ -285,10 +285,11 @@ fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
 /// stops otherwise, so a malicious leader could stop the very followers that should report it.
 fn is_in_order(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let first = request.prev_log_id.map_or(0, |last| last.index.saturating_add(1));
-    let follow = request.entries.iter().zip(first..=u64::MAX).all(|(entry, index)| entry.log_id.index == index);
-    let beyond =
-        request.leader_commit.zip(last_of(request)).is_some_and(|(it, last)| it < last && it.index > last.index);
-    follow && !beyond
+    let is_consecutive = request.entries.iter().zip(first..=u64::MAX).all(|(entry, index)| entry.log_id.index == index);
+    let (Some(commit), Some(last)) = (request.leader_commit, last_of(request)) else { return is_consecutive };
+    // Log ids compare by term first. An entry with an older term cannot have a higher index.
+    let is_commit_impossible = commit < last && commit.index > last.index;
+    is_consecutive && !is_commit_impossible
 }
 
 /// Handles a Raft message from node `from`, and returns the encoded reply.

@@ -90,17 +90,19 @@ pub type Sent = Result<SnapshotResponse<u64>, RPCError<u64, Member, Fatal<u64>>>
 
 impl Route {
     /// Sends a Raft snapshot, and records the voter's acknowledgement.
-    pub async fn send_raft_snapshot(&self, vote: Vote, meta: SnapshotMeta, image: &RaftSnapshot) -> Sent {
+    pub async fn send_raft_snapshot(&self, vote: Vote, meta: SnapshotMeta, snapshot: &RaftSnapshot) -> Sent {
         let lost = || Err(unreachable(&Failure::retry("the voter has lost the partly transferred Raft snapshot")));
-        let over = |own: Vote| {
-            self.network.check_term(&own).map_err(|failure| unreachable(&failure))?;
-            if own == vote {
+        let finish = |voters_vote: Vote| {
+            self.network.check_term(&voters_vote).map_err(|failure| unreachable(&failure))?;
+            if voters_vote == vote {
                 self.network.memory.note(self.target, promised(&vote, meta.last_log_id));
             }
-            Ok(SnapshotResponse::new(own))
+            Ok(SnapshotResponse::new(voters_vote))
         };
         let step = |ask| Message::Snapshot(Step { vote, meta: meta.clone(), ask });
-        let mut there = BTreeSet::new();
+
+        // Ask which parts of the ledger the voter has already.
+        let mut voter_has = BTreeSet::new();
         let mut listed = 0;
         loop {
             let answer = if listed == 0 {
@@ -109,18 +111,20 @@ impl Route {
                 self.ask(step(Ask::List(listed))).await?
             };
             match answer {
-                Answer::Listed(some) if some.is_empty() || listed >= PARTS_MAX => break,
-                Answer::Listed(some) => {
-                    listed += some.len() as u64;
-                    there.extend(some);
+                Answer::Listed(parts) if parts.is_empty() || listed >= PARTS_MAX => break,
+                Answer::Listed(parts) => {
+                    listed += parts.len() as u64;
+                    voter_has.extend(parts);
                 }
-                Answer::Over(own) => return over(own),
+                Answer::Over(voters_vote) => return finish(voters_vote),
                 Answer::Lost | Answer::Taken => return lost(),
             }
         }
+
+        // Send the differences, in pieces of a fixed size.
         let mut bytes = Vec::new();
         let mut number = 0;
-        let mut changes = (1..).zip(image.0.changes_for(there)).peekable();
+        let mut changes = (1..).zip(snapshot.0.changes_for(voter_has)).peekable();
         while let Some((count, change)) = changes.next() {
             if let Some(change) = change {
                 bytes.extend_from_slice(&codec::encode(&change));
@@ -133,13 +137,14 @@ impl Route {
                 let piece = Blob(std::mem::replace(&mut bytes, rest));
                 match self.ask(step(Ask::Take(number, piece))).await? {
                     Answer::Taken => number += 1,
-                    Answer::Over(own) => return over(own),
+                    Answer::Over(voters_vote) => return finish(voters_vote),
                     Answer::Listed(_) | Answer::Lost => return lost(),
                 }
             }
         }
+
         match self.await_work(&step(Ask::End)).await? {
-            Answer::Over(own) => over(own),
+            Answer::Over(voters_vote) => finish(voters_vote),
             _ => lost(),
         }
     }

@@ -72,7 +72,7 @@ pub struct RaftSnapshotStore {
 impl RaftSnapshotStore {
     /// Opens the store and reads its snapshot into `empty`. An unsupported cluster version is `Invalid`, and the
     /// snapshot is left unchanged.
-    pub async fn open(env: &Env, levels: ClusterVersions, empty: Ledger) -> Result<(Self, Option<Kept>), Failure> {
+    pub async fn open(env: &Env, versions: ClusterVersions, empty: Ledger) -> Result<(Self, Option<Kept>), Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
         let make = |transaction: &WriteTransaction| {
@@ -84,7 +84,7 @@ impl RaftSnapshotStore {
         let level = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        VersionMarker::new(levels, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        VersionMarker::new(versions, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
         let reading = database.clone();
         let ledger = empty.clone();
         let kept = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;

@@ -56,7 +56,9 @@ fn incrementally_written_snapshot_round_trips() {
     // Enough entries that part numbers exceed one byte.
     for round in 1..=5 {
         let before = last.clone();
-        (4_000 * round..4_000 * (round + 1)).for_each(|index| go_on(&mut last, index));
+        for index in 4_000 * round..4_000 * (round + 1) {
+            go_on(&mut last, index);
+        }
         put(&database, Some(&before), &last);
         assert_eq!(found(&database), Some((kept(&last).meta, last.clone())));
     }

@@ -46,10 +46,14 @@ pub(super) async fn compare_with_listing(
 
             match lookup::packs(store, segment).await {
                 Ok(Some(packs)) if own_segments.binary_search(&segment).is_ok() => {
-                    packs.iter().for_each(|pack| unlisted.check(store.pack(pack.name).into(), Evidence::Claimed));
+                    for pack in packs.iter() {
+                        unlisted.check(store.pack(pack.name).into(), Evidence::Claimed);
+                    }
                 }
                 Ok(Some(packs)) => {
-                    packs.iter().for_each(|pack| unlisted.check(ExpectedObject::pack(store, pack), Evidence::Verified));
+                    for pack in packs.iter() {
+                        unlisted.check(ExpectedObject::pack(store, pack), Evidence::Verified);
+                    }
                 }
                 Ok(None) if suspect_keys.contains(&key) => {}
                 // The segment cannot be opened and is not suspect yet.

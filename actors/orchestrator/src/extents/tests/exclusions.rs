@@ -16,7 +16,9 @@ impl Machine {
         }
         machine.write("project/.gitignore", b"modules\n".to_vec());
         machine.write("project/modules/.nobackup", Vec::new());
-        (0..2).for_each(|number| machine.write(&format!("{number}.iso"), noise(3000 + number, 1_000_000)));
+        for number in 0..2 {
+            machine.write(&format!("{number}.iso"), noise(3000 + number, 1_000_000));
+        }
         machine.write_documents(0..60);
         for _ in 0..3 {
             assert_eq!(machine.back_up().await, NONE);
@@ -59,7 +61,9 @@ async fn an_attack_in_the_same_backup_is_held_until_the_documents_are_back() {
         let mut machine = Machine::with_project().await;
         machine.set_policy(patterns(&["modules", "*.iso"]));
         if is_deleted {
-            (0..50).for_each(|number| machine.remove(&format!("documents/{number}")));
+            for number in 0..50 {
+                machine.remove(&format!("documents/{number}"));
+            }
         } else {
             machine.encrypt_documents(0..25);
         }

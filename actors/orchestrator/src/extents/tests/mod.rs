@@ -117,11 +117,15 @@ impl Machine {
     }
 
     fn write_documents(&self, numbers: Range<u64>) {
-        numbers.for_each(|number| self.write(&format!("documents/{number}"), text(number, 6000)));
+        for number in numbers {
+            self.write(&format!("documents/{number}"), text(number, 6000));
+        }
     }
 
     fn encrypt_documents(&self, numbers: Range<u64>) {
-        numbers.for_each(|number| self.write(&format!("documents/{number}"), noise(number + 5000, 6000)));
+        for number in numbers {
+            self.write(&format!("documents/{number}"), noise(number + 5000, 6000));
+        }
     }
 
     /// Gives the domain its second generation.
@@ -196,7 +200,9 @@ fn pick(seed: u64, bound: u64) -> u64 {
 #[tokio::test]
 async fn a_wide_level_takes_one_index_lookup() {
     let mut machine = Machine::new();
-    (0..4200).for_each(|number| machine.write(&format!("{number}/{number}"), Vec::new()));
+    for number in 0..4200 {
+        machine.write(&format!("{number}/{number}"), Vec::new());
+    }
     machine.back_up().await;
     // The root, at most three levels for the entries of `/data`, and its subdirectories.
     let lookups = machine.trees.lookups.load(Ordering::Relaxed);
@@ -257,7 +263,9 @@ async fn a_growing_photo_library_is_never_held() {
         // Every third week ends with a trip, and half of its photos are deleted on the next day.
         let added = if day % 21 == 0 { 30 } else { pick(day, 3) };
         if day % 21 == 1 {
-            (count - 15..count).for_each(|number| machine.remove(&format!("{}/{number}.jpg", number / 25)));
+            for number in count - 15..count {
+                machine.remove(&format!("{}/{number}.jpg", number / 25));
+            }
         }
         for number in count..count + added {
             machine.write(&format!("{}/{number}.jpg", number / 25), noise(number, 10_000));

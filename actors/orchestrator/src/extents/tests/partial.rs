@@ -14,7 +14,9 @@ impl Machine {
         for number in 0..100 {
             machine.write(&format!("photos/{number}.jpg"), compressed(b"\xff\xd8\xff", number, 30_000));
         }
-        (0..documents).for_each(|number| machine.write_note(number, text(number, 900)));
+        for number in 0..documents {
+            machine.write_note(number, text(number, 900));
+        }
         for _ in 0..3 {
             assert_eq!(machine.back_up().await, NONE);
         }
@@ -33,10 +35,14 @@ async fn encrypted_documents_beside_photos_are_held_until_they_are_restored() {
         machine.remove(&format!("notes/0/{number}"));
         machine.write(&format!("notes/0/{number}.locked"), compressed(b"Salted__", 7000 + number, 900));
     }
-    (0..30).for_each(|number| machine.write(&format!("notes/{number}/README"), text(9000, 600)));
+    for number in 0..30 {
+        machine.write(&format!("notes/{number}/README"), text(9000, 600));
+    }
     assert_eq!(machine.back_up().await, [3]);
     assert_eq!(machine.back_up().await, [3]);
-    (0..25).for_each(|number| machine.write_note(number, text(number, 900)));
+    for number in 0..25 {
+        machine.write_note(number, text(number, 900));
+    }
     assert_eq!(machine.back_up().await, NONE);
 }
 
@@ -64,7 +70,9 @@ async fn encrypted_files_that_a_rotation_stores_again_hold_nothing() {
     for days_later in [0, 10] {
         let mut machine = Machine::with_photos(60).await;
         let write_vault = |machine: &Machine| {
-            (0..25).for_each(|number| machine.write(&format!("vault/{number}"), noise(7000 + number, 900)));
+            for number in 0..25 {
+                machine.write(&format!("vault/{number}"), noise(7000 + number, 900));
+            }
         };
         write_vault(&machine);
         machine.back_up().await;
@@ -73,7 +81,9 @@ async fn encrypted_files_that_a_rotation_stores_again_hold_nothing() {
             machine.back_up().await;
         }
         write_vault(&machine);
-        (0..30).for_each(|number| machine.write_note(number, text(500 + number, 800)));
+        for number in 0..30 {
+            machine.write_note(number, text(500 + number, 800));
+        }
         assert_eq!(machine.back_up().await, NONE);
     }
 }
@@ -81,8 +91,12 @@ async fn encrypted_files_that_a_rotation_stores_again_hold_nothing() {
 #[tokio::test]
 async fn new_encrypted_files_and_unrelated_deletions_hold_nothing() {
     let mut machine = Machine::with_photos(60).await;
-    (0..30).for_each(|number| machine.write(&format!("photos/attachment-{number}"), noise(7000 + number, 900)));
-    (0..40).for_each(|number| machine.remove(&format!("notes/0/{number}")));
+    for number in 0..30 {
+        machine.write(&format!("photos/attachment-{number}"), noise(7000 + number, 900));
+    }
+    for number in 0..40 {
+        machine.remove(&format!("notes/0/{number}"));
+    }
     assert_eq!(machine.back_up().await, NONE);
 }
 
@@ -90,7 +104,9 @@ async fn new_encrypted_files_and_unrelated_deletions_hold_nothing() {
 async fn videos_whose_start_is_encrypted_are_held() {
     let mut machine = Machine::new();
     let video = |number| compressed(b"\0\0\0\x20ftypisom", number, 200_000);
-    (0..10).for_each(|number| machine.write(&format!("{number}.mp4"), video(number)));
+    for number in 0..10 {
+        machine.write(&format!("{number}.mp4"), video(number));
+    }
     for _ in 0..3 {
         assert_eq!(machine.back_up().await, NONE);
     }
@@ -105,7 +121,9 @@ async fn videos_whose_start_is_encrypted_are_held() {
 #[tokio::test]
 async fn replaced_directories_stay_for_thirty_days_whatever_the_client_counts() {
     let mut machine = Machine::with_photos(250).await;
-    (0..250).for_each(|number| machine.write_note(number, compressed(b"PK\x03\x04", 7000 + number, 900)));
+    for number in 0..250 {
+        machine.write_note(number, compressed(b"PK\x03\x04", 7000 + number, 900));
+    }
     for _ in 0..=30 {
         assert_eq!(machine.back_up().await, NONE);
         assert_eq!(machine.changes.wiped(), BTreeSet::from([3]));
@@ -137,7 +155,9 @@ async fn a_desktop_with_upgrades_a_browser_mail_and_builds_is_never_held() {
         // Every third week, an upgrade replaces the kernel's modules, some programs and their manual pages.
         if day % 21 == 0 {
             for number in 0..220 {
-                kernel.iter().for_each(|old| machine.remove(&format!("usr/modules/{old}/{number}.ko.xz")));
+                if let Some(old) = &kernel {
+                    machine.remove(&format!("usr/modules/{old}/{number}.ko.xz"));
+                }
                 let module = compressed(b"\xfd7zXZ\0", seed(0, number), 700);
                 machine.write(&format!("usr/modules/{day}/{number}.ko.xz"), module);
             }
@@ -160,10 +180,14 @@ async fn a_desktop_with_upgrades_a_browser_mail_and_builds_is_never_held() {
                 machine.write(&format!("mail/cur/{read}.{number}:2,S"), text(4 * read + number + 50_000, 900));
             }
         }
-        day.checked_sub(7).iter().for_each(|old| machine.remove(&format!("mail/cur/{old}.0:2,S")));
+        if let Some(old) = day.checked_sub(7) {
+            machine.remove(&format!("mail/cur/{old}.0:2,S"));
+        }
         // A project is built anew on some days.
         if pick(500 + day, 6) == 0 {
-            (0..80).for_each(|number| machine.write(&format!("project/build/{number}.o"), text(seed(5, number), 900)));
+            for number in 0..80 {
+                machine.write(&format!("project/build/{number}.o"), text(seed(5, number), 900));
+            }
         }
         machine.back_up().await;
         most_kept = most_kept.max(machine.changes.wiped().len());

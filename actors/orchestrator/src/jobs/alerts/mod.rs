@@ -103,54 +103,66 @@ impl Watch {
     /// Runs one round, and returns the pause before the next.
     async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
         let context = self.context.clone();
-        let is_wanted = {
-            let records = context.records.set().read();
-            let ledger = context.log.ledger().read();
-            let has_any = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
-            has_any
-                && ledger.cluster_version() >= cluster_version::FLEET
-                && !ledger.is_importing()
-                && !context.is_rebuilt_later(&ledger)
-        };
+        let is_enabled = self.are_alerts_enabled();
         // These alerts question the ledger, so they must not depend on it.
         self.alert_on_forgery(seen).await;
         self.report_integrity_issue(seen).await;
         // A leader that has lost all peers still considers itself the leader.
-        if !is_wanted || !context.log.leads() || context.log.sync().await.is_err() {
+        if !is_enabled || !context.log.leads() || context.log.sync().await.is_err() {
             context.unreached.write(Vec::clear);
-            if is_wanted {
+            if is_enabled {
                 self.remind(seen).await;
             }
             return Ok(Duration::ZERO);
         }
+
         let began = context.env.clock.monotonic();
-        let (mut holding, mut unknown) = self.of_cluster();
-        match context.log.time() {
+        let changes = self.find_changes().await;
+        let took = context.env.clock.monotonic() - began;
+        self.commit(&changes).await?;
+        self.deliver().await;
+        self.end_reminders(seen).await;
+
+        let clients = context.log.ledger().read().enrollments().len() as u32;
+        let pause_for_fleet = (REST_PER_CLIENT * clients).min(FLEET_REST_MAX);
+        Ok(pause_for_fleet.max(took * REST_FACTOR))
+    }
+
+    /// Whether there is a target or an open alert, and the ledger is ready to record alerts.
+    fn are_alerts_enabled(&self) -> bool {
+        let records = self.context.records.set().read();
+        let ledger = self.context.log.ledger().read();
+        let is_in_use = records.targets().next().is_some() || ledger.alerts(None).next().is_some();
+        is_in_use
+            && ledger.cluster_version() >= cluster_version::FLEET
+            && !ledger.is_importing()
+            && !self.context.is_rebuilt_later(&ledger)
+    }
+
+    /// Judges the cluster and all clients, and compares the result with the ledger's alerts.
+    async fn find_changes(&mut self) -> Vec<AlertChange> {
+        let mut conditions = self.cluster_conditions();
+        let mut unknown = self.unknown_kinds();
+        match self.context.log.time() {
             Some(now) => {
-                let is_heard =
-                    |records: &RecordSet, it: &Condition| records.targets().any(|(to, _)| alerts::is_routed_to(to, it));
                 self.each_client(now, |records, case, health| {
-                    let conditions = health.issues.into_iter().map(|issue| case.condition(records, issue));
-                    holding.extend(conditions.filter(|it| it.issue.severity > Severity::Info || is_heard(records, it)));
+                    for issue in health.issues {
+                        let condition = case.condition(records, issue);
+                        let is_routed = || records.targets().any(|(to, _)| alerts::is_routed_to(to, &condition));
+                        if condition.issue.severity > Severity::Info || is_routed() {
+                            conditions.push(condition);
+                        }
+                    }
                 })
                 .await;
             }
             None => unknown.extend(IssueKind::ALL),
         }
-        let holding = holding.into_iter().map(|condition| (condition.key(), condition)).collect();
-        let changes = alerts::changes(
-            &context.log.ledger().read(),
-            &context.records.set().read(),
-            holding,
-            &unknown,
-            context.now(),
-        );
-        let took = context.env.clock.monotonic() - began;
-        self.commit(&changes).await?;
-        self.deliver().await;
-        self.end_reminders(seen).await;
-        let clients = context.log.ledger().read().enrollments().len() as u32;
-        Ok((took * REST_FACTOR).max(FLEET_REST_MAX.min(REST_PER_CLIENT * clients)))
+
+        let by_key = conditions.into_iter().map(|condition| (condition.key(), condition)).collect();
+        let ledger = self.context.log.ledger().read();
+        let records = self.context.records.set().read();
+        alerts::changes(&ledger, &records, by_key, &unknown, self.context.now())
     }
 
     /// Judges all clients.
@@ -185,19 +197,26 @@ impl Watch {
         }
     }
 
-    /// The cluster's health issues, and the kinds that this node cannot evaluate.
-    fn of_cluster(&self) -> (Vec<Condition>, Vec<IssueKind>) {
+    /// The cluster's health issues that deserve an alert.
+    fn cluster_conditions(&self) -> Vec<Condition> {
         let context = &self.context;
-        let open: BTreeMap<Hash, Condition> = {
-            let ledger = context.log.ledger().read();
-            let open = ledger.alerts(None).filter(|(_, it)| it.condition.client.is_none() && it.over.is_none());
-            open.map(|(key, alert)| (*key, alert.condition.clone())).collect()
-        };
-        let mut holding = context.health.issues.read().alerted(&open, context.env.clock.monotonic());
+        let mut open = BTreeMap::new();
+        for (key, alert) in context.log.ledger().read().alerts(None) {
+            if alert.condition.client.is_none() && alert.over.is_none() {
+                open.insert(*key, alert.condition.clone());
+            }
+        }
+
+        let mut conditions = context.health.issues.read().alerted(&open, context.env.clock.monotonic());
         let targets = self.targets();
-        holding.retain(|it| {
-            it.issue.severity > Severity::Info || targets.iter().any(|(to, _)| alerts::is_routed_to(to, it))
-        });
+        let is_routed = |condition: &Condition| targets.iter().any(|(to, _)| alerts::is_routed_to(to, condition));
+        conditions.retain(|condition| condition.issue.severity > Severity::Info || is_routed(condition));
+        conditions
+    }
+
+    /// The kinds of issue that this node cannot evaluate yet.
+    fn unknown_kinds(&self) -> Vec<IssueKind> {
+        let context = &self.context;
         let mut unknown = Vec::new();
         if context.backups.borrow().as_ref().is_none_or(|status| status.at.is_none() || status.trouble.is_some()) {
             // The size of the ledger backup is one of the limits.
@@ -212,7 +231,7 @@ impl Watch {
         if crate::health::locks::are_some_unread(context) {
             unknown.push(IssueKind::Lock);
         }
-        (holding, unknown)
+        unknown
     }
 
     fn cluster(&self) -> String {
@@ -238,7 +257,7 @@ impl Watch {
             let known = before.iter().position(|backlog| backlog.target == target);
             backlogs.push(known.map_or_else(|| Backlog::new(target), |at| before.swap_remove(at)));
         }
-        // No heartbeat while alerts have not got through for minutes: it is the one way left to say so.
+        // Withhold heartbeats while alerts have been undeliverable for minutes. Their absence is the only signal left.
         let is_well = !backlogs.iter().any(Backlog::is_stuck);
         let served = backlogs.iter_mut().filter(|backlog| is_well || !backlog.is_heartbeat());
         join_all(served.map(|backlog| self.attempt(backlog))).await;

@@ -31,7 +31,7 @@ use super::{NOTICE_MAX, TIMEOUT, Watch, unowned};
 const INTERVAL: Duration = Duration::from_secs(20);
 const REST_FACTOR: u32 = 200;
 /// The time budget for reading commits in one check. The rest are read in the next.
-const READING: Duration = Duration::from_secs(5);
+const READ_BUDGET: Duration = Duration::from_secs(5);
 const READS_AT_ONCE: usize = 16;
 /// The alerts of a refused reminder that one check sends singly. Chat services accept only short bursts.
 const SINGLY_MAX: usize = 5;
@@ -58,20 +58,23 @@ impl Watch {
             return;
         }
         let rank = context.peers.others().iter().filter(|node| node.id() < context.me).count();
+        // Without a quorum, this node has no cluster time and counts as cut off.
         let time = context.log.sync().await.ok().and(context.log.time());
-        let mut rest = INTERVAL;
+
         let cut_off = self.of_itself(issues::cut_off());
         let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
         state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
         self.send_reminders(&mut state.of_itself, |_| true).await;
+
+        let mut pause = INTERVAL;
         if let Some(time) = time {
-            let (holding, took) = self.critical(&mut state.sightings, time).await;
-            state.of_clients.note(holding, rank, (began, time));
+            let (conditions, took) = self.critical_conditions(&mut state.sightings, time).await;
+            state.of_clients.note(conditions, rank, (began, time));
             state.of_clients.adopt_ids(&context.log.ledger().read());
             self.send_reminders(&mut state.of_clients, |it| !context.records.set().read().holds_back(it, time)).await;
-            rest = rest.max(took * REST_FACTOR);
+            pause = pause.max(took * REST_FACTOR);
         }
-        state.next_check = context.env.clock.monotonic() + rest;
+        state.next_check = context.env.clock.monotonic() + pause;
     }
 
     /// Ends reminders on a leader, which is not isolated and sends the regular alerts.
@@ -84,50 +87,86 @@ impl Watch {
     }
 
     /// Returns the clients' critical conditions with their delays, and the evaluation's duration.
-    async fn critical(
+    async fn critical_conditions(
         &mut self,
         sightings: &mut BTreeMap<ClientId, Sighting>,
         time: UnixMillis,
     ) -> (Vec<(Condition, Duration)>, Duration) {
         let clock = self.context.env.clock.clone();
-        let mut holding = Vec::new();
-        let mut unread = Vec::new();
         let began = clock.monotonic();
+        let mut conditions = Vec::new();
+        let mut due_reads = Vec::new();
+        // These two kinds of condition may end when the client's newest commit is read.
         let mut unfounded = Vec::new();
         let mut unseen = Vec::new();
         self.each_client(time, |records, case, health| {
             let client = case.enrollment.client;
-            let wait = Reminders::wait(health.overdue_secs);
+            let delay = Reminders::wait(health.overdue_secs);
             let overdue = health.overdue_secs.map(Duration::from_secs);
-            let waiting = |issue| (case.condition(records, issue), wait);
+            let delayed = |issue| (case.condition(records, issue), delay);
+
             let sighting = sightings.entry(client).or_insert(Sighting::new(began));
-            let due = sighting.due(case.newest, overdue, wait);
-            unread.extend((due <= began).then_some((due, client)));
+            let read_at = sighting.due(case.newest, overdue, delay);
+            if read_at <= began {
+                due_reads.push((read_at, client));
+            }
             // Known damage has its own alert.
             if sighting.is_unfounded() && !health.issues.iter().any(|issue| issue.kind == IssueKind::Damaged) {
-                unfounded.push((client, waiting(issues::unfounded())));
+                unfounded.push((client, delayed(issues::unfounded())));
             }
-            if let Some(limit) = overdue.filter(|_| sighting.is_late(overdue)) {
-                unseen.push((client, overdue, waiting(issues::unseen(limit))));
+            if let Some(limit) = overdue
+                && sighting.is_late(overdue)
+            {
+                unseen.push((client, limit, delayed(issues::unseen(limit))));
+            }
+
+            for issue in health.issues {
+                if issue.severity == Severity::Critical {
+                    conditions.push(delayed(issue));
+                }
             }
             let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
-            let critical = health.issues.into_iter().filter(|issue| issue.severity == Severity::Critical);
-            holding.extend(critical.chain(is_postdated.then(issues::unfounded)).map(waiting));
+            if is_postdated {
+                conditions.push(delayed(issues::unfounded()));
+            }
         })
         .await;
         let judged = clock.monotonic();
-        unread.sort_unstable();
-        for some in unread.chunks(READS_AT_ONCE).take_while(|_| clock.monotonic() < judged + READING) {
-            let reads = join_all(some.iter().map(|(_, client)| self.read_newest(client))).await;
-            for ((_, client), read) in some.iter().zip(reads) {
-                sightings.entry(*client).and_modify(|sighting| sighting.note(read, began));
+
+        self.read_due_commits(due_reads, sightings, began, judged + READ_BUDGET).await;
+        for (client, condition) in unfounded {
+            if sightings[&client].is_unfounded() {
+                conditions.push(condition);
             }
         }
-        // Keep only the conditions that the commits just read have not resolved.
-        holding.extend(unfounded.into_iter().filter(|(client, _)| sightings[client].is_unfounded()).map(|it| it.1));
-        holding
-            .extend(unseen.into_iter().filter(|(client, limit, _)| sightings[client].is_late(*limit)).map(|it| it.2));
-        (holding, judged - began)
+        for (client, limit, condition) in unseen {
+            if sightings[&client].is_late(Some(limit)) {
+                conditions.push(condition);
+            }
+        }
+        (conditions, judged - began)
+    }
+
+    /// Reads these clients' newest commits until the `deadline`, starting with those that have been due for longest.
+    async fn read_due_commits(
+        &self,
+        mut due: Vec<(Duration, ClientId)>,
+        sightings: &mut BTreeMap<ClientId, Sighting>,
+        check_began: Duration,
+        deadline: Duration,
+    ) {
+        due.sort_unstable();
+        for batch in due.chunks(READS_AT_ONCE) {
+            if self.context.env.clock.monotonic() >= deadline {
+                return;
+            }
+            let reads = join_all(batch.iter().map(|(_, client)| self.read_newest(client))).await;
+            for ((_, client), read) in batch.iter().zip(reads) {
+                if let Some(sighting) = sightings.get_mut(client) {
+                    sighting.note(read, check_began);
+                }
+            }
+        }
     }
 
     /// Alerts immediately, and only once, if a leader has sent this node a forged ledger.
@@ -144,10 +183,10 @@ impl Watch {
     /// Sends this node's own alert when its integrity check of retention and pruning has failed, and when that is over.
     pub(super) async fn report_integrity_issue(&self, state: &mut State) {
         let integrity_issue = self.context.integrity_issue.read().clone();
-        let holding =
+        let conditions =
             integrity_issue.and_then(|issue| self.of_itself(issue)).map(|condition| (condition, Duration::ZERO));
         state.integrity.note(
-            holding.into_iter().collect(),
+            conditions.into_iter().collect(),
             0,
             (self.context.env.clock.monotonic(), self.context.now()),
         );
@@ -160,19 +199,19 @@ impl Watch {
         Some(unowned(me.name, issue))
     }
 
-    async fn send_reminders(&self, reminders: &mut Reminders, which: impl Fn(&Alert) -> bool + Sync) {
+    async fn send_reminders(&self, reminders: &mut Reminders, should_send: impl Fn(&Alert) -> bool + Sync) {
         let now = self.context.env.clock.monotonic();
         for (target, _) in self.targets() {
             let owed: Vec<Alert> =
-                reminders.owed(&target, now).filter(|alert| which(alert)).take(NOTICE_MAX).cloned().collect();
+                reminders.owed(&target, now).filter(|alert| should_send(alert)).take(NOTICE_MAX).cloned().collect();
             if owed.is_empty() {
                 continue;
             }
-            let is_refused = matches!(self.remind_of(reminders, &target, &owed).await, Err(SendError::Refused(_)));
+            let is_refused = matches!(self.send_reminder(reminders, &target, &owed).await, Err(SendError::Refused(_)));
             // One refused alert must not block the others.
             if is_refused && owed.len() > 1 {
                 for alert in owed.chunks(1).take(SINGLY_MAX) {
-                    if let Err(SendError::Failed(_)) = self.remind_of(reminders, &target, alert).await {
+                    if let Err(SendError::Failed(_)) = self.send_reminder(reminders, &target, alert).await {
                         break;
                     }
                 }
@@ -180,7 +219,7 @@ impl Watch {
         }
     }
 
-    async fn remind_of(&self, reminders: &mut Reminders, target: &Target, owed: &[Alert]) -> Result<(), SendError> {
+    async fn send_reminder(&self, reminders: &mut Reminders, target: &Target, owed: &[Alert]) -> Result<(), SendError> {
         let id = format!("{:.32}", Hash::of(&codec::encode(&(self.context.me, owed))).to_string());
         let sent = self.send(target, id, owed.to_vec()).await;
         match &sent {

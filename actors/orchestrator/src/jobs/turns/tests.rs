@@ -59,7 +59,9 @@ async fn clients_that_exceed_their_share_are_repeated_one_at_a_time_and_do_not_d
             spent.is_ok()
         })
     });
-    (0..42).for_each(|client| turns.push(client, storage(1)));
+    for client in 0..42 {
+        turns.push(client, storage(1));
+    }
     let mut ended = turns.run_during(pause()).await;
     ended.sort_unstable();
     assert_eq!(ended, [(0, true), (1, true), (40, true), (41, true)]);

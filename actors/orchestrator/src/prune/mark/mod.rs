@@ -151,7 +151,9 @@ impl Mark {
         let mut packs = self.run(find).await?;
         if selection != Selection::Nothing && !packs.is_empty() {
             packs = self.pass(packs, move |data, number, packs| select_in(data, number, selection, packs)).await?;
-            packs.values_mut().for_each(|pack| pack.offsets.sort_unstable());
+            for pack in packs.values_mut() {
+                pack.offsets.sort_unstable();
+            }
         }
         Ok(packs.into_values().collect())
     }
@@ -180,7 +182,9 @@ fn select_in(
 ) -> Result<(), Failure> {
     // Few rows belong to these packs, and a bitmap rejects the others much faster than the map.
     let mut bitmap = vec![0_u8; data.packs.states.len().div_ceil(8)];
-    packs.keys().for_each(|pack| bitmap[*pack as usize / 8] |= 1 << (pack % 8));
+    for pack in packs.keys() {
+        bitmap[*pack as usize / 8] |= 1 << (pack % 8);
+    }
     let is_selected = |row: &Row| bitmap[row.pack as usize / 8] & (1 << (row.pack % 8)) != 0;
     let mut add = |row: &Row| {
         if let Some(pack) = packs.get_mut(&row.pack) {
@@ -192,7 +196,9 @@ fn select_in(
         if selection == Selection::Useful {
             control::prune::each_useful(copies, &data.packs.states, |row, _| add(row));
         } else {
-            copies.iter().for_each(&mut add);
+            for row in copies {
+                add(row);
+            }
         }
     }
     Ok(())

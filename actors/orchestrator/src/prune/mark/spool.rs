@@ -62,7 +62,9 @@ impl<T: Record> Spool<T> {
 
     /// Replaces all records, and flushes them.
     pub fn replace(&mut self, scratch: &mut Scratch, records: &[T]) -> Result<(), Failure> {
-        std::mem::take(self).blocks.into_iter().for_each(|block| scratch.release(block));
+        for block in std::mem::take(self).blocks {
+            scratch.release(block);
+        }
         records.iter().try_for_each(|record| self.push(scratch, record))?;
         self.flush(scratch)
     }
@@ -75,7 +77,9 @@ impl<T: Record> Spool<T> {
     /// Visits all records in order.
     pub fn for_each(&self, scratch: &Scratch, mut visit: impl FnMut(T)) -> Result<(), Failure> {
         for block in &self.blocks {
-            scratch.read(block)?.chunks_exact(T::LEN).map(T::decode).for_each(&mut visit);
+            for bytes in scratch.read(block)?.chunks_exact(T::LEN) {
+                visit(T::decode(bytes));
+            }
         }
         Ok(())
     }

@@ -70,7 +70,9 @@ impl Domain {
     fn new() -> Self {
         let keys = NodeKeys::new(&[7; 32]);
         let mut writers: Vec<PackWriter> = (0..=PACKS).map(|_| PackWriter::new(0)).collect();
-        (0..PACKS * 10).for_each(|number| writers[number as usize / 10].push(chunk_id(number), &number.to_le_bytes()));
+        for number in 0..PACKS * 10 {
+            writers[number as usize / 10].push(chunk_id(number), &number.to_le_bytes());
+        }
         let mut node = |nodes: Vec<ChunkId>, chunks: Range<u32>| {
             let needs = Needs { nodes, chunks: chunks.map(chunk_id).collect() };
             push_node(&keys, &mut writers[PACKS as usize], needs)
@@ -124,7 +126,9 @@ impl Domain {
     /// Returns the outcome, and the number of requests for tables. The counters then have only the walk's traffic.
     async fn mark(&self, disk: &Arc<MemoryDisk>, memory_bytes: usize, cache: Option<&str>) -> (Outcome, usize) {
         let mut listing = PackListing::with_memory(&testkit::env(disk.clone()), memory_bytes);
-        self.packs.iter().rev().for_each(|(name, bytes)| listing.push(*name, bytes.len() as u64));
+        for (name, bytes) in self.packs.iter().rev() {
+            listing.push(*name, bytes.len() as u64);
+        }
         let mark = listing.into_mark().await.unwrap();
         self.requests.store(0, Ordering::Relaxed);
         mark.load(self, &self.index, cache.map(String::from), &Activity::default()).await.unwrap();

@@ -75,8 +75,12 @@ impl Graph {
     fn sum_up(mut self, found: &mut [Found]) -> Vec<Found> {
         if self.is_truncated {
             let mut worst = Found::default();
-            found.iter().for_each(|found| worst.add(Found { bytes: 0, ..*found }));
-            found.iter_mut().for_each(|found| found.add(worst));
+            for node in found.iter() {
+                worst.add(Found { bytes: 0, ..*node });
+            }
+            for node in found.iter_mut() {
+                node.add(worst);
+            }
         }
 
         self.edges.sort_unstable();
@@ -102,7 +106,9 @@ impl Graph {
 
         let sum = |nodes: &[u32]| {
             let mut sum = Found::default();
-            nodes.iter().for_each(|node| sum.add(found[*node as usize]));
+            for node in nodes {
+                sum.add(found[*node as usize]);
+            }
             sum
         };
         self.roots.iter().map(|nodes| nodes.as_deref().map_or(Found::BROKEN, sum)).collect()
@@ -140,7 +146,9 @@ impl Nodes {
     fn link(&mut self, parent: u32, child: ChunkId) -> Result<(), Failure> {
         let child = self.meet(child)?;
         self.graph.is_truncated |= self.graph.edges.len() >= EDGES_MAX;
-        self.graph.edges.extend((!self.graph.is_truncated).then_some((parent, child)));
+        if !self.graph.is_truncated {
+            self.graph.edges.push((parent, child));
+        }
         Ok(())
     }
 }
@@ -221,7 +229,9 @@ impl<'a> Walk<'a> {
         wanted.retain(|id, homes| {
             let fits = bytes < NODE_BYTES_AT_ONCE;
             bytes += homes.iter().map(|home| u64::from(home.len)).max().unwrap_or(0);
-            nodes.unread.extend((!fits).then_some(*id));
+            if !fits {
+                nodes.unread.push(*id);
+            }
             fits
         });
 
