@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use control::{
+    health::verdict::MachineVerdict,
     policy::{Job, Layers, Values},
     run_outcome::{RunOutcome, is_mostly_unread},
 };
@@ -174,7 +175,9 @@ impl Client {
             Err(_) => {}
         }
         let mut finished = with_result(finished, &made, &job.values);
-        progress.warnings().iter().for_each(|warning| finished.say(warning));
+        for warning in progress.warnings().iter() {
+            finished.say(warning);
+        }
 
         // The backup may have taken up a newer policy than that of its hooks.
         let followed = &self.followed().unwrap_or(configuration.followed);
@@ -244,12 +247,12 @@ impl Client {
         }
         let now = self.env.clock.now();
         let overdue = self.followed.as_ref().and_then(|followed| followed.layers.resolve().values().overdue_after());
+        let overdue_secs = overdue.map(|limit| limit.as_secs());
         let mut explanation = Finished::at(now);
         explanation.add_problems(problems);
         let record = |log: &mut RunLog| {
             let Finished { run, details } = log.backup.get_or_insert_default();
-            let is_recent = overdue.is_none_or(|limit| now <= run.at.plus_secs(limit.as_secs()));
-            let is_protected = is_recent && RunOutcome::of(run).protects() && !is_mostly_unread(run, 0);
+            let is_protected = MachineVerdict::of_backup(run, overdue_secs, now).is_protected;
             if !is_protected {
                 // A failure of the last backup by policy stays in the report.
                 run.at = now;
@@ -313,7 +316,9 @@ impl Client {
                 snapshots.outside.clone_from(&sources.outside);
                 let missing = sources.missing.clone();
                 sources.apply(&mut request).map_err(|error| (Cause::SOURCE_MISSING, error))?;
-                missing.iter().for_each(|why| finished.fail(Cause::SOURCE_MISSING, why));
+                for why in missing.iter() {
+                    finished.fail(Cause::SOURCE_MISSING, why);
+                }
             }
 
             let attempt =
