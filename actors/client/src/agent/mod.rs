@@ -78,7 +78,8 @@ pub fn is_scheduled(env: &Env) -> bool {
 /// Makes the role. Fails if this machine is not enrolled.
 pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Failure> {
     let (_, enrollment, _) = Profile::enrolled(&*env.disk)?;
-    let (env, measured) = (env.clone(), env.clone());
+    let env = env.clone();
+    let measured = env.clone();
     settings.metrics.set("client", move |page| {
         let jobs = JobRuns::load_all(&measured);
         measure(&RunLog::load(&measured), Outlook::of_machine(&jobs), page);

@@ -76,17 +76,23 @@ impl Upgrader {
     ) -> Option<Attempt<'a>> {
         let own = version_of(AGENT)?;
         let wanted = values.upgrade_of(&followed.member.client);
-        let is_companys = || Profile::enrolled(&*env.disk).is_ok_and(|it| it.0.consent.ownership == Ownership::Company);
-        let is_allowed = wanted.is_some_and(|wanted| *wanted != own) && self.allowed.unwrap_or_else(is_companys);
+        let is_company_owned =
+            || Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.consent.ownership == Ownership::Company);
+        let is_other_version = wanted.is_some_and(|wanted| *wanted != own);
+        let is_allowed = is_other_version && self.allowed.unwrap_or_else(is_company_owned);
+
         let key = followed.release_key;
         let terms = Hash::of(&codec::encode(&(is_allowed, key, &values.upgrade_from, values.upgrade_timeout)));
         let delay = values.backups(&followed.member.client, env.host.time_zone()).delay();
         let last_runs = JobRuns::load_all(env).into_iter().filter_map(|(_, runs)| runs.backup);
         let backed_up = last_runs.filter(|last| last.run.failed.is_none()).map(|last| last.run.at).max();
+
         let goal = UpgradeGoal { own: &own, wanted, terms, delay, backed_up };
         let is_due = note(env, |upgrades| upgrades.plan(goal, env.clock.now())).await?;
-        let wanted = wanted.filter(|_| is_due)?;
-        Some(Attempt { env, installer: &*self.installer, values, own, wanted, key, is_allowed })
+        if !is_due {
+            return None;
+        }
+        Some(Attempt { env, installer: &*self.installer, values, own, wanted: wanted?, key, is_allowed })
     }
 }
 

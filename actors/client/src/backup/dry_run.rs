@@ -4,6 +4,7 @@ use protocol::{
     failure::Code,
     ids::{LeaseId, SeriesId},
     names::ObjectName,
+    replicated::SnapshotRecord,
     wire,
 };
 use repo::{Context, RepoError, Segments};
@@ -27,15 +28,19 @@ impl Client {
         self.link.call_to_scrub(wire::CheckStorage { repository }).await?;
 
         let mut snapshots = self.snapshots().await?;
-        snapshots.retain(|it| it.client == self.enrollment.client && it.repository == repository);
+        snapshots.retain(|snapshot| snapshot.client == self.enrollment.client && snapshot.repository == repository);
         let series = query.answer(context, request, &snapshots).await?.series;
-        let of_series = snapshots.iter().rfind(|it| it.commit.series == series);
-        let own = || snapshots.iter().rfind(|it| it.imported().is_none());
-        let import = || snapshots.iter().filter(|it| it.commit.complete).max_by_key(|it| it.taken_at());
-        let Some(base) = of_series.or_else(own).or_else(import) else { return Ok(None) };
-        let complete = snapshots.iter().rfind(|it| it.commit.complete && it.commit.series == base.commit.series);
-        let parents = [base].into_iter().chain(complete.filter(|_| !base.commit.complete));
-        Ok(Some((series, parents.map(|it| it.commit.object).collect(), self.segments(base).await?)))
+        let Some(base) = base_snapshot(&snapshots, series) else { return Ok(None) };
+
+        let mut parents = vec![base.commit.object];
+        // A partial snapshot lacks files, so the last complete one of its series is a parent too.
+        if !base.commit.complete {
+            let mut of_series = snapshots.iter().filter(|snapshot| snapshot.commit.series == base.commit.series);
+            if let Some(complete) = of_series.rfind(|snapshot| snapshot.commit.complete) {
+                parents.push(complete.commit.object);
+            }
+        }
+        Ok(Some((series, parents, self.segments(base).await?)))
     }
 
     /// Only orchestrators know the usage, and they check it first when a lease is requested. A request to follow
@@ -55,4 +60,14 @@ impl Client {
             Err(failure) => Err(failure.into()),
         }
     }
+}
+
+/// The snapshot on which a backup builds: the newest of its series, or else the newest backup, or else the newest
+/// complete import.
+fn base_snapshot(snapshots: &[SnapshotRecord], series: SeriesId) -> Option<&SnapshotRecord> {
+    let of_series = snapshots.iter().rfind(|snapshot| snapshot.commit.series == series);
+    let backup = || snapshots.iter().rfind(|snapshot| snapshot.imported().is_none());
+    let import =
+        || snapshots.iter().filter(|snapshot| snapshot.commit.complete).max_by_key(|snapshot| snapshot.taken_at());
+    of_series.or_else(backup).or_else(import)
 }

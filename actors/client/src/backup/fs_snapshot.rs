@@ -193,7 +193,9 @@ pub(super) async fn remove(env: &Env, progress: &Progress) {
         let host = env.host.clone();
         let disk = env.disk.clone();
         let warnings = run_blocking(&*env.blocking, move || host.remove_snapshots(&*disk)).await;
-        warnings.into_iter().for_each(|warning| progress.warn(warning));
+        for warning in warnings {
+            progress.warn(warning);
+        }
     }
 }
 
@@ -204,6 +206,8 @@ pub(crate) async fn remove_leftovers(env: &Env) {
     {
         let progress = Progress::default();
         remove(env, &progress).await;
-        progress.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in progress.warnings().iter() {
+            tracing::warn!("{warning}");
+        }
     }
 }

@@ -150,7 +150,13 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    fn part(complete: bool, stats: Stats) -> Outcome {
+    fn complete(stats: Stats) -> Outcome {
+        let mut outcome = partial(stats);
+        outcome.facts.complete = true;
+        outcome
+    }
+
+    fn partial(stats: Stats) -> Outcome {
         let lease = LeaseId { incarnation: 1, index: 1 };
         let facts = CommitFacts {
             lease,
@@ -158,7 +164,7 @@ mod tests {
             sequence: 1,
             previous: None,
             series: SeriesId([0; 16]),
-            complete,
+            complete: false,
             segments: Vec::new(),
             bytes_stored: 0,
         };
@@ -175,16 +181,16 @@ mod tests {
         }
     }
 
-    fn stats(files: u64, files_unchanged: u64, bytes_source: u64, bytes_read: u64) -> Stats {
-        Stats { files, files_unchanged, bytes_source, bytes_read, bytes_new: bytes_read / 2, ..Stats::default() }
+    fn after_reading(bytes_read: u64) -> Stats {
+        Stats { bytes_read, bytes_new: bytes_read / 2, ..Stats::default() }
     }
 
     #[test]
     fn parts_are_reported_as_one_backup() {
         let mut parts = Parts::new(MINUTE, u64::MAX);
         // 100 files, of which the person's last backup had 60.
-        parts.add(&part(false, stats(50, 30, 500, 250)));
-        let last = part(true, stats(100, 60, 1000, 220));
+        parts.add(&partial(Stats { files: 50, files_unchanged: 30, bytes_source: 500, ..after_reading(250) }));
+        let last = complete(Stats { files: 100, files_unchanged: 60, bytes_source: 1000, ..after_reading(220) });
         parts.add(&last);
         let whole = parts.total(last).stats;
         assert_eq!((whole.files, whole.files_unchanged, whole.bytes_source), (100, 60, 1000));
@@ -206,10 +212,12 @@ mod tests {
             let mut walked = Stats::default();
             for _ in 0..2 * IDLE_MAX {
                 *kind(&mut walked) += 1;
-                parts.add(&part(false, walked));
+                parts.add(&partial(walked));
                 parts.check().unwrap();
             }
-            (0..IDLE_MAX).for_each(|_| parts.add(&part(false, walked)));
+            for _ in 0..IDLE_MAX {
+                parts.add(&partial(walked));
+            }
             parts.check().unwrap_err();
         }
     }
@@ -217,12 +225,12 @@ mod tests {
     #[test]
     fn restarted_walk_is_reported_as_one_backup() {
         let mut parts = Parts::new(MINUTE, u64::MAX);
-        parts.add(&part(false, stats(30, 20, 300, 100)));
-        parts.add(&part(false, stats(50, 30, 500, 100)));
+        parts.add(&partial(Stats { files: 30, files_unchanged: 20, bytes_source: 300, ..after_reading(100) }));
+        parts.add(&partial(Stats { files: 50, files_unchanged: 30, bytes_source: 500, ..after_reading(100) }));
         parts.restart_walk();
         // It was given up again before anything was committed.
         parts.restart_walk();
-        let last = part(true, stats(100, 80, 1000, 220));
+        let last = complete(Stats { files: 100, files_unchanged: 80, bytes_source: 1000, ..after_reading(220) });
         parts.add(&last);
         let whole = parts.total(last).stats;
         assert_eq!((whole.files, whole.files_unchanged, whole.bytes_read), (100, 60, 420));
@@ -252,18 +260,18 @@ mod tests {
         let mut parts = Parts::new(Duration::MAX, 1000);
         assert_eq!((parts.part_after(), parts.part_bytes()), (PART_AFTER_MAX, 1000));
         for files in 1..100 {
-            parts.add(&part(false, stats(files, files, 0, 0)));
+            parts.add(&partial(Stats { files, files_unchanged: files, ..after_reading(0) }));
             parts.add_uncommitted(true);
             parts.check().unwrap();
         }
         // A file that is longer than a part is read bit by bit, and is in none of them.
         for _ in 0..100 {
-            parts.add(&part(false, stats(99, 99, 0, 1 << 30)));
+            parts.add(&partial(Stats { files: 99, files_unchanged: 99, ..after_reading(1 << 30) }));
             parts.check().unwrap();
         }
         for _ in 0..IDLE_MAX {
             parts.check().unwrap();
-            parts.add(&part(false, stats(99, 99, 0, 0)));
+            parts.add(&partial(Stats { files: 99, files_unchanged: 99, ..after_reading(0) }));
         }
         assert_eq!(parts.check().unwrap_err().kind, repo::Kind::Invalid);
     }

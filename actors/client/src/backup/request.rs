@@ -55,8 +55,18 @@ pub struct BackupRequest {
 impl BackupRequest {
     /// A request with only the host name set, for `Client::run`.
     pub fn by_policy(host: String) -> Self {
-        let (sources, rules, stream, description, tags, limits, retry_policy, overrides) = Default::default();
-        Self { job: JobName::main(), sources, rules, stream, host, description, tags, limits, retry_policy, overrides }
+        Self {
+            job: JobName::main(),
+            sources: Vec::new(),
+            rules: Rules::default(),
+            stream: None,
+            host,
+            description: String::new(),
+            tags: Vec::new(),
+            limits: JobLimits::default(),
+            retry_policy: RetryPolicy::default(),
+            overrides: Layer::default(),
+        }
     }
 
     /// The origin of the snapshot, if this is an import.
@@ -143,7 +153,9 @@ impl Client {
             }
         };
 
-        if let (Ok(outcome), Some(_)) = (&result, series) {
+        if series.is_some()
+            && let Ok(outcome) = &result
+        {
             Box::pin(self.record_torn_files(series, outcome)).await;
             Box::pin(self.record_unread(series, outcome)).await;
         }
@@ -223,7 +235,9 @@ impl Client {
 
         request.tags.extend(request.job.tag().filter(|tag| !request.tags.contains(tag)));
         let overriding = policy::override_patterns(&request.overrides);
-        request.rules.path_rules.iter_mut().for_each(|(_, rules)| rules.overriding.extend(overriding.clone()));
+        for (_, rules) in &mut request.rules.path_rules {
+            rules.overriding.extend(overriding.clone());
+        }
         request.rules.policy_revision = Some(configuration.followed.number);
         request.rules.protected = ProtectedDirs::new(self.env.disk.path(), &configuration.storage);
         request.limits.transfers = policy::transfers(&resolved).or(request.limits.transfers);

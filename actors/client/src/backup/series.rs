@@ -12,7 +12,7 @@ use control::{
     series::{self, Choice, Member, NewBackup, Origin, Series, SeriesNote, Survey, Traits},
     snapshots::in_time_order,
 };
-use env::run_blocking;
+use env::{Files, run_blocking};
 use protocol::{
     codec::{self, blob::Blob},
     failure::Failure,
@@ -193,17 +193,8 @@ impl SeriesQuery {
         let paths = request.sources.clone();
         let mut missing = self.backup.sources.clone();
         let examine = move || {
-            let path = |name: &Blob| PathBuf::from(OsString::from_vec(name.0.clone()));
-            reached.retain(|name| rules.reaches(&*files, &paths, &path(name)));
-
-            let is_refused = |path: &PathBuf| files.directory(path).is_err_and(|it| it.kind() == PermissionDenied);
-            let is_unreadable = |path: &&PathBuf| files.stat(path).is_err() || is_refused(path);
-            let absent: Vec<&PathBuf> = paths.iter().filter(is_unreadable).chain(&rules.missing_sources).collect();
-            // A path that no source names is the match of a wildcard.
-            let is_named = |it: &&PathBuf| missing.iter().any(|name| sources::names_of(it).contains(&path(name)));
-            let lacks_match = !absent.iter().all(is_named);
-            let absent: BTreeSet<PathBuf> = absent.into_iter().flat_map(|path| sources::names_of(path)).collect();
-            missing.retain(|name| absent.contains(&path(name)) || (lacks_match && sources::is_wildcard_name(&name.0)));
+            reached.retain(|name| rules.reaches(&*files, &paths, &path_of(name)));
+            retain_missing(&mut missing, &*files, &paths, &rules.missing_sources);
             Survey { reached, missing }
         };
         run_blocking(&*context.blocking, examine).await
@@ -362,6 +353,25 @@ impl Backup<'_> {
             .retain(|record| record.client == self.client.enrollment.client && record.repository == lease.repository);
         Ok(records)
     }
+}
+
+fn path_of(name: &Blob) -> PathBuf {
+    PathBuf::from(OsString::from_vec(name.0.clone()))
+}
+
+/// Keeps the names of the missing sources: the `paths` that cannot be read, and the `known_missing`. Blocks.
+fn retain_missing(names: &mut BTreeSet<Blob>, files: &dyn Files, paths: &[PathBuf], known_missing: &[PathBuf]) {
+    let is_denied = |path: &PathBuf| files.directory(path).is_err_and(|error| error.kind() == PermissionDenied);
+    let unreadable = paths.iter().filter(|path| files.stat(path).is_err() || is_denied(path));
+    let absent: Vec<&PathBuf> = unreadable.chain(known_missing).collect();
+
+    // A path that no source names is the match of a wildcard.
+    let is_named = |path: &PathBuf| names.iter().any(|name| sources::names_of(path).contains(&path_of(name)));
+    let is_match_absent = absent.iter().any(|path| !is_named(path));
+    let absent_names: BTreeSet<PathBuf> = absent.into_iter().flat_map(|path| sources::names_of(path)).collect();
+    names.retain(|name| {
+        absent_names.contains(&path_of(name)) || (is_match_absent && sources::is_wildcard_name(&name.0))
+    });
 }
 
 #[cfg(test)]

@@ -65,48 +65,67 @@ impl Sources {
                 defaults.join(", ")
             ));
         }
+
         for item in resolved.items("sources") {
-            let text = shown_value(&item.text);
-            let literal = Path::new(&item.text);
-            progress.access(Some(literal));
-            let wildcard = Wildcard::parse_on(&item.text, layers.system);
-            match (follow(files, literal), wildcard) {
-                // The literal path cannot be examined if a directory on the way may not be searched.
-                (_, Some(wildcard)) if files.stat(literal).is_err() => {
-                    sources.expand(files, &item.text, &wildcard, protected)
-                }
-                (Ok(Some(path)), wildcard) => {
-                    if wildcard.is_some_and(|it| it.expand(files).paths.iter().any(|other| other != literal)) {
-                        progress.warn(format!(
-                            "The source {text} exists under exactly that name, so the other paths that it matches are \
-                             not backed up."
-                        ));
-                    }
-                    sources.series.push(if path == literal { path.clone() } else { link_name(literal) });
-                    match files.stat(&path).map(|found| found.kind) {
-                        Ok(Kind::CharDevice | Kind::Fifo | Kind::Socket) => sources.miss(
-                            literal,
-                            format!("{text} is a pipe, a socket or a character device, which a backup cannot read"),
-                        ),
-                        _ => sources.add_named(files, path, literal),
-                    }
-                }
-                (Ok(None), _) if item.origin == Origin::Default => {}
-                (Ok(None), _) => {
-                    sources.series.push(literal.into());
-                    sources.miss(literal, format!("{text} does not exist"));
-                }
-                (Err(why), _) => {
-                    let is_link = files.stat(literal).is_ok_and(|found| found.kind == Kind::Symlink);
-                    sources.series.push(if is_link { link_name(literal) } else { literal.into() });
-                    sources.miss(literal, format!("{text} {why}"));
-                }
-            }
+            let is_default = item.origin == Origin::Default;
+            sources.add_source(files, &item.text, is_default, protected, progress);
         }
         progress.access(None);
         sources.found.sort();
         sources.found.dedup();
         sources
+    }
+
+    /// Resolves one source of the policy, which is a path or a wildcard. A default source may be absent.
+    fn add_source(
+        &mut self,
+        files: &dyn Files,
+        source: &str,
+        is_default: bool,
+        protected: &ProtectedDirs,
+        progress: &Progress,
+    ) {
+        let text = shown_value(source);
+        let literal = Path::new(source);
+        progress.access(Some(literal));
+        let wildcard = Wildcard::parse_on(source, self.system);
+        let target = follow(files, literal);
+        // The literal path cannot be examined if a directory on the way may not be searched.
+        if let Some(wildcard) = &wildcard
+            && files.stat(literal).is_err()
+        {
+            self.expand(files, source, wildcard, protected);
+            return;
+        }
+
+        match target {
+            Ok(Some(path)) => {
+                if wildcard.is_some_and(|wildcard| wildcard.expand(files).paths.iter().any(|other| other != literal)) {
+                    progress.warn(format!(
+                        "The source {text} exists under exactly that name, so the other paths that it matches are not \
+                         backed up."
+                    ));
+                }
+                self.series.push(if path == literal { path.clone() } else { link_name(literal) });
+                let kind = files.stat(&path).map(|found| found.kind);
+                if matches!(kind, Ok(Kind::CharDevice | Kind::Fifo | Kind::Socket)) {
+                    let why = format!("{text} is a pipe, a socket or a character device, which a backup cannot read");
+                    self.miss(literal, why);
+                } else {
+                    self.add_named(files, path, literal);
+                }
+            }
+            Ok(None) if is_default => {}
+            Ok(None) => {
+                self.series.push(literal.into());
+                self.miss(literal, format!("{text} does not exist"));
+            }
+            Err(why) => {
+                let is_link = files.stat(literal).is_ok_and(|found| found.kind == Kind::Symlink);
+                self.series.push(if is_link { link_name(literal) } else { literal.into() });
+                self.miss(literal, format!("{text} {why}"));
+            }
+        }
     }
 
     /// Makes them the sources of a request, with the policy's exclusions. Fails if there are none.
@@ -222,7 +241,7 @@ pub(super) fn names_of(source: &Path) -> [PathBuf; 3] {
 
 /// Resolves symbolic links. Returns None for a missing path, and leaves other I/O errors to the backup.
 fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
-    const NOWHERE: &str = "is a broken symbolic link";
+    const BROKEN: &str = "is a broken symbolic link";
     // Otherwise a user could plant a link that makes root back up files that the user cannot read.
     let is_foreign = |found: &Metadata| found.kind == Kind::Symlink && found.uid != 0 && files.may_set_owner();
     let mut path = path.to_owned();
@@ -233,24 +252,33 @@ fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static st
         let link = match files.stat(&path) {
             Ok(found) if found.kind == Kind::Symlink => found,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return if links == 0 { Ok(None) } else { Err(NOWHERE) };
+                return if links == 0 { Ok(None) } else { Err(BROKEN) };
             }
             _ => return Ok(Some(path)),
         };
+
         let target =
-            files.open_parent(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| NOWHERE)?;
+            files.open_parent(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| BROKEN)?;
+        // The link may have been swapped between the check of its owner and the read.
         let is_same = |now: Metadata| (now.inode, now.ctime) == (link.inode, link.ctime);
         if is_foreign(&link) || !files.stat(&path).is_ok_and(is_same) {
             return Err("is a symbolic link that root does not own: name its target instead");
         }
-        path.pop();
-        for part in Path::new(&target).components() {
-            match part {
-                Component::ParentDir => _ = path.pop(),
-                Component::CurDir => {}
-                part => path.push(part),
-            }
+        path = link_destination(path, Path::new(&target));
+    }
+    Err(BROKEN)
+}
+
+/// The path to which a link with this target leads. `..` is resolved without looking at the disk.
+fn link_destination(link: PathBuf, target: &Path) -> PathBuf {
+    let mut path = link;
+    path.pop();
+    for part in target.components() {
+        match part {
+            Component::ParentDir => _ = path.pop(),
+            Component::CurDir => {}
+            part => path.push(part),
         }
     }
-    Err(NOWHERE)
+    path
 }

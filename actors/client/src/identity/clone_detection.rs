@@ -62,8 +62,8 @@ impl Client {
         let markers = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
         let Some((last, next)) = markers else { return Clones::default() };
         let presence = Presence { last, next, host: name(host) };
-        let company = match self.link.call(wire::RecordPresence { presence }).await {
-            Ok(company) => company,
+        let clones = match self.link.call(wire::RecordPresence { presence }).await {
+            Ok(clones) => clones,
             Err(failure) => {
                 tracing::debug!(%failure, "cannot check for clones of this client");
                 return Clones::default();
@@ -78,13 +78,14 @@ impl Client {
         };
         // If this write fails, the same mark is sent again.
         let _ = Memory::change(&self.env, answered).await;
-        if company.at_work && !self.is_shared() {
+        if clones.are_concurrent && !self.is_shared() {
             let _ = self.env.disk.replace(state::SHARED.name, b"");
         }
-        company
+        clones
     }
 
-    /// Whether an active clone of this client was ever seen. In doubt it was, so that `latest` is not a clone's snapshot.
+    /// Whether an active clone of this client was ever seen. A read error counts as yes, so that `latest` is never a
+    /// clone's snapshot.
     pub(crate) fn is_shared(&self) -> bool {
         self.env.disk.exists(state::SHARED.name).unwrap_or(true)
     }

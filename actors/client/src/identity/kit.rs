@@ -4,7 +4,7 @@
 //! to take over the client. Only `control::escrow::Consent` permits encryption to an escrow key, and
 //! only the root key can turn that into a recovery key, for which commits carry the ring key.
 
-use control::escrow::Consent;
+use control::{advice::Cure, escrow::Consent};
 use env::Env;
 use protocol::{
     codec,
@@ -37,18 +37,22 @@ pub struct UsedStorages {
 
 /// Checks that this is the machine's current kit. The error says whose kit it is instead.
 pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
-    Err(Failure::invalid(match profile.all().rev().position(|keys| keys.client().0.starts_with(&words.beginning())) {
-        _ if profile.present().has_kit(words) => return Ok(()),
-        Some(0) => {
+    if profile.present().has_kit(words) {
+        return Ok(());
+    }
+    let identities_ago = profile.all().rev().position(|keys| keys.client().0.starts_with(&words.beginning()));
+    Err(match identities_ago {
+        Some(0) => Failure::invalid(
             "this recovery kit almost matches this machine's: either a word was mistyped, or the kit has been \
-             replaced by a new one"
-        }
-        Some(_) => {
+             replaced by a new one",
+        ),
+        Some(_) => Failure::invalid(format!(
             "this recovery kit belongs to this machine's previous client identity: it decrypts that client's \
-             snapshots, but none made since. Run `nuthatch key export` to get the current kit"
-        }
-        None => "this recovery kit belongs to another client",
-    }))
+             snapshots, but none made since. Run {} to get the current kit",
+            Cure::ExportKit
+        )),
+        None => Failure::invalid("this recovery kit belongs to another client"),
+    })
 }
 
 /// Erases the kits that the user has entered from disk. The first must be the current kit; the others may belong to
@@ -57,7 +61,9 @@ pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
     let forget = |profile: &mut Profile| {
         kits.iter().take(1).try_for_each(|words| recognize(profile, words))?;
         let shown = profile.all_mut().filter(|keys| kits.iter().any(|words| keys.has_kit(words)));
-        shown.for_each(|keys| keys.set_kit(None));
+        for keys in shown {
+            keys.set_kit(None);
+        }
         Ok(())
     };
     Profile::change(env, forget).await

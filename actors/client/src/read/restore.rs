@@ -27,7 +27,9 @@ impl PreparedRestore {
         cancel: CancellationToken,
     ) -> Result<Self, RepoError> {
         let context = reader.reading(&request.snapshot).await?;
-        reader.damaged(request.snapshot.repository).into_iter().for_each(|key| context.damaged.note_earlier(key));
+        for key in reader.damaged(request.snapshot.repository) {
+            context.damaged.note_earlier(key);
+        }
         let job = RestoreJob {
             segments: reader.segments(&request.snapshot).await?,
             snapshot: request.snapshot.commit.object,

@@ -163,7 +163,9 @@ impl Client {
         let number = offers.saturating_add(1);
         let (share, snapshot) = share.unzip();
         let mut offer = Offer { client, number, guest: token.guest(), share, more: Default::default() };
-        snapshot.iter().for_each(|snapshot| offer.more.set(Offer::SNAPSHOT, snapshot));
+        if let Some(snapshot) = &snapshot {
+            offer.more.set(Offer::SNAPSHOT, snapshot);
+        }
         let offer = Signed::new(&self.profile.commit_signer(), sign::OFFER, codec::encode(&offer));
         self.link.call(wire::PutShare { offer }).await
     }

@@ -37,7 +37,9 @@ impl Finished {
 
     pub(crate) fn add_problems(&mut self, problems: &Problems) {
         self.run.problems += problems.count;
-        problems.named.iter().for_each(|problem| self.say(&format!("{}: {}", problem.path, problem.reason)));
+        for problem in &problems.named {
+            self.say(&format!("{}: {}", problem.path, problem.reason));
+        }
     }
 
     pub(crate) fn say(&mut self, line: &str) {
@@ -131,7 +133,9 @@ impl RunLog {
     pub(crate) fn answer(&mut self, answer: OrderAnswer) {
         self.unanswered.retain(|other| *other != answer.order);
         if answer.details.is_some() {
-            self.answers.iter_mut().for_each(|earlier| earlier.details = None);
+            for earlier in &mut self.answers {
+                earlier.details = None;
+            }
         }
         self.answers.push(answer);
         self.answers.drain(..self.answers.len().saturating_sub(limits::ANSWERS_MAX));

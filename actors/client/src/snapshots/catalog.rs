@@ -113,7 +113,9 @@ impl Catalog {
         let listed = ids(&listing);
         let mut state = self.state();
         if !listed.is_subset(&ids(&state.listing)) {
-            state.groups.iter_mut().for_each(|group| group.is_behind = true);
+            for group in &mut state.groups {
+                group.is_behind = true;
+            }
         }
         state.group_of.retain(|id, _| listed.contains(id));
         state.records = Some(records.into());
@@ -232,7 +234,9 @@ impl Catalog {
         let context = reader.reading(snapshot).await?;
         let segments = reader.segments(snapshot).await?;
         let damaged = context.damaged.clone();
-        reader.damaged(snapshot.repository).into_iter().for_each(|key| damaged.note_earlier(key));
+        for key in reader.damaged(snapshot.repository) {
+            damaged.note_earlier(key);
+        }
         Ok(Group {
             member: snapshot.clone(),
             view: Arc::new(View::new(context, segments)),

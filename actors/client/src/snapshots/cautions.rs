@@ -11,8 +11,12 @@ use crate::Reader;
 /// The cautions that hold for every snapshot of a reader.
 pub(super) fn of_reader(reader: &dyn Reader) -> Vec<Caution> {
     let mut cautions = Vec::new();
-    cautions.extend(reader.is_own_files_only().then_some(Caution::OwnFilesOnly));
-    cautions.extend(reader.is_isolated().then_some(Caution::NoQuorum));
+    if reader.is_own_files_only() {
+        cautions.push(Caution::OwnFilesOnly);
+    }
+    if reader.is_isolated() {
+        cautions.push(Caution::NoQuorum);
+    }
     cautions
 }
 
@@ -28,9 +32,15 @@ pub(super) async fn of_snapshot(
     let is_of_clone = reader.is_shared() && !reader.made(snapshot);
 
     let mut cautions = of_reader(reader);
-    cautions.extend((!snapshot.commit.complete).then_some(Caution::Partial(snapshot.id)));
-    cautions.extend(is_purged.then_some(Caution::Purged(snapshot.id)));
-    cautions.extend(is_of_clone.then_some(Caution::OfClone(snapshot.id)));
+    if !snapshot.commit.complete {
+        cautions.push(Caution::Partial(snapshot.id));
+    }
+    if is_purged {
+        cautions.push(Caution::Purged(snapshot.id));
+    }
+    if is_of_clone {
+        cautions.push(Caution::OfClone(snapshot.id));
+    }
     cautions.extend(Box::pin(losses::find(reader, scope, snapshot, path)).await);
     cautions
 }

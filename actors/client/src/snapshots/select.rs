@@ -89,7 +89,9 @@ pub(super) async fn choose(
         SnapshotRef::BeforeLatest(steps) => *steps,
         SnapshotRef::IdPrefix(prefix) => {
             let snapshot = by_prefix(reader, scope, prefix).await?;
-            cautions.extend((!scope.filter.is_empty()).then_some(Caution::FilterIgnored(snapshot.id)));
+            if !scope.filter.is_empty() {
+                cautions.push(Caution::FilterIgnored(snapshot.id));
+            }
             return Ok(snapshot);
         }
     };

@@ -266,8 +266,8 @@ async fn lost_quorum_makes_latest_outdated_only_with_a_known_newer_snapshot() {
 
     reader.unlisted = vec![Unlisted::of(snapshot(9), Obstacle::NotReplicated)];
     let selection = select(&mut reader, &scope, &latest, &[]).await.unwrap();
-    let lacking = Caution::NewerUnreadable { count: 1, obstacle: Obstacle::NotReplicated };
-    assert_eq!((selection.cautions, selection.is_outdated), (vec![lacking, Caution::NoQuorum], true));
+    let newer_unreadable = Caution::NewerUnreadable { count: 1, obstacle: Obstacle::NotReplicated };
+    assert_eq!((selection.cautions, selection.is_outdated), (vec![newer_unreadable, Caution::NoQuorum], true));
 }
 
 fn in_series(number: u8, series: u8, job: &str) -> SnapshotRecord {

@@ -106,8 +106,12 @@ impl TicketedObjects {
     pub(super) fn report_wait(&self, what: Option<String>) {
         match &self.upload_settings {
             Some(upload_settings) => upload_settings.progress.wait_for(what),
-            None if self.is_wait_logged.swap(what.is_some(), Relaxed) => {}
-            None => what.iter().for_each(|what| self.log_wait(what)),
+            None => {
+                let was_logged = self.is_wait_logged.swap(what.is_some(), Relaxed);
+                if !was_logged && let Some(what) = &what {
+                    self.log_wait(what);
+                }
+            }
         }
     }
 

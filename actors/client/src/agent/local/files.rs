@@ -14,6 +14,7 @@ use std::{
 };
 
 use actors_net::{Pace, tasks::Tasks};
+use control::advice::Cure;
 use env::Env;
 use protocol::{
     failure::Failure,
@@ -216,7 +217,7 @@ fn redact(error: &RepoError) -> Failure {
         }
         Kind::NotFound => Failure::not_found("the snapshot has expired or is missing from the storage: choose another"),
         Kind::Corrupt => {
-            Failure::corrupt("stored data is missing or damaged: ask an admin to run `nuthatch verify --read-data`")
+            Failure::corrupt(format!("stored data is missing or damaged: ask an admin to run {}", Cure::VerifyData))
         }
         _ => Failure::denied("the agent cannot read this for you; an admin sees the cause with the same command"),
     }

@@ -213,7 +213,9 @@ impl Server {
 
         tracing::info!(user = caller.user.0, "a user has asked for a backup");
         *last = Some(now);
-        self.user_backup.iter().for_each(|backup| backup.request());
+        if let Some(backup) = &self.user_backup {
+            backup.request();
+        }
         Ok(())
     }
 
@@ -221,7 +223,9 @@ impl Server {
         let _turn = self.pause_turn().await;
         let until = local_users::pause_end(secs, self.env.clock.now())?;
         runs::save_user_pause(&self.env, until).await?;
-        self.user_backup.iter().for_each(|backup| backup.withdraw());
+        if let Some(backup) = &self.user_backup {
+            backup.withdraw();
+        }
         Ok(until)
     }
 

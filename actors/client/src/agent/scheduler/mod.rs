@@ -157,7 +157,8 @@ impl Scheduler {
 
     /// Attempts an upgrade if one is due and scheduled runs are allowed. Returns whether it tried.
     async fn upgrade(&self, upgrader: Option<&Upgrader>, followed: &Followed) -> bool {
-        let (Some(upgrader), values) = (upgrader, followed.layers.resolve().values()) else { return false };
+        let Some(upgrader) = upgrader else { return false };
+        let values = followed.layers.resolve().values();
         let Some(attempt) = upgrader.due(&self.env, followed, &values).await else { return false };
         // A newer keyset may change the release key. A downgrade is never held back, because the agent may have been
         // paused precisely because this version is bad.
@@ -347,10 +348,12 @@ impl Scheduler {
 
     /// Updates the run log and triggers a report. Returns `None` if the write fails.
     async fn update_run_log<T>(&self, change: impl FnOnce(&mut RunLog) -> T) -> Option<T> {
-        let noted = RunLog::change(&self.env, change).await;
+        let saved = RunLog::change(&self.env, change).await;
         // Notify only on success, or the woken task would retry in a busy loop.
-        noted.iter().for_each(|_| self.changed.notify_one());
-        noted.inspect_err(|failure| tracing::warn!(%failure, "cannot save this machine's run history")).ok()
+        if saved.is_ok() {
+            self.changed.notify_one();
+        }
+        saved.inspect_err(|failure| tracing::warn!(%failure, "cannot save this machine's run history")).ok()
     }
 }
 

@@ -7,7 +7,6 @@ use control::{health, run_outcome::RunOutcome};
 use protocol::{
     crypto::{encryption, sign},
     ids::PublicKey,
-    job::JobName,
     limits,
     record::Task,
     replicated::{Cause, ClientReport, DETAILS, JobReport, OrderAnswer, Run, RunKey},
@@ -33,6 +32,38 @@ const DETAILS_BYTES_MAX: usize = 2000;
 /// log, and takes from the same rate limit as the backups.
 const OUTLOOK_INTERVAL: Duration = Duration::from_secs(20);
 
+/// A run that a diagnosis describes.
+struct LastRun {
+    title: String,
+    finished: Finished,
+    is_backup: bool,
+}
+
+/// A report, and the counters whose change is a reason to send the same report again.
+#[derive(PartialEq)]
+struct ReportedState {
+    report: ClientReport,
+    failovers: u64,
+    attempts: u32,
+}
+
+/// The last attempt to send a report.
+struct SentReport {
+    state: ReportedState,
+    /// The monotonic time of the attempt.
+    at: Duration,
+    repeat_after: Duration,
+}
+
+impl SentReport {
+    /// Whether `current` should be sent now.
+    fn is_outdated(&self, current: &ReportedState, now: Duration) -> bool {
+        let is_known = self.state == *current && now < self.at + self.repeat_after;
+        let can_wait = now < self.at + OUTLOOK_INTERVAL && differ_only_in_outlooks(&self.state.report, &current.report);
+        !is_known && !can_wait
+    }
+}
+
 impl Scheduler {
     /// Waits for the policy, then sends a status report, retrying until it is accepted.
     pub async fn report_once(&self) {
@@ -54,45 +85,51 @@ impl Scheduler {
 
     /// Executes instant orders and reports status changes, concurrently with long-running jobs.
     pub(super) async fn report_status(&self) {
-        let mut news = self.policy.clone();
-        let mut last_reported = None::<((ClientReport, _, _), Duration)>;
-        let mut outlooks_from = Duration::ZERO;
+        let mut policy = self.policy.clone();
+        let mut last_sent = None;
         let mut has_changed = false;
         let mut next_poll = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
         loop {
-            let followed = news.borrow_and_update().clone();
+            let followed = policy.borrow_and_update().clone();
             let now = self.env.clock.monotonic();
-            // A policy change reaches all agents at once, so each reports it at its own jittered poll.
-            let is_time = has_changed || next_poll <= now;
-            if next_poll <= now {
+            let is_poll_due = next_poll <= now;
+            if is_poll_due {
                 next_poll = now + POLL_INTERVAL;
             }
+
             if let Some(followed) = followed {
                 self.execute_instant_orders(&followed).await;
-                let state = (
-                    runs::report(&self.env, Some(&followed)),
-                    self.link.report().failovers,
-                    self.attempts.load(Relaxed),
-                );
-                let is_known = last_reported.as_ref().is_some_and(|(known, until)| *known == state && now < *until);
-                let can_wait = now < outlooks_from
-                    && last_reported.as_ref().is_some_and(|(known, _)| differ_only_in_outlooks(&known.0, &state.0));
-                if is_time && !is_known && !can_wait && self.is_connected() {
-                    outlooks_from = now + OUTLOOK_INTERVAL;
-                    let done = self.link.call(wire::RecordRuns { report: Box::new(state.0.clone()) }).await;
-                    let done = done.inspect_err(
-                        |failure| tracing::debug!(%failure, "cannot send the status report to the orchestrators"),
-                    );
-                    last_reported =
-                        Some((state, now + if done.is_ok() { health::REPORT_INTERVAL } else { RETRY_DELAY }));
+                let state = ReportedState {
+                    report: runs::report(&self.env, Some(&followed)),
+                    failovers: self.link.report().failovers,
+                    attempts: self.attempts.load(Relaxed),
+                };
+                // A policy change reaches all agents at once, so each reports it at its own jittered poll.
+                let is_time = has_changed || is_poll_due;
+                let is_needed = last_sent.as_ref().is_none_or(|last: &SentReport| last.is_outdated(&state, now));
+                if is_time && is_needed && self.is_connected() {
+                    last_sent = Some(self.send_report(state, now).await);
                 }
             }
+
             has_changed = tokio::select! {
                 () = self.env.clock.sleep(next_poll.saturating_sub(self.env.clock.monotonic())) => false,
-                Ok(()) = news.changed() => false,
+                Ok(()) = policy.changed() => false,
                 () = self.changed.notified() => true,
             };
         }
+    }
+
+    async fn send_report(&self, state: ReportedState, now: Duration) -> SentReport {
+        let sent = self.link.call(wire::RecordRuns { report: Box::new(state.report.clone()) }).await;
+        let repeat_after = match sent {
+            Ok(_) => health::REPORT_INTERVAL,
+            Err(failure) => {
+                tracing::debug!(%failure, "cannot send the status report to the orchestrators");
+                RETRY_DELAY
+            }
+        };
+        SentReport { state, at: now, repeat_after }
     }
 
     pub(super) async fn execute_instant_orders(&self, followed: &Followed) {
@@ -111,17 +148,18 @@ impl Scheduler {
             });
             let details = details.and_then(|text| self.encrypt_to(author, text));
             self.update_run_log(|log| {
-                let pause = match order.task {
-                    Task::Pause(until) => Some(Some(until.min(now.plus_secs(limits::ORDER_SECS_MAX)))),
-                    task => (task == Task::Resume).then_some(None),
-                };
-                if log.begin(order) {
-                    if let Some(pause) = pause.filter(|_| log.pause_ordered <= order.given) {
-                        log.paused = pause;
-                        log.pause_ordered = order.given.min(now);
-                    }
-                    log.answer(OrderAnswer { order: order.id, run: Finished::at(now).run, details });
+                if !log.begin(order) {
+                    return;
                 }
+                // Of several orders to pause or resume, the one that was given last counts.
+                if matches!(order.task, Task::Pause(_) | Task::Resume) && log.pause_ordered <= order.given {
+                    log.paused = match order.task {
+                        Task::Pause(until) => Some(until.min(now.plus_secs(limits::ORDER_SECS_MAX))),
+                        _ => None,
+                    };
+                    log.pause_ordered = order.given.min(now);
+                }
+                log.answer(OrderAnswer { order: order.id, run: Finished::at(now).run, details });
             })
             .await;
         }
@@ -150,36 +188,43 @@ impl Scheduler {
         let now = self.env.clock.now();
         let zone = host.time_zone().iana_name().unwrap_or("unnamed").to_owned();
         let mut text = format!("{AGENT} on {}. Its clock shows {now}; time zone {zone}.\n", host.name());
-        text.extend(
-            self.env
-                .disk
-                .space()
-                .ok()
-                .map(|room| format!("{} MB are free for {}.\n", room.free / 1_000_000, self.env.disk.location())),
-        );
-        let of_job = |(job, runs): (JobName, JobRuns)| {
-            let what = if job.is_main() { "backup".into() } else { format!("backup of the job {job}") };
-            (what, runs.backup, true)
-        };
-        let mut last_runs: Vec<_> = JobRuns::load_all(&self.env).into_iter().map(of_job).collect();
+        if let Ok(space) = self.env.disk.space() {
+            text += &format!("{} MB are free for {}.\n", space.free / 1_000_000, self.env.disk.location());
+        }
+        text += &self.describe_last_runs(log);
+        if let Some((failed, details)) = runs::upgrades(&*self.env.disk).failure() {
+            text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
+        }
+        text
+    }
+
+    /// Describes the last backup of each job, and the last check.
+    fn describe_last_runs(&self, log: &RunLog) -> String {
+        let jobs = JobRuns::load_all(&self.env);
+        let has_several_jobs = jobs.len() > 1;
+        let mut last_runs = Vec::new();
+        for (job, runs) in jobs {
+            if let Some(finished) = runs.backup {
+                let title = if job.is_main() { "backup".into() } else { format!("backup of the job {job}") };
+                last_runs.push(LastRun { title, finished, is_backup: true });
+            }
+        }
         // Failures come first, because the answer may be cut.
-        last_runs.sort_by_key(|(_, last, _)| last.as_ref().is_none_or(|last| last.run.failed.is_none()));
-        last_runs.push(("check".into(), log.check.clone(), false));
-        let with_details =
-            last_runs.iter().filter(|(_, last, _)| last.as_ref().is_some_and(|it| !it.details.is_empty()));
-        let bytes_each = DETAILS_BYTES_MAX / with_details.count().max(1);
-        let has_jobs = last_runs.len() > 2;
-        for (what, last, is_backup) in last_runs {
-            let Some(Finished { run, mut details }) = last else { continue };
-            let run = &run;
-            if has_jobs && details.len() > bytes_each {
+        last_runs.sort_by_key(|last| last.finished.run.failed.is_none());
+        if let Some(finished) = log.check.clone() {
+            last_runs.push(LastRun { title: "check".into(), finished, is_backup: false });
+        }
+
+        let runs_with_details = last_runs.iter().filter(|last| !last.finished.details.is_empty()).count();
+        let bytes_each = DETAILS_BYTES_MAX / runs_with_details.max(1);
+        let mut text = String::new();
+        for LastRun { title, finished, is_backup } in last_runs {
+            let Finished { run, mut details } = finished;
+            if has_several_jobs && details.len() > bytes_each {
                 details.truncate(details.floor_char_boundary(bytes_each));
                 details.push('\n');
             }
-            text += &format!("Last {what} at {}: {}.\n{details}", run.at, summary(run, is_backup));
-        }
-        if let Some((failed, details)) = runs::upgrades(&*self.env.disk).failure() {
-            text += &format!("Upgrade to {}: {}.\n{details}\n", failed.version, health::words(failed.cause).0);
+            text += &format!("Last {title} at {}: {}.\n{details}", run.at, summary(&run, is_backup));
         }
         text
     }

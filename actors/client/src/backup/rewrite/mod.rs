@@ -66,7 +66,8 @@ impl Client {
         report: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Rewritten, RepoError> {
         if let Some((original, replacement)) = plan.mismatch() {
-            let (original, replacement) = (original.short(), replacement.short());
+            let original = original.short();
+            let replacement = replacement.short();
             return Err(RepoError::invalid(format!(
                 "snapshot {original} already has another replacement, {replacement}"
             )));

@@ -101,10 +101,10 @@ impl RewritePlan {
         own: OwnFacts,
     ) -> Result<Self, RepoError> {
         let listed = reader.snapshots().await?;
-        let lacking =
+        let incomplete =
             reader.attests().await.into_iter().flat_map(|it| it.attest.lacking).map(|it| it.snapshot).collect();
         let plan = Self { paths: paths.to_vec(), unknown: paths.to_vec(), ..Self::default() };
-        let mut planner = Planner { plan, own, lacking, replacements: BTreeMap::new(), parts: Vec::new() };
+        let mut planner = Planner { plan, own, incomplete, replacements: BTreeMap::new(), parts: Vec::new() };
 
         for records in by_chain(&listed) {
             let Some(last) = records.iter().max_by_key(|record| record.commit.sequence).cloned() else { continue };
@@ -177,7 +177,7 @@ pub(super) async fn show_all(context: &Context, records: &[SnapshotRecord]) -> V
 struct Planner {
     plan: RewritePlan,
     own: OwnFacts,
-    lacking: BTreeSet<SnapshotId>,
+    incomplete: BTreeSet<SnapshotId>,
     /// For each original, the snapshots that claim to replace it.
     replacements: BTreeMap<SnapshotId, Vec<SnapshotRecord>>,
     /// The parts of completed backups that end within a file. Nothing says which file that is.
@@ -261,7 +261,7 @@ impl Planner {
     fn refusal(&self, record: &SnapshotRecord, chain: &[SnapshotRecord]) -> Option<Refusal> {
         if self.own.chain.is_some_and(|chain| chain != (record.client, record.repository)) {
             Some(Refusal::Elsewhere)
-        } else if self.lacking.contains(&record.id) && record.commit.complete {
+        } else if self.incomplete.contains(&record.id) && record.commit.complete {
             Some(Refusal::Damaged)
         } else if self.own.shared.contains(&record.id) {
             Some(Refusal::Shared)
@@ -286,7 +286,7 @@ impl Planner {
         for candidate in self.replacements.get(&record.id).cloned().unwrap_or_default() {
             state = RewriteState::Mismatched(candidate.id);
             let is_in_place = candidate.taken_at().0.abs_diff(record.taken_at().0) <= TIME_TOLERANCE_MS;
-            if !is_in_place || self.lacking.contains(&candidate.id) {
+            if !is_in_place || self.incomplete.contains(&candidate.id) {
                 continue;
             }
             let Some(shown) = show_all(context, std::slice::from_ref(&candidate)).await.pop() else { continue };

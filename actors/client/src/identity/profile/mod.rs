@@ -11,7 +11,7 @@ mod previous;
 use std::collections::BTreeMap;
 
 use actors_net::{identity::Identity, link::Trust, small_file};
-use control::escrow::Consent;
+use control::{advice::Cure, escrow::Consent};
 use env::{Disk, Env, Rng, disk::Guard};
 use protocol::{
     crypto::sign::{Signed, Signer},
@@ -58,8 +58,9 @@ impl Profile {
     pub fn enrolled(disk: &dyn Disk) -> Result<(Self, Enrollment, Welcome), Failure> {
         let missing = || {
             Failure::invalid(format!(
-                "this machine is not enrolled (nothing in {}): get a token from an admin and run `nuthatch enroll`",
-                disk.location()
+                "this machine is not enrolled (nothing in {}): get a token from an admin and run {}",
+                disk.location(),
+                Cure::Enroll
             ))
         };
         let profile = match Self::load(disk)? {
@@ -68,13 +69,15 @@ impl Profile {
         };
         match (profile.enrollment.clone(), profile.welcome.clone()) {
             (Some(enrollment), Some(welcome)) => Ok((profile, enrollment, welcome)),
-            _ if profile.keys.succession().is_some() => Err(Failure::invalid(
-                "the recovery of a client on this machine was not finished: run `nuthatch recover` again",
-            )),
-            _ => Err(Failure::invalid(
-                "the enrollment of this machine was not finished: run `nuthatch enroll` again with the same token, or \
-                 with a new one if that is refused",
-            )),
+            _ if profile.keys.succession().is_some() => Err(Failure::invalid(format!(
+                "the recovery of a client on this machine was not finished: run {} again",
+                Cure::Recover
+            ))),
+            _ => Err(Failure::invalid(format!(
+                "the enrollment of this machine was not finished: run {} again with the same token, or with a new one \
+                 if that is refused",
+                Cure::Enroll
+            ))),
         }
     }
 
@@ -87,8 +90,9 @@ impl Profile {
         let directory = disk.location();
         Err(Failure::invalid(format!(
             "the file {file} in {directory}, which holds the client's keys, is missing: restore it from a copy. If you \
-             have no copy, run `nuthatch recover` with the client's recovery kit; nothing else can decrypt its \
-             backups. To enroll as a new client, use another data directory"
+             have no copy, run {} with the client's recovery kit; nothing else can decrypt its backups. To enroll as a \
+             new client, use another data directory",
+            Cure::Recover
         )))
     }
 
@@ -99,8 +103,17 @@ impl Profile {
 
     /// Creates an unenrolled profile with these keys.
     pub(crate) fn of(keys: MachineKeys, token: TokenId, trust: Trust) -> Self {
-        let (floors, enrollment, welcome, next, former, consent) = Default::default();
-        Self { keys, token, trust, floors, enrollment, welcome, next, former, consent }
+        Self {
+            keys,
+            token,
+            trust,
+            floors: BTreeMap::new(),
+            enrollment: None,
+            welcome: None,
+            next: None,
+            former: Vec::new(),
+            consent: Consent::default(),
+        }
     }
 
     /// Writes the profile to disk.
@@ -129,7 +142,11 @@ impl Profile {
                 let floor = kept.floors.entry(*subject).or_default();
                 *floor = *version.max(floor);
             }
-            kept.welcome.iter_mut().zip(&self.welcome).for_each(|(kept, learnt)| kept.add(learnt));
+            if let Some(welcome) = &mut kept.welcome
+                && let Some(learnt) = &self.welcome
+            {
+                welcome.add(learnt);
+            }
             *self = kept;
         }
         self.save(disk)

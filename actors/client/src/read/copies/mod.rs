@@ -157,17 +157,17 @@ impl Locations {
         let Some(copy) = &self.only else { return Ok(()) };
         let name = &copy.storage.name;
         let count = snapshots.len();
-        let mut lacking = snapshots.clone();
+        let mut absent = snapshots.clone();
         self.retain_in(copy, snapshots).await?;
         let copied: BTreeSet<_> = snapshots.iter().map(|snapshot| snapshot.id).collect();
-        lacking.retain(|snapshot| !copied.contains(&snapshot.id));
+        absent.retain(|snapshot| !copied.contains(&snapshot.id));
 
         // A selection reports the newer ones.
-        let is_older = |absent: &SnapshotRecord| snapshots.last().is_none_or(|newest| absent.at < newest.at);
-        if lacking.iter().any(is_older) && self.is_lag_logged.set(()).is_ok() {
+        let is_older = |snapshot: &SnapshotRecord| snapshots.last().is_none_or(|newest| snapshot.at < newest.at);
+        if absent.iter().any(is_older) && self.is_lag_logged.set(()).is_ok() {
             tracing::warn!("the copy {name:?} has only {} of this machine's {count} snapshots", snapshots.len());
         }
-        let unlisted = lacking.into_iter().map(|snapshot| Unlisted::of(snapshot, Obstacle::NotInCopy(name.clone())));
+        let unlisted = absent.into_iter().map(|snapshot| Unlisted::of(snapshot, Obstacle::NotInCopy(name.clone())));
         self.uncopied.write(|uncopied| *uncopied = unlisted.collect());
         Ok(())
     }

@@ -120,23 +120,23 @@ impl FallbackObjects {
     /// have answered that they lack it.
     async fn read_copies(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<(usize, Bytes), Vec<&Replica>> {
         let now = self.env.clock.monotonic();
-        let mut lacking = Vec::<&Replica>::new();
+        let mut without_object = Vec::<&Replica>::new();
         let mut copies: Vec<(usize, &Replica)> = self.copies.iter().enumerate().collect();
         copies.sort_by_key(|(_, copy)| copy.outage.is_recent(now));
         for (position, copy) in copies {
             match self.read_copy(copy, key, range.clone()).await {
                 Ok(bytes) => return Ok((position, bytes)),
-                Err(error) if error.kind == Kind::NotFound => lacking.push(copy),
+                Err(error) if error.kind == Kind::NotFound => without_object.push(copy),
                 Err(_) => {}
             }
         }
-        if let Some(copy) = lacking.first().filter(|_| *key == self.commit) {
+        if let Some(copy) = without_object.first().filter(|_| *key == self.commit) {
             tracing::warn!(
                 "this snapshot is not in the copy yet; --from-copy {:?} reads the snapshots that are",
                 copy.location.storage.name
             );
         }
-        Err(lacking)
+        Err(without_object)
     }
 
     /// Handles an object that these copies lack while the primary is offline.
@@ -144,10 +144,10 @@ impl FallbackObjects {
         &self,
         key: &ObjectKey,
         range: Option<Range<u64>>,
-        lacking: Vec<&Replica>,
+        without_object: Vec<&Replica>,
     ) -> Result<Bytes, RepoError> {
         let mut is_snapshot_copied = false;
-        for &copy in &lacking {
+        for &copy in &without_object {
             is_snapshot_copied |= self.read_copy(copy, &self.commit, Some(0..1)).await.is_ok();
         }
         let not_copied =
@@ -196,7 +196,7 @@ impl Objects for FallbackObjects {
             }
             // The job can use the intact parts of a damaged object.
             Err(_) if is_lost => self.primary.get(key, range).await,
-            Err(lacking) => Box::pin(self.read_uncopied(key, range, lacking)).await,
+            Err(without_object) => Box::pin(self.read_uncopied(key, range, without_object)).await,
         }
     }
 

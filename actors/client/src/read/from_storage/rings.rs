@@ -84,7 +84,9 @@ impl Gathered {
     fn keys(mut self, client: ClientId) -> Option<Opened> {
         let newer = self.newer();
         let mut all = self.rings.first()?.0.clone();
-        self.rings.iter().for_each(|(ring, _)| all.add(ring));
+        for (ring, _) in &self.rings {
+            all.add(ring);
+        }
         self.rings.push((all.clone(), self.others));
         let keys = |(mut ring, commits): (Ring, _)| {
             ring.add(&all);
@@ -158,9 +160,9 @@ impl RingOpener {
     ) -> Result<Opened, RepoError> {
         let mut gathered = Gathered::default();
         let mut failed = None;
-        self.opened()
-            .filter(|(key_certificate, _)| key_certificate.client == client)
-            .for_each(|ring| gathered.add(None, Some(ring)));
+        for ring in self.opened().filter(|(key_certificate, _)| key_certificate.client == client) {
+            gathered.add(None, Some(ring));
+        }
         let get = |name: ObjectName| async move {
             (name, objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await)
         };

@@ -27,7 +27,11 @@ use super::{
     rings::{Opened, RingOpener},
     selection::{Choice, Selection},
 };
-use crate::{Profile, identity::clone_detection::Memory, read::record};
+use crate::{
+    Profile,
+    identity::{clone_detection::Memory, profile::MachineKeys},
+    read::record,
+};
 
 /// The secrets with which a reader finds and decrypts commits.
 pub(super) enum Secrets {
@@ -71,8 +75,8 @@ pub(super) struct Search<'a> {
     pub selection: &'a mut Selection,
     pub found: Found,
     dates: Dates,
-    /// Whether a skipped commit could have a key that is lacking, or change the order of the snapshots.
-    is_doubtful: bool,
+    /// Whether a skipped commit could have a missing key, or change the order of the snapshots.
+    needs_skipped_commits: bool,
 }
 
 impl<'a> Search<'a> {
@@ -83,14 +87,14 @@ impl<'a> Search<'a> {
         selection: &'a mut Selection,
     ) -> Self {
         let dates = Dates { now: env.clock.now(), ..Dates::default() };
-        Self { env, storage, objects, selection, found: Found::default(), dates, is_doubtful: false }
+        Self { env, storage, objects, selection, found: Found::default(), dates, needs_skipped_commits: false }
     }
 
     /// Searches the chosen commits, and then all of them if skipping may have changed the result.
     pub async fn run(mut self, secrets: &Secrets) -> Result<Found, RepoError> {
         let searched = self.search(secrets).await;
         let may_differ = match &searched {
-            Ok(()) => self.is_doubtful,
+            Ok(()) => self.needs_skipped_commits,
             Err(error) => matches!(error.kind, Kind::Corrupt | Kind::Invalid),
         };
         if may_differ && !self.found.skipped.is_empty() {
@@ -168,43 +172,20 @@ impl<'a> Search<'a> {
 
     async fn by_own_keys(&mut self, keys: &OwnKeys) -> Result<(), RepoError> {
         let OwnKeys { profile, enrollment, welcome, memory } = keys;
-        let mut failed = None;
+        let mut not_found = None;
         for own in profile.all() {
             let client = own.client();
-            let author = own.author();
             let commits = match self.commits(client).await {
                 Ok(commits) => commits,
                 // One of this machine's client ids may have no commits.
                 Err(error) if error.kind == Kind::NotFound => {
-                    failed = Some(error);
+                    not_found = Some(error);
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            let key_certificate = KeyCertificate::open(&author.key_certificate).map_err(Failure::from)?;
-            let open = |commit: &[u8]| CommitObject::open(commit, &key_certificate.commit_keys());
-            let keys_as_of = |commit: &CommitBody| {
-                // These keys may be an old copy, and the domain have got secrets since.
-                let mut secrets = welcome.clone();
-                if let Ok(ring) = key_certificate.open_ring(&author.ring_key, &commit.ring.0) {
-                    secrets.add(&ring.welcome());
-                }
-                // What the client signed says which repository this is, whatever became of its marker.
-                let domain = domain(enrollment, commit.repository, secrets.generation());
-                Keys::new(domain, own.author(), &secrets.generations, secrets.index.clone())
-            };
-            let last = from_newest(self.objects, client, &commits, open).await?;
-            let choice = self.selection.choose(client, enrollment.domain, commits, last.lease).await?;
-            self.found.skipped.extend(&choice.skipped);
-            let found = self.read(keys_as_of(&last)?, &choice.read).await?;
-            let mut chain = self.chain(found, &choice.skipped);
-            // After a rollback, the last lease is not the newest, and its key ring may lack secrets.
-            if let Some(newest) = chain.snapshots.last().filter(|newest| newest.commit.lease != last.lease) {
-                let commit = from_newest(self.objects, client, &[newest.commit.object], open).await?;
-                let context = Context::new(self.env, self.objects.clone(), Arc::new(keys_as_of(&commit)?));
-                let later = chain.snapshots.iter().rev().take_while(|snapshot| snapshot.commit.lease != last.lease);
-                self.found.contexts.extend(later.map(|snapshot| (snapshot.commit.object, context.clone())));
-            }
+
+            let mut chain = self.read_own_chain(keys, own, commits).await?;
             if client != profile.client() {
                 // Another machine has kept this former client id.
                 let until = enrollment.former.filter(|former| former.client == client).map(|former| former.until);
@@ -219,9 +200,52 @@ impl<'a> Search<'a> {
             self.found.chain.undecided.extend(chain.undecided);
             self.found.chain.missing.extend(chain.missing);
         }
+
         let domain = domain(enrollment, self.storage.repository, welcome.generation());
         self.prepend_former(&profile.inherited_identities(), &domain, welcome).await?;
-        failed.filter(|_| self.found.contexts.is_empty()).map_or(Ok(()), Err)
+        match not_found {
+            Some(error) if self.found.contexts.is_empty() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the commits of one of this machine's client ids, and puts them in order.
+    async fn read_own_chain(
+        &mut self,
+        keys: &OwnKeys,
+        own: &MachineKeys,
+        commits: Vec<ObjectName>,
+    ) -> Result<Chain, RepoError> {
+        let OwnKeys { enrollment, welcome, .. } = keys;
+        let client = own.client();
+        let author = own.author();
+        let key_certificate = KeyCertificate::open(&author.key_certificate).map_err(Failure::from)?;
+        let open = |commit: &[u8]| CommitObject::open(commit, &key_certificate.commit_keys());
+        let keys_as_of = |commit: &CommitBody| {
+            // These keys may be an old copy, which lacks the newer secrets of the domain.
+            let mut secrets = welcome.clone();
+            if let Ok(ring) = key_certificate.open_ring(&author.ring_key, &commit.ring.0) {
+                secrets.add(&ring.welcome());
+            }
+            // The signed commit names the repository, so the storage's marker is not needed.
+            let domain = domain(enrollment, commit.repository, secrets.generation());
+            Keys::new(domain, own.author(), &secrets.generations, secrets.index.clone())
+        };
+
+        let last = from_newest(self.objects, client, &commits, open).await?;
+        let choice = self.selection.choose(client, enrollment.domain, commits, last.lease).await?;
+        self.found.skipped.extend(&choice.skipped);
+        let found = self.read(keys_as_of(&last)?, &choice.read).await?;
+        let chain = self.chain(found, &choice.skipped);
+
+        // After a rollback, the last lease is not the newest, and its key ring may lack secrets.
+        if let Some(newest) = chain.snapshots.last().filter(|newest| newest.commit.lease != last.lease) {
+            let commit = from_newest(self.objects, client, &[newest.commit.object], open).await?;
+            let context = Context::new(self.env, self.objects.clone(), Arc::new(keys_as_of(&commit)?));
+            let later = chain.snapshots.iter().rev().take_while(|snapshot| snapshot.commit.lease != last.lease);
+            self.found.contexts.extend(later.map(|snapshot| (snapshot.commit.object, context.clone())));
+        }
+        Ok(chain)
     }
 
     /// The names of the client's commits.
@@ -264,15 +288,16 @@ impl<'a> Search<'a> {
             self.found.damaged.push((key, RepoError::invalid("it needs newer keys than these")));
             return;
         }
-        // If the commit is intact, it is the keys that are lacking.
+        // If the commit is intact, it is the keys that are missing.
         let bytes = self.objects.fetched_commit(&key);
-        self.is_doubtful |= bytes.is_some_and(|bytes| CommitBody::with_key_certificate(&bytes, &client).is_ok());
+        self.needs_skipped_commits |=
+            bytes.is_some_and(|bytes| CommitBody::with_key_certificate(&bytes, &client).is_ok());
         self.found.damaged.push((key, error));
     }
 
     /// Orders one client's commits.
     pub fn chain(&mut self, commits: Vec<SnapshotRecord>, skipped: &[ObjectName]) -> Chain {
-        self.is_doubtful |= !skipped.is_empty() && !self.dates.agree_with_leases(&commits);
+        self.needs_skipped_commits |= !skipped.is_empty() && !self.dates.agree_with_leases(&commits);
         Chain::with_skipped(commits, skipped, &self.dates)
     }
 

@@ -186,6 +186,8 @@ pub(super) fn by_client(listed: Vec<(String, u64)>) -> BTreeMap<ClientId, Vec<Ob
             clients.entry(client).or_default().push(key.name);
         }
     }
-    clients.values_mut().for_each(|commits| commits.sort_unstable());
+    for commits in clients.values_mut() {
+        commits.sort_unstable();
+    }
     clients
 }
