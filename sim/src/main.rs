@@ -304,7 +304,9 @@ fn judge(file: &std::path::Path) -> anyhow::Result<bool> {
     let history =
         history::parse(&text).map_err(|(line, error)| anyhow::anyhow!("{}, line {line}: {error}", file.display()))?;
     let found = history::violations(&history);
-    found.iter().for_each(|violation| println!("{violation}"));
+    for violation in found.iter() {
+        println!("{violation}");
+    }
     println!("{} events, {} broken promises", history.len(), found.len());
     Ok(found.is_empty())
 }

@@ -120,22 +120,16 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         switch::turn_on(fault.name);
     }
     rare::loosen(seed);
+
     let mut world = World::new(seed, options)?;
     world.schedule_plan((scenario.plan)(seed), |number| run.only.as_ref().is_none_or(|only| only.contains(&number)));
     let mut needs = Needs::default();
     world.watch_storage(move |world| needs.check(world));
+
     let played = (scenario.play)(&mut world).and_then(|()| epilogue(&mut world));
     world.check_storage();
-    // Report a wrong delete in preference to other failures, which it probably caused.
-    let mut failure = world.violation().map(str::to_owned).or(played.err().map(|error| format!("{error:#}")));
-    let expected = |panic: &&String| scenario.panics.iter().any(|part| panic.contains(part));
-    if let Some(panic) = world.panics().iter().find(|panic| !expected(panic)) {
-        failure.get_or_insert_with(|| format!("a node panicked: {panic}"));
-    }
-    failure = invariant_promises_are_kept(&world, failure);
-    if !world.is_forgery_expected() && probe::reached().iter().any(|(path, _)| *path == probe::FORGERY) {
-        failure = Some(format!("I3: {}", probe::FORGERY));
-    }
+    let failure = failure_of(scenario, &world, played);
+
     Ok(Report {
         seed,
         failure,
@@ -147,6 +141,21 @@ fn play(scenario: &Scenario, run: &Run) -> anyhow::Result<Report> {
         reached: probe::reached().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
         trace: world.trace_bytes(),
     })
+}
+
+/// The one failure that is reported for a run that has ended.
+fn failure_of(scenario: &Scenario, world: &World, played: anyhow::Result<()>) -> Option<String> {
+    // Report a wrong delete in preference to other failures, which it probably caused.
+    let mut failure = world.violation().map(str::to_owned).or(played.err().map(|error| format!("{error:#}")));
+    let is_expected = |panic: &&String| scenario.panics.iter().any(|part| panic.contains(part));
+    if let Some(panic) = world.panics().iter().find(|panic| !is_expected(panic)) {
+        failure.get_or_insert_with(|| format!("a node panicked: {panic}"));
+    }
+    failure = invariant_promises_are_kept(world, failure);
+    if !world.is_forgery_expected() && probe::reached().iter().any(|(path, _)| *path == probe::FORGERY) {
+        failure = Some(format!("I3: {}", probe::FORGERY));
+    }
+    failure
 }
 
 /// Runs the accidents and checks that all scenarios share, unless the play has ended the run with checks of its own.

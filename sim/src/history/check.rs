@@ -34,46 +34,65 @@ pub fn violations(history: &[Event]) -> Vec<String> {
 fn invariant_tokens_are_used_up(history: &[Event], found: &mut Vec<String>) {
     for event in history {
         let What::Token { token, uses, .. } = &event.what else { continue };
-        let tries: Vec<(&Event, &String, Outcome)> = history
-            .iter()
-            .filter_map(|event| match &event.what {
-                What::Join { machine, token: with, outcome, .. } if with == token => Some((event, machine, *outcome)),
-                _ => None,
-            })
-            .collect();
-        let joined: BTreeSet<&String> =
-            tries.iter().filter(|(.., outcome)| *outcome == Outcome::Done).map(|(_, machine, _)| *machine).collect();
+        let attempts = join_attempts(history, token);
+        let succeeded = attempts.iter().filter(|attempt| attempt.outcome == Outcome::Done);
+        let joined: BTreeSet<&str> = succeeded.map(|attempt| attempt.machine).collect();
         if joined.len() > *uses as usize {
             found.push(format!("I4: {} machines joined with {token}, which has {uses} uses", joined.len()));
         }
-        for (refusal, machine, _) in tries.iter().filter(|(.., outcome)| *outcome == Outcome::Refused) {
-            if is_refused_as_revoked(history, refusal) {
-                continue;
-            }
-            let may_be_void = history.iter().any(|event| {
-                event.from_ms <= refusal.to_ms
-                    && matches!(&event.what, What::Void { token: which, outcome } if which == token && *outcome != Outcome::Refused)
-            });
-            if may_be_void {
+
+        for refusal in attempts.iter().filter(|attempt| attempt.outcome == Outcome::Refused) {
+            let refused_at = refusal.event.to_ms;
+            if is_refused_as_revoked(history, refusal.event) || may_be_void(history, token, refused_at) {
                 continue;
             }
             // The other machines that may have consumed a use before this refusal.
-            let before: BTreeSet<&String> = tries
-                .iter()
-                .filter(|(try_, other, outcome)| {
-                    *outcome != Outcome::Refused && other != machine && try_.from_ms <= refusal.to_ms
-                })
-                .map(|(_, other, _)| *other)
-                .collect();
-            if before.len() < *uses as usize {
+            let mut consumers = BTreeSet::new();
+            for other in &attempts {
+                if other.outcome != Outcome::Refused
+                    && other.machine != refusal.machine
+                    && other.event.from_ms <= refused_at
+                {
+                    consumers.insert(other.machine);
+                }
+            }
+            if consumers.len() < *uses as usize {
                 found.push(format!(
-                    "I4: {machine} was refused at {} ms, when at most {} of {uses} uses of {token} were taken",
-                    refusal.to_ms,
-                    before.len()
+                    "I4: {} was refused at {refused_at} ms, when at most {} of {uses} uses of {token} were taken",
+                    refusal.machine,
+                    consumers.len()
                 ));
             }
         }
     }
+}
+
+struct JoinAttempt<'a> {
+    event: &'a Event,
+    machine: &'a str,
+    outcome: Outcome,
+}
+
+fn join_attempts<'a>(history: &'a [Event], token: &str) -> Vec<JoinAttempt<'a>> {
+    let mut attempts = Vec::new();
+    for event in history {
+        if let What::Join { machine, token: used, outcome, .. } = &event.what
+            && used == token
+        {
+            attempts.push(JoinAttempt { event, machine, outcome: *outcome });
+        }
+    }
+    attempts
+}
+
+/// Whether a revocation of the token may have taken effect by this time.
+fn may_be_void(history: &[Event], token: &str, at_ms: u64) -> bool {
+    history.iter().any(|event| match &event.what {
+        What::Void { token: voided, outcome } => {
+            voided == token && *outcome != Outcome::Refused && event.from_ms <= at_ms
+        }
+        _ => false,
+    })
 }
 
 /// I3: the final client list has every acknowledged enrollment, and no more clients than machines asked to join.
@@ -114,37 +133,37 @@ fn invariant_snapshots_stay_in_order(history: &[Event], found: &mut Vec<String>)
         }
     }
     for (client, (observation, list)) in lists {
-        let mut made: Vec<(&Event, &String)> = history
-            .iter()
-            .filter_map(|event| match &event.what {
-                What::Backup { client: whose, outcome: Outcome::Done, snapshot: Some(snapshot), .. }
-                    if whose == client && event.to_ms <= observation.from_ms =>
-                {
-                    Some((event, snapshot))
-                }
-                _ => None,
-            })
-            .collect();
-        made.sort_by_key(|(event, _)| event.to_ms);
+        let mut backups = 0;
+        let mut acknowledged: Vec<(&Event, &String)> = Vec::new();
+        for event in history {
+            let What::Backup { client: owner, outcome, snapshot, .. } = &event.what else { continue };
+            if owner != client {
+                continue;
+            }
+            backups += 1;
+            if let Some(snapshot) = snapshot
+                && *outcome == Outcome::Done
+                && event.to_ms <= observation.from_ms
+            {
+                acknowledged.push((event, snapshot));
+            }
+        }
+        acknowledged.sort_by_key(|(event, _)| event.to_ms);
+
         let position_of = |snapshot: &String| list.iter().position(|listed| listed == snapshot);
-        for (event, snapshot) in &made {
+        for (event, snapshot) in &acknowledged {
             let Some(at) = position_of(snapshot) else {
                 found.push(format!("I3: snapshot {snapshot} of {client} was acknowledged, and is gone"));
                 continue;
             };
-            let earlier = made.iter().filter(|(before, _)| before.to_ms < event.from_ms);
+            let earlier = acknowledged.iter().filter(|(before, _)| before.to_ms < event.from_ms);
             for (_, other) in earlier.filter(|(_, other)| position_of(other).is_some_and(|other| other >= at)) {
                 found.push(format!("I3: snapshot {snapshot} of {client} is listed before {other}, which is older"));
             }
         }
-        let asked =
-            history.iter().filter(|event| matches!(&event.what, What::Backup { client: whose, .. } if whose == client));
-        if asked.clone().next().is_some() && list.len() > asked.clone().count() {
-            found.push(format!(
-                "{client} has {} complete snapshots, but backed up {} times",
-                list.len(),
-                asked.count()
-            ));
+
+        if backups > 0 && list.len() > backups {
+            found.push(format!("{client} has {} complete snapshots, but backed up {backups} times", list.len()));
         }
     }
 }

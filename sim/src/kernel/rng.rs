@@ -94,7 +94,9 @@ mod tests {
         Stream::new(1, "a", 0).fill(&mut whole);
         let mut stream = Stream::new(1, "a", 0);
         let mut parts = vec![0; whole.len()];
-        parts.chunks_mut(700).for_each(|part| stream.fill(part));
+        for part in parts.chunks_mut(700) {
+            stream.fill(part);
+        }
         assert_eq!(parts, whole);
     }
 

@@ -168,7 +168,11 @@ impl Search {
                 }
             }
         };
-        thread::scope(|scope| (0..self.jobs.max(1)).for_each(|_| drop(scope.spawn(play))));
+        thread::scope(|scope| {
+            for _ in 0..self.jobs.max(1) {
+                scope.spawn(play);
+            }
+        });
         let found = lock(&found).take();
         Ok(found.map_or(End::NotFound { struck: struck.into_inner() }, End::Found))
     }

@@ -217,7 +217,9 @@ impl World {
         self.kernel.fence(node);
         let Some(slot) = self.slots.get(node.index()) else { return };
         slot.belongings.disk.release();
-        if let (Some(_), Some(after)) = (&error, slot.restart_after) {
+        if error.is_some()
+            && let Some(after) = slot.restart_after
+        {
             self.kernel.schedule_in(after, Event::Wake { node, ticket: slot.ticket });
         }
         self.exits.push(Exit { node, life, error });

@@ -211,7 +211,9 @@ impl World {
             && let Some(mut check) = self.storage_check.take()
         {
             self.violation = check(self).err().map(|error| format!("{error:#}"));
-            self.violation.iter().for_each(|violation| self.note(format_args!("{violation}")));
+            if let Some(violation) = &self.violation {
+                self.note(format_args!("{violation}"));
+            }
             self.storage_check = Some(check);
         }
     }

@@ -87,7 +87,9 @@ impl Database {
             0 => {}
             1 => {
                 let kept = stream.below(changes.len() as u64 + 1) as usize;
-                changes[..kept].iter().for_each(|change| change.apply(&mut self.durable));
+                for change in changes[..kept].iter() {
+                    change.apply(&mut self.durable);
+                }
                 if let Some(torn) = changes.get(kept) {
                     torn.tear(&mut self.durable, stream);
                 }

@@ -66,14 +66,18 @@ impl Drive {
     pub fn lose_power(&self, stream: &mut Stream) {
         let mut contents = lock(&self.contents);
         contents.held.clear();
-        contents.databases.values_mut().for_each(|database| database.lose_power(stream));
+        for database in contents.databases.values_mut() {
+            database.lose_power(stream);
+        }
     }
 
     /// Simulates the death of the process: the operating system releases its locks and flushes its writes.
     pub fn release(&self) {
         let mut contents = lock(&self.contents);
         contents.held.clear();
-        contents.databases.values_mut().for_each(|database| _ = database.sync());
+        for database in contents.databases.values_mut() {
+            _ = database.sync();
+        }
     }
 
     /// Makes later database syncs report success without making anything durable.
@@ -108,7 +112,9 @@ impl Drive {
         self.roll_back(image);
         let mut contents = lock(&self.contents);
         let names: Vec<String> = contents.small.keys().cloned().collect();
-        names.iter().for_each(|name| contents.renumber(name));
+        for name in &names {
+            contents.renumber(name);
+        }
     }
 
     /// Restores a disk snapshot. Inodes are kept, so no file reveals the rollback. The machine must be down.

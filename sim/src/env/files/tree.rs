@@ -29,7 +29,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 const BLOCK_BYTES: usize = 4096;
 /// The number of this file system.
 const DEVICE: u64 = 1;
-/// Of 256 names, how many a directory lists twice.
+/// The number of names in 256 that a directory lists twice.
 const LISTED_TWICE: u8 = 16;
 
 /// An inode shared by directory entries and open files.

@@ -48,7 +48,9 @@ impl Gate {
 
     /// Ends a hold, and lets its requests arrive.
     pub fn release(&self, hold: Hold) {
-        self.remove(hold).into_iter().for_each(|parked| (parked.resume)());
+        for parked in self.remove(hold) {
+            (parked.resume)();
+        }
     }
 
     /// Ends a hold, and loses its requests.

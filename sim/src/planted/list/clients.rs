@@ -99,7 +99,7 @@ pub const FAULTS: &[Fault] = &[
     },
     Fault {
         name: "DoubtedRelied",
-        wrong: "a backup relies on packs that are in doubt",
+        wrong: "a backup relies on suspect packs",
         breaks: "I12",
         scenarios: &[&restores::SCENARIO, &cluster::SCENARIO],
     },

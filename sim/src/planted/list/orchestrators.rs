@@ -104,13 +104,13 @@ pub const FAULTS: &[Fault] = &[
     },
     Fault {
         name: "EpochStale",
-        wrong: "a lease is granted at the epoch of doubt of the client's last snapshot",
+        wrong: "a lease is granted at the suspect epoch of the client's last snapshot",
         breaks: "I12",
         scenarios: &[&leases::SCENARIO],
     },
     Fault {
         name: "DoubtedForgotten",
-        wrong: "a view leaves out what was doubted last",
+        wrong: "a view leaves out the newest suspect objects",
         breaks: "I12",
         scenarios: &[&leases::SCENARIO],
     },

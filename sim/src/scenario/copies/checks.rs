@@ -74,9 +74,9 @@ impl Director<'_> {
     pub(super) fn check_undamaged(&mut self, whole: &BTreeSet<SnapshotId>) -> anyhow::Result<()> {
         let attests = self
             .admin("client list", |it| async move { Ok(it.me.decide(|| it.operator.clients_missing_data()).await?) })?;
-        let mut lacking = attests.iter().flat_map(|result| &result.attest.lacking);
-        match lacking.find(|lacking| whole.contains(&lacking.snapshot)) {
-            Some(lacking) => bail!("I24: the whole snapshot {} is reported as damaged", lacking.snapshot.short()),
+        let mut incomplete = attests.iter().flat_map(|result| &result.attest.lacking);
+        match incomplete.find(|found| whole.contains(&found.snapshot)) {
+            Some(found) => bail!("I24: the whole snapshot {} is reported as damaged", found.snapshot.short()),
             None => Ok(()),
         }
     }

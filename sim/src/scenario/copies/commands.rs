@@ -215,7 +215,9 @@ impl Director<'_> {
     /// each location alone must restore every snapshot. The primary comes first.
     pub(super) fn conclude_with(&mut self, sites: &[Site]) -> anyhow::Result<()> {
         self.stage.world.store().calm(self.stage.world.wall_ms());
-        sites.iter().for_each(|site| self.set_outage(*site, None));
+        for site in sites {
+            self.set_outage(*site, None);
+        }
         self.converge(sites)?;
         self.await_pruning(is_idle)?;
         if self.count_suspects()? > 0 {

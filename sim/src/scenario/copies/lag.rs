@@ -183,8 +183,8 @@ fn damage_spares_some_snapshots(director: &mut Director<'_>, member: Member) -> 
 
     let attests = director
         .admin("client list", |it| async move { Ok(it.me.decide(|| it.operator.clients_missing_data()).await?) })?;
-    let lacking = attests.iter().flat_map(|result| &result.attest.lacking);
-    let damaged: BTreeSet<SnapshotId> = lacking.map(|lacking| lacking.snapshot).collect();
+    let incomplete = attests.iter().flat_map(|result| &result.attest.lacking);
+    let damaged: BTreeSet<SnapshotId> = incomplete.map(|found| found.snapshot).collect();
     // Rot hits the second file, and truncation the third as well.
     let expected = if harm == Harm::Rot { 2 } else { 3 };
     ensure!(damaged.len() == expected, "I24: {} snapshots count as damaged instead of {expected}", damaged.len());

@@ -71,7 +71,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         director.back_up(other, &[1, 2])?;
     }
     let mut sites = vec![MAIN, OFFSITE];
-    sites.extend(director.stream.chance(250_000).then_some(USB));
+    if director.stream.chance(250_000) {
+        sites.push(USB);
+    }
     sites[1..].iter().try_for_each(|site| director.add_copy(*site))?;
     let mut steps = WORK.to_vec();
     steps.extend(TROUBLES.iter().filter(|_| director.stream.chance(600_000)));

@@ -225,7 +225,9 @@ fn lost_site_comes_back(director: &mut Director<'_>, member: Member) -> anyhow::
     director.until("ledger backup of the new cluster", |_| newest_head() != old_head)?;
 
     let changes = [Method::Put, Method::Delete].map(|method| Hold { node: Some(old_leader), method, part: "offsite." });
-    changes.iter().for_each(|hold| director.hold(*hold));
+    for hold in &changes {
+        director.hold(*hold);
+    }
     director.set_outage(MAIN, None);
     director.stage.world.strike(Fault::Boot(old_leader));
     director.pass(WATCH_SECS)?;

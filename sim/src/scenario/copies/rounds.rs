@@ -95,12 +95,16 @@ fn prune_repacks_during_first_round(director: &mut Director<'_>, member: Member)
     let holds = nodes(director.orchestrators.clone()).into_iter().map(|node| Hold { node: Some(node), ..listing });
     let holds: Vec<Hold> = holds.collect();
     let store = director.stage.world.store().clone();
-    holds.iter().for_each(|hold| director.hold(*hold));
+    for hold in &holds {
+        director.hold(*hold);
+    }
     director.add_copy(OFFSITE)?;
     director.until("listing of the copy", |_| holds.iter().any(|hold| store.gate().first(*hold).is_some()))?;
     director.prune()?;
     director.check_status(OFFSITE)?;
-    holds.iter().for_each(|hold| director.release(*hold));
+    for hold in &holds {
+        director.release(*hold);
+    }
     director.conclude_with(&[MAIN, OFFSITE])
 }
 

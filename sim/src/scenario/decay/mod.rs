@@ -95,7 +95,7 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.wait("backups that do without what cannot be read", |script| script.repaired == CLIENTS)?;
     let bad = bad_packs(&stage);
     stage.script().bad = Some(bad);
-    stage.wait("doubts about what was found damaged", |script| script.is_marked_suspect)
+    stage.wait("the damaged objects to become suspect", |script| script.is_marked_suspect)
 }
 
 /// The packs that a client reported as damaged, and that really are unreadable or missing.

@@ -104,7 +104,9 @@ async fn unmarked_packs(
     let mut missed = packs.clone();
     for _ in 0..ASKS {
         let view = me.retry(|| client.link().call(wire::GetView { repository })).await?;
-        view.suspects.iter().for_each(|suspect| _ = missed.remove(&suspect.name));
+        for suspect in &view.suspects {
+            missed.remove(&suspect.name);
+        }
         if missed.is_empty() {
             break;
         }

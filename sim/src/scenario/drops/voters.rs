@@ -76,9 +76,9 @@ pub fn leader_drops_pinned_snapshot(director: &mut Director<'_>, member: Member)
         let job = director.start(node, "forging the ledger", move |me| forgery::cut_record(me, member.id, facts));
         director.finish(job)?;
     }
-    nodes(director.orchestrators.clone())
-        .into_iter()
-        .for_each(|node| director.stage.recast(node, hostile::orchestrate));
+    for node in nodes(director.orchestrators.clone()) {
+        director.stage.recast(node, hostile::orchestrate);
+    }
     director.stage.world.expect_forgery();
     ensure!(!series::is_pinned(director, member, pinned.id)?, "the forged ledger still has the snapshot");
     ensure!(catch_up(director)?, "I23: a voter accepts a ledger that has dropped a pinned snapshot");

@@ -73,6 +73,6 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.world.boot_all();
     stage.wait("publication", |script| script.suspects.is_some())?;
     let suspects = stage.script().suspects.unwrap_or_default();
-    ensure!(suspects <= ACCEPTED_SUSPECTS_MAX, "I16: {suspects} objects are in doubt on the word of one member");
+    ensure!(suspects <= ACCEPTED_SUSPECTS_MAX, "I16: {suspects} objects are suspect on the word of one member");
     stage.wait("restored snapshot", |script| script.restored)
 }

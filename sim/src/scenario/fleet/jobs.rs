@@ -20,7 +20,7 @@ use crate::{
     scenario::stage::{Player, Stage, admin::set_jobs},
 };
 
-/// Of a million runs, so many have jobs.
+/// The share of runs that have jobs, in parts per million.
 pub const SHARE_PPM: u32 = 300_000;
 
 const FREQUENT: (&str, &[&str]) = ("frequent", &["sources=/data", "schedule=every 8s"]);

@@ -202,9 +202,13 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 /// Powers off all orchestrators but `survivor`, which must send an alert and its resolution, leader or not.
 fn survive(stage: &mut Stage<'_, Script>, survivor: Node) -> anyhow::Result<()> {
     let lost: Vec<Node> = nodes(0..ORCHESTRATORS).into_iter().filter(|node| *node != survivor).collect();
-    lost.iter().for_each(|node| stage.world.strike(Fault::PowerLoss(*node)));
+    for node in &lost {
+        stage.world.strike(Fault::PowerLoss(*node));
+    }
     stage.wait("word of the last orchestrator", |script| script.alone.is_some_and(|is_over| !is_over))?;
-    lost.iter().for_each(|node| stage.world.strike(Fault::Boot(*node)));
+    for node in &lost {
+        stage.world.strike(Fault::Boot(*node));
+    }
     stage.wait("word that it is not alone", |script| script.alone == Some(true))
 }
 

@@ -187,14 +187,18 @@ fn lose_a_log(stage: &mut Stage<'_, Script>, stream: &mut Stream) -> anyhow::Res
             .flat_map(|other| [(lags, other), (other, lags)])
             .map(move |(from, to)| if heal { Fault::Heal { from, to } } else { Fault::Cut { from, to } })
     };
-    cut(false).for_each(|fault| stage.world.strike(fault));
+    for fault in cut(false) {
+        stage.world.strike(fault);
+    }
     let steps = stage.script().steps;
     stage.wait("steps of two orchestrators", |script| script.steps >= steps + CLIENTS.len())?;
     black_out(stage, stream, &[lags, forgets]);
     if let Some(drive) = stage.world.disk(forgets) {
         drive.lose("log");
     }
-    cut(true).for_each(|fault| stage.world.strike(fault));
+    for fault in cut(true) {
+        stage.world.strike(fault);
+    }
     stage.world.schedule(stage.world.now() + Duration::from_secs(6), Fault::Boot(away));
     Ok(())
 }

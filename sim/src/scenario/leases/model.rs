@@ -70,13 +70,13 @@ impl Model {
         ensure!(seen <= granted, "I12: lease {} is granted at epoch {granted}, after a view of epoch {seen}", lease.id);
         for name in &self.suspects {
             let Some(found) = lease.view.suspects.iter().find(|suspect| suspect.name == *name) else {
-                bail!("I12: {name} is in doubt, and the view of lease {} does not say so", lease.id);
+                bail!("I12: {name} is suspect, and the view of lease {} does not say so", lease.id);
             };
             let epoch = lease.view.epoch;
             let since = found.epoch;
             ensure!(
                 since <= epoch,
-                "I12: lease {} is granted at epoch {epoch}, and {name} is in doubt at {since}",
+                "I12: lease {} is granted at epoch {epoch}, and {name} is suspect at {since}",
                 lease.id
             );
         }

@@ -264,7 +264,7 @@ impl Client {
         let objects = self.missing.iter().copied().chain([invented]).collect();
         let report = wire::Report { repository: lease.repository, objects };
         let bad = self.hand.ask(report).await.context("report")?;
-        ensure!(!bad.contains(&invented), "I16: a name that was invented is in doubt");
+        ensure!(!bad.contains(&invented), "I16: a name that was invented is suspect");
         self.missing = None;
         self.model.suspects.extend(bad.iter().map(|key| key.name));
         Ok(())

@@ -46,7 +46,7 @@ pub const SCENARIO: Scenario = Scenario {
 /// A backup that was interrupted keeps its lease for two hours, and a prune waits for it.
 const DEADLINE: Duration = Duration::from_secs(4 * 3600);
 const FAULTS: std::ops::Range<Duration> = millis(5_000, 70_000);
-/// Of a million runs, so many have a job.
+/// The share of runs that have a job, in parts per million.
 const JOB_PPM: u32 = 400_000;
 
 const CLIENTS: [&str; 2] = ["first", "second"];

@@ -178,7 +178,9 @@ impl Run<'_> {
     fn partition(&mut self) -> anyhow::Result<()> {
         self.wait_until_whole()?;
         let cuts = self.draw_cuts()?;
-        cuts.iter().for_each(|&(from, to)| self.stage.world.strike(Fault::Cut { from, to }));
+        for &(from, to) in cuts.iter() {
+            self.stage.world.strike(Fault::Cut { from, to });
+        }
         self.pass(SETTLE)?;
 
         let mut said = self.status()?;
@@ -205,7 +207,9 @@ impl Run<'_> {
         if !said.works {
             sometimes("quorum: a restore works without a quorum");
         }
-        cuts.iter().for_each(|&(from, to)| self.stage.world.strike(Fault::Heal { from, to }));
+        for &(from, to) in cuts.iter() {
+            self.stage.world.strike(Fault::Heal { from, to });
+        }
         self.stage.world.strike(Fault::Boot(stopped));
         self.pass(SETTLE / 2)
     }
@@ -228,7 +232,9 @@ impl Run<'_> {
         let (old, term) = self.leader()?;
         let mut cut_off = self.orchestrators.clone();
         cut_off.retain(|node| *node == old || self.stream.chance(600_000));
-        cut_off.iter().for_each(|node| self.stage.world.strike(Fault::StorageCut(*node)));
+        for node in cut_off.iter() {
+            self.stage.world.strike(Fault::StorageCut(*node));
+        }
         // This makes the orchestrators ask the storage, as the ledger backup after the next change would.
         self.status()?;
         self.pass(HAND_OVER)?;

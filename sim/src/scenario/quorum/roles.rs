@@ -39,7 +39,9 @@ pub async fn administer(me: Player<Script>) -> anyhow::Result<()> {
         let operator = home.operator(&me.env)?;
         let roster = if job == Job::Status {
             let survey = operator.survey(&Wording::PLAIN).await?;
-            survey.issues.iter().for_each(|issue| me.note(format_args!("status: {issue}")));
+            for issue in survey.issues.iter() {
+                me.note(format_args!("status: {issue}"));
+            }
             me.script().said = Said { works: survey.issues.can_commit(), may_lose_one: survey.may_lose_one() };
             survey.roster
         } else {

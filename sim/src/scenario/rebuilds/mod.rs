@@ -141,7 +141,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
         stage.world.strike(Fault::Kill(node));
         stage.world.strike(Fault::DiskWipe(node));
     }
-    (0..ORCHESTRATORS).for_each(|node| stage.world.strike(Fault::Boot(Node(node))));
+    for node in 0..ORCHESTRATORS {
+        stage.world.strike(Fault::Boot(Node(node)));
+    }
     if stream.chance(500_000) {
         // One new orchestrator loses power while it creates its databases.
         let node = Node(stream.below(ORCHESTRATORS.into()) as u32);

@@ -178,16 +178,18 @@ async fn check(me: &Player<Script>, operator: &Operator, domain: &Domain) -> any
         anyhow::Ok(rings.filter_map(|ring| OpenRing::of(ring, &escrow)).collect::<Result<Vec<_>, _>>()?)
     };
     ensure!(in_escrow(laptop).await?.is_empty(), "I5: escrow opens a person's backups, and nobody has agreed to that");
+
     for (client, opener) in [(laptop, RingOpener::Kit(kit)), (away, RingOpener::Escrow(in_escrow(away).await?))] {
         let storage = founding::storage(domain.repository);
         let credential = next_credential();
         let mut reader = me.retry(|| StorageReader::of_rings(&me.env, &storage, &credential, &opener)).await?;
-        let decided = me.retry(|| operator.snapshots(client)).await?;
-        let shown = reader.snapshots().await?;
-        let shut = decided.iter().find(|snapshot| shown.iter().all(|other| other.id != snapshot.id));
-        ensure!(shut.is_none(), "I8: neither a kit nor escrow opens {shut:?}");
-        restore_all(me, client, &mut reader, |id| decided.iter().any(|snapshot| snapshot.id == *id)).await?;
+        let committed = me.retry(|| operator.snapshots(client)).await?;
+        let readable = reader.snapshots().await?;
+        let unreadable = committed.iter().find(|snapshot| readable.iter().all(|other| other.id != snapshot.id));
+        ensure!(unreadable.is_none(), "I8: neither a kit nor escrow opens {unreadable:?}");
+        restore_all(me, client, &mut reader, |id| committed.iter().any(|snapshot| snapshot.id == *id)).await?;
     }
+
     let guest = me.retry(|| async { Guest::open(&me.env, &share(me)?).await.map_err(anyhow::Error::from) }).await;
     ensure!(guest.is_err_and(|error| !error.may_retry()), "I4: what a stolen machine has shared can still be read");
     agree(me, operator).await

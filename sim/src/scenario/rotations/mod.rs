@@ -192,13 +192,17 @@ fn play(world: &mut World) -> anyhow::Result<()> {
     stage.prune_in_background()?;
     stage.world.store().allow(&admins::next_credential(), background::machine(stage.world).is_some());
     let mut stream = stage.world.stream("rotations");
-    stage.script().seeds.iter_mut().for_each(|seed| stream.fill(seed));
+    for seed in stage.script().seeds.iter_mut() {
+        stream.fill(seed);
+    }
     stage.script().loses_kit = stream.chance(500_000);
     stage.script().loses_keys = stream.chance(500_000);
     for (day, people) in DAYS.iter().enumerate() {
         stage.pass_until(morning(day))?;
         stage.script().day = day;
-        machines(day).into_iter().for_each(|node| stage.world.strike(Fault::Boot(node)));
+        for node in machines(day) {
+            stage.world.strike(Fault::Boot(node));
+        }
         background::resume(stage.world);
         stage.pass_until(morning(day) + FAULTS.end + LASTS.end)?;
         let is_done = |script: &Script, node: &Node| script.done.contains(&Step::Done(*node, day));
@@ -224,7 +228,9 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 fn switch_off(stage: &mut Stage<'_, Script>) -> anyhow::Result<()> {
     stage.world.record(What::Trouble);
     loop {
-        stage.world.nodes().into_iter().for_each(|node| stage.world.strike(Fault::Kill(node)));
+        for node in stage.world.nodes() {
+            stage.world.strike(Fault::Kill(node));
+        }
         stage.pass_until(stage.world.now() + 2 * LASTS.end)?;
         if !stage.world.nodes().into_iter().any(|node| stage.world.is_up(node)) {
             return Ok(());

@@ -87,6 +87,7 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     if clients.is_empty() || !(is_random || stream.chance(HIDES_PPM)) {
         return Ok(());
     }
+
     world.record(What::Trouble);
     let script = Shared::<Script>::default();
     lock(&script).is_spoiled = world.store().disk(|disk| disk.is_spoiled);
@@ -100,6 +101,7 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
         _ => None,
     });
     lock(&script).made = acknowledged.collect();
+
     for node in &clients {
         tree::plant_if_none(&world.files(*node).context("a client has files")?, &mut stream)?;
         let script = script.clone();
@@ -107,27 +109,11 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
         world.strike(Fault::Boot(*node));
     }
     background::resume(world);
-    let mut plan = Plan::default();
+
     let began = world.now();
     let before = world.wall_ms();
-    let failed = world.exits().len();
-    let swarm = Swarm {
-        strikes: &clients,
-        machines: world.nodes().len() as u32,
-        times: 1..3,
-        during: began..began + SOON,
-        lasts: LASTS,
-        allowed: AFTERWARDS,
-        lapses: LAPSES_FALSE,
-    };
-    if is_random {
-        swarm.add(&mut plan, &mut stream);
-    } else {
-        hide_newest_pack(world, &mut plan);
-    }
-    let orchestrators = orchestrators(world);
-    Swarm { strikes: &orchestrators, times: 0..2, allowed: OF_ORCHESTRATORS, ..swarm }.add(&mut plan, &mut stream);
-    plan.finish().into_iter().for_each(|planned| world.schedule(planned.at, planned.fault));
+    let earlier_exits = world.exits().len();
+    schedule_faults(world, &mut stream, &clients, is_random);
     world.run_until(began + SOON + LASTS.end, |_| false);
     {
         let mut script = lock(&script);
@@ -136,8 +122,9 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
         script.truncated = world.store().disk(|disk| object_names(disk.truncated()));
         script.is_over = true;
     }
+
     let failure = |world: &World| {
-        let exits = world.exits()[failed..].iter().filter(|exit| clients.contains(&exit.node));
+        let exits = world.exits()[earlier_exits..].iter().filter(|exit| clients.contains(&exit.node));
         exits.filter_map(|exit| Some(format!("{}: {}", exit.node, exit.error.as_ref()?))).next()
     };
     let is_done = || lock(&script).done.len() == clients.len();
@@ -149,6 +136,32 @@ pub fn invariant_accidents_pass(world: &mut World) -> anyhow::Result<()> {
     let all = clients.len();
     ensure!(done == all, "I14: after an accident, only {done} of {all} clients can back up and restore");
     invariant_no_snapshot_strays(world)
+}
+
+/// Schedules the accident, which is either random faults or a hidden pack, and some faults of the orchestrators.
+fn schedule_faults(world: &mut World, stream: &mut Stream, clients: &[Node], is_random: bool) {
+    let mut plan = Plan::default();
+    let began = world.now();
+    let swarm = Swarm {
+        strikes: clients,
+        machines: world.nodes().len() as u32,
+        times: 1..3,
+        during: began..began + SOON,
+        lasts: LASTS,
+        allowed: AFTERWARDS,
+        lapses: LAPSES_FALSE,
+    };
+    if is_random {
+        swarm.add(&mut plan, stream);
+    } else {
+        hide_newest_pack(world, &mut plan);
+    }
+
+    let orchestrators = orchestrators(world);
+    Swarm { strikes: &orchestrators, times: 0..2, allowed: OF_ORCHESTRATORS, ..swarm }.add(&mut plan, stream);
+    for planned in plan.finish() {
+        world.schedule(planned.at, planned.fault);
+    }
 }
 
 /// Plans a disk that lacks the newest pack and all later objects, and the return of the right disk.

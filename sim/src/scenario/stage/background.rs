@@ -29,7 +29,7 @@ use crate::{
 
 /// The name of the machine.
 const NAME: &str = "pruner";
-/// Of a million runs, so many have it.
+/// The share of runs that have this background activity, in parts per million.
 const SHARE_PPM: u32 = 300_000;
 /// The backups that it makes each time that it is started.
 const ROUNDS: u64 = 6;
@@ -76,7 +76,9 @@ pub fn machine(world: &World) -> Option<Node> {
 
 /// Starts the machine for more rounds, unless it is still at work.
 pub fn resume(world: &World) {
-    machine(world).into_iter().for_each(|node| world.strike(Fault::Boot(node)));
+    if let Some(node) = machine(world) {
+        world.strike(Fault::Boot(node));
+    }
 }
 
 async fn work(me: Player<Script>) -> anyhow::Result<()> {

@@ -84,7 +84,9 @@ impl Hand {
 
     /// Closes all connections, which are stale after the orchestrators have restarted.
     pub fn hang_up(&self) {
-        std::mem::take(&mut *lock(&self.peers)).into_values().for_each(|peer| peer.close());
+        for peer in std::mem::take(&mut *lock(&self.peers)).into_values() {
+            peer.close();
+        }
     }
 
     /// A random number below this.

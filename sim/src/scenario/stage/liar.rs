@@ -78,7 +78,7 @@ pub async fn lie<S>(me: &Player<S>, token: &str, contents: &[Vec<u8>]) -> anyhow
 pub async fn is_found_out(hand: &Hand) -> anyhow::Result<()> {
     loop {
         let found = hand.ask(wire::ListAttests { after: None, lacking: true }).await.context("attests")?;
-        if found.items.iter().flat_map(|one| &one.attest.lacking).any(|lacking| lacking.never_stored) {
+        if found.items.iter().flat_map(|one| &one.attest.lacking).any(|incomplete| incomplete.never_stored) {
             return Ok(());
         }
         hand.env.clock.sleep(PAUSE).await;

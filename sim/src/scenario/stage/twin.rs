@@ -18,6 +18,7 @@ use crate::{
     kernel::{
         fault::{Fault, Node},
         lock,
+        rng::Stream,
     },
     points::sometimes,
     world::{Machine, World},
@@ -80,29 +81,39 @@ pub fn invariant_twins_stop_nothing(world: &mut World) -> anyhow::Result<()> {
     // The copied voter may be lost to the cluster, so the others must be a majority.
     let original = stream.choose(&roster).copied().filter(|_| roster.len() >= 3);
     if let Some(original) = original {
-        background::resume(world);
-        let restarted = if stream.chance(RESTART_PPM) { &roster[..] } else { &[] };
-        restarted.iter().for_each(|node| world.strike(Fault::Kill(*node)));
-        world.run_for(Duration::from_millis(1));
-        let image = world.disk(original).context("an orchestrator has a disk")?.image();
-        let machine = Machine::new("twin", [10, 0, 6, 1].into());
-        let twin =
-            world.add_node(machine, |env, info| founding::orchestrate(Player::new(env, info, Shared::<()>::default())));
-        world.disk(twin).context("a copy has a disk")?.roll_back(&image);
-        world.strike(Fault::Boot(twin));
-        let head_start = Duration::from_millis(stream.below(DELAY_MS_MAX));
-        let late = Duration::from_millis(if stream.chance(300_000) { stream.below(DELAY_MS_MAX) } else { 0 });
-        for node in restarted {
-            let delay = if *node == original { head_start + late } else { head_start };
-            world.schedule(world.now() + delay, Fault::Boot(*node));
-        }
-        world.run_for(head_start + late + LASTS);
+        run_with_twin(world, &mut stream, original, &roster)?;
     }
     lock(&script).is_over = true;
     wait(world, "no backup completes beside a copy of an orchestrator", |script| script.is_done)?;
     if original.is_some() {
         sometimes("backups go on beside a copy of an orchestrator");
     }
+    Ok(())
+}
+
+/// Boots a copy of the disk of `original`, and lets both run. Sometimes the whole cluster restarts after the copy.
+fn run_with_twin(world: &mut World, stream: &mut Stream, original: Node, roster: &[Node]) -> anyhow::Result<()> {
+    background::resume(world);
+    let restarted = if stream.chance(RESTART_PPM) { roster } else { &[] };
+    for node in restarted {
+        world.strike(Fault::Kill(*node));
+    }
+    world.run_for(Duration::from_millis(1));
+
+    let image = world.disk(original).context("an orchestrator has a disk")?.image();
+    let machine = Machine::new("twin", [10, 0, 6, 1].into());
+    let twin =
+        world.add_node(machine, |env, info| founding::orchestrate(Player::new(env, info, Shared::<()>::default())));
+    world.disk(twin).context("a copy has a disk")?.roll_back(&image);
+    world.strike(Fault::Boot(twin));
+
+    let head_start = Duration::from_millis(stream.below(DELAY_MS_MAX));
+    let late = Duration::from_millis(if stream.chance(300_000) { stream.below(DELAY_MS_MAX) } else { 0 });
+    for node in restarted {
+        let delay = if *node == original { head_start + late } else { head_start };
+        world.schedule(world.now() + delay, Fault::Boot(*node));
+    }
+    world.run_for(head_start + late + LASTS);
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 //! the storage loses one more pack or commit first, and gets it back afterwards.
 //!
 //! Invariant: once attestation has caught up, a snapshot that is called present restores, and one that does not
-//! restore is called lacking (I15). While the storage is intact, no snapshot is called lacking.
+//! restore is called incomplete (I15). While the storage is intact, no snapshot is called incomplete.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -50,25 +50,27 @@ struct Script {
 enum Verdict {
     Unchecked,
     Present,
-    Lacking,
+    Incomplete,
 }
 
 impl Verdict {
     fn of(snapshot: &SnapshotRecord, attests: &[ClientAttest]) -> Self {
         let is_its = |one: &&ClientAttest| (one.client, one.repository) == (snapshot.client, snapshot.repository);
         match attests.iter().find(is_its).map(|one| &one.attest) {
-            Some(attest) if attest.lacking.iter().any(|lacking| lacking.snapshot == snapshot.id) => Self::Lacking,
+            Some(attest) if attest.lacking.iter().any(|incomplete| incomplete.snapshot == snapshot.id) => {
+                Self::Incomplete
+            }
             Some(attest) if attest.through >= snapshot.commit.sequence => Self::Present,
             _ => Self::Unchecked,
         }
     }
 
-    /// A damaged pack counts as lost as a whole, so a snapshot that is called lacking may still restore.
+    /// A damaged pack counts as lost as a whole, so a snapshot that is called incomplete may still restore.
     fn fits(self, restores: bool, is_intact: bool) -> bool {
         match self {
             Self::Unchecked => false,
             Self::Present => restores,
-            Self::Lacking => !restores || !is_intact,
+            Self::Incomplete => !restores || !is_intact,
         }
     }
 }

@@ -203,7 +203,9 @@ impl Disk {
 
     /// Answers a node's request for a listing.
     pub fn list_for(&mut self, node: Node, prefix: &str) -> Vec<(String, u64)> {
-        self.changes.extend(prefix.ends_with("/pack/").then_some(Change::PacksListed(node)));
+        if prefix.ends_with("/pack/") {
+            self.changes.push(Change::PacksListed(node));
+        }
         self.list(prefix)
     }
 
@@ -217,7 +219,8 @@ impl Disk {
     pub fn tamper(&mut self, at_ms: u64, target: &str, bytes: Option<Bytes>) {
         self.is_spoiled = true;
         self.changes.push(Change::Damaged);
-        let (Some(object), is_rot) = (self.objects.remove(target), bytes.is_some()) else { return };
+        let Some(object) = self.objects.remove(target) else { return };
+        let is_rot = bytes.is_some();
         if let Some(bytes) = bytes {
             self.objects.insert(target.to_owned(), Object { at_ms: object.at_ms, bytes });
         }
@@ -332,7 +335,9 @@ impl Disk {
         let is_any = !back.is_empty() || !self.unreadable.is_empty();
         self.unreadable.clear();
         // Restore in reverse order, so that an object destroyed twice gets its original bytes.
-        back.into_iter().rev().for_each(|one| _ = self.objects.insert(one.target, one.object));
+        for one in back.into_iter().rev() {
+            self.objects.insert(one.target, one.object);
+        }
         is_any
     }
 }

@@ -17,7 +17,9 @@ fn names(disk: &Disk) -> Vec<String> {
 
 fn disk() -> Disk {
     let mut disk = Disk::default();
-    (1..4).for_each(|number| disk.put(number * 10, &format!("o{number}"), Bytes::from(vec![number as u8])));
+    for number in 1..4 {
+        disk.put(number * 10, &format!("o{number}"), Bytes::from(vec![number as u8]));
+    }
     disk
 }
 
@@ -42,7 +44,9 @@ fn objects_in_a_foreign_repository_are_strays_until_they_are_stored_again() {
     disk.mount_foreign();
     assert_eq!(names(&disk), ["bucket/nuthatch"]);
     assert_eq!(disk.get("bucket/nuthatch").map(|bytes| marker::decode(bytes)), Some(Ok(FOREIGN)));
-    ["again", "stray"].iter().for_each(|target| disk.put(40, target, Bytes::new()));
+    for target in ["again", "stray"] {
+        disk.put(40, target, Bytes::new());
+    }
     disk.come_back(50);
     disk.put(60, "again", Bytes::new());
     assert_eq!(Vec::from_iter(disk.strays()), ["stray"]);

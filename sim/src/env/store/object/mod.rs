@@ -151,16 +151,15 @@ impl StorageServer {
 
     /// Makes a credential valid that may put, get and list.
     pub fn allow(&self, credential: &StorageCredential, may_delete: bool) {
-        self.empower(credential, true, may_delete);
+        self.grant(credential, Powers { secret: credential.secret_key.clone(), may_put: true, may_delete });
     }
 
     /// Makes a credential valid that may get and list, and nothing else.
     pub fn allow_reading(&self, credential: &StorageCredential) {
-        self.empower(credential, false, false);
+        self.grant(credential, Powers { secret: credential.secret_key.clone(), may_put: false, may_delete: false });
     }
 
-    fn empower(&self, credential: &StorageCredential, may_put: bool, may_delete: bool) {
-        let powers = Powers { secret: credential.secret_key.clone(), may_put, may_delete };
+    fn grant(&self, credential: &StorageCredential, powers: Powers) {
         lock(&self.0).credentials.insert(credential.access_key.clone(), powers);
     }
 

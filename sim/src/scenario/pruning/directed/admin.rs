@@ -186,8 +186,8 @@ impl Director<'_> {
     /// Puts objects back into the storage.
     pub fn put_back(&self, taken: Taken) {
         let world = &*self.stage.world;
-        taken
-            .into_iter()
-            .for_each(|(target, bytes)| world.store().disk(|disk| disk.put(world.wall_ms(), &target, bytes)));
+        for (target, bytes) in taken {
+            world.store().disk(|disk| disk.put(world.wall_ms(), &target, bytes));
+        }
     }
 }

@@ -37,7 +37,7 @@ pub const ADMIN: Node = Node(ORCHESTRATORS);
 pub const CLIENTS: u32 = 3;
 /// The time that one command may take.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// Of a million runs, so many have failing orchestrators. In those, so many of a million chances are taken.
+/// The share of runs with failing orchestrators, and the chance of each failure in those, in parts per million.
 const TROUBLED_PPM: u32 = 600_000;
 const TROUBLE_PPM: u32 = 300_000;
 
@@ -103,7 +103,9 @@ impl<'w> Director<'w> {
         for number in 0..CLIENTS {
             stage.person(&format!("c{number}"), |_| async { Ok(()) });
         }
-        nodes(0..count).into_iter().for_each(|node| stage.world.strike(Fault::Boot(node)));
+        for node in nodes(0..count) {
+            stage.world.strike(Fault::Boot(node));
+        }
         let job = start(&mut stage, ADMIN, "cluster init", move |me| found(me, count, trust));
         let (home, domain, token) = finish(&mut stage, job)?;
         let is_troubled = stream.chance(TROUBLED_PPM);
@@ -147,7 +149,9 @@ impl<'w> Director<'w> {
     ///
     /// Consecutive seeds begin with consecutive episodes. `sim/tests` relies on that and on the notes to play them all.
     pub fn play(&mut self, member: Member, episodes: &[(&str, Episode)], count: usize) -> anyhow::Result<()> {
-        episodes.iter().for_each(|(name, _)| self.stage.world.note(format_args!("episode on offer: {name}")));
+        for (name, _) in episodes {
+            self.stage.world.note(format_args!("episode on offer: {name}"));
+        }
         let mut left = episodes.to_vec();
         for turn in 0..count.min(left.len()) {
             let choices = left.len() as u64;
@@ -208,13 +212,17 @@ impl<'w> Director<'w> {
     /// Kills all orchestrators, once the last fault is over.
     pub fn switch_off(&mut self) -> anyhow::Result<()> {
         self.stage.pass_until(self.calm_at.max(self.stage.world.now()) + Duration::from_secs(1))?;
-        nodes(self.orchestrators.clone()).into_iter().for_each(|node| self.stage.world.strike(Fault::Kill(node)));
+        for node in nodes(self.orchestrators.clone()) {
+            self.stage.world.strike(Fault::Kill(node));
+        }
         self.pass(1)
     }
 
     /// Starts all orchestrators.
     pub fn switch_on(&self) {
-        nodes(self.orchestrators.clone()).into_iter().for_each(|node| self.stage.world.strike(Fault::Boot(node)));
+        for node in nodes(self.orchestrators.clone()) {
+            self.stage.world.strike(Fault::Boot(node));
+        }
     }
 
     /// Lets so many days pass. The orchestrators are off meanwhile, because idle days would take long to simulate.

@@ -118,7 +118,9 @@ fn back_up_ledger(director: &mut Director<'_>, member: Member, id: SnapshotId) -
 fn rebuild(director: &mut Director<'_>) -> anyhow::Result<()> {
     director.switch_off()?;
     director.stage.world.store().gate().discard(LEDGER_BACKUPS);
-    nodes(0..ORCHESTRATORS).into_iter().for_each(|node| director.stage.world.strike(Fault::DiskWipe(node)));
+    for node in nodes(0..ORCHESTRATORS) {
+        director.stage.world.strike(Fault::DiskWipe(node));
+    }
     director.switch_on();
     let home = director.home.clone();
     let storage = founding::storage(director.domain.repository);

@@ -86,7 +86,9 @@ fn copy_is_damaged(director: &mut Director<'_>, member: Member) -> anyhow::Resul
         for target in director.objects(is_copy) {
             let mut bytes = world.store().object(&target).context("a listed object is there")?.to_vec();
             // One byte of every file in it.
-            bytes.iter_mut().skip(FILE_BYTES as usize / 2).step_by(FILE_BYTES as usize).for_each(|byte| *byte ^= 1);
+            for byte in bytes.iter_mut().skip(FILE_BYTES as usize / 2).step_by(FILE_BYTES as usize) {
+                *byte ^= 1;
+            }
             world.store().disk(|disk| disk.tamper(world.wall_ms(), &target, Some(Bytes::from(bytes))));
         }
         director.prune()?;

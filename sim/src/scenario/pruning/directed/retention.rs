@@ -161,7 +161,9 @@ impl History {
         let unpurged = self.unpurged(director)?;
         Self::pass_days(director, 6)?;
         director.order(PruneAction::Enable(PruneOptions { now: false, ..THOROUGH }))?;
-        expired.iter().for_each(|id| director.stage.world.record(What::Forget { snapshot: id.to_string() }));
+        for id in expired.iter() {
+            director.stage.world.record(What::Forget { snapshot: id.to_string() });
+        }
         director.skip_days(1)?;
         let before = director.await_pruning(|it| it.wait.is_some())?.totals.bytes_deleted;
         director.skip_days(1)?;
@@ -184,15 +186,25 @@ impl History {
         let mut difference = Vec::new();
         for _ in 0..COMPARISONS_MAX {
             let snapshots = director.review(self.member)?.snapshots.items;
-            let purged = snapshots.iter().find(|it| it.disposition.is_some_and(|disposition| disposition.is_purged()));
-            ensure!(purged.is_none(), "I13: a snapshot was purged too early: {:?}", purged.map(|it| it.record.id));
+            let is_purged = |snapshot: &&ReviewedSnapshot| snapshot.disposition.is_some_and(|state| state.is_purged());
+            let purged = snapshots.iter().find(is_purged).map(|snapshot| snapshot.record.id);
+            ensure!(purged.is_none(), "I13: a snapshot was purged too early: {purged:?}");
+
             let kept = self.kept(director, &snapshots)?;
-            let is_marked =
-                |it: &ReviewedSnapshot| it.disposition.is_some_and(|disposition| disposition.forgotten().is_some());
-            let wrong = snapshots.iter().filter(|it| is_marked(it) == kept.contains(&it.record.id));
-            difference = wrong.map(|it| (it.record.commit.sequence, it.disposition)).collect();
+            let mut expired = BTreeSet::new();
+            difference.clear();
+            for ReviewedSnapshot { record, disposition, .. } in &snapshots {
+                let is_expired = disposition.is_some_and(|state| state.forgotten().is_some());
+                if is_expired {
+                    expired.insert(record.id);
+                }
+                let should_be_expired = !kept.contains(&record.id);
+                if is_expired != should_be_expired {
+                    difference.push((record.commit.sequence, *disposition));
+                }
+            }
             if difference.is_empty() {
-                return Ok(snapshots.iter().filter(|it| is_marked(it)).map(|it| it.record.id).collect());
+                return Ok(expired);
             }
             director.pass(2)?;
         }
@@ -201,17 +213,22 @@ impl History {
 
     /// The model: the snapshots that are pinned, or that `keep_last` keeps by either kind of date.
     fn kept(&self, director: &Director<'_>, snapshots: &[ReviewedSnapshot]) -> anyhow::Result<BTreeSet<SnapshotId>> {
-        let mut decided = Vec::new();
-        let mut signed = Vec::new();
+        let mut by_ledger_time = Vec::new();
+        let mut by_signed_time = Vec::new();
         for ReviewedSnapshot { record, .. } in snapshots {
             let target = director.objects(|key, _| key.name == record.commit.object).pop();
-            let bytes = target.and_then(|it| director.stage.world.store().object(&it)).context("a commit is stored")?;
-            decided.push((record.at.0, record.id));
-            signed.push((CommitBody::with_key_certificate(&bytes, &self.member.id)?.0.at.0, record.id));
+            let bytes = target.and_then(|target| director.stage.world.store().object(&target));
+            let bytes = bytes.context("a commit is stored")?;
+            let (commit, _) = CommitBody::with_key_certificate(&bytes, &self.member.id)?;
+            by_ledger_time.push((record.at.0, record.id));
+            by_signed_time.push((commit.at.0, record.id));
         }
-        let pinned = snapshots.iter().filter(|it| it.disposition == Some(Disposition::Pinned));
-        let mut kept: BTreeSet<SnapshotId> = pinned.chain(snapshots.last()).map(|it| it.record.id).collect();
-        for mut dated in [decided, signed] {
+
+        let pinned = snapshots.iter().filter(|snapshot| snapshot.disposition == Some(Disposition::Pinned));
+        let mut kept: BTreeSet<SnapshotId> =
+            pinned.chain(snapshots.last()).map(|snapshot| snapshot.record.id).collect();
+        for mut dated in [by_ledger_time, by_signed_time] {
+            // Keep the newest snapshots, and then the newest one of each of as many days.
             dated.sort_by_key(|(at, _)| Reverse(*at));
             kept.extend(dated.iter().take(self.keep_last).map(|(_, id)| id));
             dated.dedup_by_key(|(at, _)| *at / DAY_MS);

@@ -107,7 +107,9 @@ impl Needs {
         } else if path.contains("/pruned/") {
             let hidden = pruned::decode(bytes)?;
             if is_first {
-                hidden.iter().for_each(|id| self.catalog.hidden_by.entry(*id).or_default().push(path.to_owned()));
+                for id in hidden.iter() {
+                    self.catalog.hidden_by.entry(*id).or_default().push(path.to_owned());
+                }
             } else if is_copy {
                 hidden.iter().try_for_each(|id| self.catalog.check_one_is_listed(world, root, id))?;
             }
@@ -155,26 +157,42 @@ impl Needs {
             sometimes("copies: a damaged object is deleted, and another location has it intact");
             return Ok(());
         }
+
         let (roots, at_ms) = pruned.with_context(|| format!("I22: no prune has recorded the deleted {target}"))?;
         if !roots.contains(root) {
             sometimes("copies: a sweep deletes an object");
             let age_secs = (world.wall_ms() - at_ms + RECORD_LAG_MS_MAX) / 1000;
             ensure!(age_secs >= limits::COPY_DELAY_SECS, "I22: the delay has not passed for the deleted {target}");
         }
+        self.note_deleted_chunks(world, root, target, released);
+        Ok(())
+    }
+
+    /// Notes the snapshots that the location `root` can no longer restore, because the pack `target` was deleted.
+    fn note_deleted_chunks(&mut self, world: &World, root: &str, target: &str, released: &BTreeSet<String>) {
         for chunk in self.packs.get(target).cloned().unwrap_or_default() {
             let is_excused = self.packs_with(&chunk).any(|pack| is_harmed(world, root, pack));
             if is_excused || self.has_chunk(world, root, &chunk) {
                 continue;
             }
-            let needing = self.commits.iter().filter(|(_, it)| it.needs.as_ref().is_ok_and(|it| it.contains(&chunk)));
-            let broken = needing.map(|(id, _)| *id).filter(|id| self.catalog.must_stay(world, root, id, released));
-            // A sweep cannot know what lies below an unreadable node, and a purged snapshot must not stop it for good.
-            let is_given_up = |id: &SnapshotId| released.contains(&id.to_string()) && self.lacks_node(world, root, id);
-            for id in broken.filter(|id| !is_given_up(id)).collect::<Vec<_>>() {
+
+            let mut broken = Vec::new();
+            for (id, commit) in &self.commits {
+                let needs_chunk = commit.needs.as_ref().is_ok_and(|needs| needs.contains(&chunk));
+                if !needs_chunk || !self.catalog.must_stay(world, root, id, released) {
+                    continue;
+                }
+                // A sweep cannot know what lies below an unreadable node, and a purged snapshot must not stop it
+                // for good.
+                let is_given_up = released.contains(&id.to_string()) && self.lacks_node(world, root, id);
+                if !is_given_up {
+                    broken.push(*id);
+                }
+            }
+            for id in broken {
                 self.note_loss(world, root, id, &format!("has lost chunk {} by the deletion of {target}", chunk.1));
             }
         }
-        Ok(())
     }
 
     /// Whether a fault has made one of a snapshot's tree nodes unreadable in a location.

@@ -94,35 +94,12 @@ impl Needs {
                 _ => {}
             }
         }
+
         let has_copies = world.store().disk(|disk| disk.locations.are_several());
         for change in world.store().disk(|disk| disk.take_changes()) {
-            self.position += 1;
-            match change {
-                Change::Damaged => self.damaged_at = self.position,
-                Change::PacksListed(node) => _ = self.listed_at.insert(node, self.position),
-                Change::Stored { target, bytes } => {
-                    match object_key(&target).map(|key| (key.prefix, key.name)) {
-                        Some((ObjectPrefix::Pack(domain), _)) => self.add_pack(domain, target.clone(), &bytes),
-                        Some((ObjectPrefix::Snapshot(client), name)) => {
-                            self.add_commit(client, SnapshotId(name.hash.0), &bytes)
-                        }
-                        _ => {}
-                    }
-                    if has_copies {
-                        self.judge_write(world, (&target, &bytes), &released)?;
-                    }
-                }
-                Change::Deleted { target, .. } if has_copies => {
-                    self.judge_delete(world, &target, &released)?;
-                }
-                Change::Deleted { node, target, bytes } => {
-                    let is_commit =
-                        object_key(&target).is_some_and(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_)));
-                    ensure!(!is_commit, "I13: {node} has deleted the commit {target}");
-                    self.delete_pack(world, node, (&target, &bytes), &released);
-                }
-            }
+            self.apply(world, change, has_copies, &released)?;
         }
+
         for (id, commit) in &self.commits {
             let is_acknowledged = acknowledged.contains(&id.to_string());
             match (&commit.needs, &commit.loss) {
@@ -185,6 +162,42 @@ impl Needs {
             }
         }
         Ok(needs)
+    }
+
+    /// Records one change of the storage, and judges it.
+    fn apply(
+        &mut self,
+        world: &World,
+        change: Change,
+        has_copies: bool,
+        released: &BTreeSet<String>,
+    ) -> anyhow::Result<()> {
+        self.position += 1;
+        match change {
+            Change::Damaged => self.damaged_at = self.position,
+            Change::PacksListed(node) => _ = self.listed_at.insert(node, self.position),
+            Change::Stored { target, bytes } => {
+                match object_key(&target).map(|key| (key.prefix, key.name)) {
+                    Some((ObjectPrefix::Pack(domain), _)) => self.add_pack(domain, target.clone(), &bytes),
+                    Some((ObjectPrefix::Snapshot(client), name)) => {
+                        self.add_commit(client, SnapshotId(name.hash.0), &bytes)
+                    }
+                    _ => {}
+                }
+                if has_copies {
+                    self.judge_write(world, (&target, &bytes), released)?;
+                }
+            }
+            Change::Deleted { target, .. } if has_copies => {
+                self.judge_delete(world, &target, released)?;
+            }
+            Change::Deleted { node, target, bytes } => {
+                let is_commit = object_key(&target).is_some_and(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_)));
+                ensure!(!is_commit, "I13: {node} has deleted the commit {target}");
+                self.delete_pack(world, node, (&target, &bytes), released);
+            }
+        }
+        Ok(())
     }
 
     fn delete_pack(&mut self, world: &World, node: Node, (target, bytes): (&str, &Bytes), released: &BTreeSet<String>) {
