@@ -25,7 +25,7 @@ const SLOW_TRANSFER: Duration = Duration::from_secs(7);
 /// The bytes that each request counts for, so that many small ones are seen to gain from a larger window.
 const REQUEST_BYTES: u64 = 256 << 10;
 /// The bytes per second and core above which a connection is fast: the initial window of those feeds every core.
-const FAST_RATE_PER_CORE: f64 = 64e6;
+const FAST_RATE_PER_CORE: f64 = 32e6;
 /// The rate of a shorter transfer shows mostly buffers.
 const RATED_BYTES_MIN: u64 = 4 << 20;
 

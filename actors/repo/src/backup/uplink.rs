@@ -28,8 +28,6 @@ const WARM_UP: Duration = Duration::from_secs(2);
 const MEASUREMENT_MIN: Duration = Duration::from_secs(5);
 /// The duration of a smaller upload shows the latency, and not the rate.
 const MEASURED_BYTES_MIN: u64 = PACK_BYTES_TARGET_MIN as u64 / 4;
-/// The credit for one more upload: a pack, and a share of the one that is being filled.
-const UPLOAD_BYTES: usize = PACK_BYTES_TARGET + PACK_BYTES_TARGET / 2;
 
 /// The link that the uploads of one lease share.
 pub struct Uplink {
@@ -129,7 +127,7 @@ impl Drop for Turn {
         state.send_modify(|state| {
             state.window.finish(self.started, clock.monotonic(), self.stored_bytes, objects.retries());
             if self.stored_bytes.is_some() && state.rate.is_none() {
-                credit.cover(state.window.long_transfers(), UPLOAD_BYTES);
+                credit.cover(state.window.long_transfers(), PACK_BYTES_TARGET);
             }
         });
     }

@@ -2,7 +2,7 @@
 //!
 //! Waves are collected into plans, whose chunks are downloaded by pack. One plan is made while another is written.
 //!
-//! Invariant: waves are written in the order of the walk. At most [`BATCHES_IN_FLIGHT`] of them are being decrypted,
+//! Invariant: waves are written in the order of the walk. At most [`batches_in_flight`] of them are being decrypted,
 //! one waits and one is written, which bounds the plaintext in memory.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::{
     context::Context,
     error::RepoError,
     progress::Progress,
-    view::downloads::{BATCHES_IN_FLIGHT, Delivery, Downloads, PLAN_BYTES_MAX},
+    view::downloads::{Delivery, Downloads, PLAN_BYTES_MAX, batches_in_flight},
 };
 
 /// The job's memory divided by that of one plan.
@@ -94,7 +94,10 @@ impl Pipeline {
     ) -> Result<(Target, Flusher), RepoError> {
         let planned = stream::poll_fn(|context| plans.poll_recv(context)).flat_map(stream::iter);
         let admitted = planned.then(|(wave, delivery)| async { (self.admit(wave).await, delivery) });
-        let mut loads = admitted.map(|(wave, delivery)| self.load(wave, delivery)).buffered(BATCHES_IN_FLIGHT).boxed();
+        let mut loads = admitted
+            .map(|(wave, delivery)| self.load(wave, delivery))
+            .buffered(batches_in_flight(&self.context))
+            .boxed();
 
         let mut flusher = Flusher::default();
         let mut next = loads.try_next().await?;

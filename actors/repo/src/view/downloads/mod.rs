@@ -44,12 +44,16 @@ use crate::{
 
 /// The plaintext of one batch, which is decrypted on one core.
 pub const BATCH_BYTES: usize = 4 << 20;
-/// The batches that should be loaded at the same time, so that decryption keeps up with the link.
-pub const BATCHES_IN_FLIGHT: usize = 4;
 /// The plaintext of one plan. Two plans overlap, and at worst each spools that much.
 pub const PLAN_BYTES_MAX: usize = 1 << 30;
 /// The part of a job's memory that is not for responses, but for decrypted batches, plans and spools.
 const OTHER_BYTES: usize = 64 << 20;
+
+/// The batches to load at the same time, so that decryption keeps up with the link. More than the cores can decrypt would
+/// only take memory.
+pub fn batches_in_flight(context: &Context) -> usize {
+    context.cores().clamp(2, 4)
+}
 
 /// The planned downloads of one job. Dropping it ends them.
 pub struct Downloads {
@@ -80,7 +84,7 @@ impl Downloads {
     pub fn new(view: &View, transfers: Option<usize>, memory_bytes: usize) -> Self {
         let context = view.context.clone();
         let window = Window::new(transfers, context.cores(), context.objects.retries());
-        let credit = Credit::new(NEAR_BYTES + 2 * RANGE_BYTES_MAX, context.memory_budget(memory_bytes) - OTHER_BYTES);
+        let credit = Credit::new(NEAR_BYTES + RANGE_BYTES_MAX, context.memory_budget(memory_bytes) - OTHER_BYTES);
         let unreported_bytes = Arc::<AtomicU64>::default();
         let (sender, plans) = mpsc::channel(1);
         let mut queue = JoinSet::new();
