@@ -75,10 +75,11 @@ fn missing_files_and_headings_are_found() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let linked = links(&read(&root().join("README.md")));
-    for file in markdown_files().iter().filter(|file| file.starts_with(root().join("docs"))) {
-        let page = file.strip_prefix(root()).unwrap().to_str().unwrap();
-        assert!(linked.iter().any(|link| link == page), "README.md has no link to {page}");
+fn the_contents_link_to_every_page() {
+    let docs = root().join("docs");
+    let linked = links(&read(&docs.join("SUMMARY.md")));
+    for file in markdown_files().iter().filter(|file| file.starts_with(&docs)) {
+        let page = file.strip_prefix(&docs).unwrap().to_str().unwrap();
+        assert!(linked.iter().any(|link| link == page), "docs/SUMMARY.md has no link to {page}");
     }
 }
