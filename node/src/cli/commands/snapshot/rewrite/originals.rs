@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use actors_client::RewritePlan;
 use control::retention::{Reason, is_expired};
 use node_admin::client::holds::is_held;
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{command, error::CliError, session::OperatorSession};
 use protocol::{
     failure::Code,
     ids::{ClientId, LeaseId, SnapshotId},
@@ -65,7 +65,7 @@ pub fn expired_among<'a>(marks: impl Iterator<Item = (&'a SnapshotRecord, Option
 
 /// The command with which an admin lets retention apply to the replacements. Without --yes it is a preview.
 pub fn acceptance_command(client: ClientId) -> String {
-    format!("nuthatch snapshot retention {} --accept-imports", client.short())
+    command!("nuthatch snapshot retention {} --accept-imports", client.short()).as_written().line()
 }
 
 /// The commands with which an admin does the same as [`forget`].
@@ -73,12 +73,17 @@ pub fn commands(plan: &RewritePlan, expired: &[SnapshotRecord]) -> Vec<String> {
     let Some(Steps { client, pin, unpin, expired, forget }) = Steps::of(plan, expired) else { return Vec::new() };
     let forget = [expired, forget].concat();
     let mut commands = Vec::new();
-    for (verb, ids, end) in [("pin", pin, ""), ("unpin", unpin, ""), ("forget", forget, " --yes")] {
-        if !ids.is_empty() {
-            let ids: Vec<String> = ids.iter().map(|id| id.short()).collect();
-            commands.push(format!("nuthatch snapshot {verb} --client {} {}{end}", client.short(), ids.join(" ")));
-        }
+    let short = |ids: &[SnapshotId]| ids.iter().map(|id| id.short()).collect::<Vec<_>>();
+    if !pin.is_empty() {
+        commands.push(command!("nuthatch snapshot pin --client {}", client.short()).args(&short(&pin)));
     }
+    if !unpin.is_empty() {
+        commands.push(command!("nuthatch snapshot unpin --client {}", client.short()).args(&short(&unpin)));
+    }
+    let forget = command!("nuthatch snapshot forget --client {}", client.short()).args(&short(&forget));
+    commands.push(forget.words("--yes"));
+
+    let mut commands: Vec<String> = commands.into_iter().map(|command| command.as_written().line()).collect();
     if !plan.pairs().is_empty() {
         commands.push(acceptance_command(client));
     }
@@ -129,17 +134,14 @@ fn require_unused(review: &SnapshotReview, originals: &[SnapshotId]) -> Result<(
     for original in review.snapshots.items.iter().filter(|it| originals.contains(&it.record.id)) {
         let id = original.record.id.short();
         if is_held(original) {
-            let client = original.record.client.short();
-            return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten")).hint(
-                format!(
-                    "If the later backups are right, run `nuthatch snapshot release-holds {client} --yes`, and \
-                 then this command again."
-                ),
-            ));
+            let release = command!("nuthatch snapshot release-holds {} --yes", original.record.client.short());
+            return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten"))
+                .hint(format!("If the later backups are right, run {release}, and then this command again.")));
         }
         if Reason::Shared.keeps(original) {
+            let end = command!("nuthatch share end");
             return Err(CliError::invalid(format!("snapshot {id} is shared, so no snapshot was forgotten"))
-                .hint("End the share on its machine with `nuthatch share end`, and run this command again."));
+                .hint(format!("End the share on its machine with {end}, and run this command again.")));
         }
         if Reason::Recovering.keeps(original) {
             return Err(CliError::invalid(format!(
