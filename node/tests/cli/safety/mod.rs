@@ -13,5 +13,6 @@ pub mod remotes;
 pub mod restic_retention;
 pub mod retention;
 pub mod rewrite;
+mod rewrite_refusals;
 pub mod snapshot_sharing;
 pub mod threat_model;
