@@ -160,7 +160,7 @@ impl Typed {
         self.0.iter().flatten().copied().collect()
     }
 
-    /// The kit, if all of it is there.
+    /// Decodes the typed words into a kit. Fails if a word is missing or the checksum is wrong.
     pub fn whole(&self) -> Result<KitWords, WordsError> {
         let words = self.words();
         if words.len() < WORDS {
@@ -180,14 +180,16 @@ impl Typed {
 /// The word in the list that `typed` equals or abbreviates.
 pub fn known(typed: &str) -> Option<&'static str> {
     let typed = Zeroizing::new(typed.to_lowercase());
-    let mut begun = Language::English.words_by_prefix_iter(&typed);
-    match (begun.next(), begun.next()) {
+    let mut candidates = Language::English.words_by_prefix_iter(&typed);
+    match (candidates.next(), candidates.next()) {
         (Some(first), _) if first == typed.as_str() => Some(first),
         (Some(only), None) if typed.len() >= LETTERS_MIN => Some(only),
         _ => None,
     }
 }
 
+/// The word in the list that `typed` equals or abbreviates. The error suggests the closest word, if one is within
+/// `TYPOS_MAX` edits.
 fn known_or_like(position: usize, typed: &str) -> Result<&'static str, WordsError> {
     known(typed).ok_or_else(|| {
         let word = typed.to_lowercase();

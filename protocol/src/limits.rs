@@ -172,7 +172,7 @@ pub const STREAMS_PER_UNAUTHENTICATED_MAX: u32 = 8;
 pub const REQUEST_BYTES_MAX: usize = 128 << 10;
 /// Receive window for clients and unauthenticated peers, in bytes: eight of their largest requests.
 pub const WINDOW_BYTES_MIN: u32 = 1 << 20;
-/// The same between orchestrators, and for replies: two frames.
+/// Receive window between orchestrators, and for replies, in bytes: two frames.
 pub const WINDOW_BYTES_MAX: u32 = 8 << 20;
 /// Connections that one orchestrator keeps: a fleet of 100,000 when it is the last one up.
 pub const CONNECTIONS_MAX: usize = 120_000;
@@ -195,8 +195,7 @@ pub const KNOCKS_BYTES_MAX: u64 = 4 << 20;
 pub const XATTRS_BYTES_MAX: usize = 128 << 10;
 /// Largest range whose hashes are listed instead of split: about twice the size of its sixteen parts' fingerprints.
 pub const RANGE_HASHES_MAX: usize = 32;
-/// Ranges in one call of reconciliation: what is told of each has at most 1 KiB, so
-/// that an answer is far below a frame.
+/// Ranges in one call of reconciliation. The answer about each has at most 1 KiB, so all fit well into a frame.
 pub const PROBES_MAX: usize = 1024;
 /// Calls of one reconciliation: enough for two sets of a million records that have
 /// none in common, and an end for a peer whose answers never agree.
@@ -211,7 +210,7 @@ pub const SUSPECT_OBJECTS_MAX: usize = 16_384;
 pub const INCOMPLETE_SNAPSHOTS_MAX: usize = 1000;
 /// Objects marked suspect or cleared at once. If the suspect set cannot take this many, losses may be unrecorded.
 pub const SUSPECTS_AT_ONCE: usize = 1024;
-/// Objects in one report of damage: each is read whole by the orchestrator that is told.
+/// Objects in one report of damage: the orchestrator that receives it reads each in full.
 pub const REPORT_OBJECTS_MAX: usize = 16;
 /// Own segments that one publication replaces: with the names of what it publishes, it
 /// stays far below an entry of the log.
@@ -284,8 +283,8 @@ pub const AUDIT_ENTRIES_MAX: usize = 4096;
 /// The longest record that the audit trail keeps whole, in bytes; of others, the hash. A
 /// keyset of five orchestrators and ten admins fits.
 pub const AUDIT_RECORD_BYTES_MAX: usize = 2048;
-/// The same for a storage's record, from cluster version 9: five locations with a CA certificate each fit. Only admins
-/// sign such records, and rarely.
+/// The longest storage record that the audit trail keeps whole from cluster version 9, in bytes: five locations with a
+/// CA certificate each fit. Only admins sign such records, and rarely.
 pub const AUDIT_STORAGE_BYTES_MAX: usize = 12 << 10;
 /// Acts that wait on one orchestrator to be entered into the audit trail: as many as can be
 /// submitted at once, four times.

@@ -65,7 +65,8 @@ impl FromStr for RecoveryToken {
     }
 }
 
-/// The value that takes the place of an enrollment secret.
+/// Derives the value that replaces an enrollment secret for a recovery token. It depends on the domain's first secret,
+/// so only a holder of a key ring can compute it, and on the terms, so that they cannot be altered.
 fn members_secret(recovery: &RecoveryTerms, secrets: &Welcome) -> Result<Zeroizing<[u8; 32]>, DecodeError> {
     let first = secrets.generations.first().ok_or_else(|| malformed("the domain's first secret is missing"))?;
     let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 recovery welcome");

@@ -66,7 +66,7 @@ impl ShareToken {
         Zeroizing::new(blake3::derive_key("nuthatch v2 share tls key", &self.0.secret))
     }
 
-    /// The public half.
+    /// The guest's public TLS key, which identifies the share.
     pub fn guest(&self) -> PublicKey {
         Signer::from_seed(&self.tls_seed()).public()
     }

@@ -63,8 +63,8 @@ impl fmt::Display for FileTime {
     }
 }
 
-/// The proleptic Gregorian date of seconds since 1970, after Howard Hinnant's
-/// `civil_from_days`.
+/// Writes seconds since 1970 as a UTC date and time in the proleptic Gregorian calendar. The arithmetic is Howard
+/// Hinnant's `civil_from_days`: an era has 400 years, and a year starts in March.
 fn civil(secs: i64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let days = secs.div_euclid(86_400);
     let rest = secs.rem_euclid(86_400);

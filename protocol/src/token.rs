@@ -53,7 +53,7 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    /// A token of these random bits.
+    /// Creates a token from a random secret.
     pub fn new(secret: [u8; 32], root: PublicKey, keyset_floor: u64, addresses: Vec<String>) -> Self {
         Self { secret, root, keyset_floor, addresses, later_root: None }
     }
@@ -108,6 +108,7 @@ impl Token {
         }
     }
 
+    /// Decodes the text form of a token. Version 2 also holds the root key after a rotation.
     pub(crate) fn read(kind: Text, text: &str) -> Result<Self, TextError> {
         let (mut token, later_root): (Self, _) = match kind.open(text)? {
             (1, body) => (kind.decode(&body)?, None),

@@ -102,7 +102,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     Ok(Exit::Success)
 }
 
-/// Whether to serve the page "My backups". The menu entry gets it also if the user administers a cluster.
+/// Whether to serve the page "My backups". That is the fallback on a machine with an agent if the user has no cluster
+/// or client directory. With `--open`, as from the menu entry, either of the two conditions is enough.
 fn is_for_user(args: &Args) -> bool {
     if args.home.home.is_some() || args.data.data_dir.is_some() {
         return false;

@@ -196,6 +196,7 @@ impl Page {
         self.access() != Access::Viewer
     }
 
+    /// Whether the server has the fleet pages, and its role may see more than an owner's own machine.
     pub(super) fn sees_cluster(&self) -> bool {
         self.site.cluster.is_some() && self.access() != Access::Owner
     }
@@ -243,6 +244,7 @@ impl Page {
         self.redirect(path, Notice::new(text, command))
     }
 
+    /// Redirects to `path`, which lacks the site's prefix, and stores the notice for the next page to show.
     pub(super) fn redirect(&self, path: &str, notice: Notice) -> Response {
         *self.session.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(notice);
         Redirect::to(&format!("{}{path}", self.base)).into_response()
@@ -278,7 +280,7 @@ pub(super) struct Prose {
 }
 
 impl Prose {
-    /// A line for a terminal, which may end with a colon and a command.
+    /// Converts a line that was written for a terminal. A `nuthatch` command after a colon is marked as code.
     pub(super) fn of_line(line: &str) -> Self {
         match line.split_once(": nuthatch ") {
             Some((text, arguments)) => Self::new(&format!("{text}: `nuthatch {arguments}`")),
@@ -289,6 +291,7 @@ impl Prose {
     pub(super) fn new(text: &str) -> Self {
         let text = node_session::advice::render_for_fleet(text.trim());
         let text = node_host::text::printable(&text);
+        // The pieces alternate between plain text and code.
         let pieces: Vec<&str> = text.split('`').collect();
         let part = |pair: &[&str]| (pair[0].to_owned(), pair.get(1).copied().unwrap_or_default().to_owned());
         Self { parts: pieces.chunks(2).map(part).collect() }

@@ -146,6 +146,7 @@ pub(super) fn cookies(headers: &HeaderMap, name: &str) -> Vec<String> {
     values.map(str::to_owned).collect()
 }
 
+/// A header's value, or `None` if it is absent. A value that is not visible ASCII reads as empty.
 pub(super) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
@@ -197,6 +198,8 @@ pub(super) fn finish(admitted: Result<Response, PageError>) -> Response {
     response
 }
 
+/// Checks the source of a request, and then serves an asset, redeems a one-time link, or runs a page for a valid
+/// session.
 async fn admit(gate: &Gate, request: Request, next: Next) -> Result<Response, PageError> {
     check_source(request.method(), request.headers())?;
     let path = request.uri().path().to_owned();

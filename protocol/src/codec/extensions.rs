@@ -40,7 +40,7 @@ impl<'de> Deserialize<'de> for Extensions {
 }
 
 impl Extensions {
-    /// Refuses critical extensions that are not among the `known`.
+    /// Fails if a critical (odd) tag is not in `known`. `what` names the value in the error.
     pub fn understood(&self, what: &'static str, known: &[u32]) -> Result<(), DecodeError> {
         match self.0.iter().find(|extension| extension.tag % 2 == 1 && !known.contains(&extension.tag)) {
             None => Ok(()),

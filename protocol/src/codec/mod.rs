@@ -1,4 +1,4 @@
-//! Strict postcard: the whole input is read or it is refused.
+//! Strict postcard: input is refused unless all of it decodes.
 //!
 //! Invariant: bytes that decode are never re-encoded to be verified. postcard's
 //! varints are not canonical, so signatures cover the bytes as they came.

@@ -30,7 +30,7 @@ pub enum Side {
 }
 
 impl AdoptionCode {
-    /// The code of these random bytes.
+    /// Creates a code from random bytes.
     pub fn new(random: [u8; LEN]) -> Self {
         Self(random)
     }

@@ -103,7 +103,8 @@ fn derived(key: &MessageKey) -> ([u8; 32], [u8; 32]) {
     (keys[0], keys[1])
 }
 
-/// Begins a chunk with this codec; its data follows.
+/// Starts a chunk at the end of `buffer`: a placeholder for the nonce, and the codec byte. The caller appends the data,
+/// and then calls `seal`.
 pub fn begin(buffer: &mut Vec<u8>, codec: PayloadCodec, data_len: usize) {
     buffer.reserve(data_len + OVERHEAD);
     buffer.extend_from_slice(&[0; NONCE_LEN]);
@@ -113,10 +114,10 @@ pub fn begin(buffer: &mut Vec<u8>, codec: PayloadCodec, data_len: usize) {
 /// Encrypts the chunk in `buffer[start..]` in place, and returns its id.
 pub fn seal(cipher: Cipher, key: &MessageKey, buffer: &mut Vec<u8>, start: usize) -> ChunkId {
     let (cipher_key, nonce_key) = derived(key);
-    let (room, payload) = buffer[start..].split_at_mut(NONCE_LEN);
+    let (nonce_field, payload) = buffer[start..].split_at_mut(NONCE_LEN);
     let mut nonce = [0; NONCE_LEN];
     nonce.copy_from_slice(&blake3::keyed_hash(&nonce_key, payload).as_bytes()[..NONCE_LEN]);
-    room.copy_from_slice(&nonce);
+    nonce_field.copy_from_slice(&nonce);
     let tag = cipher.seal(&cipher_key, nonce, payload);
     buffer.extend_from_slice(&tag);
     id_of(&buffer[start..])

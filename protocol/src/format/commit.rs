@@ -155,13 +155,14 @@ impl CommitBody {
     /// The extension, empty, of a backup whose `FileCounts` leave out the files that only a rotation has made new.
     const COUNTS_ACROSS_ROTATIONS: u32 = 8;
 
-    /// Whether the count of encrypted files holds after a rotation too. Clients before 0.6.0 count a file with the same
-    /// content again.
+    /// Whether the `FileCounts` leave out the files that only a key rotation has made new. Clients before 0.6.0 count
+    /// such a file again, although its content is the same.
     pub fn counts_across_rotations(&self) -> bool {
         self.more.get(Self::COUNTS_ACROSS_ROTATIONS).is_some()
     }
 
-    /// The same commit with that statement, if it is to be made.
+    /// Marks the commit, if `is_stated`, as one whose `FileCounts` leave out files that only a key rotation has made
+    /// new.
     pub fn with_counts_across_rotations(mut self, is_stated: bool) -> Self {
         if is_stated {
             self.more.set(Self::COUNTS_ACROSS_ROTATIONS, &());
@@ -172,12 +173,12 @@ impl CommitBody {
     /// The extension that holds an `Excluded`.
     const EXCLUDED: u32 = 10;
 
-    /// The part of its predecessor that the policy newly excludes, by the client's word.
+    /// The part of the previous snapshot that the policy newly excludes, as the client reports it.
     pub fn excluded(&self) -> Option<Excluded> {
         self.more.read(MAGIC.name, Self::EXCLUDED).ok().flatten()
     }
 
-    /// The same commit with that part, if there is one.
+    /// Records the part of the previous snapshot that the policy newly excludes, if there is one.
     pub fn with_excluded(mut self, excluded: Option<&Excluded>) -> Self {
         if let Some(excluded) = excluded {
             self.more.set(Self::EXCLUDED, excluded);

@@ -94,6 +94,7 @@ impl Item for Piece {
     }
 }
 
+/// Converts a piece to its stored form, in which a position in the node's chunk lists replaces the chunk id.
 fn positioned(piece: Piece, positions: &mut ChunkPositions) -> Piece<PositionedRef> {
     let Ok(stored) = piece.map(&mut |reference, is_node| Ok::<_, Infallible>(positions.positioned(reference, is_node)));
     stored

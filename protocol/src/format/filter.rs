@@ -38,6 +38,7 @@ impl Filter {
     }
 }
 
+/// The positions of the bits that stand for `id` in a filter of `bytes` bytes.
 fn probes(id: &ChunkId, bytes: usize) -> impl Iterator<Item = usize> {
     let bits = bytes as u64 * 8;
     let (words, _) = id.0.as_chunks::<4>();

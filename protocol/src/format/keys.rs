@@ -75,7 +75,8 @@ impl IndexKeys {
         }
     }
 
-    /// Selects the key of `generation`, or else the last one before it, for encrypting new objects.
+    /// Makes `newest` return the key of `generation`, or else the last one before it, so that new objects are encrypted
+    /// with that key. All keys stay available for decryption.
     pub fn sealing_for(mut self, generation: u32) -> Self {
         if self.newest.number > Self::number_of(generation)
             && let Some(named) = self.older.iter_mut().rfind(|key| key.number <= Self::number_of(generation))
@@ -95,7 +96,7 @@ impl IndexKeys {
         [&self.newest].into_iter().chain(self.older.iter().rev())
     }
 
-    /// The key of this number, to open `what`.
+    /// The key with this number. `what` names the object to decrypt, for the error if the key is missing.
     pub fn get(&self, what: &'static str, number: u32) -> Result<&IndexKey, DecodeError> {
         self.iter().find(|key| key.number == number).ok_or(DecodeError::MissingKey { what, number })
     }

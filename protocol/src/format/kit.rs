@@ -207,7 +207,7 @@ impl Kit {
         Self(secret)
     }
 
-    /// The seed that it was made from, if it was made from one.
+    /// The seed of the kit, or `None` if its secret is not a seed followed by zeros.
     pub fn seed(&self) -> Option<[u8; SEED_LEN]> {
         let (seed, rest) = self.0.split_first_chunk()?;
         rest.iter().all(|byte| *byte == 0).then_some(*seed)
@@ -288,7 +288,7 @@ impl KeyCertificate {
         key_certificate.more.understood(KEY_CERTIFICATE, &[EARLIER]).map(|()| key_certificate)
     }
 
-    /// Whether a kit has signed it, or has handed over to the one that has.
+    /// Whether the certificate names `kit`, or `kit` has signed the handover to the kit that it names.
     pub fn follows(&self, kit: &KitKeys) -> bool {
         self.kit == *kit || self.is_handed_over_by(&kit.signing)
     }
@@ -306,6 +306,7 @@ impl KeyCertificate {
         Self { number: self.number.saturating_add(1), commit, kit, more, ..*self }
     }
 
+    /// The bytes that the previous kit, or a recovery token, signs to hand the client over to this certificate's kit.
     fn handover(&self) -> Vec<u8> {
         codec::encode(&(self.client, self.number, self.kit))
     }

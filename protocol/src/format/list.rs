@@ -50,7 +50,8 @@ impl<T: Item> ListBuilder<T> {
         self.levels.iter().flatten().filter_map(Item::reference)
     }
 
-    /// Adds the next item; `seal` makes a chunk of a node.
+    /// Adds the next item. For each node that this completes, `seal` turns the node into a chunk, whose reference is
+    /// added one level up.
     pub fn push<E>(&mut self, item: T, seal: &mut dyn FnMut(Node) -> Result<ChunkRef, E>) -> Result<(), E> {
         let mut carry = item;
         for level in 0.. {
@@ -73,14 +74,14 @@ impl<T: Item> ListBuilder<T> {
     pub fn finish<E>(mut self, seal: &mut dyn FnMut(Node) -> Result<ChunkRef, E>) -> Result<Vec<T>, E> {
         let mut level = 0;
         loop {
-            let top = level + 1 >= self.levels.len();
+            let is_top = level + 1 >= self.levels.len();
             let items = self.levels.get_mut(level).map(std::mem::take).unwrap_or_default();
-            if top && items.len() <= SHORT_MAX {
+            if is_top && items.len() <= SHORT_MAX {
                 return Ok(items);
             }
             if !items.is_empty() {
                 let above = T::above(&items, seal(T::node(&items))?);
-                if top {
+                if is_top {
                     self.levels.push(Vec::new());
                 }
                 self.levels[level + 1].push(above);
@@ -90,13 +91,14 @@ impl<T: Item> ListBuilder<T> {
     }
 }
 
+/// Whether a node of `len` items ends after `last`: at `NODE_MAX`, or from `NODE_MIN` on at a content-defined boundary.
 fn ends_node<T: Item>(len: usize, last: &T) -> bool {
     // An item without a reference, such as a hole, is never a content-defined boundary.
-    let says_so = last.reference().is_some_and(|(reference, _)| {
+    let is_boundary = last.reference().is_some_and(|(reference, _)| {
         let [a, b, c, d, ..] = reference.key.0;
         u32::from_le_bytes([a, b, c, d]) & NODE_MASK == 0
     });
-    len >= NODE_MAX || len >= NODE_MIN && says_so
+    len >= NODE_MAX || len >= NODE_MIN && is_boundary
 }
 
 /// Refuses a node that is empty or has too many items.

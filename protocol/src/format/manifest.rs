@@ -249,7 +249,7 @@ impl Manifest {
         self.more.read(WHAT, EXCLUDED_TAG).ok().flatten().unwrap_or_default()
     }
 
-    /// Records those files.
+    /// Records the files that changes of the policy have taken out of the series, unless there are none.
     pub fn set_excluded_files(&mut self, excluded: ExcludedFiles) {
         if excluded != ExcludedFiles::default() {
             self.more.set(EXCLUDED_TAG, &excluded);
@@ -261,7 +261,7 @@ impl Manifest {
         self.more.read(WHAT, ORIGINAL_TAG).ok().flatten()
     }
 
-    /// Records that snapshot.
+    /// Records the snapshot that this rewritten one replaces.
     pub fn set_original(&mut self, original: Original) {
         self.more.set(ORIGINAL_TAG, &original);
     }

@@ -153,6 +153,7 @@ impl<'a> Finder<'a> {
         let PositionedRef { position, key, len, under } = stored;
         let position = position as usize;
         let list = if is_node { &self.needs.nodes } else { &self.needs.chunks };
+        // `met` counts the distinct chunks of this list so far. A reference repeats one of them, or is the next.
         let met = &mut self.met[usize::from(is_node)];
         let id = list.get(position).filter(|_| position <= *met);
         *met += usize::from(position == *met);
@@ -235,6 +236,7 @@ impl NodeKeys {
     /// Decrypts a node into its needs, codec and encoded body. The caller must then call [`NodeKeys::check`].
     pub fn open(&self, sealed: &[u8], reference: &ChunkRef) -> Result<(Needs, PayloadCodec, Vec<u8>), DecodeError> {
         let opened = open(sealed, reference)?;
+        // The node must begin with its listing key under the keeper key, or that key could not read its needs.
         if sealed.starts_with(&siv::seal(&self.keeper.0, b"", &derived(&reference.key).0)) {
             Ok(opened)
         } else {

@@ -155,6 +155,7 @@ impl Manifest {
         }
     }
 
+    /// The code of the system on which the backup ran, and its counts. A backup on Linux records neither.
     fn origin(&self) -> Option<(u8, NotStored)> {
         self.more.read("origin", ORIGIN_TAG).ok().flatten()
     }

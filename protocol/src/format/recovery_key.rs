@@ -110,6 +110,8 @@ impl Unlocker {
         self.open(commit, &sealed).ok_or(Locked::Forged)
     }
 
+    /// Decrypts a stored key, and with it the key ring of the commit. Returns `None` if either fails, or if the words
+    /// have not vouched for that ring.
     fn open(&self, commit: &CommitBody, sealed: &EncryptedBox) -> Option<Unlocked> {
         let plaintext = self.secret.open(sealed, &info(&commit.key_certificate)).ok()?;
         let StoredKey { key, name } = codec::decode("stored key", &plaintext).ok()?;
@@ -124,6 +126,7 @@ impl Unlocker {
         Some(Unlocked { name, origin: Hash::of(&first.secret), ring: OpenRing { ring: wrapped, key } })
     }
 
+    /// Whether the `Binding` in the ring's domain record is this recovery key's MAC of the ring's first secret.
     fn vouches_for(&self, ring: &Ring) -> bool {
         let claimed = ring.domain.unverified_escrow().and_then(|escrow| escrow.binding());
         claimed.is_some() && claimed == self.binding_key.bind(&ring.domain.id, &ring.generations)

@@ -337,6 +337,7 @@ impl NodeBuilder {
         let start = self.body.len();
         codec::append(&stored, &mut self.body);
         let len = self.body.len();
+        // An entry is a boundary with a probability of its size divided by `NODE_BYTES_MORE`.
         let ends_here = || draw(&stored.name.0) * NODE_BYTES_MORE < ((len - start) as u64) << 32;
         if len >= NODE_BYTES_MAX || len >= NODE_BYTES_MIN && ends_here() { self.finish() } else { None }
     }
@@ -392,7 +393,7 @@ fn decode_branches(node: &Node, body: &[u8]) -> Result<Vec<Branch>, DecodeError>
     check_branches(&branches, usize::MAX).map(|()| branches)
 }
 
-/// At least one entry, names strictly ascending.
+/// Decodes and validates the entries of a node. Their names must strictly ascend.
 fn decode_entries(node: &Node, mut rest: &[u8]) -> Result<Vec<Entry>, DecodeError> {
     let mut finder = Finder::new(&node.needs);
     let mut entries: Vec<Entry> = Vec::new();

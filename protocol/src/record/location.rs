@@ -97,7 +97,7 @@ impl LocationSettings {
         self.more.read("location", Self::REMOTE).ok().flatten()
     }
 
-    /// The same settings for this remote, or for a location that is none.
+    /// Sets or clears the address of the remote that holds the objects.
     pub fn with_remote(mut self, address: Option<String>) -> Self {
         match address {
             Some(address) => self.more.set(Self::REMOTE, &address),
@@ -116,7 +116,7 @@ impl LocationSettings {
         self.more.get(Self::WRITE_CACHE).is_some()
     }
 
-    /// The same settings with or without that mark.
+    /// Sets whether the storage may confirm objects that only a cache on the server holds.
     pub fn with_write_cache(mut self, has_write_cache: bool) -> Self {
         if has_write_cache {
             self.more.set(Self::WRITE_CACHE, &true);
@@ -164,6 +164,8 @@ impl Location {
 }
 
 impl Storage {
+    /// The record's `Locations`. A record without that extension has only its primary, in slot 0 and under the
+    /// storage's name.
     fn extension(&self) -> Locations {
         let stored = self.more.read("storage", LOCATIONS).ok().flatten();
         stored.unwrap_or_else(|| Locations { name: self.name.clone(), ..Locations::default() })

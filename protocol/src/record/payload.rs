@@ -161,6 +161,8 @@ impl Payload {
         }
     }
 
+    /// Decodes a body as the type that its subject implies, and checks that it names that subject. An unknown subject
+    /// or critical extension yields `Unknown`.
     fn known(subject: Subject, body: &[u8]) -> Result<Self, DecodeError> {
         let payload = match subject {
             Subject::Keyset => Self::Keyset(read(body)?),

@@ -38,11 +38,11 @@ pub enum Role {
 impl Person {
     /// Whether the person may give an order to the selected clients at `now`.
     pub fn may_order(&self, to: &Selector, now: UnixMillis) -> bool {
-        let is_meant = match self.role {
+        let role_allows = match self.role {
             Some(Role::Operator) => true,
             Some(Role::Owner(client)) => *to == Selector::Client(client),
             Some(Role::Viewer) | None => false,
         };
-        is_meant && now < self.expires
+        role_allows && now < self.expires
     }
 }

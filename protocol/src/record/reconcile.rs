@@ -39,8 +39,8 @@ impl Prefix {
 
     /// The subrange with one more digit, or `None` at the maximum length.
     pub fn child(self, digit: usize) -> Option<Self> {
-        let is_one = digit < FANOUT && self.digits < Self::DIGITS_MAX;
-        is_one.then(|| Self { digits: self.digits + 1, value: self.value << 4 | digit as u64 })
+        let has_child = digit < FANOUT && self.digits < Self::DIGITS_MAX;
+        has_child.then(|| Self { digits: self.digits + 1, value: self.value << 4 | digit as u64 })
     }
 
     /// The sixteen subranges in order, or none at the maximum length.
@@ -98,12 +98,13 @@ pub fn fingerprint_of_hashes<'a>(hashes: impl IntoIterator<Item = &'a Hash>) -> 
     fingerprint(0, hashes)
 }
 
-/// The fingerprint of a range with more, from those of its sixteen parts, in order.
+/// The fingerprint of a range that has too many hashes to list, from the fingerprints of its sixteen subranges in
+/// order.
 pub fn fingerprint_of_parts<'a>(parts: impl IntoIterator<Item = &'a Hash>) -> Hash {
     fingerprint(1, parts)
 }
 
-/// The first byte keeps a list of hashes and a list of fingerprints apart.
+/// Hashes a list. The leading byte `kind` distinguishes a list of hashes from a list of fingerprints.
 fn fingerprint<'a>(kind: u8, hashes: impl IntoIterator<Item = &'a Hash>) -> Hash {
     // At most sixteen or thirty-two hashes: one call of BLAKE3 is quicker than many.
     let mut bytes = Vec::with_capacity(1 + limits::RANGE_HASHES_MAX * Hash::LEN);

@@ -35,8 +35,8 @@ impl Keyset {
     /// Appends a link by which `next` replaces `root` as the root key.
     pub fn follow_root(&mut self, cluster: ClusterId, root: &Signer, next: PublicKey) -> Result<(), DecodeError> {
         let mut line = self.line()?;
-        let word = NextRoot { cluster, key: next, more: Extensions::default() };
-        line.push(Signed::new(root, sign::NEXT_ROOT, codec::encode(&word)));
+        let link = NextRoot { cluster, key: next, more: Extensions::default() };
+        line.push(Signed::new(root, sign::NEXT_ROOT, codec::encode(&link)));
         self.more.set(LINE, &line);
         self.line().map(drop)
     }
@@ -47,6 +47,8 @@ impl Keyset {
         codec::decode::<NextRoot>(WHAT, &last.body).ok().map(|next| next.key)
     }
 
+    /// Decodes the signed links of the chain of root keys, without verifying them. The chain is empty if the root key
+    /// was never rotated.
     fn line(&self) -> Result<Vec<Signed>, DecodeError> {
         let line: Vec<Signed> = self.more.read(WHAT, LINE)?.unwrap_or_default();
         if line.len() < limits::ROOTS_MAX {
@@ -77,11 +79,11 @@ impl Record {
         let Payload::Keyset(keyset) = self.payload() else { return None };
         let line = keyset.line().ok()?;
         let mut roots = vec![line.first().map_or(*self.author(), |first| first.author)];
-        for word in &line {
-            let next: NextRoot = word.open(WHAT, sign::NEXT_ROOT).ok()?;
+        for link in &line {
+            let next: NextRoot = link.open(WHAT, sign::NEXT_ROOT).ok()?;
             next.more.understood(WHAT, &[]).ok()?;
             // A repeated key would let two keysets supersede each other in a cycle.
-            if roots.last() != Some(&word.author) || next.cluster != self.head.cluster || roots.contains(&next.key) {
+            if roots.last() != Some(&link.author) || next.cluster != self.head.cluster || roots.contains(&next.key) {
                 return None;
             }
             roots.push(next.key);

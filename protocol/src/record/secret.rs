@@ -133,7 +133,7 @@ impl SecretId {
         bytes
     }
 
-    /// None if it is a secret that only later programs know.
+    /// Reverses `to_bytes`. Returns `None` for a kind of secret that only later programs know.
     pub(super) fn from_bytes([what, id @ ..]: [u8; 17]) -> Option<Self> {
         match what {
             1 => Some(Self::StorageMinting(RepositoryId(id))),

@@ -93,7 +93,7 @@ pub struct SubjectId {
 }
 
 impl SubjectId {
-    /// None if it is too long.
+    /// Returns `None` if the id is longer than `limits::SUBJECT_BYTES_MAX`.
     pub fn new(id: &[u8]) -> Option<Self> {
         let mut bytes = [0; limits::SUBJECT_BYTES_MAX];
         bytes.get_mut(..id.len())?.copy_from_slice(id);

@@ -394,7 +394,8 @@ impl Command {
         }
     }
 
-    /// The lowest cluster version that allows this command.
+    /// The lowest cluster version that allows this command. The arms for `ImportItems` go from the highest version
+    /// down, because its newest kind of item decides.
     pub fn level(&self) -> u8 {
         match self {
             Self::Prune { step: PruneStep::Drop { .. }, .. } => cluster_version::FLOORS,

@@ -89,17 +89,18 @@ impl LocationState {
         self.more.read("location state", Self::DAMAGE).ok().flatten()
     }
 
-    /// Replaces it.
+    /// Replaces the record of the copy's damage.
     pub fn set_damage(&mut self, damage: &CopyDamage) {
         self.more.set(Self::DAMAGE, damage);
     }
 
-    /// Its effect, in the answer to `GetCopies`. None from an older program.
+    /// The effect of the copy's damage on its snapshots. Only the answer to `GetCopies` has it, and not from an older
+    /// program.
     pub fn shortfall(&self) -> Option<CopyShortfall> {
         self.more.read("location state", Self::SHORTFALL).ok().flatten()
     }
 
-    /// Adds that to an answer.
+    /// Adds the effect of the copy's damage to an answer.
     pub fn set_shortfall(&mut self, shortfall: &CopyShortfall) {
         self.more.set(Self::SHORTFALL, shortfall);
     }
@@ -109,7 +110,7 @@ impl LocationState {
         self.more.read("location state", Self::RETURNED).ok().flatten()
     }
 
-    /// Replaces them.
+    /// Replaces the record of the unlisted backups that the copy has returned.
     pub fn set_returned_backups(&mut self, backups: &ReturnedBackups) {
         self.more.set(Self::RETURNED, backups);
     }

@@ -207,7 +207,7 @@ impl Charter {
         Signed::new(root, sign::CHARTER, codec::encode(self))
     }
 
-    /// Reads one that this root signed for this cluster.
+    /// Decodes a charter, and checks that `root` has signed it for this cluster.
     pub fn open(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
         let charter: Self = open(Self::WHAT, sign::CHARTER, signed, root)?;
         charter.more.understood(Self::WHAT, &[])?;
@@ -234,7 +234,7 @@ impl TimeCheck {
         Signed::new(root, sign::TIME, codec::encode(self))
     }
 
-    /// Reads one that this root signed for this cluster.
+    /// Decodes a time statement, and checks that `root` has signed it for this cluster.
     pub fn open(signed: &Signed, cluster: &ClusterId, root: &PublicKey) -> Result<Self, DecodeError> {
         let check: Self = open(Self::WHAT, sign::TIME, signed, root)?;
         check.more.understood(Self::WHAT, &[])?;
@@ -242,7 +242,7 @@ impl TimeCheck {
     }
 }
 
-/// Reads what this root signed.
+/// Checks that `root` has signed a message in this context, and decodes its body.
 fn open<T: DeserializeOwned>(
     what: &'static str,
     context: Context,

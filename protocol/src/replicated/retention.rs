@@ -178,7 +178,8 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    /// The losses that are about earlier snapshots, the predecessor first.
+    /// The losses against earlier snapshots, the predecessor first. It leaves out the entries that `add_amount` has
+    /// appended.
     pub fn of_snapshots(&self) -> &[Loss] {
         let count = self.losses.iter().take_while(|loss| loss.base < Measure::WipedChunks.base()).count();
         &self.losses[..count]
@@ -210,6 +211,7 @@ impl Measure {
     /// Every measure.
     pub const ALL: [Self; 2] = [Self::EncryptedFiles, Self::WipedChunks];
 
+    /// The reserved value of `Loss::base` that marks an amount of this measure. No snapshot has such a sequence number.
     fn base(self) -> u64 {
         match self {
             Self::EncryptedFiles => u64::MAX,
@@ -262,7 +264,7 @@ pub struct Excluded {
 }
 
 impl Excluded {
-    /// The rest of a snapshot of this size.
+    /// The part of a predecessor of this size that remains after the excluded data and nodes are subtracted.
     pub fn rest_of(&self, size: TreeSize) -> TreeSize {
         size.minus(self.data).minus(self.nodes)
     }

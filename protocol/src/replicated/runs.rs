@@ -71,7 +71,7 @@ impl ClientReport {
         self.more.read("report", RUNNING_ORDERS).ok().flatten().unwrap_or_default()
     }
 
-    /// The same report, with those orders.
+    /// The same report, with the orders that the client has started and not finished.
     pub fn with_running_orders(mut self, orders: &[OrderId]) -> Self {
         if !orders.is_empty() {
             self.more.set(RUNNING_ORDERS, &orders);

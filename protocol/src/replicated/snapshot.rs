@@ -49,7 +49,7 @@ impl SnapshotRecord {
         self.more.read("snapshot", Self::FINDINGS).ok().flatten().unwrap_or_default()
     }
 
-    /// Records those facts.
+    /// Records the facts that an orchestrator established when it measured the snapshot.
     pub fn set_findings(&mut self, findings: &Findings) {
         self.more.set(Self::FINDINGS, findings);
     }

@@ -95,7 +95,7 @@ impl NodeStatus {
         self.more.read("status", Self::RECORDS_BACKED_UP).ok().flatten()
     }
 
-    /// The same status, which reports that digest.
+    /// The same status, with the digest of the records in this orchestrator's newest ledger backup.
     pub fn with_records_backed_up(mut self, digest: Option<Hash>) -> Self {
         self.more.set(Self::RECORDS_BACKED_UP, &digest);
         self

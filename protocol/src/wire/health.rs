@@ -80,7 +80,7 @@ impl StorageHealth {
         self.more.read("storage health", Self::STANDBY_COPIES).ok().flatten().unwrap_or_default()
     }
 
-    /// The same state with those two facts.
+    /// The same state, with whether the primary is a built-in storage, and the copies that could become the primary.
     pub fn with_redundancy(mut self, is_built_in: bool, standby_copies: &[String]) -> Self {
         self.more.set(Self::IS_BUILT_IN, &is_built_in);
         self.more.set(Self::STANDBY_COPIES, &standby_copies);
@@ -124,7 +124,7 @@ impl StorageSpace {
         self.capacity.saturating_sub(self.free)
     }
 
-    /// The same as a share of the capacity, from 0 to 100.
+    /// The used part as a percentage of the capacity, from 0 to 100.
     pub fn percent_used(&self) -> u64 {
         percent(self.used(), self.capacity)
     }
@@ -135,6 +135,7 @@ impl StorageSpace {
     }
 }
 
+/// `part` as a percentage of `whole`, rounded down and at most 100. It is 100 if `whole` is zero.
 fn percent(part: u64, whole: u64) -> u64 {
     (u128::from(part) * 100).checked_div(whole.into()).map_or(100, |share| share.min(100) as u64)
 }
@@ -151,7 +152,7 @@ impl NodeStatus {
         self.more.read("status", Self::ACKNOWLEDGING).ok().flatten()
     }
 
-    /// The same status with those voters.
+    /// The same status, with the voters that have recently acknowledged this orchestrator's leader.
     pub fn with_acknowledging(mut self, voters: &BTreeSet<u64>) -> Self {
         self.more.set(Self::ACKNOWLEDGING, voters);
         self
@@ -162,7 +163,7 @@ impl NodeStatus {
         self.more.read("status", Self::HAS_ALERT_TARGET).ok().flatten()
     }
 
-    /// The same status with that fact.
+    /// The same status, which says whether any target receives alerts.
     pub fn with_alert_target(mut self, has_any: bool) -> Self {
         self.more.set(Self::HAS_ALERT_TARGET, &has_any);
         self
@@ -205,7 +206,8 @@ impl Health {
         self.more.read("health", Self::NEWEST_COPIED).ok().flatten()
     }
 
-    /// The same health, with that time.
+    /// The same health, with the time of the client's newest snapshot in a copy. The outer `None` means that there are
+    /// no copies.
     pub fn with_newest_copied(mut self, newest: Option<Option<UnixMillis>>) -> Self {
         newest.iter().for_each(|newest| self.more.set(Self::NEWEST_COPIED, newest));
         self

@@ -47,7 +47,7 @@ impl LocationState {
         self.more.read("location state", LOCKS).ok().flatten()
     }
 
-    /// Adds them to an answer.
+    /// Adds the location's locks to the answer to `GetCopies`.
     pub fn set_locks(&mut self, locks: &LockStatus) {
         self.more.set(LOCKS, locks);
     }

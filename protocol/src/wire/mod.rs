@@ -64,6 +64,7 @@ pub struct Envelope {
 /// Decodes a call. An unknown request number gets an error that advises an upgrade.
 pub fn read_call(bytes: &[u8]) -> Result<Envelope, Failure> {
     codec::decode("request", bytes).map_err(|error| {
+        // An envelope begins with the timeout, which the number of the request follows.
         let number = postcard::take_from_bytes::<u32>(bytes)
             .and_then(|(_, rest)| postcard::take_from_bytes::<u32>(rest))
             .map(|(number, _)| number);
@@ -304,12 +305,12 @@ impl<T: Serialize> Page<T> {
         let mut page = Self { items: Vec::new(), more: false };
         let mut bytes_left = limits::PAGE_BYTES_MAX;
         for item in list {
-            let fits = bytes_left.checked_sub(codec::encode(&item).len());
-            if fits.is_none() && !page.items.is_empty() {
+            let left_after = bytes_left.checked_sub(codec::encode(&item).len());
+            if left_after.is_none() && !page.items.is_empty() {
                 page.more = true;
                 break;
             }
-            bytes_left = fits.unwrap_or(0);
+            bytes_left = left_after.unwrap_or(0);
             page.items.push(item);
         }
         page

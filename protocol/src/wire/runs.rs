@@ -76,7 +76,7 @@ impl Health {
         self.more.read("health", RESTORING).ok().flatten()
     }
 
-    /// The same health, with those of the two that are given.
+    /// The same health, with the running backup's speed and the running restore's progress, where they are given.
     pub fn with_progress(mut self, backup_rate: Option<u64>, restoring: Option<RunningRestore>) -> Self {
         set_progress(&mut self.more, backup_rate, restoring);
         self
@@ -94,7 +94,7 @@ impl Status {
         self.more.read("status", RESTORING).ok().flatten()
     }
 
-    /// The same status, with those of the two that are given.
+    /// The same status, with the running backup's speed and the running restore's progress, where they are given.
     pub fn with_progress(mut self, backup_rate: Option<u64>, restoring: Option<RunningRestore>) -> Self {
         set_progress(&mut self.more, backup_rate, restoring);
         self

@@ -95,6 +95,7 @@ impl EnrollServer {
     /// Serves until the user has finished. Fails if the page is left unused before that.
     pub async fn run(self) -> Result<(), CliError> {
         while timeout_at(self.shared.deadline(), self.shared.finished.cancelled()).await.is_err() {
+            // A request during the wait has moved the deadline, so it is read again.
             if self.shared.deadline() <= Instant::now() {
                 return Err(CliError::cancelled("the page was left unused before its last step")
                     .hint("Run the command again to continue."));
@@ -144,6 +145,7 @@ struct FinishedPage {
     machine: Enrolled,
 }
 
+/// The trimmed value of a form field. It is empty if the form lacks the field.
 fn field(body: &[u8], name: &str) -> String {
     let found = form_urlencoded::parse(body).find(|(key, _)| key == name);
     found.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
@@ -176,6 +178,7 @@ async fn show(
     Ok((status, html).into_response())
 }
 
+/// Redirects to the start page, which shows the step that the machine has now reached.
 fn go_on(page: &Page) -> Response {
     Redirect::to(&page.start()).into_response()
 }

@@ -26,7 +26,8 @@ use crate::{
 pub(super) const ROLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Fleet {
-    /// Fails for a service whose plaintext key is an admin's, so that it can act as one only while it is unlocked.
+    /// Asks the cluster for the role of the server's key, and updates `has_one_orchestrator` and `has_admin_key`. Fails
+    /// for a service whose unencrypted key is an admin's: a service may act as an admin only while it is unlocked.
     pub(super) async fn access(&self) -> Result<Access, CliError> {
         let operator = &self.session.operator;
         let keyset = match operator.keyset().await {
@@ -61,12 +62,13 @@ impl Fleet {
         })
     }
 
-    /// A damaged file only keeps the service locked. The unlock page reports the damage.
+    /// The public half of the admin key in the service's directory, or `None` if its file is missing or damaged. A
+    /// damaged file only keeps the service locked. The unlock page reports the damage.
     fn stored_admin_key(&self) -> Option<PublicKey> {
         self.session.home.service_key().ok()??.public().ok()
     }
 
-    /// Asks the cluster whether the service still has its role, and its admin key.
+    /// Asks the cluster whether the service's stored admin key is still an admin's. Fails if the service has no role.
     pub(crate) async fn check_admin_key(&self) -> Result<bool, PageError> {
         read(self.access()).await?;
         Ok(self.has_admin_key.load(Relaxed))
@@ -76,12 +78,13 @@ impl Fleet {
         Ok(read(self.access()).await? == Access::Admin)
     }
 
-    /// Refuses early and plainly. The orchestrators would refuse too, but only some step of the action.
+    /// Fails unless the key is an admin's, and names `command` as the way to do `action`. The orchestrators would
+    /// refuse too, but only at some step of the action, and less plainly.
     pub(super) async fn require_admin(&self, action: &str, command: &str) -> Result<(), PageError> {
         self.require_admin_for(action, &CommandLine::new(command)).await
     }
 
-    /// The same with the complete command.
+    /// Fails unless the key is an admin's. The refusal names `action` and shows `command` with its arguments.
     pub(super) async fn require_admin_for(&self, action: &str, command: &CommandLine) -> Result<(), PageError> {
         if self.is_admin().await? {
             return Ok(());

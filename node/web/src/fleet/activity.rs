@@ -77,6 +77,7 @@ impl SpaceChart {
         let days = samples.len().max(CHART_DAYS_MIN);
         let slot = 100.0 / days as f64;
         let bar = |(index, sample): (usize, &UsageSample)| {
+            // One grid step is 25% of the height. Bars are aligned right, and each fills the middle 70% of its slot.
             let height = sample.stored as f64 * 25.0 / step as f64;
             Bar {
                 x: format!("{:.3}", ((days - samples.len() + index) as f64 + 0.15) * slot),

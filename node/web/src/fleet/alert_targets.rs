@@ -157,6 +157,8 @@ pub(super) async fn submit(
     Ok((error.status, render(&TargetPage { error: Some(error), ..TargetPage::new(page, form) })?).into_response())
 }
 
+/// Validates the form, then saves and tests the target. That runs in a task of its own, so that a target that fails the
+/// test is removed even if the browser leaves.
 async fn add(fleet: &Arc<Fleet>, page: &Page, form: &TargetForm) -> Result<Notice, PageError> {
     let session = &fleet.session;
     let name = form.name()?;
@@ -196,6 +198,8 @@ async fn save_if_reachable(fleet: &Fleet, target: &Target) -> Result<Vec<Prose>,
     outcome
 }
 
+/// Sends a test message to a target that was just saved, and returns the warnings. If an orchestrator does not know the
+/// target yet, the test is repeated once after a pause.
 async fn test_new(fleet: &Fleet, name: &str) -> Result<Vec<Prose>, PageError> {
     let mut tested = Tested::send(&fleet.session, name).await?;
     if tested.results.iter().any(|(_, sent)| sent.as_ref().is_err_and(|failure| failure.code == Code::NotFound)) {

@@ -25,6 +25,7 @@ impl Chosen {
         Self::among(&read(fleet.session.operator.clients()).await?, wanted)
     }
 
+    /// Selects the machine that `wanted` names from a list of all clients.
     pub(super) fn among(all: &[ClientStatus], wanted: &str) -> Result<Self, PageError> {
         let client = clients::among(all, wanted)?;
         let enrollment = &client.enrollment;
@@ -32,7 +33,7 @@ impl Chosen {
         Ok(Self { id: enrollment.client, name: shown(&enrollment.name), word, client: client.clone() })
     }
 
-    /// The path of its page, or of the one `below` that, after the prefix.
+    /// The path of the machine's page with `below` appended, without the site's prefix.
     pub(super) fn path(&self, below: &str) -> String {
         format!("/fleet/{}{below}", self.id)
     }

@@ -41,6 +41,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const UNREACHABLE_HINT: &str = "Start the orchestrators, and check that firewalls pass their UDP port. If they have moved, run \
                                 `nuthatch cluster reconnect HOST:PORT`. `nuthatch status` shows the addresses that it tries.";
 
+/// Runs the cluster's health checks. Fails if no orchestrator answers, or if all of them refuse this key.
 pub(super) async fn check(fleet: &Fleet) -> Result<(Survey, Vec<Storage>), PageError> {
     // Any one orchestrator can send the keyset, even without a quorum. The checks would wait most of a minute for it.
     if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
@@ -108,9 +109,10 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
             (Ok(status), true) if status.leader.is_some() => "good",
             (Ok(_), _) => "warning",
         };
-        let [clients, applied] = status
-            .as_ref()
-            .map_or_else(|_| ["–".into(), "–".into()], |it| [it.clients_connected, it.applied].map(human::count));
+        let [clients, applied] = status.as_ref().map_or_else(
+            |_| ["–".into(), "–".into()],
+            |status| [status.clients_connected, status.applied].map(human::count),
+        );
         let badge = Badge::new(tone, orchestrator::state(node, status, votes));
         nodes.push(NodeRow { name: shown(&node.name), address: shown(&node.address), badge, clients, applied });
     }
@@ -174,7 +176,8 @@ struct AlertRow {
     notified: String,
 }
 
-/// Alerts need a target and a grace period, so their absence must not look like good news.
+/// The health issues to show while there are no alerts. Alerts need a target and a grace period, so their absence must
+/// not look like good news.
 async fn current_issues(fleet: &Arc<Fleet>) -> Result<Vec<Issue>, PageError> {
     let clients = read(fleet.session.operator.clients()).await?;
     let mut found = fleet.health().await.map(|cluster| issues(&cluster.cluster_issues)).unwrap_or_default();

@@ -49,6 +49,7 @@ pub(super) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
 }
 
 impl ClusterHealth {
+    /// Runs the health checks. A failure to run them becomes a critical issue, unless the key lacks the permission.
     pub(super) async fn check(fleet: &Fleet) -> Self {
         match cluster::check(fleet).await {
             Ok((Survey { roster, issues: cluster_issues, .. }, _)) => {
@@ -81,7 +82,8 @@ impl Fleet {
         self.health.latest.send_replace(None);
     }
 
-    /// Returns `None` while there is no recent result.
+    /// The cluster's health. Unless the cached result is fresh, this starts a check in the background and waits briefly
+    /// for it. Returns `None` if no result is younger than `AGE_MAX`.
     pub(super) async fn health(self: &Arc<Self>) -> Option<Arc<ClusterHealth>> {
         let mut results = self.health.latest.subscribe();
         if let Some(fresh) = self.health.younger_than(REUSE_FOR) {

@@ -1,4 +1,6 @@
 //! The two answers to a hold: restoring from the held snapshot, and releasing the hold.
+//!
+//! A hold keeps a snapshot from expiring while newer ones lack its data.
 
 use std::time::Duration;
 
@@ -87,6 +89,7 @@ pub(super) async fn preview_release(
     render(&ReleasePage::new(page, machine, &preview))
 }
 
+/// Releases the holds that the admin has previewed. If they have changed since, it shows a new preview instead.
 pub(super) async fn release(
     State(fleet): Shared,
     page: Page,
@@ -127,7 +130,8 @@ pub(super) struct RestoreForm {
     path: String,
 }
 
-/// The service's password is shared, so it does not write files on the machines, although its role could.
+/// Whether this page may order a machine to restore. The web service never may, although its role could: its password
+/// is shared, and a restore writes files on the machine.
 fn may_order_restore(page: &Page) -> bool {
     page.may_order() && !page.is_service()
 }

@@ -136,7 +136,8 @@ struct OrderRow {
 }
 
 impl MachinePage {
-    /// The Restore pages if they show this machine, and otherwise the page that has the machine restore.
+    /// The link that restores a snapshot: the Restore pages if the server runs on this machine, and otherwise the form
+    /// that orders the machine to restore.
     fn restore_href(&self, snapshot: &SnapshotRow) -> String {
         let is_own = self.page.is_own_machine(self.machine.id);
         let path = if is_own { "/restore".into() } else { self.machine.path("/restore") };
@@ -186,6 +187,8 @@ impl OrderRow {
     }
 }
 
+/// The label and the value of each known fact about a machine. The state "offline" is left out unless
+/// `knows_connection`, because the machine may be connected to an orchestrator that did not answer.
 fn details(machine: &Machine<'_>, domain: Option<String>, knows_connection: bool) -> Vec<(&'static str, String)> {
     let client = machine.client;
     let health = &machine.health;

@@ -75,6 +75,7 @@ pub(super) struct ActionForm {
 }
 
 impl Action {
+    /// The command that does the same as this button. Only `Tag` and `Untag` use `tag`.
     pub(super) fn command(self, page: &Page, client: &str, tag: &str) -> CommandLine {
         let about = |command: &str| page.operator_command(command).arg(client);
         let order = |command: &str| page.operator_command(command).arg(format!("client:{client}"));
@@ -143,6 +144,8 @@ pub(super) async fn act(
     Ok(page.done(&format!("/fleet/{}", client.enrollment.client), text?, command))
 }
 
+/// Gives the client an order that lasts one day, and returns the confirmation. `ordered` completes the sentence
+/// "Ordered NAME".
 async fn order(fleet: &Fleet, client: &ClientStatus, task: Task, ordered: &str) -> Result<String, PageError> {
     Box::pin(fleet.session.operator.order(Selector::Client(client.enrollment.client), task, ONE_DAY)).await?;
     let name = shown(&client.enrollment.name);
@@ -154,6 +157,7 @@ pub(super) fn pause_dates(now: UnixMillis) -> (String, String) {
     (human::date(now.plus_secs(ONE_DAY.as_secs())), human::date(now.plus_secs(limits::ORDER_SECS_MAX)))
 }
 
+/// The start of the typed date. Fails unless that is in the future and within the longest lifetime of an order.
 fn end_of_pause(date: &str, now: UnixMillis) -> Result<UnixMillis, PageError> {
     let is_allowed = |until: &UnixMillis| now < *until && *until <= now.plus_secs(limits::ORDER_SECS_MAX);
     human::start_of_date(date.trim()).filter(is_allowed).ok_or_else(|| {
@@ -174,6 +178,7 @@ async fn change_name(
     Ok(shown(&format!("Renamed {} to {name}.", before.name)))
 }
 
+/// Silences the client's alerts for a week if `begins`, and otherwise ends the silence. Returns the confirmation.
 async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<String, PageError> {
     fleet.require_admin("silence alerts", "alert silence").await?;
     let until = begins.then(|| fleet.now().plus_secs(7 * ONE_DAY.as_secs()));
@@ -185,6 +190,7 @@ async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<S
     })
 }
 
+/// Adds or removes a tag in the client's own policy, or only previews that change if the form asks for it.
 async fn tag(
     fleet: &Fleet,
     page: Page,
@@ -215,6 +221,8 @@ async fn tag(
     Ok(saved(&page, &format!("/fleet/{}", client.enrollment.client), text, &outcome, command))
 }
 
+/// Revokes the client, or only its keys, if the user has typed its name. Returns the confirmation, which warns if the
+/// client's enrollment token is still usable.
 async fn revoke(fleet: &Fleet, client: &ClientStatus, form: &ActionForm) -> Result<String, PageError> {
     fleet.require_admin("revoke machines", "client revoke").await?;
     let operator = &fleet.session.operator;

@@ -164,7 +164,8 @@ pub(super) async fn submit(
     }
 }
 
-/// The arguments of `policy set` for the edits in the form, and the same as changes.
+/// The edits in the form, both as arguments of `policy set` and as parsed changes. Fails if there are none, or if
+/// another policy has fixed an edited field.
 fn edits(edited: &SettingsPage, job: &JobName, policies: &Policies) -> Result<(Vec<String>, Vec<Change>), PageError> {
     let SettingsPage { machine, typed, was, .. } = edited;
     let present = resolve(policies, machine, job);
@@ -179,6 +180,7 @@ fn edits(edited: &SettingsPage, job: &JobName, policies: &Policies) -> Result<(V
     Ok((arguments, changes))
 }
 
+/// Saves the form's change to the machine's policy if `saves`, and otherwise renders its preview.
 async fn change(
     fleet: &Fleet,
     edited: &SettingsPage,
@@ -233,6 +235,7 @@ fn refuse_fixed(
     };
     for field in arguments.iter().filter_map(|argument| argument.split(['+', '-', '=']).next()) {
         let has_no_effect = after.texts(field) == before.texts(field);
+        // A setting that was already ignored does not block an edit that still changes the effective value.
         if ignores(after, field) && (has_no_effect || !ignores(before, field)) {
             return Err(PageError::invalid(format!(
                 "another policy has fixed `{field}`, so this change would be ignored"

@@ -85,7 +85,8 @@ impl Missing {
         self.links.push((format!("{}{path}", page.base), label.to_owned()));
     }
 
-    /// The page can print only the kit of the machine on which it runs.
+    /// Links to the recovery kit of the machine that serves the page, if that kit is not saved yet. The page cannot
+    /// print another machine's kit.
     fn add_kit_link(&mut self, page: &Page, machines: &[Machine<'_>]) {
         let Some(own) = machines.iter().find(|machine| page.is_own_machine(machine.client.enrollment.client)) else {
             return;
@@ -109,6 +110,7 @@ impl Missing {
         }
     }
 
+    /// Offers a button for the first few unchecked machines, or a command if this page may not give orders.
     fn add_checks(&mut self, page: &Page, clients: &[ClientStatus], machines: &[Machine<'_>]) {
         for client in unchecked(machines).take(BUTTONS_MAX) {
             if page.may_order() {

@@ -105,6 +105,8 @@ impl Fleet {
         }
     }
 
+    /// Opens the operator's directory `home`. A service fails here if its key is refused, but not if the cluster is
+    /// unreachable.
     pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
         let session = OperatorSession::open(home).await?;
         let cluster_name = session.home.admin()?.1.name;
@@ -119,7 +121,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// The same pages for a service's admin key.
+    /// Builds the state for an unlocked service: a second connection, which uses the admin key `seed`.
     pub(super) fn unlocked(self: &Arc<Self>, seed: &[u8; 32]) -> Result<Self, CliError> {
         let fleet = Self::new(self.session.with_key(seed)?, self.cluster_name.clone(), &self.home);
         Ok(Self {
@@ -138,7 +140,8 @@ impl Fleet {
         self.session.operator.close().await;
     }
 
-    /// Decrypts a machine's answer to an order that these pages have given.
+    /// Decrypts a machine's answer to an order that these pages have given. An unlocked service tries both of its keys.
+    /// Returns `None` if no key fits.
     fn details(&self, encrypted: &EncryptedBox) -> Option<String> {
         let mut fleets = std::iter::once(self).chain(self.locked.as_deref());
         fleets.find_map(|fleet| fleet.session.operator.details(encrypted))

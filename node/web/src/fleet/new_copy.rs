@@ -62,6 +62,8 @@ pub(super) struct CopyJobs {
 }
 
 impl CopyJobs {
+    /// The result of adding a copy, if it came after the browser had stopped waiting. A success is shown for
+    /// `RESULT_SECS`, and a failure until the next attempt.
     pub(super) fn late_outcome(&self, now: UnixMillis) -> Option<Issue> {
         let late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, outcome) =
@@ -159,6 +161,7 @@ impl CopyPage {
         Ok(Self { page, form, storage_name: shown(&storage.name), storage_option, command: None, error: None })
     }
 
+    /// The `storage copy add` command for the form. It names files in place of the keys and the certificate.
     fn command_line(&self) -> Result<CommandLine, PageError> {
         let form = &self.form;
         let mut command = self.page.operator_command("storage copy add").arg(form.name()?);
@@ -188,6 +191,7 @@ impl CopyPage {
         Ok(if form.allow_http.is_some() { command.flag("--allow-http") } else { command })
     }
 
+    /// Starts to add the copy, and redirects to the storage page when that is done or `WAIT_MAX` has passed.
     async fn add(&self, fleet: &Arc<Fleet>) -> Result<Response, PageError> {
         let command = self.command_line()?;
         let name = self.form.name()?;

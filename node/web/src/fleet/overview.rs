@@ -154,6 +154,7 @@ impl Selection {
         });
     }
 
+    /// Sorts by the chosen column, or by health grade if there is none. Ties stay in the order of their names.
     fn sort(&self, machines: &mut [Machine<'_>]) {
         machines.sort_by_cached_key(|it| it.client.enrollment.name.to_lowercase());
         match self.sort.as_str() {

@@ -130,6 +130,7 @@ struct RevisionRow {
     is_selected: bool,
 }
 
+/// The differences between the policy revision `number` and the one before it.
 async fn changes_of(fleet: &super::Fleet, number: u64) -> Result<Diff, CliError> {
     let (before, _) = revision(&fleet.session, number.saturating_sub(1)).await?;
     let (after, _) = revision(&fleet.session, number).await?;

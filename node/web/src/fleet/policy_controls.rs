@@ -11,6 +11,8 @@ pub(super) struct Choice {
     pub(super) is_chosen: bool,
 }
 
+/// All values that a field can have, or none if it takes free text. A field is a switch if its default is `true` or
+/// `false`.
 fn values(field: &Field) -> &'static [&'static str] {
     match (field.name, field.default) {
         (_, ["true" | "false"]) => &["true", "false"],

@@ -136,6 +136,7 @@ struct Effective {
 }
 
 impl Subject {
+    /// Loads the policy that the inputs `who`, `job` and `path` select. The default is the cluster's policy.
     async fn load(fleet: &Fleet, form: &Submitted) -> Result<Self, CliError> {
         let names = Names::new(&fleet.session);
         let selector = names.parse(form.get("who").map_or("cluster", |who| who.trim())).await?;
@@ -176,6 +177,7 @@ impl Subject {
         Ok(Layers { layers: layers.collect(), ..Layers::default() })
     }
 
+    /// Whether the field can be set for the selector, job and path that are being edited.
     fn allows(&self, field: &Field) -> bool {
         match field.scope {
             Scope::Path => true,
@@ -186,9 +188,11 @@ impl Subject {
         }
     }
 
+    /// Builds a field's row: its inputs as submitted, or else as stored, and its effective values grouped by the layer
+    /// that sets them.
     fn row(&self, field: &'static Field, resolved: &Resolved, form: &Submitted) -> Row {
         let own = Origin::Policy(self.selector.clone(), self.path.clone());
-        let from = |origin: &Origin, item: Option<&str>, fixed: bool| {
+        let effective_from = |origin: &Origin, item: Option<&str>, fixed: bool| {
             let is_of_section = self.job.is_main() || self.layers.is_set_for(&self.job, field.name, origin, item);
             let name = self.layers.origin_in(&self.job, field.name, origin, item);
             Effective {
@@ -199,14 +203,14 @@ impl Subject {
         };
         let mut effective: Vec<Effective> = Vec::new();
         for item in resolved.items(field.name) {
-            let next = from(&item.origin, Some(&item.text), item.fixed);
+            let next = effective_from(&item.origin, Some(&item.text), item.fixed);
             match effective.last_mut() {
                 Some(last) if last.origin == next.origin => last.values.extend(next.values),
                 _ => effective.push(next),
             }
         }
         if effective.is_empty() {
-            effective.push(from(resolved.emptied_by(field.name), None, false));
+            effective.push(effective_from(resolved.emptied_by(field.name), None, false));
         }
 
         let setting = setting(&self.section, self.path.as_deref(), field);
@@ -228,6 +232,7 @@ impl Subject {
         }
     }
 
+    /// Builds the editor page with each field that can be set here. Inputs in `form` take the place of stored values.
     fn editor(&self, page: Page, is_admin: bool, form: &Submitted, error: Option<PageError>) -> Editor {
         let path = self.path.clone().unwrap_or_default();
         let resolved = self.layers.layers.of_job(&self.job).resolve_at(protocol::path::Path::new(&path));
@@ -310,6 +315,8 @@ pub(super) async fn submit(
     }
 }
 
+/// Saves the edited policy if `saves`, and otherwise renders its preview. Fails if nothing changes, or if someone else
+/// has changed the policy since `subject` was loaded.
 async fn change(
     fleet: &Fleet,
     page: &Page,
@@ -344,7 +351,8 @@ async fn change(
     let replace = |before: &Policies| -> Result<Policies, Failure> {
         let mut after = before.clone();
         match after.insert(subject.selector.clone(), layer.clone()).unwrap_or_default() {
-            now if now == subject.stored || now == layer => Ok(after),
+            // `insert` returns the policy as it is stored now. Anything but the old or the new one is a conflict.
+            current if current == subject.stored || current == layer => Ok(after),
             _ => Err(Failure::new(Code::Invalid, CONFLICT)),
         }
     };

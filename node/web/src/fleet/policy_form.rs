@@ -82,6 +82,7 @@ struct Invocation {
 }
 
 impl Invocation {
+    /// Returns a copy of `layer` as this command would leave it.
     fn apply(&self, layer: &Layer, path: Option<&str>) -> Result<Layer, String> {
         let unset = self.unset.iter().map(|field| Ok(Change::unset(field)));
         let changes: Result<Vec<_>, String> = unset.chain(self.words.iter().map(|word| Change::parse(word))).collect();
@@ -91,7 +92,7 @@ impl Invocation {
     }
 }
 
-/// The settings of a policy for the whole machine, or for one path.
+/// A policy's own setting of `field`, for one path or else for the whole machine. Returns `None` if it has none.
 pub(super) fn setting<'a>(layer: &'a Layer, path: Option<&str>, field: &Field) -> Option<&'a Setting> {
     path.map_or(Some(&layer.settings), |path| layer.paths.get(path))?.get(field.name)
 }
@@ -141,8 +142,8 @@ impl Edit {
                 continue;
             }
             // The command is shorter if the new arguments alone have the same effect.
-            let known = old.words(field);
-            let words = whole.words.iter().filter(|word| !known.contains(word)).cloned().collect();
+            let old_words = old.words(field);
+            let words = whole.words.iter().filter(|word| !old_words.contains(word)).cloned().collect();
             let short = Invocation { unset: Vec::new(), words, fixed: new.fixed };
             let chosen = if short.apply(stored, path)? == wanted { short } else { whole };
             let invocation = &mut invocations[usize::from(new.fixed)];

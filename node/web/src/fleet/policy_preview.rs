@@ -176,7 +176,8 @@ impl Preview {
         }
     }
 
-    /// The same for a form other than the editor. `form_path` follows the prefix.
+    /// Makes the preview's buttons submit to `form_path` instead of the policy editor. The path lacks the site's
+    /// prefix.
     pub(super) fn submitting_to(self, form_path: String) -> Self {
         Self { form_path, ..self }
     }

@@ -81,6 +81,7 @@ impl RunChart {
                 Some(RunOutcome::Interrupted) | None => "day-none",
             };
             let amount = value.map(|value| format!(", {}", measure.text(value))).unwrap_or_default();
+            // Bars are aligned right, and each fills the middle 70% of its slot.
             Bar {
                 x: format!("{:.3}", 100.0 - ((runs.len() - index) as f64 - 0.15) * slot),
                 y: format!("{:.2}", 100.0 - height),

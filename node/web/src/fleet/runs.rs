@@ -64,7 +64,7 @@ struct RunRow {
 impl RunRow {
     fn new(listed: &ListedRun, names: &JobNames, now: UnixMillis) -> Self {
         let record = &listed.record;
-        let known = |value: Option<String>| value.unwrap_or_else(|| "–".into());
+        let or_dash = |value: Option<String>| value.unwrap_or_else(|| "–".into());
         let tone = match run_history::outcome(listed) {
             Some(RunOutcome::Complete) => "good",
             Some(RunOutcome::Incomplete | RunOutcome::Empty) => "warning",
@@ -74,9 +74,9 @@ impl RunRow {
         Self {
             started: Moment::new(record.run.at, now),
             job: names.label_of(record.key.job),
-            duration: known(record.duration_ms.map(human::span)),
-            size: known(record.bytes.map(human::bytes)),
-            added: known(record.bytes_stored.map(human::bytes)),
+            duration: or_dash(record.duration_ms.map(human::span)),
+            size: or_dash(record.bytes.map(human::bytes)),
+            added: or_dash(record.bytes_stored.map(human::bytes)),
             badge: Badge::new(tone, outcome_name(listed)),
             explanation: explanation(listed).map(|text| label(&text)),
             messages: listed.number.filter(|_| has_messages(listed)),

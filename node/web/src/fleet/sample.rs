@@ -19,6 +19,7 @@ fn days_with(mark: char, days: &str) -> u32 {
 }
 
 impl SampleHistory {
+    /// Adds the invented backups and failures to each client's activity.
     pub(super) fn with_days(&self, mut clients: Vec<ClientStatus>) -> Vec<ClientStatus> {
         for client in &mut clients {
             if let Some(days) = self.0.get(client.enrollment.name.as_str())

@@ -67,6 +67,7 @@ impl SheetPage {
         Ok(Self { page, title: "Recovery kit", question, warning: None, paper, command, error: None })
     }
 
+    /// Renders the page again with an error, under that error's HTTP status.
     fn refusing(self, error: impl Into<PageError>) -> Result<Response, PageError> {
         let error = error.into();
         Ok((error.status, render(&Self { error: Some(error), ..self })?).into_response())

@@ -89,7 +89,7 @@ impl Summary {
     }
 }
 
-/// The exclude patterns that are built in, or else all others.
+/// The built-in exclude patterns if `is_built_in`, and otherwise those that policies have set.
 pub(super) fn exclusions(resolved: &Resolved, is_built_in: bool) -> Vec<String> {
     let items = resolved.items("exclude").iter().filter(|item| (item.origin == Origin::Default) == is_built_in);
     items.map(|item| shown_value(&item.text)).collect()
@@ -110,8 +110,8 @@ fn list_arguments(field: &str, was: &str, typed: &str) -> Vec<String> {
 
     // The last pattern that matches decides, and adding an item again moves it to the end.
     let order_matters = after.iter().any(|item| item.starts_with('!'));
-    let in_order = kept.iter().zip(&after).take_while(|(old, new)| old == new).count();
-    let added = after[in_order..].iter().filter(|item| order_matters || !kept.contains(item));
+    let common_prefix_len = kept.iter().zip(&after).take_while(|(old, new)| old == new).count();
+    let added = after[common_prefix_len..].iter().filter(|item| order_matters || !kept.contains(item));
     let removals = removed.iter().map(|item| format!("{field}-={item}"));
     removals.chain(added.map(|item| format!("{field}+={item}"))).collect()
 }
@@ -124,10 +124,12 @@ fn resolve_alone(arguments: impl Iterator<Item = String>) -> Resolved {
     Layers { layers: vec![(Selector::Cluster, layer)], ..Layers::default() }.resolve()
 }
 
+/// Whether `when` is one of the `SCHEDULES` that take a time of day.
 fn has_time(when: &str) -> bool {
     SCHEDULES.iter().any(|(value, _, has_time)| *value == when && *has_time)
 }
 
+/// Whether the text has the form `HH:MM`. The ranges of the numbers are not checked.
 fn is_time(text: &str) -> bool {
     matches!(text.as_bytes(), [a, b, b':', c, d] if [a, b, c, d].iter().all(|digit| digit.is_ascii_digit()))
 }

@@ -190,7 +190,8 @@ pub(super) async fn submit(
     Ok(page.done(&machine.path("/snapshots"), text, command(&page, &machine, &verb, &short)))
 }
 
-/// Shows the preview, unless `previewed` is the digest of exactly that preview.
+/// Forgets the ticked snapshots if `previewed` is the digest of the current preview, which proves that the user has
+/// seen it. Otherwise it shows that preview.
 async fn forget(
     fleet: &Fleet,
     page: Page,

@@ -80,6 +80,7 @@ impl<'a> Machine<'a> {
         }
     }
 
+    /// The machine's present activity, such as a backup that runs or waits, or a restore. Returns `None` if it is idle.
     fn current_backup(&self, now: UnixMillis) -> Option<CurrentBackup> {
         let text = activity::of_client(self.client, now)?;
         let running = self.health.running();
@@ -127,6 +128,8 @@ pub(super) fn headline(coverage: Option<Coverage>, cluster_issues: Option<&Clust
     }
 }
 
+/// Says how many machines are protected, followed by a clause for each group that is late, has a problem or is not
+/// scheduled. `coverage` is `None` if the orchestrators are too old to report health.
 fn summarize(coverage: Option<Coverage>) -> String {
     let Some(Coverage { protected, total, with_issues, critical, late, manual, .. }) = coverage else {
         return "Upgrade the orchestrators to see the health of the machines".into();

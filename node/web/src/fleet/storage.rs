@@ -197,6 +197,8 @@ fn figures(measured: Vec<&Usage>, current: Option<u64>) -> Vec<(&'static str, St
     figures
 }
 
+/// The figures to show without a usable measurement: the estimate of the stored bytes if there is one, and dashes with
+/// `reason` for the others.
 fn unmeasured_figures(current: Option<u64>, reason: &str) -> Vec<(&'static str, String, String)> {
     let unknown = |label| (label, "–".to_owned(), reason.to_owned());
     let stored = current.map_or_else(|| unknown(STORED), stored_figure);

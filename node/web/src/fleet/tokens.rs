@@ -131,6 +131,7 @@ pub(super) async fn list(State(fleet): Shared, page: Page, Query(paged): Query<P
     render(&TokensPage::load(&fleet, page, TokenForm::default(), &paged.page).await?)
 }
 
+/// Validates the form and creates the enrollment token. Returns the notice that shows it once.
 async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, PageError> {
     let invalid = |field: &str, why: String| PageError::invalid(format!("{field}: {why}"));
     let name = if form.name.trim().is_empty() { "token" } else { form.name.trim() };

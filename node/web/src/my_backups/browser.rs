@@ -57,7 +57,8 @@ pub(crate) async fn record_use(State(last_use): State<LastUse>, request: Request
 struct RedirectFile(PathBuf);
 
 impl RedirectFile {
-    /// The home directory comes first, because a browser in a Snap can read neither `/tmp` nor hidden directories.
+    /// Creates the file in the temporary directory. On Linux it tries the home directory first, because a browser in a
+    /// Snap can read neither `/tmp` nor hidden directories.
     fn create(link: &str) -> io::Result<Self> {
         let at_home = os::home_dir().filter(|_| cfg!(target_os = "linux")).map(|home| Self::create_in(home, link));
         at_home.and_then(Result::ok).map_or_else(|| Self::create_in(std::env::temp_dir(), link), Ok)

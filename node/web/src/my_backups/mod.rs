@@ -129,6 +129,7 @@ impl Home {
         }
     }
 
+    /// The page for an agent that is not running, or that has refused to give its status.
     fn without_status(page: Page, failure: &Failure) -> Self {
         if failure.code == Code::Unavailable {
             let advice = format!(

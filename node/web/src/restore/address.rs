@@ -83,13 +83,15 @@ pub(super) fn stored_path(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
-/// The name for a copy of the entry at `path`. That of a drive has no colon, and the root has none.
+/// The file name for a restored or downloaded copy of `path`. A Windows drive loses its colon. Returns `None` for the
+/// root.
 pub(super) fn copy_name(path: &Path) -> Option<&Path> {
     let name = path.file_name()?.as_bytes();
     let drive = repo::drive_directory(name).filter(|_| path.parent() == Some(Path::new("/")));
     Some(stored_path(drive.unwrap_or(name)))
 }
 
+/// Writes bytes in the inner encoding: percent signs, control characters and invalid UTF-8 become `%XX`.
 pub(super) fn encode(bytes: &[u8]) -> String {
     let escape = |bytes: &[u8]| bytes.iter().map(|byte| format!("%{byte:02x}")).collect::<Vec<_>>().concat();
     let mut text = String::new();
@@ -106,7 +108,8 @@ pub(super) fn encode(bytes: &[u8]) -> String {
     text
 }
 
-/// A percent sign that starts no escape stands for itself, because people also type names into forms.
+/// Reverses `encode`. A percent sign that starts no escape stands for itself, because people also type names into
+/// forms.
 pub(super) fn decode(text: &str) -> Vec<u8> {
     let mut parts = text.as_bytes().split(|byte| *byte == b'%');
     let mut bytes = parts.next().unwrap_or_default().to_vec();

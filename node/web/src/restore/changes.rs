@@ -90,7 +90,8 @@ struct Collector<'a> {
 }
 
 impl Collector<'_> {
-    /// Returns false once the page is full.
+    /// Adds a change to the page, unless a listed folder covers it, it is hidden, or it belongs to an earlier page.
+    /// Returns false to end the comparison once a change no longer fits.
     fn visit(&mut self, change: &Change<'_>) -> bool {
         let is_covered = self.whole.as_ref().is_some_and(|folder| change.path.starts_with(folder));
         if is_covered || change.path == self.folder {
@@ -116,6 +117,8 @@ impl Collector<'_> {
         !self.has_more
     }
 
+    /// Whether a component of `path` below the compared folder starts with a dot. A source of the backup and the
+    /// folders above it do not count. Without `hides_below`, nothing is hidden.
     fn is_hidden(&self, path: &Path) -> bool {
         let Some(sources) = &self.hides_below else { return false };
         let has_dot = |path: &Path| path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."));
@@ -123,6 +126,7 @@ impl Collector<'_> {
         below_folder.any(|ancestor| has_dot(ancestor) && !sources.iter().any(|source| source.starts_with(ancestor)))
     }
 
+    /// The row for a change. It links to the later snapshot's entry, or to the earlier one's if the entry was deleted.
     fn row(&self, change: &Change<'_>) -> Option<ChangeRow> {
         let [earlier, later] = &self.snapshots;
         let mut entry = match change.after {
@@ -169,7 +173,8 @@ impl Collector<'_> {
     }
 }
 
-/// The earlier and the later of the two snapshots. Both are `chosen` if it has no predecessor.
+/// The two snapshots to compare, the earlier one first: `chosen`, and the snapshot `since` or else its predecessor.
+/// Both are `chosen` if it has no predecessor.
 async fn pair(
     state: &State,
     chosen: ListedSnapshot,
@@ -212,7 +217,7 @@ pub(super) async fn show(
     let view = state.catalog.view(&stored_last.record).await?;
     let before = earlier.contents.clone()?;
     let after = later.contents.clone()?;
-    let mut found = Collector {
+    let mut collector = Collector {
         folder: &folder,
         snapshots: [earlier_id, later_id],
         hides_below: state.is_own_files.then_some(sources),
@@ -223,7 +228,7 @@ pub(super) async fn show(
         hidden: 0,
         has_more: false,
     };
-    let mut visit = |change: &Change<'_>| found.visit(change);
+    let mut visit = |change: &Change<'_>| collector.visit(change);
     Box::pin(repo::compare(&view, &before, &after, &folder, &mut visit)).await?;
 
     let query = |hidden: bool, skip: usize| {
@@ -246,18 +251,18 @@ pub(super) async fn show(
         earlier_choices: choices(&comparable, &earlier),
         later_choices: choices(&comparable, &later),
         shows_hidden: address.hidden,
-        summary: found.summary(skip),
-        hidden: found.hidden,
+        summary: collector.summary(skip),
+        hidden: collector.hidden,
         toggled: query(!address.hidden, 0),
         previous: (skip > 0).then(|| query(address.hidden, skip.saturating_sub(ROWS_MAX))),
-        next: found.has_more.then(|| query(address.hidden, skip.saturating_add(ROWS_MAX))),
-        rows: found.rows,
+        next: collector.has_more.then(|| query(address.hidden, skip.saturating_add(ROWS_MAX))),
+        rows: collector.rows,
         commands: vec![("Compare", diff)],
         page,
     })
 }
 
-/// The deepest folder that has all sources. A single source may be a file.
+/// The deepest folder that contains all sources. If the only source is a file, that is its parent.
 async fn folder_of(state: &State, snapshot: &ListedSnapshot, sources: &[&Path]) -> Result<PathBuf, PageError> {
     let path = common_ancestor(sources);
     let item = state.item(&Address::new(&snapshot.record.id, &path)).await?;

@@ -101,6 +101,7 @@ impl Changes {
         human::counted(self.replaced, "file")
     }
 
+    /// The number of replaced paths that the page does not name.
     fn unlisted(&self) -> u64 {
         self.replaced - self.replaced_paths.len() as u64
     }
@@ -186,6 +187,7 @@ pub(super) async fn preview_if_changed(
     Ok(Some((StatusCode::CONFLICT, html).into_response()))
 }
 
+/// Runs the planned restore without writing, and collects the changes that it would make.
 async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
     let changes = Arc::new(Mutex::new(Changes::default()));
     let mut request = plan.request.clone();

@@ -90,6 +90,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
     })
 }
 
+/// The snapshot from which to read the newest version of the file. Returns `None` if no snapshot has the file.
 fn newest_source(found: &SearchResults) -> Option<SnapshotId> {
     Some(found.source_of(found.paths.first()?.versions.first()?)?.record.id)
 }

@@ -149,6 +149,7 @@ async fn list(
     let snapshot = &chosen.record.id;
     let from = &address.from;
     let query = |from: String, hidden: bool| Address { from, hidden, ..Address::new(snapshot, path) }.query();
+    // One entry more than fits is read, because its name is where the next page starts.
     let mut listed = view.list(directory, just_before(address::decode(from)), ROWS_MAX + 1).await?;
     let following = if listed.entries.len() > ROWS_MAX { listed.entries.pop() } else { None };
     let next = following.map(|entry| query(address::encode(&entry.name.0), address.hidden));
@@ -226,14 +227,15 @@ pub(super) fn common_ancestor(sources: &[&Path]) -> PathBuf {
     ancestors.find(|path| sources.iter().all(|source| source.starts_with(path))).unwrap_or(Path::new("/")).into()
 }
 
-/// The snapshot menu, newest first. Snapshots say which job they belong to, and those of other sources which those are.
+/// The snapshot menu, newest first. Beyond `CHOICES_MAX`, it has only the selected snapshot and the newest of each job.
+/// A snapshot of another series than the selected one is labelled with the common folder of its sources.
 pub(super) fn choices(listing: &[ListedSnapshot], selected: &ListedSnapshot) -> Vec<Choice> {
     let is_selected = |listed: &ListedSnapshot| listed.record.id == selected.record.id;
     let names = has_named_job(listing.iter().map(|listed| &listed.record)).then(|| listed_job_names(listing));
-    let mut jobs = BTreeSet::new();
+    let mut seen_jobs = BTreeSet::new();
     let mut choices = Vec::new();
     for (age, listed) in listing.iter().rev().enumerate() {
-        let is_newest = jobs.insert(listed.record.commit.series.job());
+        let is_newest = seen_jobs.insert(listed.record.commit.series.job());
         if age >= CHOICES_MAX && !is_newest && !is_selected(listed) {
             continue;
         }

@@ -125,6 +125,7 @@ impl Jobs {
         job.ok_or_else(|| PageError::not_found("there is no record of this restore"))
     }
 
+    /// Registers a new restore, without starting it. Fails while another one is running.
     fn add(&self, item: &Item, plan: &Plan, notices: Vec<Notice>) -> Result<Arc<Job>, PageError> {
         let mut recent = self.recent();
         if recent.back().is_some_and(|job| !job.ended.is_cancelled()) {
@@ -180,6 +181,8 @@ impl Job {
     }
 }
 
+/// Starts a restore in the background, and redirects to its page. If a restore in place would overwrite other paths
+/// than the user has agreed to, it shows a new preview instead.
 pub(super) async fn start(
     state: Shared,
     page: Page,
@@ -212,6 +215,7 @@ pub(super) async fn show(state: Shared, page: Page, Path(number): Path<u64>) -> 
     let job = state.jobs.get(number)?;
     let mut frame = state.frame(job.notices.clone());
     frame.notices.extend(job.report.get().iter().flat_map(|report| display::notices(&report.cautions, None)));
+    // The restore's own page needs no notice that it is running.
     frame.running.take_if(|running| *running == number);
     let destination = safe_path(&job.destination);
     render(&JobPage { page, frame, job: &job, destination, status: job.status(), report: job.report.get() })

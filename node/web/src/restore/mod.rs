@@ -243,7 +243,7 @@ impl State {
         self.item_with(address, &Picks::default()).await
     }
 
-    /// The same, with the entries that are ticked below it.
+    /// The entry that an address names, with the entries that are ticked below it.
     async fn item_with(&self, address: &Address, picks: &Picks) -> Result<Item, PageError> {
         let path = address.path()?;
         let ListedSnapshot { record, contents, .. } = self.snapshot(address).await?;
@@ -259,7 +259,7 @@ impl State {
         Ok(Item { snapshot: record, path, entry, view, picked })
     }
 
-    /// The frame of a page about one path, or all, of a snapshot.
+    /// The frame of a page about a snapshot, with the cautions for `path`, or for the whole snapshot if that is `None`.
     async fn frame_of(&self, snapshot: &SnapshotId, path: Option<&Path>) -> Result<Frame, PageError> {
         let address = SnapshotRef::IdPrefix(snapshot.to_string()).into();
         let paths = Vec::from_iter(path.map(Path::to_path_buf));

@@ -79,6 +79,7 @@ fn parent_of(item: &Item) -> &Path {
     if item.picked.is_empty() { item.path.parent().unwrap_or(&item.path) } else { item.path.as_path() }
 }
 
+/// Places a restore at the original paths. Fails for a path of another operating system.
 fn over_original(item: &Item) -> Result<Placement, PageError> {
     let mut paths = item.picked.iter().map(|(path, _)| path).chain([&item.path]);
     if let Some(foreign) = paths.find(|path| !is_of_this_system(path)) {
@@ -94,6 +95,8 @@ fn over_original(item: &Item) -> Result<Placement, PageError> {
     })
 }
 
+/// Places a restore in a new folder `restored-from-DATE` beside the original, or in a substitute directory if this user
+/// cannot write there.
 async fn into_new_folder(state: &State, item: &Item) -> Result<Placement, PageError> {
     let parent = parent_of(item).to_path_buf();
     let substitute = find_substitute(state, item).await;
@@ -121,7 +124,8 @@ async fn into_new_folder(state: &State, item: &Item) -> Result<Placement, PageEr
     }
 }
 
-/// Runs [`substitute_directory`] for an item, on this machine's file system.
+/// The directory for the new folder if this user cannot write beside the original. Returns `None` if the user can, or
+/// if there is no writable substitute.
 async fn find_substitute(state: &State, item: &Item) -> Option<PathBuf> {
     let picked = item.picked_paths();
     let original = match picked.first().and_then(|path| path.components().next()) {
@@ -150,7 +154,8 @@ fn substitute_directory(
     candidates.into_iter().flatten().find(|path| path.is_absolute() && is_writable(path.as_path()))
 }
 
-/// Whether this user may create a folder in the directory. A restore creates missing directories too.
+/// Whether this user may create a folder in the directory. A restore creates missing directories too, so the nearest
+/// ancestor that exists decides.
 fn may_create_in(directory: &Path) -> bool {
     // The host path serves only for this question. The restore opens its target name by name.
     let ancestors = directory.ancestors().take_while(|path| is_of_this_system(path));

@@ -35,7 +35,8 @@ pub(super) struct Preview {
 }
 
 impl Preview {
-    /// An error becomes part of the preview, so that the page still offers the other versions.
+    /// Builds the preview from the start of the file. An error becomes part of the preview, so that the page still
+    /// offers the other versions.
     pub(super) async fn of(state: &State, item: &Item) -> Self {
         let remark = |remark: &str| Self { remark: remark.into(), ..Self::default() };
         let len = match &item.entry.what {
@@ -100,6 +101,7 @@ fn decode_text(start: &[u8], is_cut: bool) -> Option<String> {
     };
     let invalid: usize = start.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
     let multibyte = start.iter().filter(|byte| !byte.is_ascii()).count() - invalid;
+    // The text counts as UTF-8 if valid non-ASCII bytes are no fewer than invalid ones, or if only its end is cut.
     let is_utf8 = multibyte >= invalid || str::from_utf8(start).is_err_and(|it| is_cut && it.error_len().is_none());
     let text: String = match start {
         _ if start.starts_with(b"%PDF-") => return None,

@@ -257,6 +257,8 @@ async fn missing_paths(state: &State, found: &SearchResults) -> BTreeSet<PathBuf
     run_blocking(&*state.env.blocking, stat_all).await
 }
 
+/// The result row for a path, which shows its newest version. `is_missing` says that the path does not exist on this
+/// machine now, and adds the link that restores it in place.
 fn describe(found: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<Match> {
     let newest = path.versions.first()?;
     let last = newest.snapshots.iter().next_back()?;

@@ -79,7 +79,7 @@ pub(super) fn removal(name: &str) -> Command {
     command!("nuthatch admin remove {} --yes", name).as_written()
 }
 
-/// The admin key that the cluster lists for a service.
+/// The admin key that the cluster lists for the service whose other key is named `person`.
 pub(super) fn listed<'a>(keyset: &'a Keyset, person: &str) -> Option<&'a Admin> {
     keyset.admins.iter().find(|admin| admin.name == name_of(person))
 }

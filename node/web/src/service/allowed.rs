@@ -74,6 +74,7 @@ enum Uses {
 }
 
 impl Uses {
+    /// Whether a form with this body is permitted. For `Only`, the field must be present, with permitted values only.
     fn include(&self, body: &[u8]) -> bool {
         let Self::Only(field, permitted) = self else { return true };
         let mut values = form_urlencoded::parse(body).filter(|(name, _)| name == field).peekable();
@@ -90,7 +91,7 @@ fn is_path_of(route: &str, path: &str) -> bool {
     segments.len() == expected.len() && segments.iter().zip(&expected).all(fits)
 }
 
-/// Decides for a request.
+/// Whether the request is on the allow-list, so that an unlocked service may answer it with its admin key.
 pub(super) fn may_use_admin_key(method: &Method, path: &str, body: &[u8]) -> bool {
     match *method {
         Method::GET | Method::HEAD => PAGES.iter().any(|route| is_path_of(route, path)),

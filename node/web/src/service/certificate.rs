@@ -29,7 +29,8 @@ pub(super) fn given(certificate: &Path, key: &Path) -> Result<Zeroizing<String>,
     Ok(Zeroizing::new(format!("{}\n{}", *input::read_file(certificate)?, *input::read_file(key)?)))
 }
 
-/// Returns a new self-signed certificate, unless the directory has a given one or its own for this host.
+/// Returns a new self-signed certificate with its key. Returns `None` if the directory already has a certificate that
+/// the user supplied, or a self-signed one for this host.
 pub(super) fn unless_present(directory: &Path, host: &str) -> Result<Option<Zeroizing<String>>, CliError> {
     let heading = format!("{SELF_SIGNED}{host}\n");
     let present = input::read_file(&directory.join(FILE));

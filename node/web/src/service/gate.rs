@@ -71,7 +71,7 @@ fn login_form(status: StatusCode, next: &str, error: &str) -> Result<Response, P
     Ok((status, render(&LoginPage { next, error })?).into_response())
 }
 
-/// Each key has a site of its own, because the site remembers the key's role.
+/// Creates the `Site` for one of the service's keys. Each key needs its own, because a site remembers the key's role.
 pub(super) fn site_of(fleet: &Fleet) -> Site {
     let cluster = Some(fleet.cluster_name.clone());
     Site { cluster, is_service: true, has_admin_key: fleet.has_admin_key.clone(), ..Site::default() }
@@ -84,7 +84,8 @@ pub(super) async fn read_form(request: Request) -> Result<BTreeMap<String, Strin
     Ok(form_urlencoded::parse(&body).into_owned().collect())
 }
 
-/// The path to open after such a form. It is safe only behind the origin.
+/// The path to open after a login or an unlock: `wanted` if it is a plain absolute path, and otherwise `/`. Redirect to
+/// it only with the origin in front, because `//example.org` passes this check.
 pub(super) fn return_path(wanted: Option<&str>) -> &str {
     wanted.filter(|path| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic())).unwrap_or("/")
 }
@@ -116,13 +117,15 @@ impl Gate {
         }
     }
 
-    /// The prefix keeps other hosts from setting the cookie, and the port keeps two services of one host apart.
+    /// The name of the session cookie. The prefix keeps other hosts from setting it, and the port keeps two services of
+    /// one host apart.
     pub(super) fn cookie_name(&self) -> String {
         let url = &self.settings.url;
         format!("{}nuthatch-{}", if url.is_https { "__Host-" } else { "" }, url.port)
     }
 
-    /// The browser's address. Only the last entry of `X-Forwarded-For` is the proxy's own.
+    /// The browser's address. Behind a proxy, that is the last entry of `X-Forwarded-For`, the only one that the proxy
+    /// itself has written. Otherwise it is the peer's address.
     pub(super) fn address(&self, request: &Request) -> IpAddr {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
         let header = request.headers().get_all("x-forwarded-for").iter().next_back();
@@ -142,6 +145,8 @@ impl Gate {
             .map_err(|error| error.hint(format!("The address of this page is `{url}`.")))
     }
 
+    /// Checks the source of a request, and serves assets and logins to anyone. Any other request needs a current
+    /// session, and gets the login form without one.
     async fn admit(&self, mut request: Request, next: Next) -> Result<Response, PageError> {
         self.check_source(&request)?;
         if request.uri().path().starts_with("/assets/") {
@@ -152,6 +157,7 @@ impl Gate {
         }
         let now = self.env.clock.now();
         let sessions = self.logins.read()?.current(now);
+        // A session that has ended loses its unlocked admin key.
         self.keys.retain(|id| sessions.iter().any(|session| session.id() == id));
         let cookies = security::cookies(request.headers(), &self.cookie_name());
         let Some(session) = sessions.iter().find(|session| cookies.iter().any(|it| session.has_cookie(it))) else {
@@ -183,6 +189,7 @@ impl Gate {
         }
     }
 
+    /// Handles the login form: throttles guesses by address, checks the password, and sets the cookie of a new session.
     async fn log_in(&self, request: Request) -> Result<Response, PageError> {
         let address = self.address(&request);
         let clock = &*self.env.clock;

@@ -181,7 +181,8 @@ impl NewService {
         })
     }
 
-    /// The role to keep comes from the cluster, because a compromised service could change its own files.
+    /// Gives the service's key the operator's or the viewer's role. Without `may_order`, it keeps the role that the
+    /// cluster lists, because a compromised service could change its own files.
     async fn grant(&self, admin: &OperatorSession, key: PublicKey) -> Result<Person, CliError> {
         let people = admin.operator.people().await?;
         let present = people.iter().find(|person| person.key == key);
@@ -200,7 +201,8 @@ impl NewService {
     }
 }
 
-/// The name that a service with this key has, or else the usual name if that is free.
+/// The name that a service with this key has, or else the usual name `web`. Returns `None` if another key has that
+/// name.
 fn name_among(people: &[Person], key: Option<PublicKey>) -> Option<String> {
     match people.iter().find(|person| Some(person.key) == key) {
         Some(person) => Some(person.name.clone()),

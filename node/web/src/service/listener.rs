@@ -103,6 +103,7 @@ impl Listener {
     }
 }
 
+/// Serves one connection. On a TLS port, a client that speaks plain HTTP gets only `redirect`.
 async fn connection(
     stream: TcpStream,
     peer: SocketAddr,

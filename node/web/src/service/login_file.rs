@@ -61,7 +61,7 @@ pub(super) fn new_secret(file: Option<&Path>, noun: &str, flag: &str) -> Result<
     Ok(secret)
 }
 
-/// Compares in constant time.
+/// Whether `hex` is the BLAKE3 hash of `secret`. The comparison takes constant time.
 fn is_hash_of(hex: &str, secret: &[u8]) -> bool {
     blake3::Hash::from_hex(hex).is_ok_and(|hash| hash == blake3::hash(secret))
 }
@@ -74,7 +74,7 @@ pub(super) struct PasswordHash {
 }
 
 impl PasswordHash {
-    /// Blocks for about a tenth of a second.
+    /// Whether the password is correct. This blocks for about a tenth of a second.
     pub(super) fn matches(&self, password: &Passphrase) -> Result<bool, CliError> {
         Ok(is_hash_of(&self.hash, &*self.kdf.derive(password.as_str())?))
     }
@@ -117,6 +117,7 @@ impl Logins {
         sessions
     }
 
+    /// Adds a session. It drops the expired ones, and the least recently used one if there is no room.
     pub(super) fn add(&mut self, cookie: &str, address: IpAddr, browser: String, now: UnixMillis) {
         self.sessions = self.current(now);
         self.sessions.truncate(SESSIONS_MAX - 1);

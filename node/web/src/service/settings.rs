@@ -161,14 +161,15 @@ impl Settings {
         )))
     }
 
-    /// The same for a service with an admin key, where `allow_http` makes no exception.
+    /// Refuses plain HTTP on a network for a service with an admin key. `allow_http` makes no exception here.
     pub(super) fn check_for_unlocking(&self) -> Result<(), CliError> {
         let Some((exposed, cure)) = self.plain_http() else { return Ok(()) };
         Err(CliError::usage(format!("the unlock passphrase would cross the network to {exposed} in plain HTTP"))
             .hint(format!("{cure}, because the role admin needs HTTPS or loopback.")))
     }
 
-    /// The address that is reached over a network in plain HTTP, if there is one, and the cure.
+    /// The address that is reached over a network in plain HTTP, with advice on how to avoid that. Returns `None` if
+    /// all traffic is encrypted or on loopback.
     fn plain_http(&self) -> Option<(String, &'static str)> {
         if !self.url.is_https && !self.url.ip().is_some_and(|ip| ip.is_loopback()) {
             Some((self.url.to_string(), "Use an https address"))

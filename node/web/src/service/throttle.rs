@@ -23,6 +23,8 @@ struct Attempts {
 }
 
 impl Throttle {
+    /// The key under which an address is counted. `None` is the count that all new sources share once the table is
+    /// full.
     fn source(&self, address: IpAddr) -> Option<IpAddr> {
         let source = match address.to_canonical() {
             // One subscriber has a whole /64.

@@ -78,7 +78,9 @@ impl Gate {
         Redirect::to(&format!("{}{path}", self.settings.url)).into_response()
     }
 
-    /// Answers a signed-in browser. This is the only place, besides a waiting form, where the admin key is chosen.
+    /// Answers a signed-in browser. It uses the admin key only if this browser has unlocked it and the request is on
+    /// the allow-list, and asks for the passphrase if that would lift a refusal. Only this function and `unlock`, for a
+    /// waiting form, choose the admin key.
     pub(super) async fn dispatch(
         &self,
         session_id: &str,
@@ -99,6 +101,7 @@ impl Gate {
             if !is_withdrawn {
                 return Ok(response);
             }
+            // The cluster no longer lists the admin key, so all browsers are locked, and the other key answers.
             self.keys.retain(|_| false);
             let request = Request::from_parts(parts, Body::from(body));
             return Ok(security::run_page(self.site.clone(), notices, request, next).await);
@@ -175,6 +178,8 @@ async fn show(State(gate): State<Arc<Gate>>, page: Page, headers: HeaderMap) -> 
     UnlockPage { page, next, ticket: "", error: "" }.respond(StatusCode::OK)
 }
 
+/// Handles the unlock form: throttles guesses, decrypts the admin key for this browser, and then runs the form that was
+/// waiting for it, if there is one.
 async fn unlock(
     State(gate): State<Arc<Gate>>,
     Extension(SessionId(session_id)): Extension<SessionId>,

@@ -40,7 +40,7 @@ const WAITING_MAX: usize = 16;
 /// A waiting form may hold a secret, and must not be sent long after it was filled in.
 const WAITING_FOR: Duration = Duration::from_secs(15 * 60);
 
-/// Tests cannot wait for five minutes, so a debug build can lock sooner.
+/// The time from the passphrase to the lock. A debug build can shorten it, because tests cannot wait five minutes.
 pub(super) fn unlocked_for() -> Duration {
     let for_tests = std::env::var("NUTHATCH_TEST_UNLOCK_SECS").ok().filter(|_| cfg!(debug_assertions));
     for_tests.and_then(|secs| secs.parse().ok()).map_or(UNLOCKED_FOR, Duration::from_secs)
@@ -138,7 +138,7 @@ impl UnlockedKeys {
         cookies.iter().any(|cookie| digest(cookie) == entry.cookie).then(|| entry.unlocked.clone())
     }
 
-    /// Locks all sessions but these, and forgets their waiting forms.
+    /// Locks each session whose id `is_kept` rejects, and drops its waiting forms. Expired forms are dropped too.
     pub(super) fn retain(&self, is_kept: impl Fn(&str) -> bool) {
         lock(&self.entries).retain(|session_id, _| is_kept(session_id));
         lock(&self.waiting).retain(|waiting| is_kept(&waiting.session) && Instant::now() < waiting.expires);

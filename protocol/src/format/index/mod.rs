@@ -257,6 +257,7 @@ impl IndexObject {
         self.prefix.head_end
     }
 
+    /// The table of this kind with its position in the head, or `None` if the object has none.
     fn table(&self, kind: u32) -> Option<(usize, &Table)> {
         let at = self.head.tables.binary_search_by_key(&kind, |table| table.kind).ok()?;
         Some((at, self.head.tables.get(at)?))
@@ -270,6 +271,7 @@ impl IndexObject {
     /// The blocks that may hold rows with this key, usually one.
     fn blocks_of<R: Row>(&self, key: &[u8]) -> Range<usize> {
         let Some((_, Table { blocks, .. })) = self.table(R::KIND) else { return 0..0 };
+        // Rows with this key may begin in the last block whose first key is smaller.
         let start = blocks.partition_point(|block| *block.first.0 < *key).saturating_sub(1);
         start..blocks.partition_point(|block| *block.first.0 <= *key)
     }
@@ -319,6 +321,7 @@ impl IndexObject {
         self.open_block(block, object.get(range.start as usize..range.end as usize).unwrap_or_default())
     }
 
+    /// Decrypts a block, and returns its plaintext with the number of rows that the head states for it.
     fn unseal(&self, kind: u32, block: usize, sealed: &[u8]) -> Result<(Vec<u8>, usize), DecodeError> {
         let found = self.table(kind).and_then(|(number, table)| Some((number, table.blocks.get(block)?)));
         let (number, entry) = found.ok_or_else(|| malformed_block("there is no such block"))?;
