@@ -1,0 +1,52 @@
+#!/bin/sh
+# Downloads the static Linux program for this machine, verifies its checksum, and installs it.
+#
+#     sh install.sh URL [DIRECTORY]
+#
+# URL is the directory of one release, which has the programs and SHA256SUMS. DIRECTORY is /usr/local/bin for root, and
+# ~/.local/bin for other users.
+set -eu
+fail() { echo "$1" >&2 && exit "${2:-1}"; }
+[ $# = 1 ] || [ $# = 2 ] || fail "usage: sh install.sh URL [DIRECTORY]" 2
+url=${1%/}
+if [ "$(id -u)" = 0 ]; then directory=${2:-/usr/local/bin}; else directory=${2:-$HOME/.local/bin}; fi
+
+download() { # NAME
+    if command -v curl >/dev/null; then
+        curl --fail --silent --show-error --location --output "$work/$1" "$url/$1"
+    elif command -v wget >/dev/null; then
+        wget -q -O "$work/$1" "$url/$1"
+    else
+        fail "The download needs curl or wget. Install one of them."
+    fi || fail "$url/$1 cannot be downloaded. Check the address of the release."
+}
+
+[ "$(uname -s)" = Linux ] || fail "This installer is for Linux. Download the file for your system from $url."
+case $(uname -m) in
+arm64) machine=aarch64 ;;
+armv7l | armv8l) machine=armv7 ;;
+*) machine=$(uname -m) ;;
+esac
+
+mkdir -p "$directory" && [ -w "$directory" ] || fail "$directory is not writable. Name another directory after the URL."
+# The last step is a rename within this directory, so an interruption leaves the old program in place.
+work=$(mktemp -d "$directory/.nuthatch.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+trap 'exit 1' HUP INT TERM
+
+download SHA256SUMS
+entry=$(grep -E -m 1 "^[0-9a-f]{64}  nuthatch-[0-9A-Za-z.+-]+-linux-$machine\$" "$work/SHA256SUMS") ||
+    fail "This release has no program for $machine. Build one from the source."
+name=${entry#*  }
+download "$name"
+[ "$(cd "$work" && sha256sum "$name")" = "$entry" ] ||
+    fail "$name does not match its checksum, so nothing was installed. Run this command again."
+
+chmod 755 "$work/$name"
+version=$("$work/$name" --version) || fail "$name does not run on this machine. Build the program from the source."
+mv -f "$work/$name" "$directory/nuthatch"
+echo "Installed $version as $directory/nuthatch."
+case :$PATH: in
+*:"$directory":*) ;;
+*) echo "Add $directory to your PATH to run it by name." ;;
+esac
