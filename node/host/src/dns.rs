@@ -32,6 +32,8 @@ pub async fn lookup(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
     lookup_with(host_and_port, |host| Ok((host, 0).to_socket_addrs()?.collect())).await
 }
 
+/// Resolves the host with `resolve`. After `FRESH_ANSWER_TIMEOUT`, the answer of another lookup of that host is
+/// accepted too, whichever is available first.
 async fn lookup_with<R>(host_and_port: &str, resolve: R) -> io::Result<Vec<SocketAddr>>
 where
     R: FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
@@ -58,6 +60,7 @@ where
     Ok(addresses)
 }
 
+/// The channel that holds the last addresses of a host. Its value is empty until a lookup has succeeded.
 fn last_answer(host: &str) -> watch::Sender<Vec<SocketAddr>> {
     let mut names = LAST_ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
     if names.len() >= NAMES_MAX {

@@ -60,6 +60,8 @@ impl Hooks {
         self.run_with_grace(action, TERMINATION_GRACE).await
     }
 
+    /// Runs a hook, and returns the warnings in its stderr. A hook that times out is asked to terminate, and its
+    /// process group is killed after `grace`.
     async fn run_with_grace(&self, action: Hook<'_>, grace: Duration) -> Result<Vec<String>, String> {
         let name = control::policy::action(action.name)?;
         let refused = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
@@ -78,17 +80,17 @@ impl Hooks {
         let input = child.stdin.take();
         let mut output = Output::of(&mut child);
         let feed = async move {
-            // It need not read it.
+            // A hook need not read its input, so a failed write is no error.
             if let Some(mut input) = input {
                 let _ = input.write_all(action.input).await;
             }
         };
-        let attend = async {
+        let serve_pipes = async {
             tokio::join!(feed, output.read());
             std::future::pending().await
         };
         let ended = timeout(action.timeout, async {
-            tokio::select! { ended = child.wait() => ended, never = attend => never }
+            tokio::select! { ended = child.wait() => ended, never = serve_pipes => never }
         })
         .await;
         let failure = match ended {
@@ -113,12 +115,14 @@ impl Hooks {
         };
 
         let stderr = output.finish().await;
-        let last = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
+        let stderr_tail = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
         if let Some(how) = failure {
-            return Err(format!("the hook {name} {how}: {}", last(ERROR_BYTES).trim()).trim_end_matches(": ").into());
+            return Err(format!("the hook {name} {how}: {}", stderr_tail(ERROR_BYTES).trim())
+                .trim_end_matches(": ")
+                .into());
         }
         let mut warnings = Vec::new();
-        for line in last(WARNINGS_BYTES).lines().filter(|line| !line.trim().is_empty()) {
+        for line in stderr_tail(WARNINGS_BYTES).lines().filter(|line| !line.trim().is_empty()) {
             match line.strip_prefix(WARNING_PREFIX) {
                 Some(warning) => warnings.push(warning.to_owned()),
                 None => tracing::warn!("the hook {name} says: {line}"),

@@ -44,7 +44,8 @@ pub fn failed(origin: &str, error: &reqx::Error) -> String {
     }
 }
 
-/// The first error of TLS among the causes. Errors of I/O hide what they are made of.
+/// The first TLS error among the causes. An `io::Error` does not list the error that it wraps as its source, so that is
+/// searched separately.
 pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {

@@ -43,6 +43,7 @@ impl Passphrase {
 
     /// Takes the first line that is not blank from the content of a file. Returns `None` if there is no such line.
     pub fn from_file(bytes: &[u8]) -> io::Result<Option<Self>> {
+        // Release 0.1.0 took the first line without decoding it, so that spelling is tried too.
         let raw = str::from_utf8(bytes).ok().and_then(|text| text.lines().next()).map(str::trim);
         let raw = raw.filter(|line| !line.is_empty());
         let text = match (text_file::decode(bytes), raw) {
@@ -109,7 +110,7 @@ impl Kdf {
         bytes.try_into().ok().filter(|_| self.name == "argon2id").ok_or_else(damaged)
     }
 
-    /// The reverse.
+    /// Parses the binary form that `to_bytes` writes.
     pub fn from_bytes(bytes: &[u8; 22]) -> Self {
         Self {
             name: "argon2id".into(),
@@ -120,13 +121,13 @@ impl Kdf {
         }
     }
 
-    /// The key. Takes a tenth of a second.
+    /// Derives the key from a passphrase, which takes a tenth of a second. Fails if the parameters exceed the limits.
     pub fn derive(&self, passphrase: &str) -> Result<Zeroizing<[u8; 32]>, Failure> {
-        let known = self.name == "argon2id"
+        let is_supported = self.name == "argon2id"
             && self.memory_kib <= MEMORY_KIB_MAX
             && self.passes <= PASSES_MAX
             && self.lanes <= LANES_MAX;
-        if !known {
+        if !is_supported {
             return Err(damaged());
         }
         let salt = HEXLOWER.decode(self.salt.as_bytes()).map_err(|_| damaged())?;

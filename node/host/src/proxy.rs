@@ -34,6 +34,8 @@ impl Proxy {
         Self(Some((uri, login)))
     }
 
+    /// The proxy that `matcher` selects for `origin`. Loopback origins get none, and a proxy that is not `http://` is
+    /// ignored with a warning.
     fn choose(matcher: &Matcher, origin: &str) -> Self {
         // A proxy on another machine would reach its own loopback address, not ours.
         let is_local = |uri: &Uri| matches!(uri.host(), Some("localhost" | "127.0.0.1" | "[::1]"));
@@ -55,7 +57,7 @@ impl Proxy {
         Some(format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80)))
     }
 
-    /// Whether it accepts a connection. An office's proxy does not at home.
+    /// Whether there is a proxy and it accepts a connection. An office's proxy does not while the machine is elsewhere.
     pub async fn is_reachable(&self) -> bool {
         let Some(address) = self.address() else { return false };
         let connected = tokio::time::timeout(REACH_TIMEOUT, crate::tunnel::tcp::connect_directly(&address)).await;

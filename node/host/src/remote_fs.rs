@@ -40,7 +40,7 @@ pub fn is_mounted(point: &Path) -> bool {
     mount_table::read().is_ok_and(|table| table.contains_key(point))
 }
 
-/// Whether an existing path is on such a mount.
+/// Whether an existing path is on a mount of sshfs, rclone or davfs2.
 pub fn is_remote(path: &Path) -> bool {
     Program::at(path).is_some()
 }
@@ -54,7 +54,8 @@ pub fn has_write_cache(directory: &Path) -> io::Result<bool> {
     }
 }
 
-/// The mount table does not show rclone's cache mode. Without a cache, a file is a stream, which cannot be resized.
+/// Tests for rclone's write cache, which the mount table does not show. Without a cache, a file is a stream, which
+/// cannot be resized.
 fn can_resize_open_file(directory: &Path) -> io::Result<bool> {
     let path = directory.join(format!("write-cache-test-{}", std::process::id()));
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&path)?;

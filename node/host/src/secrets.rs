@@ -56,7 +56,7 @@ impl fmt::Debug for Secrets {
 }
 
 impl Secrets {
-    /// Those of a directory. The passphrase is asked for when it is first needed.
+    /// Creates the handler for the key files of a directory. The passphrase is asked for when it is first needed.
     pub fn of(directory: &Path) -> Self {
         Self { directory: directory.to_path_buf(), known: Mutex::default() }
     }
@@ -72,14 +72,15 @@ impl Secrets {
         if is_encrypted(&bytes) && Self::is_key_file(name) { Ok(self.unlock(name, &bytes)?.1) } else { Ok(bytes) }
     }
 
-    /// Encrypts a file's content for writing, if required.
+    /// Encrypts a key file's content for writing if the file on disk is encrypted, or if a new file needs a key. Any
+    /// other content is returned as it is.
     pub fn seal<'a>(&self, name: &str, bytes: &'a [u8]) -> io::Result<Cow<'a, [u8]>> {
         if !Self::is_key_file(name) {
             return Ok(Cow::Borrowed(bytes));
         }
         let key = match whole(&self.directory.join(name)) {
             // Another process may have encrypted it since it was read.
-            Ok(there) if is_encrypted(&there) => Some(self.unlock(name, &there)?.0),
+            Ok(existing) if is_encrypted(&existing) => Some(self.unlock(name, &existing)?.0),
             Ok(_) => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.key_for_new()?,
             Err(error) => return Err(error),
@@ -87,12 +88,13 @@ impl Secrets {
         Ok(key.map_or(Cow::Borrowed(bytes), |key| Cow::Owned(sealed(&key, name, bytes))))
     }
 
-    /// The encryption key for a new file, if it needs one.
+    /// The key for a new key file: that of another encrypted file in the directory, or a new one if a passphrase
+    /// variable is set. `None` means that the file is written as plaintext.
     fn key_for_new(&self) -> io::Result<Option<Key>> {
         for name in self.names()? {
-            let there = whole(&self.directory.join(&name))?;
-            if is_encrypted(&there) {
-                return Ok(Some(self.unlock(&name, &there)?.0));
+            let existing = whole(&self.directory.join(&name))?;
+            if is_encrypted(&existing) {
+                return Ok(Some(self.unlock(&name, &existing)?.0));
             }
         }
         if !is_set(PASSPHRASE_FILE) && !is_set(PASSPHRASE_COMMAND) {
@@ -185,7 +187,8 @@ fn is_set(variable: &str) -> bool {
     std::env::var_os(variable).is_some_and(|value| !value.is_empty())
 }
 
-/// The passphrase of a directory.
+/// Gets the passphrase of a directory from `NUTHATCH_PASSPHRASE_FILE`, or else from `NUTHATCH_PASSPHRASE_COMMAND`, or
+/// else from the terminal.
 fn ask(directory: &Path) -> io::Result<Passphrase> {
     let value = |variable| std::env::var_os(variable).unwrap_or_default();
     let read = if is_set(PASSPHRASE_FILE) {
@@ -213,6 +216,7 @@ fn ask(directory: &Path) -> io::Result<Passphrase> {
     passphrase.ok_or_else(|| io::Error::other("the passphrase is empty"))
 }
 
+/// Reads a file, up to `BYTES_MAX`, into memory that is zeroed on drop.
 fn whole(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::new());
     std::fs::OpenOptions::new().read(true).open(path)?.take(BYTES_MAX).read_to_end(&mut bytes)?;

@@ -24,7 +24,7 @@ pub fn tcp_listener(address: SocketAddr) -> io::Result<TcpListener> {
     })
 }
 
-/// The same for tokio.
+/// Listens on a TCP address as `tcp_listener` does, with a listener for tokio.
 pub fn async_tcp_listener(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
     tokio::net::TcpListener::from_std(tcp_listener(address)?)
 }

@@ -92,7 +92,7 @@ pub fn safe_path(path: &(impl PathBytes + ?Sized)) -> String {
     for chunk in typed_form(path.path_bytes()).as_bytes().utf8_chunks() {
         shown.push_str(&safe(chunk.valid()));
         for byte in chunk.invalid() {
-            // Likewise.
+            // Writing into a string does not fail.
             let _ = write!(shown, "\\x{byte:02x}");
         }
     }
@@ -154,7 +154,7 @@ fn unix_word(text: &str) -> Cow<'_, str> {
         return Cow::Borrowed(text);
     }
     if text.chars().any(acts) {
-        // bash, zsh and ksh read this; it can be read without harm.
+        // bash, zsh and ksh understand `$'...'`, and its escapes keep control characters from reaching the terminal.
         return Cow::Owned(format!("$'{}'", safe(&text.replace('\\', "\\\\").replace('\'', "\\'"))));
     }
     Cow::Owned(format!("'{}'", text.replace('\'', r"'\''")))

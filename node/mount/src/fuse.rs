@@ -121,6 +121,7 @@ impl State {
                 GENERATION,
             );
             if is_full {
+                // This entry did not fit into the reply, so the kernel holds no reference to it.
                 inodes.forget(number, 1);
                 break;
             }
@@ -272,7 +273,8 @@ impl Filesystem for Fuse {
     }
 }
 
-/// A `size` of 0 asks for the length only.
+/// Replies with a value or a list of names, or with `ERANGE` if it exceeds the caller's `size`. A `size` of 0 asks for
+/// the length only.
 fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
     match u32::try_from(value.len()) {
         Ok(len) if size == 0 => reply.size(len),

@@ -157,7 +157,7 @@ impl Names {
         self.listing.get(*self.times.get(name)?)
     }
 
-    /// Also accepts the full id, which scripts have.
+    /// The snapshot with this name in `ids`. It also accepts the full id, which scripts have.
     fn by_id(&self, name: &str) -> Option<&ListedSnapshot> {
         match self.ids.get(name) {
             Some(position) => self.listing.get(*position),
@@ -165,7 +165,8 @@ impl Names {
         }
     }
 
-    /// The key includes the target, because the kernel caches the target of an inode.
+    /// The link `latest`, whose target is `prefix` and the latest snapshot's name in `names`. The key of its node
+    /// includes the target, because the kernel caches the target of an inode.
     fn latest_link(&self, parent: &Arc<Node>, names: &BTreeMap<String, usize>, prefix: &str) -> Option<Arc<Node>> {
         let (name, position) = names.iter().find(|(_, position)| Some(**position) == self.latest)?;
         let target = format!("{prefix}{name}");
@@ -182,6 +183,8 @@ fn subdirectory(parent: &Arc<Node>, name: &str, role: Role) -> Arc<Node> {
     Node::new(node::key(parent.key, name.as_bytes()), role, entry, Some(parent.clone()))
 }
 
+/// The top directory of a snapshot, under `name`. Its key changes when the snapshot's manifest becomes readable or
+/// unreadable.
 fn snapshot_root(parent: &Arc<Node>, name: &str, listed: &ListedSnapshot) -> Arc<Node> {
     let record = &listed.record;
     let key = node::key(parent.key, format!("{name}/{}/{}", record.id, listed.contents.is_ok()).as_bytes());

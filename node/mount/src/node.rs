@@ -177,7 +177,8 @@ impl Node {
     }
 }
 
-/// None for a file with chunk lists, because they may contain holes.
+/// The bytes of a file's content that are not holes, or 0 for other entries. Returns `None` for a file with chunk
+/// lists, because they may contain holes and have not been read.
 fn bytes_outside_holes(entry: &Entry) -> Option<u64> {
     let What::File { content, .. } = &entry.what else { return Some(0) };
     let mut bytes = 0;

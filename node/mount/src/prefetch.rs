@@ -37,7 +37,8 @@ impl Prefetcher {
         Self { cache, walks: VecDeque::new(), last_path: PathBuf::new(), ascending_files: 0 }
     }
 
-    /// Moves the walk that foresaw this file past it, or starts a walk behind it.
+    /// Handles the start of a file. It moves the walk that foresaw the file past it, or starts a walk behind it if
+    /// enough files were read in ascending order.
     pub async fn follow(&mut self, (node, view): FileStarted) -> Result<(), RepoError> {
         let Role::Stored(snapshot) = &node.role else { return Ok(()) };
         let path = node.path();

@@ -32,8 +32,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a node, and waits until it has printed a line that starts with each of
-    /// `words`. Returns what follows them.
+    /// Starts a node, waits until it has printed a line that starts with each of `words`, and returns the rest of those
+    /// lines. With `keep`, the node outlives this process.
     pub async fn start<const N: usize>(
         name: &str,
         config: &Path,
@@ -53,6 +53,8 @@ impl Process {
         self.listen(["listening on "]).await.map(drop)
     }
 
+    /// Reads the node's output until a line has started with each of `words`, and returns the rest of those lines. An
+    /// error shows the end of its log.
     async fn listen<const N: usize>(&mut self, words: [&str; N]) -> Result<[String; N], CliError> {
         let failed = |reason: &str| {
             let log = read_file(&self.log).unwrap_or_default();

@@ -24,6 +24,7 @@ pub struct Boot {
 }
 
 impl Boot {
+    /// Recognises the boot loader by its files, and returns the commands that install it in the restored system.
     /// `disks` are the shell words for the new disks that hold `/boot`.
     pub fn find(machine: &dyn Machine, inventory: &Inventory, disks: &[String]) -> Self {
         let exists = |path: &str| machine.exists(Path::new(path));

@@ -104,7 +104,7 @@ fn fields<'a, const N: usize>(program: &str, line: &'a str, separator: char) -> 
     line.split(separator).collect::<Vec<_>>().try_into().map_err(|_| unexpected(program, line))
 }
 
-/// A drive without a medium has no size.
+/// Parses a size in bytes. An empty field counts as 0, because a drive without a medium has no size.
 fn size(program: &str, text: &str) -> io::Result<u64> {
     if text.is_empty() { Ok(0) } else { text.parse().map_err(|_| unexpected(program, text)) }
 }

@@ -77,7 +77,8 @@ impl Inventory {
         self.mounts().into_iter().filter(belongs).collect()
     }
 
-    /// The disks that a device is built on, as `lsblk` orders them. For a logical volume, they include its whole group.
+    /// The disks that a device is built on, in the order of `lsblk`. For a logical volume, they include the disks of
+    /// its whole volume group.
     pub fn disks_below<'a>(&'a self, top: &'a Device) -> Vec<&'a Device> {
         let mut found = vec![top];
         let mut next = 0;

@@ -29,6 +29,8 @@ pub fn commands(machine: &dyn Machine, inventory: &Inventory) -> Vec<String> {
     names.iter().filter_map(command).collect()
 }
 
+/// A name for the device `name` that is still valid after a restore: the path of a mapped volume, or else its `UUID=`
+/// or `PARTUUID=`. Returns `None` if the device is unknown or has none of these.
 fn lasting_name(machine: &dyn Machine, inventory: &Inventory, name: &str) -> Option<String> {
     let arguments = ["--nodeps", "--raw", "--noheadings", "--output", "MAJ:MIN,PARTUUID", name];
     let answer = machine.output("lsblk", &arguments).ok()?;

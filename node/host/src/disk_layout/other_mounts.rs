@@ -26,9 +26,11 @@ pub struct OtherMounts {
 }
 
 impl OtherMounts {
-    /// `own` are the mounts that the script creates, or asks the user to create.
+    /// Collects the commands for each mount whose files a backup may hold, but which the script does not create. `own`
+    /// are the mounts that the script creates, or asks the user to create.
     pub fn find(machine: &dyn Machine, inventory: &Inventory, own: &[&Mount], sources: &[PathBuf]) -> Self {
-        let is_root_on_zfs = inventory.all_mounts().any(|it| it.point == Path::new("/") && it.file_system == "zfs");
+        let is_root_on_zfs =
+            inventory.all_mounts().any(|mount| mount.point == Path::new("/") && mount.file_system == "zfs");
         let mut others = Self::default();
         for mount in inventory.all_mounts() {
             let has_no_files = mount.is_virtual()
@@ -46,11 +48,14 @@ impl OtherMounts {
         others
     }
 
+    /// Adds the commands for one mount. As a rule, its files are left out of the restore, and the script explains that
+    /// afterwards. For a bind mount, `bound` is the result of `bind_source`.
     fn add(&mut self, machine: &dyn Machine, mount: &Mount, bound: Option<(&Mount, PathBuf)>, sources: &[PathBuf]) {
         let point = quote(&safe_path(&mount.point));
         let explanation = match bound {
             // A sandbox binds directories to themselves. A bound file is small, and its mount point must exist.
             Some((_, source)) if source == mount.point || !machine.exists(&mount.point.join(".")) => return,
+            // The backup has these files only under the mount point, so they are restored through a new bind mount.
             Some((whole, source)) if !is_backed_up(&whole.point, sources) && !is_named(&source, sources) => {
                 return self.before.push(format!("bind_at {point} {}", quote(&safe_path(&source))));
             }
@@ -73,6 +78,7 @@ fn is_local(mount: &Mount) -> bool {
     is_pool || mount.source.starts_with("/dev/") && !is_without_disk
 }
 
+/// Whether a path lies at or below a source other than `/`.
 fn is_named(path: &Path, sources: &[PathBuf]) -> bool {
     sources.iter().any(|source| source.parent().is_some() && path.starts_with(source))
 }

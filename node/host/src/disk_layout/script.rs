@@ -27,6 +27,7 @@ pub fn quote(text: &str) -> String {
     word(&safe(text)).into_owned()
 }
 
+/// Returns the text of the whole script for this machine. It writes no file.
 pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) -> io::Result<String> {
     let needed = inventory.system_mounts(sources);
     let disks = disks_of(inventory, &needed);
@@ -122,6 +123,7 @@ fn boot_disk_variables(inventory: &Inventory, disks: &[&Device]) -> Vec<String> 
     variables
 }
 
+/// The opening comment of the script: its usage with `count` disk arguments, and a table of the block devices.
 fn head(inventory: &Inventory, disks: &[&Device], count: usize) -> String {
     let arguments: Vec<String> = (1..=count).map(|number| format!("DISK{number}")).collect();
     let mut lines = vec![

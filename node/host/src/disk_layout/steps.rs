@@ -84,13 +84,17 @@ impl<'a> Steps<'a> {
         self.commands.push(format!("# {}", safe(text)));
     }
 
+    /// Adds the steps that recreate the content of `old` (a LUKS volume, a physical volume or a file system) on `new`,
+    /// which is a shell word. For a format that is not supported, the script gets only a comment.
     fn add_content(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
-        let is_spread = || self.inventory.devices.iter().filter(|other| other.uuid == old.uuid).count() > 1;
+        let spans_several_devices = || self.inventory.devices.iter().filter(|other| other.uuid == old.uuid).count() > 1;
         match old.format.as_str() {
             "" => {}
             "crypto_LUKS" => self.add_luks(old, new)?,
             "LVM2_member" => self.add_physical_volume(old, new)?,
-            "btrfs" if is_spread() => self.note(&format!("{} is left empty: its Btrfs has several devices.", old.path)),
+            "btrfs" if spans_several_devices() => {
+                self.note(&format!("{} is left empty: its Btrfs has several devices.", old.path))
+            }
             "btrfs" | "ext2" | "ext3" | "ext4" | "swap" | "vfat" | "xfs" if !old.uuid.is_empty() => {
                 self.add_file_system(old, new);
                 self.add_subvolumes(old, new)?;
@@ -139,7 +143,8 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    /// The answer starts with `ID 268`. A machine without the program is taken to have no default subvolume.
+    /// The id of the default subvolume, from an answer that starts with `ID 268`. Returns `None` on a machine without
+    /// the program `btrfs`.
     fn default_subvolume_id(&self, mount: &Mount) -> io::Result<Option<String>> {
         match self.machine.output("btrfs", &["subvolume", "get-default", &mount.point.to_string_lossy()]) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -147,7 +152,8 @@ impl<'a> Steps<'a> {
         }
     }
 
-    /// The volume gets a new key, because its header would let a reader of the backup attack the passphrase.
+    /// Recreates a LUKS volume and its content. The volume gets a new key, because a saved header would let a reader of
+    /// the backup attack the passphrase.
     fn add_luks(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
         let Some(opened) = self.inventory.children(old, "crypt").pop() else {
             self.note(&format!("{} is left empty: it held a LUKS volume that was not open.", old.path));
@@ -172,13 +178,15 @@ impl<'a> Steps<'a> {
         self.add_content(opened, &quote(&opened.path))
     }
 
-    /// The kernel allows no cycle among block devices, so the recursion ends.
+    /// Whether `upper` is `lower` or is stacked on it. The kernel allows no cycle among block devices, so the recursion
+    /// ends.
     fn is_built_on(&self, upper: &Device, lower: &Device) -> bool {
         let mut parents = self.inventory.devices.iter().filter(|device| upper.parents.contains(&device.kernel_path));
         upper.path == lower.path || parents.any(|parent| self.is_built_on(parent, lower))
     }
 
-    /// The last physical volume of a group brings the group and its logical volumes with it.
+    /// Recreates a physical volume. Once all members of its volume group exist, it also recreates the group and its
+    /// logical volumes.
     fn add_physical_volume(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
         let inventory = self.inventory;
         self.run("pvcreate", format!("--yes --norestorefile --uuid {} {new}", quote(&old.uuid)));

@@ -49,7 +49,8 @@ impl Inode<'_> {
         xattrs::read(self)
     }
 
-    /// Applies restored attributes. If one fails, the others are still set.
+    /// Applies restored attributes. If one fails, the others are still set. Attributes that the file system cannot
+    /// store are reported together as `Unsupported`.
     pub fn set(&self, wanted: &Attributes) -> io::Result<()> {
         let mut unsupported = Unsupported::default();
 
@@ -90,6 +91,7 @@ impl Inode<'_> {
         if owner_result.is_err() {
             unsupported.limitations.push(Limitation::Owner);
         }
+        // The setuid, setgid and sticky bits are compared only if `chmod` was refused.
         let compared_bits = if mode_result.is_ok() { 0o777 } else { 0o7777 };
         if has_mode && after.mode & compared_bits != mode & compared_bits {
             unsupported.limitations.push(Limitation::Mode);
@@ -105,7 +107,8 @@ impl Inode<'_> {
         unsupported.into_result()
     }
 
-    /// A change that the file system refuses is a limitation of the target, and no failure.
+    /// Turns the error into a success if it means that the file system lacks the operation. That is a limitation of the
+    /// target, and no failure.
     fn ignore_refusal(&self, result: rustix::io::Result<()>) -> rustix::io::Result<()> {
         match result {
             Err(error) if limitations::is_refusal(self.fd(), error) => Ok(()),

@@ -65,6 +65,7 @@ impl BlockDevice {
 
     /// Reads the sectors at `offset` into the buffer. At the end of the device, nothing is unread afterwards.
     fn fill(&mut self) -> io::Result<()> {
+        // A direct read must be aligned both in the buffer (`start`) and on the device (`offset - skipped`).
         let start = self.buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
         let skipped = self.offset % ALIGNMENT as u64;
         let aligned = &mut self.buffer[start..start + READ_BYTES];

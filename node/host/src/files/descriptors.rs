@@ -1,7 +1,7 @@
 //! A limit on the number of open directories, which keeps the process within its file descriptor limit.
 //!
-//! Invariant: those that are in use stay open; of the others the oldest are closed, and opened
-//! again when they are needed.
+//! Invariant: directories that are in use stay open. Of the others, the oldest are closed, and are reopened when they
+//! are needed.
 
 use std::{
     collections::VecDeque,

@@ -73,9 +73,13 @@ impl Identity {
 }
 
 impl Opened {
-    fn new(above: Option<(Arc<Self>, OsString)>, (fd, points): (OwnedFd, bool), all: Arc<Descriptors>) -> Arc<Self> {
-        let descriptor = Descriptor::new(fd, points, all.clone());
-        let counts = above.is_some();
+    fn new(
+        above: Option<(Arc<Self>, OsString)>,
+        (fd, is_path_only): (OwnedFd, bool),
+        all: Arc<Descriptors>,
+    ) -> Arc<Self> {
+        let descriptor = Descriptor::new(fd, is_path_only, all.clone());
+        let can_be_closed = above.is_some();
         let opened = Arc::new(Self {
             above,
             descriptor: Mutex::new(Slot::Open(descriptor)),
@@ -83,13 +87,14 @@ impl Opened {
             listing: Mutex::default(),
             all,
         });
-        if counts {
+        if can_be_closed {
             opened.all.add(&opened);
         }
         opened
     }
 
-    /// Closes it for now. False if it is in use, or was a moment ago.
+    /// Closes the descriptor until it is needed again, and returns whether it is closed now. A directory stays open if
+    /// it was opened by path, is locked, or was used since the last attempt.
     pub fn close(&self) -> bool {
         if self.above.is_none() || self.used.swap(false, Ordering::Relaxed) {
             return false;
@@ -102,6 +107,7 @@ impl Opened {
         true
     }
 
+    /// Returns the descriptor. If it was closed, each closed directory below the nearest open ancestor is reopened.
     fn descriptor(self: &Arc<Self>) -> io::Result<Arc<Descriptor>> {
         self.used.store(true, Ordering::Relaxed);
         let mut closed = Vec::new();
@@ -120,6 +126,7 @@ impl Opened {
         Ok(reached)
     }
 
+    /// Reopens this directory as `name` in its parent `at`. Fails if the name now refers to another directory.
     fn open_again(self: &Arc<Self>, at: &Descriptor, name: &OsStr) -> io::Result<Arc<Descriptor>> {
         let descriptor = {
             let mut slot = lock(&self.descriptor);
@@ -127,11 +134,11 @@ impl Opened {
                 Slot::Open(descriptor) => return Ok(descriptor.clone()),
                 Slot::Closed(was) => was,
             };
-            let (fd, points) = open_path::open(at.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved())?;
+            let (fd, is_path_only) = open_path::open(at.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved())?;
             if Identity::of(fd.as_fd())? != *was {
                 return Err(moved());
             }
-            let descriptor = Descriptor::new(fd, points, self.all.clone());
+            let descriptor = Descriptor::new(fd, is_path_only, self.all.clone());
             *slot = Slot::Open(descriptor.clone());
             descriptor
         };
@@ -155,7 +162,7 @@ impl Drop for Opened {
 pub struct HostDirectory(Arc<Opened>);
 
 impl HostDirectory {
-    /// Wraps a directory that was opened by path.
+    /// Wraps a directory that was opened by path. The flag in `opened` is true for an `O_PATH` descriptor.
     pub fn start(opened: (OwnedFd, bool), all: Arc<Descriptors>) -> Self {
         Self(Opened::new(None, opened, all))
     }
@@ -286,6 +293,7 @@ impl Directory for HostDirectory {
         rustix::fs::mkdirat(at.fd(), name.as_os(), stat::mode_of(UNFINISHED_DIRECTORY_MODE))
             .map_err(|error| limitations::of_name(at.fd(), name, error))?;
         let made = self.open(&at, name)?;
+        // Another user may have swapped in a directory between `mkdirat` and the opening.
         if creation_check::is_shared(&at)?
             && !(made.names()?.is_empty() && creation_check::is_ours(&at, &made.metadata()?))
         {

@@ -9,7 +9,8 @@ use rustix::io::Errno;
 
 use super::system;
 
-/// Whether the file system is one of those that need not follow POSIX. They are also the ones that invent inodes.
+/// Whether the file system need not follow POSIX, as FAT, SMB and FUSE need not. These are recognised as the file
+/// systems without stable inode numbers.
 pub fn is_foreign(fd: BorrowedFd<'_>) -> bool {
     system::has_stable_inodes(fd).is_ok_and(|is_stable| !is_stable)
 }

@@ -144,12 +144,13 @@ pub fn has_stable_birth_time(directory: BorrowedFd<'_>) -> bool {
     rustix::fs::fstatfs(directory).is_ok_and(|on| on.f_type != OVERLAY)
 }
 
-/// Whether the file system gives this process's new files in a directory to `uid`.
+/// Whether the file system gives this process's new files in a directory to `uid`. It tests that with an unnamed file,
+/// and assumes it of a file system that cannot create one.
 pub fn assigns_owner(directory: BorrowedFd<'_>, uid: u32) -> bool {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     match rustix::fs::openat(directory, ".", flags, Mode::RUSR | Mode::WUSR) {
         Ok(file) => rustix::fs::fstat(file).is_ok_and(|made| made.st_uid == uid),
-        // Such file systems are among those without `O_TMPFILE`.
+        // The file systems that assign owners are among those without `O_TMPFILE`.
         Err(error) => matches!(error, Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL),
     }
 }
@@ -207,14 +208,14 @@ pub fn flags(fd: impl AsFd) -> u32 {
 /// Sets the `chattr` flags in the mask `which`, skipping unsupported ones.
 pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<()> {
     let Ok(found) = rustix::fs::ioctl_getflags(&fd) else { return Ok(()) };
-    let others = found.bits() & !which;
-    match rustix::fs::ioctl_setflags(&fd, IFlags::from_bits_retain(others | wanted & which)) {
+    let unmasked_flags = found.bits() & !which;
+    match rustix::fs::ioctl_setflags(&fd, IFlags::from_bits_retain(unmasked_flags | wanted & which)) {
         Err(Errno::OPNOTSUPP | Errno::INVAL) => {}
         done => return done,
     }
     // The file system may support only some, so try each.
     let each = (0..u32::BITS).map(|bit| 1 << bit).filter(|flag| wanted & which & flag != 0);
-    let set = each.fold(others, |set, flag| {
+    let set = each.fold(unmasked_flags, |set, flag| {
         let more = IFlags::from_bits_retain(set | flag);
         if rustix::fs::ioctl_setflags(&fd, more).is_ok() { set | flag } else { set }
     });
@@ -231,6 +232,7 @@ pub fn lock(fd: impl AsFd, wanted: u32) -> io::Result<()> {
     }
 }
 
+/// Converts the result of `statx`, which unlike `stat` may include the birth time.
 fn metadata_of_more(found: &Statx) -> io::Result<Metadata> {
     let time = |time: StatxTimestamp| FileTime { secs: time.tv_sec, nanos: time.tv_nsec };
     let is_born = found.stx_mask & StatxFlags::BTIME.bits() != 0;

@@ -31,6 +31,7 @@ pub fn mapped() -> Option<BTreeSet<u64>> {
     (left > 0).then_some(inodes)
 }
 
+/// Adds the inodes of the shared writable mappings in one process's `maps` file.
 fn list_into(list: &mut impl BufRead, inodes: &mut BTreeSet<u64>) -> io::Result<()> {
     let mut line = Vec::new();
     while list.by_ref().take(FIELDS_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
@@ -43,8 +44,8 @@ fn list_into(list: &mut impl BufRead, inodes: &mut BTreeSet<u64>) -> io::Result<
     Ok(())
 }
 
-/// The inode in a line of `maps`, if it can be stored to:
-/// `7f07c000-7f07d000 rw-s 00001000 fe:00 1234  /var/lib/some file`.
+/// The inode in a line of `maps`, if the mapping is shared and writable, as in `7f07c000-7f07d000 rw-s 00001000 fe:00
+/// 1234 /var/lib/file`.
 fn written(line: &[u8]) -> Option<u64> {
     let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
     let [_, b'w', _, b's'] = fields.nth(1)? else { return None };

@@ -52,6 +52,7 @@ impl NamedHandle {
         Ok(opened)
     }
 
+    /// Returns `now` if it describes the inode that this handle was made for, and fails otherwise.
     fn verify(&self, now: Metadata) -> io::Result<Metadata> {
         let identity = |it: &Metadata| (it.device, it.inode, it.kind);
         if identity(&now) == identity(&self.found) { Ok(now) } else { Err(moved()) }

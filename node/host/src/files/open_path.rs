@@ -28,12 +28,13 @@ const LEASES_TIMEOUT_MS: u64 = 30 * 60 * 1000;
 /// The total wait so far.
 static WAITED_MS: AtomicU64 = AtomicU64::new(0);
 
-/// Opens the directory at a path. The flag is true for an `O_PATH` descriptor.
+/// Opens the directory at a path, in pieces of at most `STRETCH_BYTES_MAX` bytes. The flag is true for an `O_PATH`
+/// descriptor.
 pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
-    let mut way: Option<OwnedFd> = None;
+    let mut reached: Option<OwnedFd> = None;
     let mut rest = path.as_os_str().as_bytes();
     loop {
-        let at = way.as_ref().map_or(CWD, |way| way.as_fd());
+        let at = reached.as_ref().map_or(CWD, |reached| reached.as_fd());
         if rest.len() <= STRETCH_BYTES_MAX {
             // Nothing is left of a path that ends in slashes.
             let rest = if rest.is_empty() { b"." } else { rest };
@@ -42,7 +43,7 @@ pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
         let end = rest[..STRETCH_BYTES_MAX].iter().rposition(|byte| *byte == b'/').filter(|end| *end > 0);
         let (stretch, more) = rest.split_at(end.ok_or(Errno::NAMETOOLONG)?);
         let flags = SEARCH_ONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        way = Some(rustix::fs::openat(at, OsStr::from_bytes(stretch), flags, Mode::empty())?);
+        reached = Some(rustix::fs::openat(at, OsStr::from_bytes(stretch), flags, Mode::empty())?);
         rest = &more[more.iter().take_while(|byte| **byte == b'/').count()..];
     }
 }

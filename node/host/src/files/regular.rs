@@ -52,7 +52,7 @@ pub struct HostSource {
 }
 
 impl HostSource {
-    /// From its start.
+    /// Reads the file from its start.
     pub fn new(file: OwnedFd) -> Self {
         Self { file, offset: 0 }
     }
@@ -86,7 +86,7 @@ impl SourceFile for HostSource {
             start => start?,
         };
         match rustix::fs::seek(&self.file, SeekFrom::Hole(start)) {
-            // It was cut off meanwhile.
+            // The file was truncated between the two calls.
             Err(Errno::NXIO) => Ok(None),
             end => match end? {
                 end if start >= offset && end > start => Ok(Some(start..end)),
@@ -129,7 +129,7 @@ impl HostTarget {
         Self { file, end: 0, dirty_bytes: 0 }
     }
 
-    /// An existing file that no other process has claimed.
+    /// Opens an existing file for writing, and locks it. Fails if another process holds the lock that `claim` takes.
     pub fn reopen(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
         let file = rustix::fs::openat(directory, name.as_os(), flags, Mode::empty())?;
@@ -155,7 +155,7 @@ impl HostTarget {
 
 impl TargetFile for HostTarget {
     fn begin(&mut self, flags: u32) {
-        // If they could not be set, that is said at the end.
+        // A failure is reported later, when `set_attributes` sets the flags again.
         let _ = stat::set_flags(&self.file, FLAGS, flags);
     }
 

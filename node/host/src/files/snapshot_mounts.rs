@@ -15,7 +15,7 @@ use rustix::{
 
 use super::{DIRECTORY_PREFIX, SNAPSHOT_MOUNT_SOURCE, stat};
 
-/// Whether `name` in a directory is on such a file system. An empty name means the directory itself.
+/// Whether `name` in a directory is on a file system of `nuthatch mount`. An empty name means the directory itself.
 pub fn contains(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
     // File systems without a block device have major number 0.
     let Ok((0, minor)) = device_numbers(directory, name) else { return false };
@@ -39,7 +39,7 @@ fn device_numbers(directory: BorrowedFd<'_>, name: &OsStr) -> rustix::io::Result
     }
 }
 
-/// Replaces the error of a `stat` if the entry is such a mount.
+/// Replaces the error of a `stat` if the entry is an inaccessible file system of `nuthatch mount`.
 pub fn explain(directory: BorrowedFd<'_>, name: &OsStr, error: io::Error) -> io::Error {
     // Not even root can look at another user's mount, or at one whose process was killed.
     let is_closed = matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotConnected);
@@ -56,7 +56,8 @@ pub fn holds_fs_snapshots(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
         && stat::at(directory, name).is_ok_and(|found| found.uid == 0 && found.mode & 0o777 == 0o700)
 }
 
-/// Parses `ID PARENT DEVICE ROOT POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`, in which paths have no blanks.
+/// Whether a line of `mountinfo` describes a `nuthatch mount` with this `MAJOR:MINOR`. A line is `ID PARENT DEVICE ROOT
+/// POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`, and its paths have no blanks.
 fn is_snapshot_mount(line: &str, device: &str) -> bool {
     let Some((mount, file_system)) = line.split_once(" - ") else { return false };
     mount.split(' ').nth(2) == Some(device) && file_system.split(' ').take(2).eq(["fuse", SNAPSHOT_MOUNT_SOURCE])

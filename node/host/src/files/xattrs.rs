@@ -18,8 +18,8 @@ const SMALL_BYTES: usize = 1 << 10;
 /// The longest list of names, and the longest value, that Linux hands out.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// Reads all of them, by name. Too many of them are an error: nothing bounds what a
-/// file system allows.
+/// Reads all extended attributes, sorted by name. Fails if they exceed `XATTRS_BYTES_MAX`, because a file system may
+/// allow any amount.
 pub fn read(inode: &Inode<'_>) -> io::Result<Vec<Xattr>> {
     let names = match with_growing_buffer(|buffer| inode.list_xattrs(buffer)) {
         Err(Errno::NOTSUP | Errno::NOSYS) => return Ok(Vec::new()),
@@ -33,7 +33,7 @@ pub fn read(inode: &Inode<'_>) -> io::Result<Vec<Xattr>> {
     let mut len = 0;
     for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && !SKIPPED_XATTRS.contains(name)) {
         match with_growing_buffer(|buffer| inode.get_xattr(name, buffer)) {
-            // It went meanwhile, or is not for this process to see.
+            // The attribute was removed after the listing, or is hidden from this process.
             Err(NO_XATTR | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
             value => {
                 let xattr = Xattr { name: Blob([XATTR_PREFIX, name].concat()), value: Blob(value?) };

@@ -40,13 +40,13 @@ pub async fn is_needed() -> bool {
     super::query("busctl", &args).await.is_some_and(|action| stops_machine(&action))
 }
 
-/// The inhibitors of these systems leave the screen lock alone.
+/// Always true, because the inhibitors of macOS and Windows do not keep the screen from locking.
 #[cfg(not(target_os = "linux"))]
 pub async fn is_needed() -> bool {
     true
 }
 
-/// Judges logind's `IdleAction`, as `busctl` prints it. The output is empty without logind.
+/// Whether logind's `IdleAction`, as `busctl` prints it, stops an idle machine. The output is empty without logind.
 #[cfg(target_os = "linux")]
 fn stops_machine(action: &str) -> bool {
     !matches!(action.trim(), "" | r#"s "ignore""# | r#"s "lock""#)

@@ -40,6 +40,7 @@ pub fn copy(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
     finish(fs::copy(from, beside).and_then(sync), beside, to)
 }
 
+/// Renames `beside` to `to` if it was written successfully. After any failure, `beside` is removed.
 fn finish(written: io::Result<()>, beside: &Path, to: &Path) -> Result<(), String> {
     written.and_then(|()| replace(beside, to)).map_err(|error| {
         let _ = fs::remove_file(beside);
@@ -55,6 +56,8 @@ pub fn replace(new: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
+/// Renames the running program to a free `NAME.N.old`, and `new` to `path`. If the second rename fails, the first is
+/// undone.
 fn retire_and_replace(new: &Path, path: &Path) -> io::Result<()> {
     remove_retired(path);
     let retired = retired_paths(path).find(|retired| !retired.exists());

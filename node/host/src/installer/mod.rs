@@ -116,18 +116,21 @@ impl ThisProgram {
         }
     }
 
-    /// Has dpkg finish what a loss of power has cut short: until then apt installs nothing.
+    /// Has dpkg configure the package if a loss of power interrupted its installation. Until then, apt installs
+    /// nothing.
     pub async fn finish_installing(&self) {
         if package::find(&self.path).await.is_ok_and(|found| found.is_some_and(|it| !it.is_configured)) {
             package::configure();
         }
     }
 
+    /// The path at which an upgrade is prepared: in the data directory for a package, and otherwise beside the program.
     fn staging(&self, form: Form) -> PathBuf {
         if form == Form::Package {
             return self.data.join("upgrade");
         }
-        // From there it can be renamed. Nodes may share a program, and never a data directory.
+        // A rename needs the same file system. Nodes may share a program but never a data directory, so the hash of
+        // that keeps them apart.
         self.path.with_file_name(format!(".nuthatch-{}", Hash::of(self.data.as_os_str().as_encoded_bytes()).short()))
     }
 }

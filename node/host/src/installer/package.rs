@@ -33,7 +33,7 @@ pub async fn find(program: &Path) -> Result<Option<Package>, String> {
         Ok(answer) if answer.status.code() == Some(1) => Ok(None),
         answer => Ok(match stdout_of("dpkg-query", answer)?.split_once(' ') {
             None | Some(("not-installed" | "config-files", _)) => None,
-            Some((status, it)) => Some(Package { architecture: it.into(), is_configured: status == "installed" }),
+            Some((status, arch)) => Some(Package { architecture: arch.into(), is_configured: status == "installed" }),
         }),
     }
 }
@@ -55,11 +55,12 @@ pub async fn install(package: &Path) -> Result<(), String> {
 pub fn configure() {
     let mut configure = apart("dpkg");
     configure.args(["--force-confold", "--configure", "nuthatch"]).stdout(Stdio::null()).stderr(Stdio::null());
-    // Nothing of this node depends on it.
+    // The node works without it, so a failure to start dpkg is ignored.
     let _ = configure.spawn();
 }
 
-/// Replaces one of its files by a copy of another. dpkg goes on to list the version that it has installed.
+/// Replaces the package's file `to` with a copy of `from`, which is first written to `beside`. dpkg still lists the
+/// version that it installed.
 pub async fn replace_file(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
     stdout_of("install", apart("install").args([from, beside]).output().await)?;
     stdout_of("sync", apart("sync").arg(beside).output().await)?;

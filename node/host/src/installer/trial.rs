@@ -36,7 +36,7 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Durat
     command.args(["node", "run", "--config"]).arg(config).arg("--trial");
     command.stdin(Stdio::null()).stdout(output(&printed)?).stderr(output(&logged)?);
     let (mut child, mut group) = Group::spawn(&mut command).map_err(cannot("run", program))?;
-    let how = match time::timeout(timeout, child.wait()).await {
+    let failure = match time::timeout(timeout, child.wait()).await {
         Ok(ended) => {
             group.has_ended();
             let status = ended.map_err(cannot("wait for", program))?;
@@ -45,12 +45,12 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Durat
         Err(_) => Some(format!("it timed out after {}", duration_text(timeout))),
     };
     let [printed, logged] = [printed, logged].map(|path| end_of(&path).unwrap_or_default());
-    match (how, printed.lines().find_map(|line| line.strip_prefix(REPORTED))) {
+    match (failure, printed.lines().find_map(|line| line.strip_prefix(REPORTED))) {
         (None, Some(agent)) => Ok(agent.into()),
-        (how, _) => {
-            let last: Vec<&str> = logged.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
-            let how = how.unwrap_or_else(|| "it exited without reporting to an orchestrator".into());
-            Err(last.iter().rev().fold(how, |all, line| format!("{all}: {line}")))
+        (failure, _) => {
+            let last_lines: Vec<&str> = logged.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
+            let failure = failure.unwrap_or_else(|| "it exited without reporting to an orchestrator".into());
+            Err(last_lines.iter().rev().fold(failure, |all, line| format!("{all}: {line}")))
         }
     }
 }

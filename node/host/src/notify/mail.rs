@@ -102,8 +102,8 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// lettre cannot be given a verifier. It only checks that the server holds the key of its certificate, and `verify`
-    /// checks the certificate.
+    /// Connects and starts TLS, if the server uses it, without verifying the certificate, because lettre cannot be
+    /// given a verifier. lettre checks only that the server holds the key. The caller must call `verify` next.
     async fn connect(&self) -> Result<AsyncSmtpConnection, String> {
         let tls = TlsParameters::builder(self.host.clone())
             .certificate_store(CertificateStore::None)

@@ -73,7 +73,7 @@ fn list(alerts: &[Alert], described: usize, named: usize) -> String {
     paragraphs.join("\n\n")
 }
 
-/// Times are in UTC, because the reader's time zone is unknown.
+/// Describes one alert in a few lines. Times are in UTC, because the time zone of the reader is unknown.
 fn paragraph(alert: &Alert) -> String {
     let headline = titles::headline(alert);
     let issue = &alert.condition.issue;
@@ -180,12 +180,12 @@ pub fn object(notice: &Notice, text: &str) -> Value {
 
 /// Renders a template. Its variables are the keys of [`object`], and `notice` for the whole object.
 pub fn render(template: &str, notice: &Notice, text: &str) -> Result<String, String> {
-    let mut known = object(notice, text);
-    known["notice"] = known.clone();
+    let mut variables = object(notice, text);
+    variables["notice"] = variables.clone();
     let mut jinja = Environment::new();
     jinja.set_fuel(Some(FUEL));
     jinja.set_undefined_behavior(UndefinedBehavior::Strict);
-    jinja.render_str(template, Serde(&known)).map_err(|error| format!("the template is invalid: {error}"))
+    jinja.render_str(template, Serde(&variables)).map_err(|error| format!("the template is invalid: {error}"))
 }
 
 /// A notice of one alert, to try templates on.

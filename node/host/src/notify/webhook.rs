@@ -83,6 +83,8 @@ fn untrusted(origin: &str, error: &(dyn Error + 'static)) -> Option<String> {
 }
 
 impl Outgoing {
+    /// Chooses the method: GET without a body, PUT if the URL contains `{id}`, which becomes the id of the message, and
+    /// otherwise POST.
     fn new(request: Request, id: &str) -> Result<Self, String> {
         let method = match &request.body {
             None => Method::GET,
@@ -99,6 +101,7 @@ impl Outgoing {
         Ok(Self { origin, method, url: request.url.replace("{id}", id), headers, body: request.body })
     }
 
+    /// Sends the request, and returns the status. A body that is one of `IGNORED_PINGS` is an error despite its status.
     async fn send(self) -> Result<StatusCode, String> {
         let origin = &self.origin;
         let client = http_client::client(origin, RedirectPolicy::none()).await?;

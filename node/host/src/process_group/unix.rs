@@ -20,6 +20,7 @@ impl Group {
         Ok((child, group))
     }
 
+    /// Marks the child as ended, so that dropping the group does not kill the processes that it has left running.
     pub fn has_ended(&mut self) {
         self.0 = None;
     }

@@ -15,6 +15,7 @@ impl Group {
         Ok((child, Self(job)))
     }
 
+    /// Marks the child as ended, so that dropping the group does not kill the processes that it has left running.
     pub fn has_ended(&mut self) {
         if let Some(Err(error)) = self.0.take().map(Job::release) {
             tracing::warn!(%error, "processes that a hook left running were killed");

@@ -125,6 +125,8 @@ impl ShadowCopies {
         }
     }
 
+    /// The path under which a drive's copy appears in the root directory. It is `None` if the drive has no copy, or if
+    /// the name of the device is not recognised.
     fn location(&self, drive: char) -> Option<PathBuf> {
         let Reply::Copied(path) = self.replies.get(&drive)? else { return None };
         let name = format!("{}:", path.strip_prefix(r"\\?\GLOBALROOT\Device\")?);

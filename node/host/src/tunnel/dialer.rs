@@ -92,6 +92,8 @@ where
     Ok(Arc::new(socket))
 }
 
+/// Converts a failed WebSocket upgrade into an error with advice. It is `Obstructed` if something other than an
+/// orchestrator has answered.
 fn explain(url: &TunnelUrl, error: &Error) -> TunnelError {
     use tokio_tungstenite::tungstenite::error::ProtocolError::{HttparseError, WrongHttpVersion};
     let status = match error {

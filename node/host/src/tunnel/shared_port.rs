@@ -33,9 +33,11 @@ impl SharedPort {
         Self { storage, connections: Semaphore::new(CONNECTIONS_MAX) }
     }
 
-    /// Relays a connection until it ends. It calls `admitted` once the storage has answered, and so counts it.
+    /// Relays a connection to the storage until it ends. It calls `admitted` once the storage has answered, because
+    /// from then on the connection counts towards the limits of the storage.
     pub async fn pass_on(&self, mut client: TcpStream, from: IpAddr, admitted: impl FnOnce()) -> io::Result<()> {
         let mut storage = self.connect(from).await?;
+        // Forward the client's TLS hello until the storage answers. A length of 0 means that one side has closed.
         let mut first = [0];
         let mut hello = vec![0; 2 << 10];
         loop {
@@ -53,6 +55,7 @@ impl SharedPort {
         tcp::relay(client, storage).await
     }
 
+    /// Connects to the storage. On IPv4 loopback, the source address is the `loopback_alias` of the client at `from`.
     async fn connect(&self, from: IpAddr) -> io::Result<TcpStream> {
         if !self.storage.is_ipv4() || !self.storage.ip().is_loopback() {
             return TcpStream::connect(self.storage).await;

@@ -81,6 +81,8 @@ pub async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, Tu
     Ok(Connected { stream, proxy: Some(address.clone()) })
 }
 
+/// Connects to `host:port` without a proxy. The name's addresses are tried concurrently, each `HEAD_START` after the
+/// one before. The error is that of the attempt that failed last.
 pub(crate) async fn connect_directly(authority: &str) -> Result<TcpStream, String> {
     let mut reason = "the host name does not resolve".to_owned();
     let addresses = match tokio::time::timeout(DNS_TIMEOUT, crate::dns::lookup(authority)).await {

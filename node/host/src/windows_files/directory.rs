@@ -107,7 +107,8 @@ impl Directory for HostHandle {
         Ok(Box::new(HostSource::open(self, name)?))
     }
 
-    /// A share may refuse every oplock, which would make each backup read all its files.
+    /// Whether the file has another open handle. Files on a share never count as in use: a share may refuse every
+    /// oplock, which would make each backup read all its files.
     fn is_in_use(&self, name: Name<'_>) -> bool {
         !file_info::is_remote(&self.file)
             && native_path::name(name).and_then(|name| oplock::has_other_handles(&self.file, &name)).unwrap_or(false)

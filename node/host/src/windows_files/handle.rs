@@ -74,6 +74,7 @@ impl HostHandle {
     }
 }
 
+/// Opens an entry with the right to read its ACL, or without any access right if that is denied.
 fn open_for_metadata(at: Option<&File>, name: &[u16], mode: Mode<'_>) -> io::Result<File> {
     match file::open(at, name, READ_CONTROL, mode) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => file::open(at, name, 0, mode),
@@ -88,6 +89,7 @@ impl Handle for HostHandle {
         let acl = os::acl_of(&self.file);
         let kind = kind(&basic);
         let inode = file_info::id(&self.file)?;
+        // The only ordinary writer stands for the Unix owner. With several writers, the mode is writable by all.
         let (uid, shared) = acl.sole_writer().map_or_else(|| (acl.owner.uid(), 0o022), |uid| (uid, 0));
         let mode = match (kind, basic.created) {
             (Kind::Directory, UNFINISHED) => UNFINISHED_DIRECTORY_MODE,

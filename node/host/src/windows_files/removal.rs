@@ -60,7 +60,8 @@ fn despite_read_only(directory: &HostHandle, name: Name<'_>, operation: impl Fn(
     operation().inspect_err(|_| _ = toggle_read_only(directory, name, true))
 }
 
-/// Returns whether the attribute had to change. No handle is kept, because it would prevent the file's replacement.
+/// Sets or clears the read-only attribute, and returns whether it changed. No handle is kept, because it would prevent
+/// the file's replacement.
 fn toggle_read_only(directory: &HostHandle, name: Name<'_>, wanted: bool) -> io::Result<bool> {
     let entry = directory.open(name, FILE_WRITE_ATTRIBUTES, Mode::Open)?;
     let basic = entry.basic()?;

@@ -105,6 +105,7 @@ impl Acl {
             let offset = control.and(u32_at(descriptor, at)).filter(|offset| *offset != 0)?;
             descriptor.get(offset as usize..)
         };
+        // The descriptor has the offset of the owner at byte 4, and that of the DACL at byte 16.
         let list = part(16).filter(|_| control.is_some_and(|control| control & DACL_PRESENT != 0));
         let unrestricted = || vec![Grant { to: Sid::everyone(), rights: u32::MAX, is_inherit_only: false }];
         Self {
@@ -140,6 +141,8 @@ impl Acl {
     }
 }
 
+/// Parses the entries of a DACL, without its denials. An entry of an unknown type counts as a grant to everyone.
+/// Returns `None` if the list is malformed.
 fn parse_grants(list: &[u8]) -> Option<Vec<Grant>> {
     let mut rest = list.get(8..usize::from(u16_at(list, 2)?))?;
     let mut grants = Vec::new();

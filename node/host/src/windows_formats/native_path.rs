@@ -32,6 +32,7 @@ pub fn locate(path: &Path) -> io::Result<Location> {
     let mut parts = path.components().filter(|part| *part != Component::RootDir).map(|part| part.as_os_str());
     let Some(first) = parts.next() else { return Ok(Location::Virtual) };
     let mut names: Vec<Vec<u16>> = vec![format!(r"\??\{}", device(first)?).encode_utf16().collect()];
+    // The root of a share has three names (`UNC`, the server and the share), and that of a drive has one.
     let root_len = if first.as_bytes() == SERVERS.as_bytes() { 3 } else { 1 };
     for part in parts {
         match part.as_bytes() {

@@ -74,7 +74,8 @@ impl Address {
     }
 }
 
-/// `s3://BUCKET/PREFIX`. Other tools put a server there, and no request must go to AWS by mistake.
+/// Parses the `BUCKET/PREFIX` of an `s3://` address. Other tools put a server there, so a name that looks like a host
+/// is refused, and no request goes to AWS by mistake.
 fn of_aws_tools(rest: &str, default_endpoint: Option<&str>) -> Result<Bucket, String> {
     let (name, prefix) = split_bucket(rest);
     if name.contains(':') || name.contains('.') && default_endpoint.is_none() {
@@ -98,10 +99,10 @@ impl Bucket {
     pub fn with_options(mut self, name: Option<&str>, prefix: &str) -> Result<Self, String> {
         // The providers' consoles show the bucket in front of the endpoint's host name.
         let host = self.endpoint.strip_prefix("https://").unwrap_or_default().to_owned();
-        let mut in_host =
+        let mut host_splits =
             host.match_indices('.').map(|(at, _)| (host[..at].to_owned(), format!("https://{}", &host[at + 1..])));
         let is_known = |endpoint: &str| endpoint == AWS || region::of_endpoint(endpoint).is_some();
-        if let Some((bucket, endpoint)) = in_host.find(|(_, endpoint)| is_known(endpoint)) {
+        if let Some((bucket, endpoint)) = host_splits.find(|(_, endpoint)| is_known(endpoint)) {
             let prefix = format!("{}/{}", self.name, self.prefix).trim_matches('/').into();
             self = Self { endpoint, virtual_host: !bucket.contains('.'), name: bucket, prefix };
         }

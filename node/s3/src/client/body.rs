@@ -45,7 +45,8 @@ pub fn slices(
     })
 }
 
-/// Reads a body of at most `len_max` bytes; one that was announced is read whole or not at all.
+/// Reads a body of at most `len_max` bytes. Fails if its length differs from its `Content-Length`. `what` names the
+/// object in errors.
 pub async fn body_of(
     line: &StorageConnection,
     what: &str,
@@ -141,7 +142,8 @@ pub fn cut(whole: Bytes, range: &Range<u64>) -> Bytes {
     whole.slice(at(range.start)..at(range.end))
 }
 
-/// An error answer's body, or nothing if it does not come: the status says enough.
+/// The body of an error response, or of another short response. It is empty if it cannot be read, because the status
+/// says enough.
 pub async fn error_of(line: &StorageConnection, what: &str, mut response: Response) -> Bytes {
     if let Some(document) = response.error_document.take() {
         return document;

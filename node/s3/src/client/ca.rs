@@ -2,7 +2,7 @@
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
-/// The certificates of a file, in DER. It holds one, in DER, or some, in PEM. The error says
+/// Returns the certificates of a file in DER. The file holds either one in DER or any number in PEM. The error says
 /// what it holds instead.
 pub fn certificates(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     // DER begins with a sequence of a length that takes two more bytes, PEM with anything readable.

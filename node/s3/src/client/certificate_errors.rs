@@ -7,14 +7,15 @@ use rustls::CertificateError;
 
 use super::location::BucketLocation;
 
-/// The reason, if an error's cause is that the server could not prove its name.
+/// The explanation and remedy for an error whose cause is a refused certificate, or an answer that is not TLS. Returns
+/// `None` for other errors.
 pub fn reason(location: &BucketLocation, error: &(dyn Error + 'static)) -> Option<String> {
     let endpoint = &location.origin;
-    let own = !location.ca_certificates.is_empty();
+    let has_own_ca = !location.ca_certificates.is_empty();
     Some(match tls_error(error)? {
         rustls::Error::InvalidCertificate(error) => match error {
             // The signature is bad if a CA was created again under its old name.
-            CertificateError::UnknownIssuer | CertificateError::BadSignature if own => format!(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature if has_own_ca => format!(
                 "{endpoint} presents a certificate that the storage's CA did not sign. If the server has a new CA, \
                  run `nuthatch storage add` with --adopt and --ca-file; otherwise a different server is answering at \
                  that address"

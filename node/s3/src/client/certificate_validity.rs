@@ -60,6 +60,7 @@ fn take_element<'a>(der: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     Some((tag, der.split_off(..len)?))
 }
 
+/// Removes the first element from `der`, and parses it as a time. A year of two digits lies between 1950 and 2049.
 fn take_time(der: &mut &[u8]) -> Option<UnixMillis> {
     let (tag, text) = take_element(der)?;
     let text = str::from_utf8(text).ok()?;

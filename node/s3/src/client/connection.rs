@@ -2,6 +2,8 @@
 //!
 //! Invariant: each attempt is answered or given up within a time that follows from its length, and only a read or a request
 //! that had no effect is ever repeated here.
+//!
+//! A route is one way to the server, with its own connections: by name, through a proxy, or pinned to one address.
 
 use std::{
     sync::{
@@ -88,7 +90,7 @@ impl StorageConnection {
         Self::preferring(Proxy::for_origin(&location.origin), location, clock, pool_max)
     }
 
-    /// The same with a given proxy, which is bypassed while it cannot be reached.
+    /// Creates a connection that uses `proxy`, and bypasses it while it cannot be reached.
     pub fn preferring(
         proxy: Proxy,
         location: Arc<BucketLocation>,
@@ -103,7 +105,8 @@ impl StorageConnection {
         Ok(connection)
     }
 
-    /// The same with a proxy that is always used.
+    /// Creates a connection that always uses `proxy`. With `Proxy::NONE`, it fails over between the addresses of the
+    /// name.
     pub fn through(
         proxy: &Proxy,
         location: Arc<BucketLocation>,
@@ -155,6 +158,7 @@ impl StorageConnection {
         error: &reqx::Error,
     ) -> bool {
         if self.fallback.is_some() {
+            // Repeat the request only if the test has switched between the proxy and the direct route.
             return is_connect_failure(error) && self.test_proxy().await != bypassed_proxy;
         }
         match error {
@@ -187,6 +191,7 @@ impl StorageConnection {
         Response { stream, route, error_document: Some(document.into()) }
     }
 
+    /// Moves new requests away from a failed route, and returns whether they have another one now.
     async fn leave(&self, route: &Arc<Route>) -> bool {
         let Some(failover) = &self.failover else { return false };
         Box::pin(failover.leave(route)).await

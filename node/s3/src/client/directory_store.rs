@@ -54,7 +54,7 @@ pub fn directory_storage(path: &Path, name: &str) -> Result<Storage, String> {
     }
 }
 
-/// Searches breadth first, and stops at the first depth that has a repository.
+/// The repositories at or below `top`. It searches breadth first, and stops at the first depth that has one.
 fn find_repositories(top: &Path) -> Vec<PathBuf> {
     let mut level = vec![top.to_path_buf()];
     let mut budget = SEARCH_DIRECTORIES_MAX;
@@ -72,7 +72,8 @@ fn find_repositories(top: &Path) -> Vec<PathBuf> {
     Vec::new()
 }
 
-/// The suffix of object files in a directory, if it has a repository's marker, or else its three subdirectories.
+/// The suffix of the object files in `root`, or `None` if that is no repository. The name of the marker shows the
+/// suffix. Without a valid marker, the three top directories must exist, and the files in `cluster` show it.
 fn suffix_in(root: &Path) -> Option<&'static str> {
     let is_marked = |suffix: &&str| {
         let read = read(&root.join(format!("{MARKER}{suffix}")), 0..limits::MARKER_BYTES_MAX as u64);

@@ -45,6 +45,7 @@ impl Grouping {
             self.history(&marker.key).markers.push(marker);
         }
         let mut complete = Vec::new();
+        // The versions of the greatest key may continue on the next page, so it stays unless this page is the last.
         while self.0.len() > usize::from(!is_last)
             && let Some((_, history)) = self.0.pop_first()
         {

@@ -70,6 +70,8 @@ struct Expiration {
 }
 
 impl Rule {
+    /// Whether the rule is enabled and can match objects of the repository below `key_prefix`. A rule that needs a tag,
+    /// or that matches only probe objects, does not count.
     fn applies_to(&self, key_prefix: &str) -> bool {
         let filter = self.filter.and.as_deref().unwrap_or(&self.filter);
         let prefix = filter.prefix.as_deref().or(self.prefix.as_deref()).unwrap_or_default();
@@ -106,6 +108,7 @@ impl Rules {
         }
     }
 
+    /// Keeps the rules that apply to the repository. Returns `None` if the document is no lifecycle configuration.
     fn parse(document: &str, key_prefix: &str) -> Option<Self> {
         let mut parsed: Self = quick_xml::de::from_str(document).ok()?;
         parsed.rules.retain(|rule| rule.applies_to(key_prefix));
@@ -146,7 +149,8 @@ impl Rules {
     }
 }
 
-/// See `ObjectStore::expiry`.
+/// Describes a lifecycle rule that deletes live objects, if there is one. A failure to read the rules is an error only
+/// if no expiration header shows such a rule. See `ObjectStore::expiry`.
 pub async fn expiry(store: &S3ObjectStore) -> Result<Option<String>, StoreError> {
     let mut rules = Rules::read(store).await;
     if rules.is_err() {

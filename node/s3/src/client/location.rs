@@ -173,7 +173,8 @@ fn is_ip(authority: &str) -> bool {
     authority.parse::<std::net::SocketAddr>().is_ok() || address_of(authority).is_some()
 }
 
-/// Whether this can be a bucket, everywhere.
+/// Whether this is a valid bucket name: 3 to 63 lower-case letters, digits, dots and hyphens, in labels as in a host
+/// name.
 pub fn is_bucket(name: &str) -> bool {
     (3..=63).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.')

@@ -83,12 +83,12 @@ impl S3Storages {
         Self { clock, blocking, reads_directories: false }
     }
 
-    /// The same, which also reads the repository in a directory that [`directory_storage`] describes.
+    /// Also allows `file://` endpoints, which `directory_storage` makes for a repository in a directory.
     pub fn with_directories(self) -> Self {
         Self { reads_directories: true, ..self }
     }
 
-    /// The same for a command that has no `Env`.
+    /// Creates the storages with the system clock and a new thread pool, for a command that has no `Env`.
     pub fn standalone() -> Result<Self, StoreError> {
         let pool = node_host::ThreadPool::new()
             .or_else(|error| location::invalid(format!("cannot start threads: {error}")))?;
@@ -122,8 +122,10 @@ impl S3Storages {
     ) -> Result<Vec<ProbeResult>, StoreError> {
         Box::pin(upload_form::detect(self, storage, credential)).await?.write_to(storage);
         let findings = self.probe(storage, credential, random).await?;
-        let is_obeyed = |it: &ProbeResult| it.verdict == Verdict::Bad && it.found.contains(probe::writes::COPY_SOURCE);
-        storage.set(StorageFlag::CopiesUnsigned, findings.iter().any(is_obeyed));
+        let obeys_unsigned_copy = |finding: &ProbeResult| {
+            finding.verdict == Verdict::Bad && finding.found.contains(probe::writes::COPY_SOURCE)
+        };
+        storage.set(StorageFlag::CopiesUnsigned, findings.iter().any(obeys_unsigned_copy));
         Ok(findings)
     }
 

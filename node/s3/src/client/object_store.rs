@@ -86,7 +86,7 @@ impl S3ObjectStore {
         Ok(Self { ticketed: S3TicketedStore(line.clone()), line, signer, s3, clock, blocking, retries: 0 })
     }
 
-    /// The same store for a command that has no retry loop of its own.
+    /// Makes the store repeat requests that get no clear answer, for a command that has no retry loop of its own.
     pub(super) fn retrying(self) -> Self {
         Self { retries: RETRIES_MAX, ..self }
     }
@@ -99,12 +99,15 @@ impl S3ObjectStore {
         self.retry_while(request, |_| false).await
     }
 
-    /// The same for a request whose status the caller reads. The last answer is returned whatever its status.
+    /// Sends a request without a body. If this store retries, a transient status is repeated too. The last response is
+    /// returned whatever its status.
     pub(super) async fn send(&self, what: &str, method: Method, url: &str, len: u64) -> Result<Response, StoreError> {
         let attempt = || Box::pin(self.line.send(what, method.clone(), url, &[], None, len));
         self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
     }
 
+    /// Repeats a request with growing pauses while it fails with `Unclear`, or `is_unclear` holds for its answer. After
+    /// `self.retries` repetitions or `RETRY_TIMEOUT`, the last result is returned.
     pub(super) async fn retry_while<T, A>(
         &self,
         request: impl Fn() -> A,
@@ -168,7 +171,7 @@ impl S3ObjectStore {
         Ok(request.build().map_err(|error| failure_of(what, &error))?.url.to_string())
     }
 
-    /// The answer, if it is a success.
+    /// Returns a successful response, and converts any other into the error that its status and body describe.
     pub(super) async fn well(&self, what: &str, response: Response) -> Result<Response, StoreError> {
         match response.status() {
             status if status.is_success() => Ok(response),
@@ -185,7 +188,8 @@ impl S3ObjectStore {
         Ok(found)
     }
 
-    /// Visits the same objects page by page, in the server's order.
+    /// Calls `visit` with the path and length of each object whose key begins with `prefix`, in the server's order.
+    /// Fails if the server repeats a page or a continuation token, because the listing would never end.
     async fn visit(&self, prefix: String, with_archived: bool, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
         let location = &self.line.location;
         let what = format!("the listing of {prefix:?}");

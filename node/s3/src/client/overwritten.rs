@@ -36,7 +36,8 @@ pub fn object_name(key: &str) -> Option<ObjectName> {
     key.rsplit_once('/')?.1.parse().ok()
 }
 
-/// Examines an object whose versions differ. A dry run downloads no original but the marker's.
+/// Examines an object whose versions differ, and stores its original again if the current version is another. A dry run
+/// stores nothing, and downloads old versions only of the marker.
 pub async fn repair(
     store: &S3ObjectStore,
     mut history: History,

@@ -68,7 +68,8 @@ pub fn of_environment() -> Option<String> {
         .find(|it| is_region(it))
 }
 
-/// Sets the region of a new record: the one that the user gave, or the one in the host name, or the environment's.
+/// Sets the region of a new record. The one that the user has `given` wins. The one `inherited` from the environment is
+/// used only if the host name contains none.
 pub fn choose(storage: &mut Storage, given: Option<String>, inherited: Option<String>) {
     match given.or(inherited.filter(|_| of_endpoint(&storage.endpoint).is_none())) {
         Some(region) if storage.endpoint == super::address::AWS && is_region(&region) => apply(storage, region),

@@ -71,6 +71,8 @@ async fn accept(listener: TcpListener, target: Arc<Target>) {
     }
 }
 
+/// Answers one CONNECT request, and relays the connection to the target, whichever address the request names. A request
+/// without the password is closed unanswered.
 async fn serve(mut client: TcpStream, target: Arc<Target>) -> io::Result<()> {
     if !timeout(TIMEOUT, tcp::read_head(&mut client)).await??.contains(&target.login) {
         return Ok(());

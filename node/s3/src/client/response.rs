@@ -20,7 +20,7 @@ pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str
         // The limit ends by itself, and the answer says nothing about the object or the credential.
         _ if names_limit(code, message) => StoreError::Unclear { what, reason: answer },
         (_, "InvalidObjectState") => StoreError::Archived { what, is_intended: false },
-        // Nothing the caller asks for is in a bucket that is not there.
+        // A missing bucket is a wrong configuration, and must not be taken for a missing object.
         (_, "NoSuchBucket") => StoreError::Refused { what, answer },
         (404, _) => StoreError::NotFound { what },
         (412, _) => StoreError::Exists { what },
@@ -56,11 +56,13 @@ fn is_full(status: u16, code: Option<&str>, message: Option<&str>) -> bool {
         || !is_about_traffic && (names_limit(code, message) || mentions(code, message, &["insufficientstorage"]))
 }
 
+/// Whether an error names a quota or a usage cap of the provider.
 fn names_limit(code: Option<&str>, message: Option<&str>) -> bool {
     mentions(code, message, &["quota", "cap exceeded"])
 }
 
-/// Paths and ARNs in the message are skipped, because a bucket can have any name.
+/// Whether the code or the message contains one of these lower-case phrases. Paths and ARNs are skipped, because a
+/// bucket can have any name.
 fn mentions(code: Option<&str>, message: Option<&str>, phrases: &[&str]) -> bool {
     let words = code.into_iter().chain(message.unwrap_or_default().split(' '));
     let words: Vec<&str> = words.filter(|word| !word.contains('/') && !word.contains("arn:")).collect();

@@ -66,7 +66,7 @@ impl TicketSigner {
         Self { location, ..self.clone() }
     }
 
-    /// The right to store `len` bytes with this hash at `path`, once.
+    /// Signs a ticket that stores `len` bytes with this hash at `path`.
     pub fn put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         if len == 0 || len > OBJECT_BYTES_MAX as u64 {
             return invalid(format!(
@@ -92,13 +92,16 @@ impl TicketSigner {
         let body = SignableBody::Precomputed(hash.to_string());
         let signed = self.sign("s3", ("PUT", &url), &given, body, &self.in_headers, now)?;
         // x-amz-date, x-amz-content-sha256, authorization, and a session token if there is one
-        let made = signed.headers();
-        let headers =
-            given.into_iter().chain(made).map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let signature_headers = signed.headers();
+        let headers = given
+            .into_iter()
+            .chain(signature_headers)
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect();
         Ok(PutTicket { path: request_path, len, hash: *hash, headers, expires: now.plus_secs(PUT_TICKET_SECS) })
     }
 
-    /// The right to read the object at `path` for a while.
+    /// Signs a ticket that reads the object at `path` for `READ_TICKET_SECS`.
     pub fn get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
         let url = format!("{}{}", self.location.origin, self.location.request_path(&self.location.key(path)?));
         let given = [("host", self.location.host.as_str())];

@@ -126,10 +126,13 @@ struct Plan {
 }
 
 impl Plan {
+    /// Plans one object: its delete markers from `since` on are removed, and it is examined later if it may have been
+    /// overwritten since then.
     fn add(&mut self, mut history: History) {
         let markers = std::mem::take(&mut history.markers);
         let has_current = history.is_live() || markers.iter().any(|marker| marker.is_latest);
-        let (older, recent): (Vec<_>, Vec<_>) = markers.into_iter().partition(|it| it.last_modified < self.since);
+        let (older, recent): (Vec<_>, Vec<_>) =
+            markers.into_iter().partition(|marker| marker.last_modified < self.since);
         let is_deleted = recent.iter().any(|marker| marker.is_latest);
         self.stats.markers += recent.len() as u64;
         self.markers.extend(recent);
@@ -149,7 +152,7 @@ impl Plan {
         }
 
         let versions_differ =
-            history.versions.windows(2).any(|it| it[0].size != it[1].size || it[0].etag != it[1].etag);
+            history.versions.windows(2).any(|pair| pair[0].size != pair[1].size || pair[0].etag != pair[1].etag);
         if (comes_back || history.is_live()) && written >= self.since && versions_differ {
             self.rewritten.push(history);
         }

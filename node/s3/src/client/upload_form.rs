@@ -38,6 +38,7 @@ impl UploadForm {
 
     /// All forms, the preferred ones first. `If-None-Match` is given up last, because 0.1.0 insists on it.
     fn candidates(prefers_checksum: bool) -> impl Iterator<Item = Self> {
+        // Each bit gives up one preference. The lowest bit changes first.
         (0..8).map(move |bits| Self {
             conditional: bits & 4 == 0,
             acl: bits & 2 == 0,

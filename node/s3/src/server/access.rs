@@ -32,7 +32,7 @@ const SERVER: &str = "server.pem";
 pub struct Access(PathBuf);
 
 impl Access {
-    /// The one in this storage directory. Nothing is created yet.
+    /// The `access` directory of this storage directory. Nothing is created yet.
     pub fn of(storage: &Path) -> Self {
         Self(storage.join("access"))
     }
@@ -74,6 +74,8 @@ impl Access {
         Ok(TlsFiles { certificate: self.0.join(SERVER), key: self.0.join(SERVER) })
     }
 
+    /// Issues a server certificate for these names and for loopback, and returns it with its key in PEM. The CA is
+    /// created on first use.
     fn issue(&self, names: &[String]) -> io::Result<Zeroizing<String>> {
         let ca_key = self.read_or_make(CA_KEY, || Ok(KeyPair::generate()?.serialize_pem()))?;
         let ca_key = KeyPair::from_pem(&ca_key).map_err(|error| self.damaged(CA_KEY, &error.to_string()))?;

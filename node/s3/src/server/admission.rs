@@ -104,6 +104,8 @@ fn signed_headers(parts: &Parts) -> S3Result<&str> {
     }
 }
 
+/// Checks that an upload states the SHA-256 of its body and a length within the limits, has no encoding, and sends
+/// `If-None-Match: *`.
 fn check_upload(headers: &HeaderMap) -> S3Result<()> {
     let hash = only(headers, "x-amz-content-sha256")?;
     if !hash.is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit())) {

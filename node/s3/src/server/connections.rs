@@ -42,18 +42,18 @@ struct State {
 
 impl Connections {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        let strangers = Mutex::new(Slots::new(UNAUTHENTICATED_MAX));
+        let unauthenticated = Mutex::new(Slots::new(UNAUTHENTICATED_MAX));
         let others = watch::Sender::new(0);
-        Arc::new(Self { clock, unauthenticated: strangers, others })
+        Arc::new(Self { clock, unauthenticated, others })
     }
 
-    /// Returns when one more can be open.
+    /// Waits until fewer than `STORAGE_CONNECTIONS_MAX` connections are authorized or have a request in progress.
     pub async fn wait_for_capacity(&self) {
-        // This is their only sender: it does not fail.
+        // `self` holds the sender, so the wait cannot fail.
         let _ = self.others.subscribe().wait_for(|others| *others < STORAGE_CONNECTIONS_MAX).await;
     }
 
-    /// A connection that was just accepted. None if it is one too many.
+    /// Registers a connection that was just accepted. Returns `None` if it gets no unauthenticated slot.
     pub fn open(self: &Arc<Self>, from: IpAddr) -> Option<Connection> {
         let leave = CancellationToken::new();
         let state = State { slot: Some(self.take_slot(from, &leave)?), is_known: false };

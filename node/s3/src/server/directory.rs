@@ -103,13 +103,13 @@ pub struct Query {
 }
 
 impl Query {
-    /// Whether an object of this key is wanted, or, if it ends with a slash, perhaps one in
-    /// the directory.
+    /// Whether the listing includes this key. For a directory, whose key ends with a slash, whether it may include an
+    /// object below it.
     fn may_list(&self, key: &str) -> bool {
         let is_directory = key.ends_with('/');
         let matches = key.starts_with(&self.prefix) || (is_directory && self.prefix.starts_with(key));
-        let behind = key > self.after.as_str() || (is_directory && self.after.starts_with(key));
-        matches && behind
+        let is_after_start = key > self.after.as_str() || (is_directory && self.after.starts_with(key));
+        matches && is_after_start
     }
 }
 
@@ -285,7 +285,8 @@ pub fn parent(path: &Path) -> io::Result<&Path> {
     path.parent().ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
-/// Adds to `page` what stands in the directory `path`, whose keys start with `above`.
+/// Adds the matching objects below `path`, whose keys start with `above`, to `page` in key order until it is full. With
+/// `reads_ahead`, subdirectories are fetched in concurrent batches, for a remote mount.
 fn walk(path: &Path, above: &str, query: &Query, reads_ahead: bool, page: &mut Page) -> io::Result<()> {
     // With a slash behind each directory, the order of these is the order of the keys.
     let mut entries: Vec<Reverse<String>> = Vec::new();

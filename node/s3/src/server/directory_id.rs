@@ -17,19 +17,20 @@ use super::{Access, trash};
 pub(super) const FILE: &str = "id";
 const REMEMBERED: &str = "storage-id";
 
-/// Checks a directory before anything in it is used or made.
+/// Fails unless the directory has the id that this node remembers. A node that remembers none adopts the directory's
+/// id, or creates one. Call it before anything in the directory is used.
 pub fn recognise(path: &Path, disk: &dyn Disk, rng: &dyn Rng) -> io::Result<()> {
-    let there = if path.is_dir() { absent(DataDir::open(path)?.read(FILE))? } else { None };
+    let found = if path.is_dir() { absent(DataDir::open(path)?.read(FILE))? } else { None };
     let remembered = absent(disk.read(REMEMBERED))?;
-    match (there, remembered) {
-        (Some(there), Some(remembered)) if there == remembered => Ok(()),
-        (Some(there), None) => disk.replace(REMEMBERED, &there),
+    match (found, remembered) {
+        (Some(found), Some(remembered)) if found == remembered => Ok(()),
+        (Some(found), None) => disk.replace(REMEMBERED, &found),
         (None, None) => {
             let id = HEXLOWER.encode(&rng.array::<16>()).into_bytes();
             DataDir::open(path)?.replace(FILE, &id)?;
             disk.replace(REMEMBERED, &id)
         }
-        (there, Some(_)) => Err(io::Error::new(io::ErrorKind::InvalidData, refusal(path, disk, there.is_some()))),
+        (found, Some(_)) => Err(io::Error::new(io::ErrorKind::InvalidData, refusal(path, disk, found.is_some()))),
     }
 }
 
@@ -54,6 +55,7 @@ fn refusal(path: &Path, disk: &dyn Disk, is_other_storage: bool) -> String {
     )
 }
 
+/// Turns `NotFound` into `None`.
 fn absent(read: io::Result<Vec<u8>>) -> io::Result<Option<Vec<u8>>> {
     match read {
         Ok(bytes) => Ok(Some(bytes)),

@@ -74,7 +74,7 @@ impl Handlers {
         run_blocking(&*self.blocking, move || work(&directory))
     }
 
-    /// Does work on the directory; `bucket` is what it is about.
+    /// Runs blocking work on the directory for one bucket, and converts its error into an S3 error.
     async fn with<T: Send + 'static>(
         &self,
         bucket: &str,
@@ -83,7 +83,8 @@ impl Handlers {
         self.with_on(&*self.blocking, bucket, work).await
     }
 
-    /// Likewise, on these threads.
+    /// Runs blocking work for one bucket on `threads`, and converts its error into an S3 error. It refuses the work if
+    /// another disk has been mounted at the directory.
     async fn with_on<T: Send + 'static>(
         &self,
         threads: &dyn Blocking,
@@ -131,14 +132,14 @@ impl S3 for Handlers {
         let key = key_of(&input.key)?;
         let body = input.body.ok_or_else(|| s3_error!(IncompleteBody))?;
         self.trash.note_write();
-        // The answer comes before the body, so that it need not be sent.
-        let early = key.clone();
+        // An existing object or a full disk is refused before the body is read, so that the body need not be sent.
+        let key_to_admit = key.clone();
         let len = input.content_length.and_then(|len| u64::try_from(len).ok()).unwrap_or(0);
         let admit = move |directory: &Directory, bucket: &str| {
-            if directory.has(bucket, &early)? {
+            if directory.has(bucket, &key_to_admit)? {
                 Err(io::ErrorKind::AlreadyExists.into())
             } else {
-                directory.reserve.admit(&early, len)
+                directory.reserve.admit(&key_to_admit, len)
             }
         };
         self.with(&input.bucket, admit).await?;
@@ -272,8 +273,8 @@ impl Handlers {
     }
 }
 
-/// The next pieces of a body, about `BUFFER_BYTES` in all; none at its end, which
-/// is reached only if length and hash are what was signed.
+/// Reads about `BUFFER_BYTES` of a body. The result is empty at the end of the body, which is reached only if its
+/// length and hash are those that were signed.
 async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
     let mut pieces = Vec::new();
     let mut len = 0;
@@ -312,6 +313,7 @@ fn key_of(text: &str) -> S3Result<Key> {
     })
 }
 
+/// Fails with `NotImplemented` if any flag is true. Each flag says that the request uses an unsupported option.
 fn refuse_any(asked: &[bool]) -> S3Result<()> {
     if asked.contains(&true) {
         Err(s3_error!(NotImplemented, "this storage does not support the request"))

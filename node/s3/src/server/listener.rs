@@ -99,7 +99,7 @@ impl Listener {
     }
 }
 
-/// Prepares a connection, and serves it.
+/// Sets the socket options of a new connection, performs the TLS handshake if the storage uses TLS, and serves it.
 async fn welcome(
     stream: TcpStream,
     tls: Option<TlsAcceptor>,
@@ -122,6 +122,7 @@ async fn welcome(
     }
 }
 
+/// Serves the HTTP requests of one connection. When the storage stops, the current request may still finish.
 async fn serve_one<S>(stream: S, service: S3Service, mut stopping: watch::Receiver<bool>, connection: Arc<Connection>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -133,10 +134,10 @@ where
         .serve_connection(TokioIo::new(stream), answer);
     let served = {
         let mut stopped = pin!(stopping.wait_for(|stop| *stop));
-        let mut is_logged = false;
+        let mut is_shutting_down = false;
         std::future::poll_fn(|context| {
-            if !is_logged && stopped.as_mut().poll(context).is_ready() {
-                is_logged = true;
+            if !is_shutting_down && stopped.as_mut().poll(context).is_ready() {
+                is_shutting_down = true;
                 std::pin::Pin::new(&mut connection).graceful_shutdown();
             }
             connection.poll_without_shutdown(context)
@@ -162,6 +163,7 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
     Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, millis)?)
 }
 
+/// Answers one request, and records on the connection whether it was authorized.
 async fn answer(
     service: S3Service,
     request: hyper::Request<Incoming>,
@@ -183,6 +185,7 @@ async fn answer(
             }
             response
         }
+        // A refusal returns even an authorized connection to the unauthenticated slots.
         Err(refusal) => {
             connection.begin();
             connection.end(false);
@@ -204,6 +207,6 @@ async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
         while stream.read(&mut waste).await? > 0 {}
         io::Result::Ok(())
     };
-    // How it ends is all the same: the connection is over.
+    // The connection is over, so neither an error nor the timeout matters.
     let _ = timeout(LINGER, rest).await;
 }

@@ -167,8 +167,8 @@ impl Actor for StorageActor {
     }
 }
 
-/// Opens the directory. Disk work that an actor before this one had started still
-/// holds it until it is done, so one that is in use is tried again a few times.
+/// Opens the directory, and creates its bucket. Disk work of a previous actor holds the lock until it is done, so a
+/// locked directory is tried up to `OPEN_TRIES` times.
 async fn open_with_retries(
     settings: &StorageSettings,
     blocking: &dyn Blocking,

@@ -53,7 +53,8 @@ pub struct Read {
 }
 
 impl Reads {
-    /// Refused if too many hang with that object: there would be no threads for the others.
+    /// Starts a read of an object. Fails with `SlowDown` if `READS_MAX` threads are reading it already, so that threads
+    /// remain for other objects.
     pub fn begin(&self, object: String) -> S3Result<Read> {
         let mut reads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         if reads.len() >= 2 * STORAGE_CONNECTIONS_MAX {
@@ -69,7 +70,7 @@ impl Reads {
 }
 
 impl Read {
-    /// Counts the thread that does this.
+    /// Runs `work`, and meanwhile counts this thread as a reader of the object.
     pub fn during<T>(self, work: impl FnOnce() -> T) -> T {
         self.threads.fetch_add(1, Relaxed);
         let done = work();
@@ -85,6 +86,7 @@ impl Read {
         overlaps.find(|overlap| !overlap.is_empty())
     }
 
+    /// Remembers a piece that could not be read as the newest failure. It is logged unless it is remembered already.
     fn record_failure(&self, piece: Range<u64>, error: &io::Error) {
         let failure = (self.object.clone(), piece);
         let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);

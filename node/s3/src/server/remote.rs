@@ -73,7 +73,8 @@ pub fn read_ahead(directories: &[PathBuf]) {
     });
 }
 
-/// The mount fetches a whole directory for its first entry.
+/// Reads the start of a directory, which makes the mount fetch all of it. If it has at most `FEW_ENTRIES`, its
+/// subdirectories follow, down to `depth` levels.
 fn touch(directory: &Path, depth: usize) {
     let Ok(entries) = fs::read_dir(directory) else { return };
     let first: Vec<_> = entries.take(FEW_ENTRIES + 1).flatten().collect();

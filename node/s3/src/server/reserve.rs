@@ -2,6 +2,8 @@
 //!
 //! The decision depends on the object's key alone. That is sufficient because a client gets tickets only for
 //! packs, commits and index segments under its own lease, which is never a claim.
+//!
+//! A claim is a lease that an orchestrator holds for its own work, such as pruning.
 
 use std::{
     fmt, fs, io,
@@ -57,6 +59,8 @@ impl Reserve {
         Self { directory: directory.to_path_buf(), refused_bytes: AtomicU64::new(0), hides_free_inodes, statistics }
     }
 
+    /// The file system's statistics, or `None` if they cannot be read. On a remote mount, a recent answer is reused if
+    /// it showed ample space.
     fn statistics(&self) -> Option<Arc<StatVfs>> {
         let is_ample = |space: &StatVfs| space.f_bavail.saturating_mul(space.f_frsize) >= AMPLE_BYTES;
         let ask = || rustix::fs::statvfs(&self.directory).ok().map(Arc::new);
@@ -98,7 +102,8 @@ impl Reserve {
         })
     }
 
-    /// A file system that does not report its size has no reserve.
+    /// Whether `len` more bytes and one more file fit, if only the `usable` part of the reserve may be used. A file
+    /// system that does not report its size has no reserve.
     fn fits(&self, len: u64, usable: Usable) -> bool {
         let Some(space) = self.statistics() else { return true };
         let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
@@ -122,6 +127,7 @@ impl Reserve {
         has_bytes && has_inodes
     }
 
+    /// Tests whether a file system that reports no free inode can still create a file. Only `ENOSPC` counts as no.
     fn can_create_file(&self) -> bool {
         // The orchestrator asks every few seconds, and a test each time would keep the disk from sleeping.
         if self.hides_free_inodes.load(Relaxed) {
@@ -152,7 +158,8 @@ enum Usable {
     All,
 }
 
-/// Classifies a key behind any repository prefix.
+/// The part of the reserve that an upload of this key may use. The repository prefix is unknown, so the key is parsed
+/// from each of its segments on.
 fn usable_by(key: &str) -> Usable {
     let mut starts = std::iter::once(0).chain(key.match_indices('/').map(|(slash, _)| slash + 1));
     let object = starts.find_map(|start| key[start..].parse::<ObjectKey>().ok());

@@ -53,6 +53,7 @@ impl TempFile {
         }
     }
 
+    /// Moves the file to `path` on a file system without hard links, or fails with `AlreadyExists`.
     fn rename(&self, path: &Path) -> io::Result<()> {
         match rustix::fs::renameat_with(CWD, &self.path, CWD, path, RenameFlags::NOREPLACE) {
             // Some FUSE file systems lack that flag too. Only this process writes here, so a lock does the same.

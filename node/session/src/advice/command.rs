@@ -137,7 +137,8 @@ impl Command {
         completed.unwrap_or_else(|| self.words.join(" "))
     }
 
-    /// None if the command stays as it is written.
+    /// The command line with `sudo` and the options of this run, which go before any pipe or redirection. Returns
+    /// `None` if the command stays as it is written.
     fn complete(&self, invocation: &Invocation) -> Option<String> {
         let arguments: Vec<&str> = self.words.iter().skip(1).map(String::as_str).collect();
         let terminator = arguments.iter().position(|word| sentences::TERMINATORS.contains(word));

@@ -73,6 +73,7 @@ impl Invocation {
         Self { program, path, reads_snapshots, options, has_sudo }
     }
 
+    /// Replaces each `nuthatch` command in a text with its completed form.
     pub(super) fn render(&self, scope: Scope, mut text: &str) -> String {
         let mut rendered = String::new();
         while let Some(found) = sentences::find(text) {
@@ -86,6 +87,7 @@ impl Invocation {
     /// The whole command line for this reader. None if the command stays as it is.
     pub(super) fn complete(&self, scope: Scope, words: &[&str]) -> Option<String> {
         let advised = Advised::of(&self.program, words)?;
+        // In advice about the fleet, a command without the option `--home` is taken to be for a client.
         let is_for_another_machine = scope == Scope::Fleet && option(advised.definition, "home").is_none();
         if is_for_another_machine || advised.has("help") {
             return None;
@@ -160,7 +162,8 @@ fn option<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| arg.get_long() == Some(name))
 }
 
-/// `--from-storage` would not show this, because an import has it too.
+/// Whether a command reads snapshots, which its option `--from-copy` shows. `--from-storage` would not, because an
+/// import has it too.
 fn reads_snapshots(command: &Command) -> bool {
     option(command, "from-copy").is_some()
 }

@@ -60,7 +60,7 @@ pub fn start_agent(data_dir: &Path) -> String {
     }
 }
 
-/// The same for the machine's agent, as a phrase that completes "run" for an ordinary user.
+/// The command that starts the machine's agent, as a phrase that completes "run" for an ordinary user.
 pub fn start_machine_agent() -> String {
     format!("`{}` {}", start_agent(&os::system_data_dir()), crate::platform::AS_ADMIN)
 }

@@ -20,6 +20,8 @@ pub(super) fn find(text: &str) -> Option<Found<'_>> {
     text.match_indices(PROGRAM).find_map(|(start, _)| read(text, start))
 }
 
+/// Reads the command whose program name begins at `start`. Returns `None` unless it follows a backtick, a colon or
+/// `&&`, or if its end is uncertain.
 fn read(text: &str, start: usize) -> Option<Found<'_>> {
     let before = &text[..start];
     let is_enclosed = before.ends_with('`');

@@ -16,11 +16,11 @@ use crate::{command, error::CliError, session::OperatorSession};
 pub const LOOPBACK_ONLY: &str = "Only this machine can reach the server, which listens on loopback. To open it to \
     other machines, run `nuthatch setup --address HOST`.";
 
-/// That warning, if it applies to a token that was just made. A cluster that `setup` has not made gets it without the
-/// command.
+/// The warning for a new token if all orchestrator addresses are on loopback. It names the `setup` command only for a
+/// cluster that `setup` has made.
 pub fn loopback_warning(session: &OperatorSession) -> Option<&'static str> {
-    let known = session.operator.trust().addresses;
-    let is_local = known.iter().flat_map(|list| addresses::each(list)).all(addresses::is_loopback);
+    let address_lists = session.operator.trust().addresses;
+    let is_local = address_lists.iter().flat_map(|list| addresses::each(list)).all(addresses::is_loopback);
     let is_from_setup = Path::new(&session.home.location()).join("setup.json").exists();
     let warning = if is_from_setup { LOOPBACK_ONLY } else { first_sentence(LOOPBACK_ONLY).0 };
     is_local.then_some(warning)

@@ -94,7 +94,8 @@ impl EncryptedKeyFile {
         Ok(bytes)
     }
 
-    /// The reverse. It returns `None` until the bytes are complete, and ignores any that follow.
+    /// Parses the binary form that `to_bytes` writes. It returns `None` until the bytes are complete, and ignores any
+    /// that follow.
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<Option<Self>, Failure> {
         let Some((form, rest)) = bytes.split_first() else { return Ok(None) };
         if ![FIRST_ROOT, LATER_ROOT].contains(form) {

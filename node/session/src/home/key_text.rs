@@ -51,6 +51,7 @@ pub(super) fn normalize(typed: &str) -> String {
     typed.chars().filter(|letter| !letter.is_whitespace() && *letter != '-').map(correct).collect()
 }
 
+/// Maps each letter from the alphabet `from` to the alphabet `to`. Returns `None` if a letter is not in `from`.
 fn translate(text: &str, from: &str, to: &str) -> Option<String> {
     text.chars().map(|letter| to.chars().nth(from.find(letter)?)).collect()
 }
@@ -134,6 +135,7 @@ pub fn read(file: &Path) -> Result<EncryptedKeyFile, CliError> {
     })
 }
 
+/// Asks for the lines of the key at the terminal. A line with a mistake is asked for again.
 fn ask() -> Result<EncryptedKeyFile, CliError> {
     say("Type the numbered lines of the root key from the recovery sheet.");
     let mut reader = KeyReader::default();

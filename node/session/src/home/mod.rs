@@ -148,7 +148,8 @@ impl Home {
         }
     }
 
-    /// The admin key: made, or the one that is there.
+    /// Creates and saves an admin key, and returns its seed. If the directory has one already, that is returned
+    /// instead.
     pub fn create_admin_key(&self, name: &str, rng: &dyn Rng) -> Result<Zeroizing<[u8; 32]>, Failure> {
         if let Some(file) = self.read::<AdminFile>(ADMIN)? {
             return self.admin_seed(file);
@@ -222,6 +223,8 @@ impl Home {
         key.map(Zeroizing::new).ok_or_else(|| self.damaged(name, "a key must have 64 hexadecimal digits"))
     }
 
+    /// Reads a JSON file of the directory, or returns `None` if it does not exist. A file of another version is an
+    /// error.
     fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Failure> {
         #[derive(Deserialize)]
         struct Versioned {

@@ -44,6 +44,8 @@ impl Home {
         self.disk.exists(NEXT).unwrap_or(false)
     }
 
+    /// Decrypts the root key in the file `name`, or creates it there if the file is missing. `first` is the cluster's
+    /// first root key, if the new one is a later one.
     fn key_in(
         &self,
         name: &str,

@@ -202,7 +202,8 @@ fn location_lines(storages: &[Storage]) -> String {
 }
 
 impl Home {
-    /// Whether the sheet is missing. One whose locations are unknown is recorded with those of today.
+    /// Whether no confirmed sheet has the current root key and all current locations. It is false without a readable
+    /// root key. If the locations on the confirmed sheet are unknown, the current ones are recorded as those.
     fn lacks_sheet(&self, storages: &[Storage]) -> bool {
         let Ok(Some(code)) = self.confirmation_code("") else { return false };
         if !self.disk.read(CONFIRMED).is_ok_and(|confirmed| confirmed == code.as_bytes()) {
@@ -238,6 +239,8 @@ impl Home {
         self.record_sheet("")
     }
 
+    /// Records that a sheet with the current root key and these locations exists. Empty `locations` mean that they are
+    /// unknown.
     fn record_sheet(&self, locations: &str) -> Result<(), Failure> {
         let Some(code) = self.confirmation_code("")? else { return Ok(()) };
         self.disk.replace(LOCATIONS, locations.as_bytes()).map_err(|error| self.failure("write", &error))?;

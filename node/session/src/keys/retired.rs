@@ -2,6 +2,8 @@
 //!
 //! Nothing in a storage is encrypted again. A location opens with a new secret only after it has received an object
 //! that was made for that secret, so a copy that is offline or gets no more backups keeps needing the old one.
+//!
+//! A round is one run in which the leader brings a copy up to date.
 
 use actors_client::UsedStorages;
 use node_host::text::safe;

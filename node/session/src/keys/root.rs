@@ -49,7 +49,8 @@ impl RootCopy {
         Self::of(home, key_text::read(file)?, passphrase, addresses)
     }
 
-    /// The same for a key that has been read already.
+    /// Decrypts a key that has been read already, and refuses a directory that belongs to another cluster. A directory
+    /// of the same cluster contributes its name, trust anchors and addresses.
     pub fn of(
         home: &Home,
         encrypted: EncryptedKeyFile,
@@ -61,15 +62,15 @@ impl RootCopy {
         let mut trust = encrypted.trust(addresses.to_vec())?;
         let mut cluster_name = "cluster".to_owned();
         match home.admin() {
-            Ok((_, known)) if known.trust()?.root == trust.root => {
-                let before = known.trust()?;
-                cluster_name = known.name;
+            Ok((_, cluster)) if cluster.trust()?.root == trust.root => {
+                let before = cluster.trust()?;
+                cluster_name = cluster.name;
                 trust.keyset_floor = before.keyset_floor;
                 trust.later_root = before.later_root;
                 trust.addresses.extend(before.addresses.into_iter().filter(|address| !addresses.contains(address)));
             }
             // No cluster has answered this directory yet, so an attempt with the wrong key must not tie it to one.
-            Ok((_, known)) if known.trust()?.keyset_floor == 0 && !home.has_root_key() => {}
+            Ok((_, cluster)) if cluster.trust()?.keyset_floor == 0 && !home.has_root_key() => {}
             _ => home.check_vacant()?,
         }
         Ok(Self { root, encrypted, trust, cluster_name })

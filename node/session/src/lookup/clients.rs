@@ -16,9 +16,10 @@ pub async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatu
 pub fn among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a ClientStatus, CliError> {
     // A name that was reused after a revocation refers to the current machine.
     let is_named = |client: &ClientStatus| client.enrollment.name == wanted;
-    let is_there = clients.iter().any(|client| is_named(client) && !client.is_ended());
-    let among: Vec<_> = clients.iter().filter(|client| !(is_there && is_named(client) && client.is_ended())).collect();
-    choose::choose(&among, wanted, "client", LIST, |it| &it.enrollment.name, |it| it.enrollment.client.to_string())
+    let has_current_match = clients.iter().any(|client| is_named(client) && !client.is_ended());
+    let candidates: Vec<_> =
+        clients.iter().filter(|client| !(has_current_match && is_named(client) && client.is_ended())).collect();
+    choose::choose(&candidates, wanted, "client", LIST, |it| &it.enrollment.name, |it| it.enrollment.client.to_string())
         .copied()
 }
 

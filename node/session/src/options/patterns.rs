@@ -72,6 +72,8 @@ struct Shell {
 }
 
 impl Shell {
+    /// Makes a pattern absolute if it starts at the home directory, the working directory or `/`, and resolves its `.`
+    /// and `..`. A leading `!` and a final slash are kept. Any other pattern is returned as it is.
     fn expand(&self, pattern: &str, roots: &[&Path]) -> Result<String, &'static str> {
         let (sign, body) = pattern.strip_prefix('!').map_or(("", pattern), |body| ("!", body));
         let (first, rest) = body.split_once('/').unwrap_or((body, ""));

@@ -43,6 +43,8 @@ impl Period {
         })
     }
 
+    /// Parses lower-case text as a duration ago, a timestamp, a local date with an optional time, or a time of today or
+    /// yesterday, in that order.
     fn recognize(text: &str) -> Option<Self> {
         if let Some(ago) = Self::ago(text.strip_suffix(" ago").unwrap_or(text)) {
             return Some(Self::Ago(ago));
@@ -77,6 +79,7 @@ impl Period {
         Some(Self::Local(day, time, precision_ms))
     }
 
+    /// Parses a duration such as `3d`, `2w` or `5 minutes`.
     fn ago(text: &str) -> Option<Duration> {
         let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
         let unit = match unit.trim().trim_end_matches('s') {

@@ -115,6 +115,8 @@ impl ReadArgs {
         Box::pin(self.open_with(Purpose::Verify, output)).await
     }
 
+    /// Opens the first source that applies: the machine's agent, a share, a storage, a recovery kit, or this machine's
+    /// client.
     async fn open_with(&self, purpose: Purpose, output: Output) -> Result<ReaderSession, CliError> {
         let filter = self.filter.resolve()?;
         let location = self.storage.location()?;
@@ -165,6 +167,8 @@ impl ReadArgs {
         Ok(Source::of_client(session).unless_failed(chosen).await?)
     }
 
+    /// Opens a reader directly on a bucket, a directory or a remote, with the keys of `--kit-file` or else those in the
+    /// data directory.
     async fn open_storage(
         &self,
         address: &str,

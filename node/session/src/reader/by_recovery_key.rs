@@ -67,6 +67,7 @@ fn listing(machines: &StoredMachines) -> String {
     format!("The recovery key reads these machines here: {}.{others}", labels.join(", "))
 }
 
+/// A sentence about the machines in this location that the recovery key cannot read, if there are any.
 fn others(machines: &StoredMachines) -> Option<String> {
     let count = machines.others().len() as u64;
     (count > 0).then(|| {

@@ -110,6 +110,8 @@ impl ReaderSession {
         Ok((listing, self.cautions.accept_latest(&overview)))
     }
 
+    /// Lists the snapshots anew, and detects clones. The listing is repeated if that detection changes whether the
+    /// reader counts as shared.
     async fn refresh(&self) -> Result<Listing, RepoError> {
         // The listing comes first, because it shows whether there is a quorum to detect clones with.
         let listing = Box::pin(self.catalog.refresh()).await?;

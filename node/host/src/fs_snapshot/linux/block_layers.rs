@@ -29,12 +29,13 @@ fn reason_at(device: &Path, file_system: &str) -> String {
     }
 }
 
-/// The UUID of a device-mapper device starts with the name of the subsystem that has made it.
+/// Whether a device-mapper device belongs to the subsystem with this prefix, which starts the UUID of the device.
 fn is_made_by(device: &Path, prefix: &str) -> bool {
     read_kernel_file(device.join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with(prefix.as_bytes()))
 }
 
-/// The kernel allows no cycle among block devices, so the recursion ends.
+/// Whether a device is stacked on a logical volume, at any depth. The kernel allows no cycle among block devices, so
+/// the recursion ends.
 fn is_above_lvm(device: &Path) -> bool {
     let mut lower = fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().map(|entry| entry.path());
     lower.any(|lower| is_made_by(&lower, "LVM-") || is_above_lvm(&lower))

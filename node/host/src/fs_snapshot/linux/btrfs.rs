@@ -108,6 +108,8 @@ struct Snapshotter<'a> {
 }
 
 impl Snapshotter<'_> {
+    /// Takes a read-only snapshot of one subvolume. A subvolume that is read-only or holds an active swap file gets
+    /// none, and the result says so.
     fn snapshot(&mut self, subvolume: &Path) -> io::Result<Volume> {
         let source = open_below(self.top, subvolume)?;
         if rustix::fs::access(descriptor_path(&source), Access::WRITE_OK) == Err(Errno::ROFS) {
@@ -219,6 +221,7 @@ pub fn remove(workspace: &Workspace, uuid: &str) -> io::Result<()> {
     Ok(rustix::fs::syncfs(&holder)?)
 }
 
+/// The UUID of the mounted Btrfs file system to which a device path belongs.
 fn uuid_of(device: &str) -> io::Result<String> {
     let unknown = || io::Error::other(format!("its device {device} is not accessible"));
     let real = fs::canonicalize(device).map_err(|_| unknown())?;

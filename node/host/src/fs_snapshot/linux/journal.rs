@@ -83,6 +83,7 @@ impl<'a> Journal<'a> {
 pub fn remove_all(disk: &dyn Disk) -> Vec<String> {
     let mut errors = Vec::new();
     let updated = load(disk).and_then(|mut backups| {
+        // A backup stays in the journal only if its snapshots could not be removed.
         backups.retain(|id, locations| {
             let removed = remove(*id, locations);
             removed.map_err(|error| errors.push((format!("nuthatch-{id:016x}"), error))).is_err()

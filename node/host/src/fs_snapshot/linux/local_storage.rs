@@ -37,6 +37,7 @@ fn holder(line: &str, device: &str) -> Option<u32> {
     process.parse().ok().filter(|_| locked_device == device)
 }
 
+/// The storage directory on `device` whose file `lock` the process has open, if there is one.
 fn served_by(process: u32, device: &str) -> Option<PathBuf> {
     let process = PathBuf::from(format!("/proc/{process}"));
     fs::read_dir(process.join("fd")).ok()?.flatten().find_map(|descriptor| {

@@ -154,17 +154,20 @@ fn select<'a>(mounts: &'a MountTable, scope: Scope<'_>, volumes: &mut Volumes) -
         }
         match examine(mount, has_source, mounts, scope, &mut inventory) {
             Err(volume) => drop(volumes.insert(mount.point.clone(), volume)),
-            Ok(_) if candidates.iter().any(|known| known.mount.device == mount.device) => {}
+            Ok(_) if candidates.iter().any(|candidate| candidate.mount.device == mount.device) => {}
             Ok(logical_volume) => {
-                let same = mounts.values().filter(|it| it.device == mount.device && !it.maps_ids && is_reachable(it));
-                candidates.push(Candidate { mount, mounts: same.collect(), logical_volume });
+                let same_device = mounts
+                    .values()
+                    .filter(|other| other.device == mount.device && !other.maps_ids && is_reachable(other));
+                candidates.push(Candidate { mount, mounts: same_device.collect(), logical_volume });
             }
         }
     }
     candidates
 }
 
-/// Returns the mount's logical volume if the snapshot is LVM's to take, or fails with the reason why there is none.
+/// Decides whether a mount can have a snapshot. Returns its logical volume for LVM, and `None` for Btrfs and ZFS. The
+/// error is the state to report for a mount that gets no snapshot.
 fn examine(
     mount: &Mount,
     has_source: bool,

@@ -95,6 +95,7 @@ impl Mount {
     pub fn is_immutable(&self) -> bool {
         match self.file_system.as_str() {
             "zfs" => self.source.contains('@'),
+            // File systems without a block device have the major number 0, and so does Btrfs.
             name => self.is_read_only && (name == "btrfs" || !self.device.starts_with("0:")),
         }
     }
@@ -133,9 +134,14 @@ pub fn parse(text: &[u8]) -> Option<MountTable> {
         all.iter().filter(|mount| mount.id != mount.parent).map(|mount| (mount.parent, &*mount.point)).collect();
     let mut table = MountTable::new();
     for mount in &all {
-        let chain = std::iter::successors(Some(mount), |it| by_id.get(&it.parent).copied().filter(|up| up.id != it.id));
-        let is_below_sibling =
-            chain.take(all.len()).any(|it| it.point.ancestors().skip(1).any(|up| attached.contains(&(it.parent, up))));
+        // A mount is hidden if another is mounted on top of it. It is also hidden if it or one of its ancestors lies
+        // below the mount point of a sibling, which is a mount with the same parent.
+        let chain = std::iter::successors(Some(mount), |link| {
+            by_id.get(&link.parent).copied().filter(|above| above.id != link.id)
+        });
+        let is_below_sibling = chain
+            .take(all.len())
+            .any(|link| link.point.ancestors().skip(1).any(|above| attached.contains(&(link.parent, above))));
         if !is_below_sibling && !attached.contains(&(mount.id, &*mount.point)) {
             table.insert(mount.point.clone(), mount.clone());
         }

@@ -17,7 +17,7 @@ use super::{
 /// The directories that GRUB reads.
 const BOOT_DIRECTORIES: [&str; 3] = ["/boot", "/boot/grub", "/boot/grub2"];
 
-/// The state of a dataset that gets no snapshot, because that would do harm.
+/// Returns the state to report if a snapshot of this dataset would do harm, or `None` if one may be taken.
 pub fn harm(dataset: &Mount, mounts: &MountTable, is_required: bool) -> Option<Volume> {
     let mut same_dataset = mounts.values().filter(|mount| mount.device == dataset.device);
     let declined = |reason: &str| Some(Volume::Declined(reason.into()));
@@ -61,8 +61,8 @@ fn is_top_of_boot_pool(dataset: &Mount, mounts: &MountTable) -> bool {
     boot_mounts.any(|(_, boot)| boot.file_system == "zfs" && pool_of(boot) == dataset.source)
 }
 
-/// Docker and Podman mount a layer at `zfs/graph/ID` in their data directory, and containerd mounts a container's root
-/// at `io.containerd.runtime.VERSION/NAMESPACE/ID/rootfs`.
+/// Whether a mount is a container's layer or root. Docker and Podman mount a layer at `zfs/graph/ID` in their data
+/// directory, and containerd mounts a root at `io.containerd.runtime.VERSION/NAMESPACE/ID/rootfs`.
 fn is_container_root(mount: &Mount) -> bool {
     let is_layer = mount.point.parent().is_some_and(|parent| parent.ends_with("zfs/graph"));
     let is_in_runtime = mount.point.iter().any(|name| name.as_encoded_bytes().starts_with(b"io.containerd.runtime."));

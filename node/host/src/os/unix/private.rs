@@ -16,8 +16,8 @@ use rustix::{
     io::Errno,
 };
 
-/// Makes `path` and what is missing above it, each for its owner only, and durably.
-/// One that exists keeps its attributes: it may be shared on purpose.
+/// Creates a directory and its missing parents durably, with access for the owner only. A directory that exists keeps
+/// its attributes, because it may be shared on purpose.
 pub fn private_dir(path: &Path) -> io::Result<()> {
     let parent = parent(path);
     match rustix::fs::mkdir(path, Mode::RWXU) {
@@ -35,18 +35,18 @@ pub fn private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Gives a file that root created to the owner of its directory, so that a root command does not lock that user out.
-fn give_to_owner(path: &Path, made: impl AsFd) -> io::Result<()> {
+fn give_to_owner(path: &Path, file: impl AsFd) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let above = rustix::fs::stat(parent(path))?;
-    let found = rustix::fs::fstat(&made)?;
+    let directory = rustix::fs::stat(parent(path))?;
+    let found = rustix::fs::fstat(&file)?;
     // A file with content or other hard links is not new, and may have been planted to gain ownership of it.
     let is_new = found.st_uid == 0 && found.st_size == 0 && found.st_nlink == 1;
-    if !is_new || above.st_uid == 0 || Mode::from_raw_mode(above.st_mode).intersects(Mode::WGRP | Mode::WOTH) {
+    if !is_new || directory.st_uid == 0 || Mode::from_raw_mode(directory.st_mode).intersects(Mode::WGRP | Mode::WOTH) {
         return Ok(());
     }
-    match rustix::fs::fchown(made, Some(Uid::from_raw(above.st_uid)), Some(Gid::from_raw(above.st_gid))) {
+    match rustix::fs::fchown(file, Some(Uid::from_raw(directory.st_uid)), Some(Gid::from_raw(directory.st_gid))) {
         // If root cannot chown the file, root can still read it.
         Ok(()) | Err(Errno::PERM | Errno::ROFS) => Ok(()),
         Err(error) => Err(error.into()),

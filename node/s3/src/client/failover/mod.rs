@@ -171,6 +171,7 @@ impl Failover {
             None => addresses[0],
         };
         addresses.retain(|address| *address != failed);
+        // Start with the addresses above the failed one, and then wrap around.
         addresses.sort_by_key(|address| (*address < failed, *address));
         Some(self.pinger.race(&addresses, SEARCH_TIMEOUT).await?.address)
     }
@@ -193,7 +194,8 @@ impl Failover {
         });
     }
 
-    /// Abandons a route if it may lead to a silent address while another answers. Returns the latency of the link.
+    /// Abandons a route if it may lead to a silent address while another answers. Returns the latency of the link, or
+    /// `None` if the name has fewer than two addresses or none answers.
     async fn check(&self, route: &Arc<Route>) -> Option<Duration> {
         let mut addresses = (self.resolve)().await;
         if let Some(pinned) = route.address {

@@ -62,6 +62,7 @@ impl Pinger {
         }
     }
 
+    /// Starts a ping to each address, `spacing` apart, and returns the first answer. Returns `None` if all pings fail.
     async fn first_pong(&self, addresses: &[SocketAddr], spacing: Duration) -> Option<Pong> {
         let mut pings = FuturesUnordered::new();
         for (position, address) in (0..).zip(addresses) {

@@ -3,6 +3,8 @@
 //! Locks are set by version, because a request by name misses an original that was overwritten. Invariants: no lock is
 //! longer than the bucket's default retention, only objects with our names get one, and the marker is renewed only after
 //! all others were.
+//!
+//! The marker is the object that identifies a repository. A pass is one run that renews the locks of all objects.
 
 pub mod retention;
 
@@ -84,6 +86,7 @@ impl LockedBucket<'_> {
         result
     }
 
+    /// Extends the lock of the test object at `path`, and fails unless the storage then reports the longer lock.
     async fn test_object(&self, path: &str) -> Result<(), LockError> {
         self.store.clock.sleep(TEST_PAUSE).await;
         let wanted = Rule::read(self.store).await?.retention();
@@ -98,6 +101,8 @@ impl LockedBucket<'_> {
         Ok(())
     }
 
+    /// Adds the versions of live objects and their bytes to the report. After `COUNTED_PAGES_MAX` pages, it stops and
+    /// marks the report as partial.
     async fn count(&self, mut report: LockReport) -> Result<LockReport, LockError> {
         let mut listing = Histories::below(self.store, &DIRECTORIES)?;
         for _ in 0..COUNTED_PAGES_MAX {
@@ -110,12 +115,15 @@ impl LockedBucket<'_> {
         Ok(LockReport { is_partial: true, ..report })
     }
 
-    /// Reads every version, so that overwriting the marker does not pass for a renewal.
+    /// Reports when the marker's lock ends. It takes the earliest end of all versions, so that overwriting the marker
+    /// does not pass for a renewal.
     async fn read_marker(&self, report: LockReport) -> Result<LockReport, LockError> {
         let until = self.earliest_end(self.versions_of(MARKER).await?).await?;
         Ok(LockReport { marker_until: until, until, objects: 1, ..report })
     }
 
+    /// Reports the earliest end among the locks of the marker and of up to `SAMPLE_OBJECTS` random objects (reservoir
+    /// sampling).
     async fn read_sample(&self, report: LockReport) -> Result<LockReport, LockError> {
         let marker = self.read_marker(report).await?;
         let mut sample = Vec::new();
@@ -124,7 +132,9 @@ impl LockedBucket<'_> {
         while let Some(page) = self.next_objects(&mut listing).await? {
             for history in page {
                 // The oldest version is the original, and has the oldest default lock.
-                let Some(oldest) = history.versions.into_iter().min_by_key(|it| it.last_modified) else { continue };
+                let Some(oldest) = history.versions.into_iter().min_by_key(|version| version.last_modified) else {
+                    continue;
+                };
                 seen += 1;
                 if sample.len() < SAMPLE_OBJECTS {
                     sample.push(oldest);
@@ -138,6 +148,8 @@ impl LockedBucket<'_> {
         Ok(LockReport { until, objects, ..marker })
     }
 
+    /// Extends the locks of all versions of all live objects, and then those of the marker. If any object fails, the
+    /// marker is left as it is, and the first error is returned.
     async fn renew(&self, mut report: LockReport) -> Result<LockReport, LockError> {
         let mut failures = Vec::new();
         let mut listing = Histories::below(self.store, &DIRECTORIES)?;

@@ -122,7 +122,7 @@ fn clock(date: Option<&str>, before: u64, after: u64) -> ProbeResult {
     };
     let millis = date.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
     let theirs = u64::try_from(millis).unwrap_or(u64::MAX);
-    // A date is whole seconds, cut off.
+    // The skew is the distance of the storage's time from `before..after`. `Date` drops up to 999 milliseconds.
     let apart =
         Duration::from_millis(before.saturating_sub(theirs.saturating_add(999)).max(theirs.saturating_sub(after)));
     let found = format!("The storage's clock and this machine's are {} seconds apart.", apart.as_secs());

@@ -28,7 +28,8 @@ use super::{deletion, lifecycle, object_store::S3ObjectStore};
 /// The check of whether the server obeys headers that were not signed.
 pub const UNSIGNED_HEADERS: &str = "unsigned_headers";
 
-/// A test that got no clear answer proves nothing, but does not make the storage unusable either.
+/// Runs a test, and turns an unclear answer into a warning. Such an answer proves nothing, but does not make the
+/// storage unusable either.
 async fn or_untested(
     check: &'static str,
     test: impl Future<Output = Result<ProbeResult, StoreError>>,
@@ -98,7 +99,7 @@ impl<'a> Probe<'a> {
         Ok(findings)
     }
 
-    /// An unused path.
+    /// Returns an unused path, and records it so that `delete_all` removes its object.
     fn path(&self) -> String {
         let number = self.made.fetch_add(1, Relaxed);
         let path = format!("{}/{number}", self.below);

@@ -17,7 +17,7 @@ const LISTED_OBJECTS: usize = 4;
 /// The size of the large upload: a pack, with a last chunk that overfills it.
 const LARGE_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);
 
-/// That what was written is there at once, whole, and listed.
+/// Checks that a new object can be read at once, and that it is listed at once. Returns one result for each.
 pub async fn kept(probe: &Probe<'_>) -> Result<[ProbeResult; 2], StoreError> {
     const CHECK: &str = "read_after_write";
     let (path, body) = probe.write("reading").await?;
@@ -73,7 +73,7 @@ pub async fn large(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     })
 }
 
-/// That a second ticket does not overwrite.
+/// Checks that a second ticket for the same path does not overwrite the object.
 pub async fn written_once(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "conditional_writes";
     if !probe.store.line.location.form.conditional {
@@ -113,7 +113,7 @@ pub async fn written_once(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> 
     })
 }
 
-/// That a ticket stores no other body than its own.
+/// Checks that a ticket cannot store a body other than the one whose hash it signs.
 pub async fn hash(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     let path = probe.path();
     let signed = probe.body("signed");
@@ -134,7 +134,7 @@ pub async fn hash(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     })
 }
 
-/// That a signed header cannot be changed.
+/// Checks that a ticket is refused if one of its signed headers is changed or left out.
 pub async fn signed_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "signed_headers";
     let mut obeyed = Vec::new();
@@ -169,7 +169,7 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreError
     })
 }
 
-/// That a header which was not signed changes nothing.
+/// Checks that the storage does not obey a header that was added to a ticket without being signed.
 pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = super::UNSIGNED_HEADERS;
     let (source, _) = probe.write("source").await?;
@@ -207,7 +207,7 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreErr
     Ok(ProbeResult::good(CHECK, format!("Unsigned headers are {found}.")))
 }
 
-/// That a ticket ends.
+/// Checks that a ticket that was issued an hour ago is refused.
 pub async fn expired(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     let path = probe.path();
     let body = probe.body("late");
@@ -226,7 +226,7 @@ pub async fn expired(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     })
 }
 
-/// Whether the credential itself may overwrite, if it does not say If-None-Match.
+/// Tests whether the credential itself can overwrite an object, by an upload without `If-None-Match`.
 pub async fn overwriting(probe: &Probe<'_>, keeps_versions: bool) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "overwrite";
     let (path, first) = probe.write("mine").await?;

@@ -89,6 +89,7 @@ pub async fn run(
     };
     notes.push(format!("Created the access key {} of {owner}, limited to this repository.", key.access_key));
     let store = storages.s3_store(storage, &key)?;
+    // Wait until the storage accepts the new key.
     for _ in 0..KEY_DELAY_SECS {
         match store.list(super::PROBES).await {
             Err(StoreError::Refused { .. }) => storages.clock.sleep(Duration::from_secs(1)).await,
@@ -128,6 +129,8 @@ impl Admin {
         Ok((exists, is_minio))
     }
 
+    /// Creates the bucket with versioning and a lifecycle rule for old versions. Returns the note for the user, which
+    /// reports a setting that failed.
     async fn create_bucket(&self, storage: &Storage) -> Result<Vec<String>, StoreError> {
         let location = match &*storage.region {
             region::DEFAULT => String::new(),

@@ -114,6 +114,8 @@ impl Prober {
         Self { location, public, clock, demand: Notify::new(), choice: watch::Sender::new(None) }
     }
 
+    /// Probes the addresses whenever requests ask for it. It publishes a new route only if the other address has won,
+    /// or if the address of this machine has changed.
     async fn run(self: Arc<Self>) {
         // Whether the public address is in use, and this machine's address when it was chosen.
         let mut current: Option<(bool, Option<IpAddr>)> = None;
@@ -123,6 +125,7 @@ impl Prober {
             match self.race(if current == Some((false, own_ip)) { PROBE_TIMEOUT } else { HEAD_START }).await {
                 Ok(route) => {
                     let is_public = route.relay.is_some();
+                    // This compares the previous choice with the new one.
                     if current.replace((is_public, own_ip)) != current {
                         let address = if is_public { &self.public } else { &self.location.host };
                         tracing::info!(%address, "using this address of the storage");
@@ -141,7 +144,8 @@ impl Prober {
         }
     }
 
-    /// Returns the first address that answers.
+    /// Returns the route of the first address that answers. The public one is tried once the local one has failed or
+    /// has had its `head_start`. The error has the reasons of both.
     async fn race(&self, head_start: Duration) -> Result<Route, String> {
         let mut local = Box::pin(self.probe(None));
         let public = Box::pin(self.probe_public());

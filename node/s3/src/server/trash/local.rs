@@ -81,8 +81,8 @@ pub fn empty(root: &Path, dry_run: bool) -> io::Result<TrashStats> {
     Ok(empty_locations(root, None, dry_run)?.into_values().sum())
 }
 
-/// The same for the objects of `only` one location, which is written as `BUCKET/PREFIX`, or else for those of all.
-/// Several clusters may share a storage. Returns the figures of each location.
+/// Empties the trash of `only` one location, which is written as `BUCKET/PREFIX`, or else of all, because several
+/// clusters may share a storage. Returns the figures of each location. With `dry_run` it only counts.
 pub fn empty_locations(root: &Path, only: Option<&str>, dry_run: bool) -> io::Result<BTreeMap<String, TrashStats>> {
     let mut stats = BTreeMap::<String, TrashStats>::new();
     for (_, batch) in batches(&root.join(TRASH))? {
@@ -129,8 +129,8 @@ pub fn restore(root: &Path, since: UnixMillis, dry_run: bool) -> io::Result<Rest
             }
             let file = entry.key.file_in(&root.join(BUCKETS).join(&entry.bucket));
             // A missing file means that the entry has just expired.
-            let Some(is_wanted) = if_found(restore_entry(&entry, &file, dry_run))? else { return Ok(()) };
-            if !is_wanted {
+            let Some(is_moved_back) = if_found(restore_entry(&entry, &file, dry_run))? else { return Ok(()) };
+            if !is_moved_back {
                 stats.present += u64::from(!restored.contains(&file));
             } else if restored.insert(file) {
                 stats.restored.add(&entry);
@@ -141,7 +141,8 @@ pub fn restore(root: &Path, since: UnixMillis, dry_run: bool) -> io::Result<Rest
     Ok(stats)
 }
 
-/// Moves an entry back to `file`. Returns false if the object that is there already stays.
+/// Moves an entry back to `file`, and returns false if an object that is there already stays. That object is replaced
+/// only if the entry has the hash in its name, and the object does not.
 fn restore_entry(entry: &Entry, file: &Path, dry_run: bool) -> io::Result<bool> {
     let exists = file.try_exists()?;
     // Someone with the credential can delete an object and then store other bytes under its name.

@@ -135,6 +135,8 @@ impl Trash {
         Err(io::Error::other("the trash directory keeps disappearing"))
     }
 
+    /// Moves a file into the current batch, and returns its new path. If the name is taken, the time of deletion in it
+    /// is advanced.
     fn rename(&self, file: &Path, bucket: &str, key: &Key) -> io::Result<PathBuf> {
         let _naming = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
         let batch = self.path.join((self.running_secs() / BATCH_SECS * BATCH_SECS).to_string());

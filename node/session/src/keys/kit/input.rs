@@ -56,7 +56,8 @@ pub fn read_recovery_key(path: &Path) -> Result<(KitWords, EscrowKey), CliError>
     Err(CliError::invalid("this is not a recovery key: compare each word with your written copy"))
 }
 
-/// `what` names the words that a terminal asks for.
+/// Reads the output of `escrow recover`, or else kits or a recovery key. The result is never empty. `what` names the
+/// words that a terminal asks for.
 fn openers(path: &Path, what: &str) -> Result<Vec<RingOpener>, CliError> {
     let Some(text) = text(path)? else { return Ok(vec![RingOpener::Kit(typed(what)?)]) };
     let rings: Result<Vec<_>, _> = text_file::words(ANSWER, &text).iter().map(|word| ANSWER.read(word)).collect();
@@ -92,10 +93,10 @@ fn kits(text: &str) -> Result<Vec<KitWords>, CliError> {
     })
 }
 
-/// The kits in a text: each a paragraph of its own, or any words that belong together. If there is none, what is wrong
-/// with what looks like one: nothing is quoted of a file that is another.
+/// Finds the kits in a text: each paragraph that is one, or else the first valid run of words. The error is the mistake
+/// in the paragraph that most resembles a kit, or `None` if none does, so that no unrelated file is quoted.
 fn find_kits(text: &str) -> Result<Vec<KitWords>, Option<WordsError>> {
-    // A page that was saved and not printed is as good.
+    // The saved HTML page of a kit is accepted too.
     let plain = without_html_tags(text);
     let paragraphs = paragraphs_of(&plain);
     let kits: Vec<KitWords> = paragraphs.iter().filter_map(|paragraph| paragraph.parse().ok()).collect();
@@ -151,7 +152,7 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| !letter.is_alphabetic()).filter(|word| !word.is_empty())
 }
 
-/// Asks until there is a whole kit. Who mistypes a word has to repeat only that.
+/// Asks for words at the terminal until they form a valid kit. A mistyped word can be corrected by its number.
 pub(super) fn typed(what: &str) -> Result<KitWords, CliError> {
     say(&format!("Type the {WORDS} words of the {what}, one or more per line. Four letters of each are enough."));
     let mut typed = Typed::default();

@@ -52,12 +52,13 @@ impl LogicalVolume {
         format!("{}/{}", self.vg_name, self.lv_name)
     }
 
-    /// The seventh attribute is the target type. Cached and VDO volumes have a pool too.
+    /// Whether it is a thin volume. Cached and VDO volumes have a pool too, so the target type, which is the seventh
+    /// attribute, decides.
     fn is_thin(&self) -> bool {
         !self.pool_lv.is_empty() && self.lv_attr.chars().nth(6) == Some('t')
     }
 
-    /// The fifth attribute is the state: active, or suspended while LVM extends the snapshot.
+    /// Whether a snapshot is still usable. The fifth attribute is its state: active, or suspended while LVM extends it.
     fn is_valid(&self) -> bool {
         matches!(self.lv_attr.chars().nth(4), Some('a' | 's'))
     }
@@ -91,7 +92,8 @@ fn current(group: &str, name: &str) -> io::Result<LogicalVolume> {
 pub struct Inventory(Option<io::Result<Vec<LogicalVolume>>>);
 
 impl Inventory {
-    /// The logical volume with this `MAJOR:MINOR`.
+    /// The logical volume with this `MAJOR:MINOR`, or `None` if there is none or `lvs` is not installed. Another
+    /// failure of `lvs` is an error only for a device that sysfs shows to be a logical volume.
     pub fn find(&mut self, device: &str) -> Result<Option<LogicalVolume>, String> {
         let has_number = |it: &&LogicalVolume| format!("{}:{}", it.lv_kernel_major, it.lv_kernel_minor) == device;
         match self.0.get_or_insert_with(|| list(None)) {
@@ -127,9 +129,9 @@ pub(super) fn take(job: &mut Job<'_>, candidates: &[Candidate<'_>]) -> Vec<Snaps
             is_required: job.scope.is_required,
         };
         let name = format!("{}-{number}", job.workspace.snapshot_name());
-        let made = options(origin, &demands)
+        let mounted = options(origin, &demands)
             .and_then(|options| snapshot(job, origin, &name, &candidate.mount.file_system, &options).map_err(failed));
-        match made {
+        match mounted {
             Ok((volume, point)) => {
                 match candidate.mount.keep_busy() {
                     Ok(descriptor) => {
@@ -202,19 +204,22 @@ impl Snapshot {
         if self.volume.is_thin() { self.check_thin() } else { self.check_thick() }
     }
 
+    /// Fails if the thin pool is fuller than `POOL_PERCENT_ABORT`. A pool whose state cannot be read passes.
     fn check_thin(&self) -> Result<(), String> {
         let Ok(pool) = current(&self.volume.vg_name, &self.volume.pool_lv) else { return Ok(()) };
         check_pool(&pool, POOL_PERCENT_ABORT)
             .map_err(|error| format!("{error}, so the snapshot in it was given up. Extend the pool"))
     }
 
+    /// Fails if the snapshot has overflowed or its state cannot be read. An optional snapshot also fails if its origin
+    /// is nearly full.
     fn check_thick(&self) -> Result<(), String> {
         let LogicalVolume { vg_name, lv_name, origin, .. } = &self.volume;
         let origin = format!("{vg_name}/{origin}");
-        let now = programs::retry(CHECK_TIMEOUT, || current(vg_name, lv_name))
+        let state = programs::retry(CHECK_TIMEOUT, || current(vg_name, lv_name))
             .map_err(|error| format!("cannot confirm that the LVM snapshot of {origin} is intact: {error}"))?;
-        if !now.is_valid() {
-            self.overflows.record(&origin, now.lv_size.parse().unwrap_or_default());
+        if !state.is_valid() {
+            self.overflows.record(&origin, state.lv_size.parse().unwrap_or_default());
             return Err(format!(
                 "the LVM snapshot of {origin} overflowed during the backup. Add free space to the volume group, or \
                  back up when less is written"
@@ -232,7 +237,8 @@ impl Snapshot {
 /// Removes the volumes of a group that have both the workspace's name and its tag.
 pub fn remove(workspace: &Workspace, group: &str) -> io::Result<()> {
     let name = workspace.snapshot_name();
-    let is_ours = |it: &&LogicalVolume| it.lv_name.starts_with(&name) && it.lv_tags.split(',').any(|tag| tag == name);
+    let is_ours =
+        |volume: &&LogicalVolume| volume.lv_name.starts_with(&name) && volume.lv_tags.split(',').any(|tag| tag == name);
     let ours: Vec<String> = list(Some(group))?.iter().filter(is_ours).map(LogicalVolume::full_name).collect();
     if !ours.is_empty() {
         workspace.run(command("lvremove").arg("--yes").args(ours))?;

@@ -49,7 +49,8 @@ pub fn has_filled_up(point: &Path) -> bool {
     is_fuller(point, USED_PERCENT_ABORT)
 }
 
-/// Counts as `df` does, without the blocks that are reserved for root.
+/// Whether the file system at `point` is more than `percent` full. Like `df`, it does not count the blocks that are
+/// reserved for root.
 fn is_fuller(point: &Path, percent: u64) -> bool {
     rustix::fs::statvfs(point).is_ok_and(|blocks| {
         let used = blocks.f_blocks.saturating_sub(blocks.f_bfree);
@@ -76,24 +77,24 @@ pub struct Demands {
     pub is_required: bool,
 }
 
-/// The size of a snapshot, or the reason why there is none. `lvcreate` reduces a size that is more than the origin can
-/// need.
+/// The size of a snapshot in extents, or the reason why there is none. `lvcreate` reduces a size that is more than the
+/// origin can need.
 pub fn extents(origin: &LogicalVolume, demands: &Demands) -> Result<u64, Volume> {
     let number = |text: &str| text.parse::<u64>().map_err(|_| Volume::Failed(format!("lvs gives {text:?} as a size")));
     let size = number(&origin.lv_size)?;
     let extent = number(&origin.vg_extent_size)?.max(1);
-    let share = number(&origin.vg_free_count)? / 2 / demands.sharers.max(1);
+    let available_extents = number(&origin.vg_free_count)? / 2 / demands.sharers.max(1);
 
     // A snapshot of this size can hold every block of its origin, and so cannot overflow.
     let whole_origin = size + size / TABLE_DIVISOR + HEADER_BYTES;
     let after_overflow = demands.overflowed_bytes.unwrap_or_default().saturating_mul(GROWTH).min(whole_origin);
     let wanted = ((size / DIVISOR).max(BYTES_WANTED) + demands.own_bytes).max(after_overflow);
-    let extents = wanted.div_ceil(extent).min(share);
+    let extents = wanted.div_ceil(extent).min(available_extents);
 
     let bytes = extents * extent;
-    let least = BYTES_MIN.clamp(size / DIVISOR_MAX, size);
+    let bytes_min = BYTES_MIN.clamp(size / DIVISOR_MAX, size);
     let too_little = format!("the volume group {} has too little free space", origin.vg_name);
-    let reason = if bytes < least {
+    let reason = if bytes < bytes_min {
         format!("{too_little} for a snapshot")
     } else if demands.is_required {
         return Ok(extents);
@@ -102,7 +103,7 @@ pub fn extents(origin: &LogicalVolume, demands: &Demands) -> Result<u64, Volume>
             "an earlier LVM snapshot overflowed, and {too_little} for one of {} MiB",
             after_overflow.div_ceil(1 << 20)
         )
-    } else if bytes < (least + demands.own_bytes).min(size) {
+    } else if bytes < (bytes_min + demands.own_bytes).min(size) {
         format!("{too_little} for a snapshot that also holds the backup's own writes to its data directory")
     } else {
         return Ok(extents);
