@@ -32,7 +32,8 @@ pub fn history(context: &Context, client: &ClientId, overrides: &[(String, Strin
     History::of((&records, &ledger), client, overrides, now)
 }
 
-/// The same, after measuring new snapshots for at most `timeout`. Those that remain unmeasured do not expire.
+/// Returns a client's snapshots and retention rules, after measuring its new snapshots for at most `timeout`. Snapshots
+/// that remain unmeasured do not expire.
 pub async fn measured_history(
     context: &Context,
     client: &ClientId,
@@ -40,9 +41,9 @@ pub async fn measured_history(
     timeout: Duration,
     reads: &Reads,
 ) -> Result<History, Failure> {
-    let known = history(context, client, overrides)?;
-    if !known.needs_measuring() {
-        return Ok(known);
+    let current = history(context, client, overrides)?;
+    if !current.needs_measuring() {
+        return Ok(current);
     }
     let measured = tokio::time::timeout(timeout, Box::pin(extents::measure_new(context, client, reads))).await;
     if let Err(failure) = measured.unwrap_or_else(|_| Err(Failure::retry("it takes too long"))) {
@@ -128,7 +129,8 @@ fn forget_dropped_dates(context: &Context, client: &ClientId) {
     });
 }
 
-/// None if the commit is lost, damaged, or not the one that the ledger describes.
+/// Reads a snapshot's commit from the cache or the storage. Returns `None` if it is lost, damaged, or not the one that
+/// the ledger describes.
 pub async fn read_commit(
     context: &Context,
     snapshot: &SnapshotRecord,
@@ -142,7 +144,7 @@ pub async fn read_commit(
     Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit))
 }
 
-/// None if the commit is lost or damaged.
+/// Downloads a snapshot's commit, and verifies its hash and signature. Returns `None` if it is lost or damaged.
 async fn read_stored_commit(context: &Context, snapshot: &SnapshotRecord) -> Result<Option<CommitBody>, Failure> {
     let path = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
     let bytes = match context.secrets.store(&snapshot.repository)?.get(&path, limits::COMMIT_BYTES_MAX).await {

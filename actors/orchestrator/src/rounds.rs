@@ -1,4 +1,4 @@
-//! The pause between two rounds of a periodic job.
+//! The pause between two rounds, or runs, of a periodic job.
 //!
 //! Pauses end on whole seconds of the monotonic clock, so an idle orchestrator wakes once for all of its jobs.
 

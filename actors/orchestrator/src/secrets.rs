@@ -143,10 +143,11 @@ impl Secrets {
         records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, &wanted)).ok_or_else(missing)
     }
 
-    /// Whether every box of a record holds the secret with the commitment `wanted`.
+    /// Whether a record holds the secret with the commitment `wanted` for each of its recipients. The last success for
+    /// each secret is cached.
     pub fn is_good(&self, record: &Record, id: &SecretId, wanted: &Hash) -> bool {
-        let known = (*record.hash(), *wanted);
-        if lock(&self.0.good).get(id) == Some(&known) {
+        let verified_hashes = (*record.hash(), *wanted);
+        if lock(&self.0.good).get(id) == Some(&verified_hashes) {
             return true;
         }
         let opened = self.open_in(record, id, wanted);
@@ -155,7 +156,7 @@ impl Secrets {
             _ => false,
         });
         if is_good {
-            lock(&self.0.good).insert(*id, known);
+            lock(&self.0.good).insert(*id, verified_hashes);
         }
         is_good
     }

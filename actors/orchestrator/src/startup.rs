@@ -55,6 +55,8 @@ impl State {
         opened
     }
 
+    /// Opens the records and the Raft log, starts the background jobs, and begins to answer calls. It returns `Ok`
+    /// without doing all of that if the disk is unsafe to vote with, or if this node was removed from the cluster.
     async fn try_open_parts(&mut self, myself: &ActorRef<Message>) -> Result<(), Failure> {
         let adoption = self.membership.clone().ok_or_else(|| Failure::internal("this node has not been adopted"))?;
         let env = &self.env;

@@ -189,6 +189,8 @@ enum Token {
     Glob(String),
 }
 
+/// Translates the body of a pattern into the syntax of `globset`. Braces and commas are first taken literally, and
+/// become alternatives when a `}` closes a group that has a comma.
 fn translate(body: &str, dialect: Dialect, ignores_case: bool) -> Result<String, String> {
     let mut tokens = Vec::new();
     let mut rest = body.chars();
@@ -309,6 +311,8 @@ impl Class {
         }
     }
 
+    /// Adds the inclusive range from `start` to `end`. Its ASCII part goes into the bit set, and the rest into
+    /// `others`.
     fn add(&mut self, start: char, end: char) {
         for code in u32::from(start)..=u32::from(end).min(127) {
             self.ascii |= 1 << code;
@@ -321,6 +325,7 @@ impl Class {
     }
 
     fn glob(&self) -> String {
+        // A class never matches a slash, so a negated class lists it and any other omits it.
         let has = |letter: char| if letter == '/' { self.is_negated } else { self.ascii >> u32::from(letter) & 1 == 1 };
         let mut glob = String::from(if self.is_negated { "[!" } else { "[" });
         // `globset` has no escapes in a class: `]` must come first, `-` last, and `!` or `^` not first.

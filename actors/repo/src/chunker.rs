@@ -29,9 +29,9 @@ impl Cutter {
         let min = chunker.min as usize;
         let average = chunker.average as usize;
         let max = chunker.max as usize;
-        let even = min.is_multiple_of(2) && average.is_multiple_of(2) && max.is_multiple_of(2);
-        let known = (256..=4 << 20).contains(&average) && min >= 64 && max <= limits::CHUNK_BYTES_MAX;
-        if !even || !known || min > average || average > max {
+        let are_even = min.is_multiple_of(2) && average.is_multiple_of(2) && max.is_multiple_of(2);
+        let is_within_limits = (256..=4 << 20).contains(&average) && min >= 64 && max <= limits::CHUNK_BYTES_MAX;
+        if !are_even || !is_within_limits || min > average || average > max {
             return Err(RepoError::invalid(format!("the domain's chunk sizes are invalid: {min}, {average}, {max}")));
         }
         let (mask_strict, mask_loose) = select_masks(average, Normalization::Level1);

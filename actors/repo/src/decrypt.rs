@@ -50,6 +50,8 @@ impl ChunkDecryptor {
         self.open_node_with(None, sealed, reference)
     }
 
+    /// Decrypts and decompresses a tree node. With `keys`, its content is also checked against them; without, only
+    /// against its reference.
     fn open_node_with(
         &mut self,
         keys: Option<&NodeKeys>,

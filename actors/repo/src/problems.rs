@@ -33,17 +33,17 @@ impl Problems {
 
     /// The problems that fit in a manifest.
     pub(crate) fn for_manifest(&self) -> Vec<Problem> {
-        let mut room = BYTES_IN_MANIFEST;
+        let mut bytes_left = BYTES_IN_MANIFEST;
         let fits = |problem: &&Problem| {
-            room = room.saturating_sub(problem.path.len() + problem.reason.len());
-            room > 0
+            bytes_left = bytes_left.saturating_sub(problem.path.len() + problem.reason.len());
+            bytes_left > 0
         };
         self.named.iter().take_while(fits).cloned().collect()
     }
 
     pub(crate) fn merge(&mut self, more: Self) {
         self.count += more.count;
-        let room = limits::PROBLEMS_NAMED_MAX.saturating_sub(self.named.len());
-        self.named.extend(more.named.into_iter().take(room));
+        let free_slots = limits::PROBLEMS_NAMED_MAX.saturating_sub(self.named.len());
+        self.named.extend(more.named.into_iter().take(free_slots));
     }
 }

@@ -187,12 +187,12 @@ impl Progress {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The code for that reason, which orchestrators may see. Unless one was set, something did not answer.
+    /// The code for the reason why the job is stalled, which orchestrators may see. The default is `UNREACHABLE`.
     pub fn wait_cause(&self) -> Cause {
         self.wait_cause.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(Cause::UNREACHABLE)
     }
 
-    /// Sets that code until the wait ends.
+    /// Sets the code that `wait_cause` returns until the wait ends.
     pub fn set_wait_cause(&self, cause: Option<Cause>) {
         *self.wait_cause.lock().unwrap_or_else(PoisonError::into_inner) = cause;
     }

@@ -44,12 +44,12 @@ pub async fn redeem(context: &Context, caller: &Caller<'_>, call: wire::Redeem) 
 /// The signed terms of a token. They are fetched from the other orchestrators if they have not arrived here.
 pub async fn token_terms(context: &Context, token: TokenId) -> Result<SignedRecord, Failure> {
     let subject = Subject::Token(token);
-    let known = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
-    if let Some(terms) = known() {
+    let local_terms = || context.records.set().read().winner(&subject).map(|record| record.signed().clone());
+    if let Some(terms) = local_terms() {
         return Ok(terms);
     }
     let all_answered = fetch(context, &subject).await;
-    known().ok_or_else(|| {
+    local_terms().ok_or_else(|| {
         if all_answered {
             Failure::not_found("this cluster does not know the token")
         } else {
@@ -71,6 +71,8 @@ pub async fn admit_authors(context: &Context) -> Result<(), Failure> {
     }
 }
 
+/// Returns a token's enrollment secret and terms to a client that has redeemed the token. If this node lacks the
+/// secret, the error is retryable until the token expires.
 pub fn release(context: &Context, caller: &Caller<'_>, token: TokenId) -> Result<wire::EnrollmentSecret, Failure> {
     let client = caller.client()?;
     if !context.log.ledger().read().has_redeemed(&client, &token) {
@@ -113,6 +115,7 @@ pub async fn put_enrollment_secret(
         };
     }
     context.enrollment_secrets.put(call.clone()).await?;
+    // Both counts include this orchestrator.
     let roster = context.peers.others().len() + 1;
     let kept = context.peers.broadcast(call).await.len() + 1;
     if kept > roster / 2 {
@@ -124,8 +127,7 @@ pub async fn put_enrollment_secret(
     )))
 }
 
-/// Asks the others for the record of a subject that has not arrived here. Whether all
-/// of them answered.
+/// Fetches a subject's record from the other orchestrators and saves it. Returns whether all of them answered.
 async fn fetch(context: &Context, subject: &Subject) -> bool {
     let found = context.peers.broadcast(wire::GetRecords::about(vec![*subject])).await;
     let all_answered = found.len() == context.peers.others().len();

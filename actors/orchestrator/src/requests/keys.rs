@@ -18,16 +18,19 @@ use crate::{
     requests::{Caller, client_status, domain_of, not_here_yet, propose_when_supported, recovery_tokens},
 };
 
-/// Keeps the caller's key ring.
+/// Commits the caller's encrypted key ring to the ledger for a later recovery. A deposit that adds nothing succeeds
+/// without a proposal.
 pub async fn deposit(context: &Context, caller: &Caller<'_>, call: wire::DepositKeyRing) -> Result<(), Failure> {
-    let news = context.log.ledger().read().check_deposition(&call.deposition)?;
-    match news {
+    let deposition = context.log.ledger().read().check_deposition(&call.deposition)?;
+    match deposition {
         None => Ok(()),
-        Some(news) if news.client != caller.client()? => {
+        Some(deposition) if deposition.client != caller.client()? => {
             Err(Failure::denied("a client may deposit only its own key ring"))
         }
         // Copies for escrow keys of the client's choosing would displace the real ones.
-        Some(news) if news.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &news.client)) => {
+        Some(deposition)
+            if deposition.custody.escrow.is_some_and(|key| Some(key) != escrow_of(context, &deposition.client)) =>
+        {
             Err(Failure::invalid("the domain's escrow key has changed"))
         }
         Some(_) => {
@@ -98,7 +101,8 @@ pub fn predecessor(
     })
 }
 
-/// Gives a client the caller's keys.
+/// Replaces a client's keys with those of the caller, which is recovering it. The request, a succession, is signed by
+/// the client's recovery kit or by a recovery token.
 pub async fn replace_keys(
     context: &Context,
     caller: &Caller<'_>,
@@ -149,6 +153,7 @@ pub async fn replace_keys(
 
 const WITHOUT: &str = "its recovery kit can still read its snapshots: nuthatch restore --kit-file - --from-storage";
 
+/// The refusal to recover a client that was permanently revoked.
 fn ended(name: &str) -> Failure {
     Failure::denied(format!(
         "{name:?} was permanently revoked, so it cannot be recovered, and its recovery kit alone no longer reads its \
@@ -157,6 +162,7 @@ fn ended(name: &str) -> Failure {
     ))
 }
 
+/// Lists a page of a client's tenures: the keys and the key ring that it had under each key certificate.
 pub async fn list_tenures(context: &Context, call: &wire::ListTenures) -> Result<wire::Page<Tenure>, Failure> {
     context.log.sync().await?;
     let ledger = context.log.ledger().read();
@@ -193,7 +199,7 @@ pub async fn put_share(context: &Context, call: wire::PutShare) -> Result<(), Fa
     }
 }
 
-/// The caller's shares, or the one that it may read.
+/// Lists all shares of a calling client. A guest gets only the share that was made for its key.
 pub async fn list_shares(context: &Context, caller: &Caller<'_>) -> Result<wire::Shares, Failure> {
     context.log.sync().await?;
     let ledger = context.log.ledger().read();

@@ -9,6 +9,7 @@ use protocol::{failure::Failure, limits::LOCK_DAYS_MIN, record::Storage, wire};
 
 use crate::context::Context;
 
+/// Tests whether the Object Lock periods of a location can be renewed, and reports its objects and bytes.
 pub async fn test(context: &Context, call: wire::TestLocks) -> Result<wire::LockTrial, Failure> {
     let store = context.secrets.location_store(&call.repository, Some(call.slot))?;
     let location = context.records.set().read().storage(&call.repository).and_then(|it| it.location(call.slot));
@@ -20,6 +21,7 @@ pub async fn test(context: &Context, call: wire::TestLocks) -> Result<wire::Lock
         objects: report.objects,
         bytes: report.bytes,
     };
+    // The test has counted only a part of a long listing, so estimate the totals from the last measured usage.
     if report.is_partial {
         let now = context.now();
         let history = context.log.ledger().read().usage_history(&call.repository, now);

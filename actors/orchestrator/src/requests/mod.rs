@@ -311,7 +311,8 @@ fn check_role_is_valid(context: &Context, incoming: &Incoming) -> Result<(), Fai
     Ok(())
 }
 
-/// Checks against this replica; if it says no, catches up and checks again.
+/// Runs `check` against the local replica. A failure may be due to lag, so the check is then repeated after a
+/// linearizable read.
 pub async fn checked(context: &Context, check: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
     if check().is_ok() {
         return Ok(());
@@ -320,7 +321,8 @@ pub async fn checked(context: &Context, check: impl Fn() -> Result<(), Failure>)
     check()
 }
 
-/// A client reads where members of its domain have stored, or it is to.
+/// Checks that a client may read a repository: its domain has stored data there, it has a lease there, or its policy
+/// names that storage.
 pub fn check_repository(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
     let domain = domain_of(context, client)?;
     let is_used = {
@@ -330,7 +332,7 @@ pub fn check_repository(context: &Context, client: &ClientId, repository: &Repos
     if is_used { Ok(()) } else { check_storage_of(context, client, repository) }
 }
 
-/// A client writes where its policy says, and nowhere else.
+/// Checks that a client's policy names the storage of this repository, which is the only one that it may write to.
 pub fn check_storage_of(context: &Context, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
@@ -341,7 +343,7 @@ pub fn check_storage_of(context: &Context, client: &ClientId, repository: &Repos
         0 if records.storage(repository).is_none() => {
             Err(Failure::denied(format!("repository {repository} does not belong to this client's domain")))
         }
-        // Either of the two may not have heard of a change yet.
+        // The client or this orchestrator may not have received a change of the policy yet.
         _ => Err(Failure::retry(format!(
             "this client's policy names another storage, {:?}: if this persists, update nuthatch on the client",
             storage.name
@@ -424,7 +426,7 @@ impl Caller<'_> {
         context.log.propose_for(&self.incoming.caller, command).await
     }
 
-    /// The only client that it may look at, if it is the owner of one.
+    /// The client to which the caller's access is limited, if the caller is a person with the owner role.
     pub fn owns(&self) -> Option<ClientId> {
         match self.standing {
             Standing::Person(Role::Owner(client)) => Some(client),
@@ -438,7 +440,7 @@ impl Caller<'_> {
     }
 }
 
-/// This node lags behind what the caller knows.
+/// The retryable error for state that this node's replica has not received yet.
 pub fn not_here_yet() -> Failure {
     Failure::retry("this orchestrator has not caught up with the cluster yet: try again, or try another orchestrator")
 }
@@ -455,7 +457,7 @@ impl Busy {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives a client its turn, unless it has it.
+    /// Marks a client as busy until the result is dropped. Fails with a retryable error if it is busy already.
     pub fn begin(&self, client: ClientId) -> Result<Turn, Failure> {
         if self.clients().insert(client) {
             Ok(Turn(self.clone(), client))

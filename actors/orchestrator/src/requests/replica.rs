@@ -20,6 +20,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time for which an isolated node checks a storage. The partition may have cut it off from that, too.
 const ISOLATED_STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Answers one query of a restore. Without a quorum, the answer carries the log position that this node has applied,
+/// and the call fails if this node lacks the snapshot that it needs.
 pub async fn read(context: &Context, caller: &Caller<'_>, call: ReadReplica) -> Result<ReplicaAnswer, Failure> {
     let client = caller.client()?;
     let is_isolated = !catch_up(context).await;
@@ -49,6 +51,8 @@ fn has_snapshot(context: &Context, client: &ClientId, id: &SnapshotId) -> bool {
     context.log.ledger().read().readable_snapshots(client).iter().any(|snapshot| snapshot.id == *id)
 }
 
+/// Returns a client's view of a repository for reading, unless the repository is lost. An isolated node skips that
+/// check if it times out.
 async fn view(
     context: &Context,
     client: &ClientId,

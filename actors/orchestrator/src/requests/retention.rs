@@ -29,7 +29,8 @@ pub async fn review(context: &Context, call: wire::ReviewSnapshots) -> Result<wi
     replica_review(context, call).await
 }
 
-/// The same, as far as this replica has applied the log.
+/// Lists a page of a client's snapshots from the local replica, with their marks. If the call asks for it, this also
+/// evaluates the retention policy, and gives the reasons for keeping each snapshot.
 pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> Result<wire::SnapshotReview, Failure> {
     let mut rules = Vec::new();
     let mut hold = None;
@@ -85,14 +86,15 @@ pub async fn change_disposition(
 pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<(), Failure> {
     let PruneStatement { repository, action, .. } = PruneStatement::open(&call.statement)?;
     await_cluster_version(context, cluster_version::RETENTION).await?;
-    let scheduled = context.log.ledger().read().prune_schedule(&repository).1.is_some_and(|it| it.irreversible);
+    let is_schedule_irreversible =
+        context.log.ledger().read().prune_schedule(&repository).1.is_some_and(|it| it.irreversible);
     match action {
         PruneAction::Enable(options) => check_deletion(context, &repository, options).await?,
         PruneAction::Run(options) => {
             check_deletion(
                 context,
                 &repository,
-                PruneOptions { irreversible: options.irreversible || scheduled, ..options },
+                PruneOptions { irreversible: options.irreversible || is_schedule_irreversible, ..options },
             )
             .await?;
         }

@@ -18,7 +18,8 @@ pub async fn list_snapshots(
     replica_snapshots(context, caller, call)
 }
 
-/// A page of the snapshots that this replica has applied.
+/// A page of snapshots from the local replica, without the forgotten ones. A caller that reads as a client gets only
+/// that client's readable snapshots. Any other caller must name a client.
 pub fn replica_snapshots(
     context: &Context,
     caller: &Caller<'_>,

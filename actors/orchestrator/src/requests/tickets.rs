@@ -9,6 +9,7 @@ use crate::{
     requests::{Caller, checked},
 };
 
+/// Issues an upload ticket for each object that the caller wants to write under its lease.
 pub async fn mint_puts(
     context: &Context,
     caller: &Caller<'_>,

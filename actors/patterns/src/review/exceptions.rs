@@ -33,6 +33,8 @@ impl Review<'_> {
         groups
     }
 
+    /// Finds the exclusion that defeats an exception: one of a directory above it, or a later one of the same path.
+    /// Returns `None` if the exception works, or if no example path can be made for it.
     fn examine(&self, exception: &Pattern) -> Option<DeadExceptions> {
         let steps = self.steps(exception)?;
         let is_source = |step: &Step| step.example.as_deref().is_some_and(|path| self.is_entered(path));
@@ -84,7 +86,8 @@ impl Review<'_> {
         }
     }
 
-    /// Opens the way from an excluded directory to an exception, and keeps everything beside that way excluded.
+    /// Describes an exception below the directory `excluded`. The correction includes each directory on the `way` to
+    /// the exception again, and keeps their other entries excluded.
     fn below_excluded(&self, exception: &Pattern, exclusion: String, excluded: &Step, way: &[Step]) -> DeadExceptions {
         let is_replaced = self.has_only_its_own_pattern(excluded);
         let mut openings = Vec::new();
@@ -127,6 +130,7 @@ fn anchored(pattern: &Pattern) -> String {
     }
 }
 
+/// Splits an exception into one step for each of its names, with example paths below `start`.
 fn steps_from(start: &Path, exception: &Pattern) -> Vec<Step> {
     let body = anchored(exception);
     let mut example = Some(start.to_path_buf());

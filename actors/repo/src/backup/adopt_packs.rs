@@ -108,6 +108,7 @@ pub async fn recover(
 }
 
 impl Recovered {
+    /// Uploads an index segment for these packs, and adds it to the job's index.
     async fn write(
         &mut self,
         context: &Context,

@@ -88,7 +88,7 @@ impl Checkpoint {
         self.commit
     }
 
-    /// Whether all that was stored is in a commit that this lease follows.
+    /// Whether the last part's commit became the snapshot that `lease` follows, so that no stored pack needs adopting.
     fn is_committed(&self, lease: &Lease) -> bool {
         self.commit.is_some() && self.commit == lease.previous
     }
@@ -151,7 +151,7 @@ impl Reliance<'_> {
         if self.has(context, trees, &suspects).await? { Err(lost()) } else { Ok(()) }
     }
 
-    /// Whether any of these chunks is needed.
+    /// Whether the unfinished trees reference one of the `suspects` at any depth. An unreadable node counts as one.
     async fn has(mut self, context: &Context, trees: &TreeReader, suspects: &Suspects) -> Result<bool, RepoError> {
         if suspects.is_empty() {
             return Ok(false);

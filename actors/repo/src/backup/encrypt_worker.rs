@@ -106,6 +106,8 @@ impl Actor for EncryptWorker {
 }
 
 impl EncryptWorkerArguments {
+    /// Encrypts and deduplicates the chunks of a batch, and releases the memory of its plaintext. The encryptor is
+    /// returned for the next batch.
     async fn seal(
         &self,
         encryptor: ChunkEncryptor,
@@ -120,10 +122,10 @@ impl EncryptWorkerArguments {
         let known = self.known.clone();
         work = self.context.run(move || work.seal_unknown(&keys, &known).map(|()| work)).await?;
 
-        let refuted = self.resolve(&mut work).await?;
-        if !refuted.is_empty() {
+        let not_stored = self.resolve(&mut work).await?;
+        if !not_stored.is_empty() {
             let keys = self.context.keys.clone();
-            work = self.context.run(move || work.seal_these(&keys, &refuted).map(|()| work)).await?;
+            work = self.context.run(move || work.seal_these(&keys, &not_stored).map(|()| work)).await?;
         }
         for &number in &work.learned {
             let chunk = &work.chunks[number];
@@ -144,25 +146,27 @@ impl EncryptWorkerArguments {
     /// Looks up new and unconfirmed chunks in the index. Returns the unconfirmed ones that must be encrypted after all.
     async fn resolve(&self, work: &mut Work) -> Result<Vec<usize>, RepoError> {
         let fresh = (0..work.chunks.len()).filter(|number| work.chunks[*number].fresh.is_some());
-        let asked: Vec<usize> = fresh.chain(std::mem::take(&mut work.unconfirmed)).collect();
-        let ids: Vec<_> = asked.iter().map(|number| work.chunks[*number].reference.id).collect();
+        let looked_up: Vec<usize> = fresh.chain(std::mem::take(&mut work.unconfirmed)).collect();
+        let ids: Vec<_> = looked_up.iter().map(|number| work.chunks[*number].reference.id).collect();
         let stored = self.index.reuse(&ids).await?;
-        let mut refuted = Vec::new();
-        for (number, stored_under) in asked.into_iter().zip(stored) {
+        let mut not_stored = Vec::new();
+        for (number, stored_under) in looked_up.into_iter().zip(stored) {
             let chunk = &mut work.chunks[number];
             if stored_under.is_some() {
                 chunk.fresh = None;
                 // A chunk that an interrupted backup has stored is still new to the complete snapshots.
                 chunk.looks_encrypted &= stored_under > self.last_complete;
             } else if chunk.fresh.is_none() {
-                refuted.push(number);
+                not_stored.push(number);
             }
         }
-        Ok(refuted)
+        Ok(not_stored)
     }
 }
 
 impl Work {
+    /// Encrypts the chunks of the batch that `known` lacks, and reuses the references of the others. Those that are
+    /// known only from a parent snapshot are listed for a lookup in the index.
     fn seal_unknown(&mut self, keys: &Keys, known: &KnownChunks) -> Result<(), RepoError> {
         for number in 0..self.batch.chunks.len() {
             let under = self.under(keys, number);

@@ -97,6 +97,7 @@ impl KnownChunks {
         earlier.any(|key| self.get(&key.of(plain)).is_some())
     }
 
+    /// Remembers a chunk. With `is_suspect`, the index must confirm that it is stored before it is reused.
     pub fn insert(&self, reference: ChunkRef, is_suspect: bool) {
         let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
         let [newer, older] = &mut *halves;

@@ -106,6 +106,8 @@ impl Matcher {
             excluding(&mut overruled);
             return Source { path: path.into(), overruled };
         };
+        // A nested source overrules the patterns that would exclude it, a directory on the way to it, or arbitrary
+        // names in it. Sample paths find those patterns.
         let parents = path.ancestors().take_while(|above| *above != outermost.path);
         let mut probes: Vec<(PathBuf, bool)> = parents.map(|above| (above.into(), true)).collect();
         for content in [ANY_NAME.into(), format!(".{ANY_NAME}"), format!("{ANY_NAME}/{ANY_NAME}")] {
@@ -149,12 +151,15 @@ impl Matcher {
         self.decide_among(&matches, path, is_dir, sources, ignore_file).is_none_or(|pattern| pattern.is_negated)
     }
 
-    /// The pattern of the policy that excludes a directory, unless an ignore file could not include it again.
+    /// The pattern of the policy that excludes a directory. Returns `None` if there is none, or if it overrides ignore
+    /// files.
     pub fn exclusion_by_policy(&self, directory: &Path) -> Option<String> {
         let (is_overriding, pattern) = self.decide_by_policy(directory, &|| true)?;
         (!is_overriding && !pattern.is_negated).then(|| pattern.text.clone())
     }
 
+    /// The pattern that decides on a path, given its `matches` on the command line. Those come first unless a source
+    /// overrules them, then the policy's overriding patterns, the ignore file, and the rest of the policy.
     fn decide_among<'a>(
         &'a self,
         matches: &[Match],

@@ -4,6 +4,9 @@
 //! them. `writer` orders them, builds packs and trees (`assembly`), and passes objects to the `upload` actors. All run
 //! under `supervisor` for one lease; a `checkpoint` carries the walk and its open file to the next.
 //!
+//! A part is the work of one lease, which may be committed as a partial snapshot. Parents are the earlier snapshots
+//! that a backup builds on.
+//!
 //! Invariant: every batch and pack in flight holds memory credit, acquired before its data is read and released after
 //! the upload. Nothing else bounds the mailboxes.
 
@@ -194,6 +197,8 @@ pub async fn backup(
     result
 }
 
+/// Runs one part: loads the parents, adopts the packs of interrupted leases, starts or resumes the walk, and waits for
+/// the actors. It then leaves the state for the next lease in `checkpoint`.
 async fn run(
     context: Context,
     job: BackupJob,

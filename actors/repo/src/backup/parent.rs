@@ -103,7 +103,7 @@ impl Parents {
         names.min().cloned().map_or(Next::End, Next::Name)
     }
 
-    /// Supplies the node that the last lookup requested, or `None` if it is unreadable.
+    /// Supplies the node that the last lookup requested. `names` is `None` if that node is unreadable.
     pub fn supply(&mut self, names: Option<Names>) {
         if let Some((directory, _)) = self.directories.iter_mut().find(|(_, loaded)| loaded.is_none()) {
             directory.supply(names);

@@ -103,7 +103,7 @@ pub struct Identities {
 }
 
 impl Identities {
-    /// Checks an entry of a directory that is not protected itself.
+    /// The reason why an entry of `parent` must not be backed up, or `None` if it may. `parent` itself is not checked.
     pub fn of_entry(&self, parent: &dyn Directory, path: &Path, entry: &Metadata) -> Option<Protection> {
         let is_data = match entry.kind {
             Kind::Directory => {
@@ -124,18 +124,20 @@ impl Identities {
         (has_objects && self.is_storage(parent, entry.uid).unwrap_or(false)).then_some(Protection::Storage)
     }
 
-    /// Checks a source and all directories above it.
+    /// The reason why a source must not be backed up, or `None` if it may. The directories above it are checked too.
     pub fn of_source(&self, files: &dyn Files, source: &Path) -> Option<Protection> {
         let real = paths::resolve_parents(files, source);
         let mut below = None;
         real.ancestors().find_map(|path| {
-            let inner = std::mem::replace(&mut below, path.file_name());
+            let child_name = std::mem::replace(&mut below, path.file_name());
             let (parent, name) = files.open_parent(path).ok()?;
             let entry = parent.stat(name).ok()?;
             self.of_entry(&*parent, path, &entry).or_else(|| {
                 let found = (entry.kind == Kind::Directory).then(|| self.data_dir_at(files, path))??;
-                let is_withheld = |inner: &OsStr| found.withholds(inner) && TEMPORARY.iter().all(|name| inner != *name);
-                inner.map_or(found.is_whole, is_withheld).then_some(Protection::Role(found.role))
+                let is_withheld = |child_name: &OsStr| {
+                    found.withholds(child_name) && TEMPORARY.iter().all(|name| child_name != *name)
+                };
+                child_name.map_or(found.is_whole, is_withheld).then_some(Protection::Role(found.role))
             })
         })
     }

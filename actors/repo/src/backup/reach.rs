@@ -23,7 +23,7 @@ impl Rules {
     }
 }
 
-/// None if something on the way cannot be examined.
+/// Whether a walk from `source` certainly stores `path`. Returns `None` if something on the way cannot be examined.
 fn reaches_from(files: &dyn Files, matcher: &Matcher, source: &Path, path: &Path) -> Option<bool> {
     // Patterns come first, because an excluded mount may hang.
     let is_excluded = |is_dir| decide_within(matcher, source, path, is_dir).is_some_and(|pattern| !pattern.is_negated);

@@ -195,9 +195,12 @@ impl ReaderState {
         Ok(more)
     }
 
+    /// Passes a batch to an encrypting worker with the memory credit that it needs, and releases the rest. It asks the
+    /// walk to pause once the part has read its bytes.
     async fn hand_on(&mut self, batch: Batch) -> Result<(), RepoError> {
         let mut credit = self.held.take().ok_or_else(|| RepoError::internal("a batch has no memory budget"))?;
         let len = batch.chunks.last().map_or(0, |range| range.end);
+        // The plaintext may need as much memory again for its ciphertext.
         let needed = (2 * len + batch.items_len).min(credit.num_permits());
         let needed = credit.split(needed).ok_or_else(|| RepoError::internal("cannot split the memory budget"))?;
         self.part.bytes = self.part.bytes.saturating_sub(len as u64);

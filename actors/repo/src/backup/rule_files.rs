@@ -65,7 +65,7 @@ impl IgnoreFile {
         Self::parse(path, name, &head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?, ignores_case)
     }
 
-    /// Parses the content of such a file.
+    /// Parses the content of an ignore file of the directory at `path`. Also returns a message for each unusable line.
     pub fn parse(path: &Path, name: &OsStr, bytes: &[u8], ignores_case: bool) -> io::Result<(Self, Vec<String>)> {
         if bytes.len() > limits::EXCLUDES_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large for an ignore file"));

@@ -85,6 +85,7 @@ impl Replay {
         let sources = [self.0.source(source, &[])];
         let is_dir = || is_dir;
         let ignored = ignore_files.files.iter().filter_map(|file| file.decide(path, &is_dir));
+        // Decide without ignore files, and then with each one alone, so that none can undo another rule's exclusion.
         let mut decided = [None]
             .into_iter()
             .chain(ignored.map(Some))

@@ -134,19 +134,22 @@ impl Rules {
         all.extend(self.caseless_patterns.iter().map(|pattern| format!("--iexclude {pattern}")));
         all.extend(self.ignore_file_names.iter().map(|name| format!("ignore_file_names={}", name.to_string_lossy())));
         all.extend(self.largest_file.map(|bytes| format!("largest_file={bytes}B")));
-        let mut above = Vec::new();
+        let mut root_rules = Vec::new();
         for (path, rules) in &self.path_rules {
             // Omit the rules already listed for the root directory.
-            let said: Vec<String> = rules.describe().into_iter().filter(|one| !above.contains(one)).collect();
-            if !said.is_empty() {
-                all.push(format!("[{}: {}]", path.display(), said.join(" ")));
+            let descriptions: Vec<String> =
+                rules.describe().into_iter().filter(|one| !root_rules.contains(one)).collect();
+            if !descriptions.is_empty() {
+                all.push(format!("[{}: {}]", path.display(), descriptions.join(" ")));
             }
-            above.extend(said.into_iter().filter(|_| path.parent().is_none()));
+            root_rules.extend(descriptions.into_iter().filter(|_| path.parent().is_none()));
         }
         all
     }
 }
 
+/// The pattern that decides on a path in a walk from `source`, without ignore files. The exclusion of a directory on
+/// the way takes precedence. Returns `None` if no pattern applies.
 pub(super) fn decide_within<'a>(matcher: &'a Matcher, source: &Path, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
     let sources: [Source; 1] = [matcher.source(source, &[])];
     let steps: Vec<&Path> = path.ancestors().take_while(|above| *above != source).collect();

@@ -44,10 +44,10 @@ pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<B
 /// capacity for the overshoot of the last pack.
 pub fn take(packs: &mut Vec<PackContents>, rows_least: usize) -> Vec<PackContents> {
     let mut rows = 0;
-    let wanted = packs.iter().rev().take_while(|(_, more)| {
-        let wanted = rows < rows_least;
-        rows += more.len();
-        wanted
+    let wanted = packs.iter().rev().take_while(|(_, pack_rows)| {
+        let needs_more = rows < rows_least;
+        rows += pack_rows.len();
+        needs_more
     });
     packs.split_off(packs.len() - wanted.count())
 }

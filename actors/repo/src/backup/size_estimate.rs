@@ -55,7 +55,8 @@ pub async fn count(
 pub struct PausedCount(Box<Count>);
 
 impl PausedCount {
-    /// Continues as [`count`] does.
+    /// Counts on, and reports the total to `progress` at the end. Returns the unfinished count if the backup outruns
+    /// it.
     pub async fn resume(self, blocking: &dyn Blocking, progress: &Progress) -> Option<Self> {
         let Self(mut count) = self;
         let mut lost_steps = 0;
@@ -136,6 +137,7 @@ impl Count {
         (found.kind == Kind::File).then(|| self.bytes = self.bytes.saturating_add(found.len))
     }
 
+    /// Lists a directory and makes it the current one. Returns `None` if it is unreadable or its contents are excluded.
     fn enter(&mut self, directory: Arc<dyn Directory>, path: PathBuf) -> Option<()> {
         let metadata = directory.metadata().ok()?;
         let is_other_device = self.open.first().is_some_and(|source| source.device != metadata.device);

@@ -62,6 +62,7 @@ pub fn check(files: &dyn Files, sources: &[PathBuf], rules: &Rules, progress: &P
         })
     };
 
+    // This is `None` as soon as one source is usable. Otherwise the first source's refusal is the error.
     let refusals: Option<Vec<RepoError>> = sources.iter().map(refusal).collect();
     progress.access(None);
     refusals.into_iter().flatten().next().map_or(Ok(()), Err)

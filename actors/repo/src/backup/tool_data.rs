@@ -86,6 +86,8 @@ pub fn is_unnamed_snapshot(files: &dyn Files, wildcard: &Path, path: &Path) -> b
     path.ancestors().filter(|home| !is_named(home)).any(|home| has_snapshots(files, home).unwrap_or(false))
 }
 
+/// Whether `home` is the directory in which a tool keeps snapshots. Returns `None` if no tool uses its name, or if it
+/// cannot be read.
 fn has_snapshots(files: &dyn Files, home: &Path) -> Option<bool> {
     let name = name_of(home)?;
     if name == ZFS_DIRECTORY {
@@ -157,7 +159,8 @@ fn engine_of_layers(root: &dyn Directory, path: &Path) -> Option<Engine> {
     is_containerd.then_some(Engine::Docker)
 }
 
-/// Otherwise one user could plant the structure beside the files of another.
+/// Whether other users cannot write to a directory. Otherwise one of them could plant a tool's structure there to
+/// exclude the files of another.
 fn is_private(directory: &dyn Directory) -> bool {
     directory.metadata().is_ok_and(|found| !found.is_shared(|| directory.xattrs()))
 }

@@ -55,11 +55,14 @@ impl State {
         self.rate.map(|rate| usize::try_from(rate.saturating_mul(UPLOAD_SECS_TARGET)).unwrap_or(usize::MAX))
     }
 
+    /// The number of uploads that may run at once: the window's size, or fewer if a slow link cannot carry that many
+    /// packs of the smallest size.
     fn uploads(&self) -> usize {
         let on_slow_link = |bytes: usize| (bytes / PACK_BYTES_TARGET_MIN).clamp(1, self.window.initial());
         self.bytes_in_flight().map_or(usize::MAX, on_slow_link).min(self.window.size())
     }
 
+    /// The pack size that divides a slow link among the running uploads. A fast link sets no limit.
     fn pack_bytes(&self) -> usize {
         let sharers = self.window.running().clamp(1, self.uploads());
         self.bytes_in_flight().map_or(usize::MAX, |bytes| (bytes / sharers).max(PACK_BYTES_TARGET_MIN))

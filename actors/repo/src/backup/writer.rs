@@ -264,6 +264,7 @@ impl WriterState {
         self.end(Err(error))
     }
 
+    /// Sends the result of the part to the supervisor, with the state for the next lease. A second call does nothing.
     fn end(&mut self, result: Result<Outcome, RepoError>) -> Result<(), RepoError> {
         let Some(assembly) = self.assembly.take() else { return Ok(()) };
         let mut unstored = std::mem::take(&mut self.unstored);
@@ -274,6 +275,8 @@ impl WriterState {
         self.root.send_message(ended).map_err(|_| RepoError::internal("the backup's supervisor has stopped"))
     }
 
+    /// Adds a batch to the packs and trees, and uploads the objects that it completes. After the last batch it finishes
+    /// the trees for the commit, unless the lease has ended.
     async fn assemble(&mut self, batch: EncryptedBatch) -> Result<(), RepoError> {
         let after_last_batch = || RepoError::internal("a batch arrived after the final batch");
         let mut assembly = self.assembly.take().ok_or_else(after_last_batch)?;
@@ -307,6 +310,7 @@ impl WriterState {
         Ok(())
     }
 
+    /// Hands objects to the upload actors, or keeps them for the next lease if this one has ended.
     fn upload_all(&mut self, ready: Vec<Ready>) -> Result<(), RepoError> {
         if self.fenced.is_some() {
             self.unstored.extend(ready);

@@ -116,6 +116,8 @@ impl Collector {
         self.candidates.offer(addition.bytes, addition);
     }
 
+    /// Selects the paths with a large enough share of the new data. The deepest are chosen first, and their bytes do
+    /// not count again for the directories above them.
     fn finish(mut self) -> Additions {
         while let Some(parent) = self.parents.pop() {
             self.candidates.offer(parent.bytes, parent);

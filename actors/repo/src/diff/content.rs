@@ -18,7 +18,7 @@ pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> R
     let mut cursors = [Cursor::new(before), Cursor::new(after)];
     let mut bytes = [0, 0];
     // Each piece's occurrences in the first file minus those in the second.
-    let mut ahead: BTreeMap<Piece, i64> = BTreeMap::new();
+    let mut unmatched: BTreeMap<Piece, i64> = BTreeMap::new();
     loop {
         let nexts = [cursors[0].next(), cursors[1].next()];
         match &nexts {
@@ -32,7 +32,7 @@ pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> R
                 Some(Piece::List(list)) => cursors[side].enter(trees.pieces(&list).await?),
                 Some(piece) => {
                     let len = piece.len();
-                    let count = ahead.get(&piece).copied().unwrap_or(0) + sign;
+                    let count = unmatched.get(&piece).copied().unwrap_or(0) + sign;
                     // A piece that matches an unmatched one of the other side cancels it.
                     if count * sign <= 0 {
                         bytes[1 - side] -= len
@@ -40,9 +40,9 @@ pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> R
                         bytes[side] += len
                     }
                     if count == 0 {
-                        ahead.remove(&piece);
-                    } else if ahead.len() < PIECES_MAX || ahead.contains_key(&piece) {
-                        ahead.insert(piece, count);
+                        unmatched.remove(&piece);
+                    } else if unmatched.len() < PIECES_MAX || unmatched.contains_key(&piece) {
+                        unmatched.insert(piece, count);
                     }
                 }
             }

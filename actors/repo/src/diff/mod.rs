@@ -109,7 +109,7 @@ pub async fn diff(
     compare(&view, &before, &after, &job.path, visit).await
 }
 
-/// The same as [`diff`], for two snapshots that `view` reads.
+/// Compares `path` in two snapshots that `view` reads, and calls `visit` with each change until it returns false.
 pub async fn compare(
     view: &View,
     before: &Snapshot,
@@ -172,6 +172,7 @@ impl Differ<'_> {
         Ok(true)
     }
 
+    /// Queues the two versions of a directory for comparison, unless they consist of the same nodes.
     fn enter(&mut self, path: PathBuf, contents: [Directory; 2]) -> Result<(), RepoError> {
         let [before, after] = contents;
         if before == after {

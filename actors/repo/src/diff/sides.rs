@@ -99,7 +99,7 @@ impl Side {
         Self { cursor: Cursor::new(directory), ahead: None, entries, last: None }
     }
 
-    /// Whether it stands between two nodes.
+    /// Whether no decoded entry is left, so that the next one must come from another node.
     fn is_between(&mut self) -> bool {
         self.entries.peek().is_none()
     }

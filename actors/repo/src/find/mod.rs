@@ -257,7 +257,8 @@ impl Search {
         walk.root.below.extend(hit);
     }
 
-    /// Once the limit is exceeded, only further versions of the paths that were found are of interest.
+    /// Whether a directory is worth reading. Once the limit is exceeded, it must contain a path that was already found,
+    /// because only further versions of those are recorded.
     fn may_match_in(&self, directory: &[u8]) -> bool {
         !self.is_truncated
             || self.paths.range(directory.to_vec()..).next().is_some_and(|(path, _)| path.starts_with(directory))

@@ -34,7 +34,8 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    /// The path is a part of the key, because the same node has other matches after its directory is renamed.
+    /// The key under which the node's result is remembered. It includes the path, because the same node has other
+    /// matches after its directory is renamed.
     pub fn key(&self) -> [u8; 32] {
         *blake3::keyed_hash(&self.branch.node.id.0, &self.directory).as_bytes()
     }

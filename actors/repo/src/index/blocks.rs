@@ -49,6 +49,8 @@ impl Index {
         Ok(homes)
     }
 
+    /// Reads the blocks that `questions` names, and returns the rows of the wanted chunks, each with its position in
+    /// `ids`.
     async fn chunk_rows(
         &self,
         opened: &Opened,

@@ -20,7 +20,8 @@ use crate::error::{Kind, RepoError};
 const HEAD_GUESS: u64 = 128 << 10;
 
 impl Index {
-    /// A segment's head. None if it is damaged.
+    /// Loads a segment's header. Returns `None` if the segment is damaged or cannot be decrypted, or if it is suspect
+    /// and the job is not read-only.
     pub(super) async fn opened(&self, named: Named) -> Result<Option<Arc<Opened>>, RepoError> {
         let is_shunned = !self.segments.last_resort && self.avoids(&named.name);
         if is_shunned || lock(&self.damaged).contains_key(&named.name) || lock(&self.locked).contains(&named.name) {
@@ -71,6 +72,8 @@ impl Index {
         Ok(Arc::new(opened))
     }
 
+    /// Decrypts a segment's header, and checks its repository and domain. If a backup reuses one of the client's own
+    /// segments, this also checks its author.
     fn open_head(&self, named: &Named, bytes: &[u8]) -> Result<IndexObject, RepoError> {
         let keys = &self.context.keys;
         let key = keys.segment(named.name);

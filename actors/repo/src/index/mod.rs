@@ -5,6 +5,8 @@
 //! does not match.
 //! Lookups are batched and sorted by id, so each header and block is needed once per batch.
 //!
+//! A home is the location of a chunk in a pack, and a head is the header of a segment.
+//!
 //! Invariant: a backup uses only the segments passed to [`Index::new`] and those that it added. A read-only job also
 //! uses a [`FallbackIndex`] and, without orchestrators, the packs' own tables. Data from a cache or store is checked
 //! against its author's signature. Suspect or damaged packs are used only by read-only jobs, as a last resort.
@@ -123,9 +125,9 @@ impl Index {
         let own = segments.own.iter().rev().map(|name| Named::own(*name));
         let named = own.chain(segments.shared.iter().rev().map(Named::shared)).collect();
         let distrusted = context.damaged.keys().into_iter().map(|key| key.name);
-        let shunned_first = distrusted.chain(segments.suspects.iter().copied()).collect();
+        let avoided_at_start = distrusted.chain(segments.suspects.iter().copied()).collect();
         Self {
-            avoided_at_start: shunned_first,
+            avoided_at_start,
             spool: context.spool(DiskLimits::METADATA),
             context,
             segments,
@@ -147,7 +149,8 @@ impl Index {
         Ok(first_homes(self.search(ids, false).await?))
     }
 
-    /// The same for reading ahead. It neither waits for a publication nor starts to read the tables of all packs.
+    /// Returns one location for each chunk, for reading ahead. Unlike `find_all`, it neither waits for new segments to
+    /// be published nor starts to read the tables of all packs.
     pub(crate) async fn find_without_waiting(&self, ids: &[ChunkId]) -> Result<Vec<Option<Home>>, RepoError> {
         let mut wanted = Wanted::new(ids, false);
         self.ask_segments(&mut wanted).await?;
@@ -184,6 +187,7 @@ impl Index {
         Ok(self.homes_of(wanted.found))
     }
 
+    /// Flattens the locations that a search has found, without duplicates, and with suspect or damaged packs last.
     fn homes_of(&self, found: Vec<Vec<(Home, Origin)>>) -> Vec<Home> {
         let mut seen = BTreeSet::new();
         let mut homes: Vec<Home> = found.into_iter().flatten().map(|(home, _)| home).collect();
@@ -259,6 +263,8 @@ impl Index {
         Ok(wanted.found)
     }
 
+    /// Searches the job's segments. If that is not enough, a read-only job also searches newly published segments, and
+    /// then repeats the search with suspect and damaged packs allowed.
     async fn ask_segments(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
         self.ask_everyone(wanted).await?;
         if self.segments.last_resort && (wanted.all || wanted.misses()) {
@@ -270,6 +276,8 @@ impl Index {
         Ok(())
     }
 
+    /// Searches the segments that this job wrote, then those that it started with, and then those of the fallback
+    /// index.
     async fn ask_everyone(&self, wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
         let added: Vec<_> = lock(&self.added).iter().rev().map(|it| (Named::own(it.name), it.clone())).collect();
         self.ask(&added, wanted).await?;
@@ -288,13 +296,13 @@ impl Index {
         while wanted.all || wanted.misses() {
             let mut published = self.published.lock().await;
             if published.named.len() == asked {
-                let news = fallback_index.published(waits && !published.was_awaited).await?;
-                if news.is_empty() {
+                let new_segments = fallback_index.published(waits && !published.was_awaited).await?;
+                if new_segments.is_empty() {
                     // Later lookups ask again, and do not wait.
                     published.was_awaited |= waits;
                     break;
                 }
-                published.named.extend(news.iter().map(Named::shared));
+                published.named.extend(new_segments.iter().map(Named::shared));
             }
             let named = published.named[asked..].to_vec();
             drop(published);
@@ -337,6 +345,8 @@ impl Index {
         names.await.map(Vec::as_slice)
     }
 
+    /// Loads the headers of these segments in groups and searches them, until no chunk is wanted any more. The first
+    /// group is small, because the newest segments answer most lookups.
     async fn ask_all(&self, named: &[Named], wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
         let (newest, others) = named.split_at(named.len().min(READS_IN_FLIGHT));
         for group in std::iter::once(newest).chain(others.chunks(HEADS_IN_FLIGHT)) {
@@ -375,7 +385,8 @@ impl Index {
         Ok(())
     }
 
-    /// Puts its own questions to each segment.
+    /// Looks up in each segment the chunks that `questions` has at the same position, and records their locations.
+    /// Suspect and damaged packs are skipped unless `wanted` accepts them.
     async fn ask_round(
         &self,
         segments: &[(Named, Arc<Opened>)],

@@ -23,7 +23,8 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Takes a reused chunk into the sample, or not.
+    /// Offers a reused chunk to the sample. Once that is full, the chunk may replace a random one, so that all chunks
+    /// are equally likely to be in it.
     pub fn offer(&mut self, id: ChunkId, home: Home, rng: &dyn Rng) {
         self.offered += 1;
         if self.taken.len() < limits::SAMPLE_CHUNKS_MAX {
@@ -75,9 +76,9 @@ impl Index {
 
     /// Fails if a pack was found missing or damaged during the job, which may already have reused its chunks.
     pub fn check_trust(&self) -> Result<(), RepoError> {
-        let is_news =
+        let is_newly_damaged_pack =
             |key: &ObjectKey| matches!(key.prefix, ObjectPrefix::Pack(_)) && !self.avoided_at_start.contains(&key.name);
-        match self.context.damaged.keys().into_iter().find(is_news) {
+        match self.context.damaged.keys().into_iter().find(is_newly_damaged_pack) {
             None => Ok(()),
             Some(pack) => Err(RepoError::new(
                 Kind::Poisoned,
@@ -89,6 +90,7 @@ impl Index {
         }
     }
 
+    /// Downloads a chunk, and returns whether it matches its id. A chunk that is archived on purpose counts as intact.
     async fn check_chunk(&self, id: &ChunkId, home: &Home) -> Result<bool, RepoError> {
         match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(home.range())).await {
             Ok(sealed) => Ok(*blake3::hash(&sealed).as_bytes() == id.0),

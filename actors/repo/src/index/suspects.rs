@@ -40,11 +40,11 @@ impl Suspects {
 impl Index {
     /// The chunks whose only copies were in these packs. Returns `None` if a segment is damaged or there are too many;
     /// then no entry of an earlier snapshot may be reused.
-    pub async fn suspects(&self, holes: &BTreeSet<ObjectName>) -> Result<Option<Suspects>, RepoError> {
+    pub async fn suspects(&self, lost_packs: &BTreeSet<ObjectName>) -> Result<Option<Suspects>, RepoError> {
         let mut lost = BTreeSet::new();
-        for named in self.named.iter().copied().filter(|_| !holes.is_empty()) {
+        for named in self.named.iter().copied().filter(|_| !lost_packs.is_empty()) {
             match self.opened(named).await? {
-                Some(opened) => self.lost_in(&opened, holes, &mut lost).await?,
+                Some(opened) => self.lost_in(&opened, lost_packs, &mut lost).await?,
                 None if self.segments.suspects.contains(&named.name) => {}
                 None => return Ok(None),
             }
@@ -61,6 +61,7 @@ impl Index {
         Ok(self.damaged_so_far().is_empty().then_some(Suspects(lost)))
     }
 
+    /// Returns those of the `lost` chunks for which the index has no other usable location.
     async fn nowhere_else(&self, lost: BTreeSet<ChunkId>) -> Result<Vec<ChunkId>, RepoError> {
         let all = lost.into_iter().collect::<Vec<ChunkId>>();
         let mut lost = Vec::new();
@@ -71,25 +72,25 @@ impl Index {
         Ok(lost)
     }
 
-    /// The chunks that a segment says are in these packs.
+    /// Adds to `lost` the chunks that a segment locates in `lost_packs`.
     async fn lost_in(
         &self,
         opened: &Opened,
-        holes: &BTreeSet<ObjectName>,
+        lost_packs: &BTreeSet<ObjectName>,
         lost: &mut BTreeSet<ChunkId>,
     ) -> Result<(), RepoError> {
         let segment = &opened.segment;
-        let mut numbers = BTreeSet::new();
-        for hole in holes {
-            for block in segment.blocks_of_pack(hole) {
+        let mut pack_numbers = BTreeSet::new();
+        for lost_pack in lost_packs {
+            for block in segment.blocks_of_pack(lost_pack) {
                 let packs = self.rows::<PackRow>(opened, block).await?;
-                let at = packs.binary_search_by_key(hole, |pack| pack.name).ok();
-                numbers.extend(at.map(|at| segment.first_row::<PackRow>(block) + at as u32));
+                let at = packs.binary_search_by_key(lost_pack, |pack| pack.name).ok();
+                pack_numbers.extend(at.map(|at| segment.first_row::<PackRow>(block) + at as u32));
             }
         }
-        for block in (0..segment.blocks::<ChunkRow>()).filter(|_| !numbers.is_empty()) {
+        for block in (0..segment.blocks::<ChunkRow>()).filter(|_| !pack_numbers.is_empty()) {
             let rows = self.rows::<ChunkRow>(opened, block).await?;
-            lost.extend(rows.iter().filter(|row| numbers.contains(&row.pack)).map(|row| row.id));
+            lost.extend(rows.iter().filter(|row| pack_numbers.contains(&row.pack)).map(|row| row.id));
         }
         Ok(())
     }

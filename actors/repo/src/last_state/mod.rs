@@ -144,6 +144,7 @@ impl<'a> LastState<'a> {
         self.layers
     }
 
+    /// The part of a snapshot's sources that its series is still meant to back up, and that no newer snapshot covers.
     fn uncovered_in(&self, snapshot: &Snapshot) -> Region {
         let Some(scope) = self.scopes.get(&snapshot.commit.series) else { return Region::default() };
         Region::of(sources(snapshot)).intersection(&scope.region).minus(&self.covered)

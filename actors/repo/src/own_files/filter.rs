@@ -75,6 +75,7 @@ impl Filter {
         }
     }
 
+    /// Encodes the filter for the field `under` of a masked reference. `of_masked` is the inverse.
     fn code(self) -> Under {
         match self {
             Self::Owner(uid) => Under::Own(uid),

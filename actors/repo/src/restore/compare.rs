@@ -43,15 +43,15 @@ pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<P
 pub fn share(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
     const FILE_COST: u64 = 64 << 10;
     let cost = |placed: &PlannedPart| FILE_COST + placed.part.pieces.iter().map(|at| at.piece.len()).sum::<u64>();
-    let fair = parts.iter().map(cost).sum::<u64>() / cores as u64 + 1;
+    let cost_per_share = parts.iter().map(cost).sum::<u64>() / cores as u64 + 1;
     let mut shares: Vec<Vec<PlannedPart>> = Vec::new();
-    let mut full = fair;
+    let mut current_cost = cost_per_share;
     for part in parts {
-        if full >= fair {
+        if current_cost >= cost_per_share {
             shares.push(Vec::new());
-            full = 0;
+            current_cost = 0;
         }
-        full += cost(&part);
+        current_cost += cost(&part);
         if let Some(share) = shares.last_mut() {
             share.push(part);
         }
@@ -100,6 +100,8 @@ struct Comparer {
 }
 
 impl Comparer {
+    /// Marks the pieces of a part that need no download, because an interrupted restore has written them or the
+    /// existing file has the same bytes. A file that unauthorized users can write to is not compared.
     fn part(&mut self, placed: &mut PlannedPart) {
         self.resume(placed);
         let TargetState::Amend(found) = &placed.target_state else { return };
@@ -129,6 +131,8 @@ impl Comparer {
         }
     }
 
+    /// Whether a local file has a piece's bytes at the piece's offset. A chunk is compared by its key, or by its id if
+    /// a guest restores it.
     fn is_same(&mut self, source: &mut dyn SourceFile, at: &PieceAt) -> std::io::Result<bool> {
         let reference = match &at.piece {
             Piece::Chunk(reference) => *reference,
@@ -158,6 +162,7 @@ impl Comparer {
         Ok(self.encryptor.as_mut().is_some_and(|encryptor| encryptor.reproduces(cipher, &reference, &self.buffer)))
     }
 
+    /// Whether the bytes from `at` to `end` are all zero. Holes are not read.
     fn is_zero(&mut self, source: &mut dyn SourceFile, mut at: u64, end: u64) -> std::io::Result<bool> {
         while let Some(data) = source.data_after(at)?.filter(|data| data.start < end) {
             at = data.start;
@@ -181,6 +186,7 @@ pub fn open_as_found(destination: &Destination, found: &Metadata) -> Option<Box<
     source.metadata().is_ok_and(|now| is_unchanged(&now, found)).then_some(source)
 }
 
+/// Whether a file's metadata `now` shows no change since it was `found`.
 pub fn is_unchanged(now: &Metadata, found: &Metadata) -> bool {
     let stamp = |metadata: &Metadata| {
         let Metadata { device, inode, len, mtime, .. } = *metadata;

@@ -38,13 +38,13 @@ pub fn copy(
     attributes: &Attributes,
 ) -> io::Result<(Identity, io::Result<()>)> {
     let found = from.hold(identity)?.metadata()?;
-    let made = match found.kind {
+    let created = match found.kind {
         Kind::File => return copy_file(from, identity, to, attributes),
         Kind::Symlink => to.directory.symlink(to.name()?, &from.directory.read_link(from.name()?)?)?,
         kind => to.directory.create_node(to.name()?, kind, found.rdev)?,
     };
-    let set = made.set_attributes(attributes);
-    Ok((Identity::of(&made.metadata()?), set))
+    let attributes_result = created.set_attributes(attributes);
+    Ok((Identity::of(&created.metadata()?), attributes_result))
 }
 
 fn copy_file(

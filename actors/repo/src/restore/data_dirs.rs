@@ -85,7 +85,8 @@ impl DataDirGuard {
     }
 }
 
-/// The unfinished copy of a data directory is not in use, and an interrupted restore must be able to complete it.
+/// Whether all entries of a directory belong to one of Nuthatch's roles. An unfinished copy does not count, because it
+/// is not in use and an interrupted restore must be able to complete it.
 fn is_whole_data_dir(directory: &dyn Directory, found: &Metadata) -> bool {
     !is_begun(found) && DataDir::recognize(directory, None).is_some_and(|data_dir| data_dir.is_whole)
 }

@@ -234,9 +234,9 @@ pub fn has_attributes(held: &dyn Handle, rights: &Rights, found: &Metadata, want
     }
 
     let wanted = wanted.for_group(found.gid);
-    let mode = wanted.kind == Kind::Symlink || found.mode == wanted.mode;
-    let owner = wanted.owner.is_none_or(|owner| owner == (found.uid, found.gid));
-    if !mode || !owner || found.mtime != wanted.mtime {
+    let has_mode = wanted.kind == Kind::Symlink || found.mode == wanted.mode;
+    let has_owner = wanted.owner.is_none_or(|owner| owner == (found.uid, found.gid));
+    if !has_mode || !has_owner || found.mtime != wanted.mtime {
         return Ok(false);
     }
     let is_wanted = |name: &Blob| wanted.xattrs.iter().any(|xattr| xattr.name == *name);

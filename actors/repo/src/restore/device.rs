@@ -121,6 +121,8 @@ impl DeviceRestore {
     }
 }
 
+/// Opens a block device for writing. Root refuses a path that another user could have swapped, unless
+/// `trusts_directories` is set.
 fn open_device(files: &dyn Files, path: &Path, trusts_directories: bool) -> io::Result<Box<dyn TargetDevice>> {
     let way = toctou_guard::resolve_device(files, path)?;
     let [name] = &way.missing[..] else { return Err(io::ErrorKind::NotFound.into()) };

@@ -1,5 +1,7 @@
 //! Writes restored files.
 //!
+//! A wave is a batch of files that are fetched and written together, and a part is the portion of one file in a wave.
+//!
 //! Invariant: an existing file stays until its replacement is complete. A power failure during the restore can still
 //! lose both, which the next restore repairs. A file that spans waves or replaces an entry is written under a temporary
 //! name and renamed; the next restore resumes it.
@@ -60,7 +62,7 @@ fn is_zeros(bytes: &[u8]) -> bool {
 }
 
 impl PartWriter {
-    /// Writes a part, in order.
+    /// Writes one part of a file, and finishes the file if it is the last. The parts of a file must come in order.
     pub fn part(&mut self, planned: PlannedPart) {
         let mut writing = match self.open.take_if(|_| !planned.part.first) {
             Some(open) => open,
@@ -118,6 +120,8 @@ impl PartWriter {
         }
     }
 
+    /// Starts a file: resumes an earlier temporary file, writes a new file of one part in place, or creates a temporary
+    /// file. For an existing regular file, nothing is created yet.
     fn begin(&self, planned: &PlannedPart) -> Writing {
         let mut writing = Writing::new(planned);
         if let Some(partial) = &planned.partial {
@@ -154,6 +158,8 @@ impl PartWriter {
         }
     }
 
+    /// Writes one piece, unless it is resumed, unchanged or a hole. Unchanged pieces are collected, and later copied
+    /// from the existing file. A piece that cannot be fetched or written counts as lost.
     fn write_piece(&self, planned: &PlannedPart, writing: &mut Writing, at: &PieceAt) {
         let PieceAt { offset, ref piece, same, is_resumed } = *at;
         let end = offset + piece.len();
@@ -186,7 +192,7 @@ impl PartWriter {
             Piece::Chunk(reference) => self.fetched.chunks.get(&reference.id).map(|got| got.as_deref()),
             Piece::List(_) => None,
         };
-        let lost = match plain {
+        let reason = match plain {
             Some(Ok(plain)) if planned.part.is_image && is_zeros(plain) => return,
             Some(Ok(plain)) => match handle.write_at(offset, plain) {
                 Ok(()) => {
@@ -204,7 +210,7 @@ impl PartWriter {
         };
 
         writing.lost += piece.len();
-        writing.reason.get_or_insert(lost);
+        writing.reason.get_or_insert(reason);
     }
 
     /// Completes the file up to the next piece: cuts off unverified bytes, and copies the unchanged ones.
@@ -241,6 +247,8 @@ impl PartWriter {
         copy::copy_range(&mut **source, &mut **handle, range, &mut writing.written)
     }
 
+    /// Completes a file after its last piece. If every piece matched the existing file, that usually only gets its
+    /// attributes. Otherwise the new file gets its length, attributes and name, or is reported as damaged.
     fn finish(&mut self, planned: &PlannedPart, writing: &mut Writing) {
         if let (None, TargetState::Amend(found)) = (&writing.handle, &planned.target_state) {
             if let Some(reason) = writing.reason.take() {
@@ -319,6 +327,7 @@ impl PartWriter {
         Ok(true)
     }
 
+    /// Gives a completely written file its final name and its locks, and counts it in the outcome.
     fn finish_complete(
         &mut self,
         planned: &PlannedPart,

@@ -47,7 +47,7 @@ impl First {
             Known { path: destination.path.clone(), there: Some((destination.directory.clone(), identity)) };
     }
 
-    /// Returns the recorded entry, if any.
+    /// The location and identity of the group's first entry, or `None` if that has not been restored.
     pub fn there(&self) -> Option<(Destination, Identity)> {
         let known = self.known();
         let (directory, identity) = known.there.as_ref()?;

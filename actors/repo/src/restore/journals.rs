@@ -106,6 +106,7 @@ impl Journals {
         }
     }
 
+    /// Records the existing journals of a database that is being restored as stale, if they may hold transactions.
     fn find_beside(&mut self, database: &Destination) {
         let existing = self.existing.get_or_insert_with(|| list(database));
         for path in existing.remove(&database.path).unwrap_or_default() {
@@ -232,7 +233,8 @@ pub async fn report(
 }
 
 impl StaleJournal {
-    /// The cure ends with another restore, because a program that stops writes its journal into the database.
+    /// The problem to report for this journal. Its advice ends with another restore, because a program that stops
+    /// writes its journal into the database.
     fn reason(&self) -> String {
         let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let database = name(&self.database);

@@ -338,7 +338,7 @@ pub async fn restore(context: Context, job: RestoreJob, progress: Arc<Progress>)
     restore_from(View::new(context, job.segments.clone()), job, progress).await
 }
 
-/// The same, for a restore that somebody may watch. If it takes long, `progress` gets its total size.
+/// Runs a restore as `restore` does. If it takes long, its total size is measured meanwhile and given to `progress`.
 pub async fn restore_with_total(
     context: Context,
     job: RestoreJob,

@@ -38,6 +38,7 @@ impl OlderEntries {
     }
 }
 
+/// Whether a listed entry covers `path` already, because it is at or above it and has the same time.
 fn stands_for((named, named_time): &(PathBuf, UnixMillis), path: &Path, time: UnixMillis) -> bool {
     *named_time == time && path.starts_with(named)
 }

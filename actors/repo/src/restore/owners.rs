@@ -42,19 +42,22 @@ struct Known {
 }
 
 impl Known {
+    /// Maps stored owners to this machine's ids by their names. `number` looks up the local id of a name, and `name`
+    /// the local name of an id. Nothing is mapped to or from root.
     fn here(owners: &[Owner], number: impl Fn(&OsStr) -> Option<u32>, name: impl Fn(u32) -> Option<OsString>) -> Self {
-        let mut known = Self::default();
-        for Owner { id, name: was } in owners.iter().filter(|owner| owner.id != 0) {
-            match number(OsStr::from_bytes(&was.0)) {
-                Some(now) if now == *id => {}
-                Some(now) if now != 0 => _ = known.moved.insert(*id, now),
-                _ if name(*id).is_some() => _ = known.others.insert(*id),
+        let mut mapping = Self::default();
+        for Owner { id, name: stored_name } in owners.iter().filter(|owner| owner.id != 0) {
+            match number(OsStr::from_bytes(&stored_name.0)) {
+                Some(local_id) if local_id == *id => {}
+                Some(local_id) if local_id != 0 => _ = mapping.moved.insert(*id, local_id),
+                _ if name(*id).is_some() => _ = mapping.others.insert(*id),
                 _ => {}
             }
         }
-        known
+        mapping
     }
 
+    /// The local id for a stored one.
     fn now(&self, id: u32) -> u32 {
         self.moved.get(&id).copied().unwrap_or(id)
     }

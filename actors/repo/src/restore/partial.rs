@@ -35,6 +35,8 @@ impl PartialFile {
         partial
     }
 
+    /// Opens a temporary file for reading and for writing. Returns `None` if it cannot be resumed, or if it was
+    /// replaced between the calls.
     fn open(temporary: &Destination, rights: &Rights) -> Option<Arc<Self>> {
         temporary.stat().ok()?.filter(|found| is_resumable(found, rights))?;
         let writer = temporary.directory.reopen_file(temporary.name().ok()?).ok()?;

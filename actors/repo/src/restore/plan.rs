@@ -200,6 +200,8 @@ struct DryRun {
 }
 
 impl Planner {
+    /// Starts the walk at `found`, the entry at the job's path, which is `None` for the whole snapshot. It also checks
+    /// the target's owner, and decides whether the target keeps its attributes or gets the snapshot's.
     fn new(
         context: &Context,
         trees: TreeReader,

@@ -62,8 +62,8 @@ impl Prepared {
     ) -> Result<(), RepoError> {
         const EVERYBODYS: u32 = 0o1002;
         let Some(found) = &self.found else { return Ok(()) };
-        let heir = wanted.and_then(|wanted| Some(wanted.owner?.0));
-        let is_foreign = ![Some(0), Some(self.rights.own.0), heir].contains(&Some(found.uid));
+        let intended_owner = wanted.and_then(|wanted| Some(wanted.owner?.0));
+        let is_foreign = ![Some(0), Some(self.rights.own.0), intended_owner].contains(&Some(found.uid));
         let reason = if self.is_anybodys && is_foreign && !options.trust_directories {
             "belongs to another user, and any user could have created it. Restore to a new directory or, if nobody \
              else is working there, add --trust-directories"
@@ -321,6 +321,7 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
     Ok(Way { directory: opened?, swap_risk, within, missing })
 }
 
+/// Corrects the `assumed` rights by creating a file in the target, which shows whether it stores owners and modes.
 fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) -> io::Result<Rights> {
     // A probe file reveals the owner of new files, and whether the file system supports owners.
     let probe = Destination { directory: directory.clone(), path: target.join("probe") }.temporary();
@@ -328,12 +329,12 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
     let mut file = probe.create_file()?;
     let made = file.metadata();
     // Some file systems report success for chown but ignore it.
-    let mut gives = |made: &Metadata| {
+    let mut can_change_owner = |made: &Metadata| {
         let wanted = with_other_owner(made);
         let _ = file.set_attributes(&wanted);
         file.metadata().is_ok_and(|given| wanted.owner == Some((given.uid, given.gid)))
     };
-    let all = assumed.all && made.as_ref().is_ok_and(&mut gives);
+    let all = assumed.all && made.as_ref().is_ok_and(&mut can_change_owner);
     probe.remove()?;
     let made = made?;
     Ok(Rights { all, own: (made.uid, made.gid), modes: super::is_begun(&made), ..assumed })

@@ -174,6 +174,8 @@ impl Chooser {
         findings
     }
 
+    /// The last of `patterns` that matches a path, either relative to the start, as an absolute path in the snapshot,
+    /// or as an absolute path in the target.
     fn decide<'a>(&self, patterns: &'a Patterns, path: &Path, is_dir: bool) -> Option<&'a Pattern> {
         if patterns.list().is_empty() {
             return None;
@@ -207,6 +209,8 @@ impl Chooser {
         }
     }
 
+    /// The verdict of the selected subtrees: `In` inside one, and `Way` for a directory above one. Without any,
+    /// everything is `In`.
     fn by_path(&self, path: &Path, is_dir: bool) -> Verdict {
         let here = |wanted: &PathBuf| match () {
             () if path.starts_with(wanted) => Verdict::In,

@@ -45,7 +45,8 @@ impl Assembly {
         self.entry(entry)
     }
 
-    /// Adds the files that were read since the last part to the held list.
+    /// Adds the pieces of the files that were read since the last part to `held`, the list through which a partial
+    /// commit references them.
     pub(super) fn hold_imported(&mut self) -> Result<(), RepoError> {
         let mut imported = std::mem::take(&mut self.imported);
         for piece in imported.files[imported.held_files..].iter().flat_map(|pieces| pieces.iter()) {

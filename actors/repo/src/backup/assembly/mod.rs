@@ -103,6 +103,7 @@ impl Owners {
         }
     }
 
+    /// Records the id of a user or group, unless that set is full.
     fn know(&mut self, is_user: bool, id: u32) {
         let known = if is_user { &mut self.users } else { &mut self.groups };
         if known.len() < limits::OWNERS_MAX {
@@ -283,6 +284,8 @@ impl Assembly {
         Ok(())
     }
 
+    /// Appends a chunk to the current file. Its ciphertext in `sealed` goes into the data pack only if it is new, and
+    /// this job has not packed it already.
     fn chunk(&mut self, chunk: EncryptedChunk, sealed: &[u8]) -> Result<(), RepoError> {
         let EncryptedChunk { reference, fresh, looks_encrypted } = chunk;
         self.is_encrypted.get_or_insert(looks_encrypted);
@@ -308,6 +311,8 @@ impl Assembly {
         Ok(())
     }
 
+    /// Completes the entry of the file that was read, and adds it to its directory. A file without pieces keeps the
+    /// inline content that `entry` has already.
     fn end_file(&mut self, mut entry: Entry, linked: bool) -> Result<(), RepoError> {
         let file = std::mem::take(&mut self.file);
         if self.is_encrypted.take() == Some(true)
@@ -315,17 +320,18 @@ impl Assembly {
         {
             directory.encrypted_files += 1;
         }
-        let whole = file.finish(&mut |node| self.node(node))?;
+        let pieces = file.finish(&mut |node| self.node(node))?;
         if let What::File { len, content } = &mut entry.what {
-            if whole.is_empty() {
+            if pieces.is_empty() {
                 self.stats.bytes_read += *len;
             } else {
-                (*len, *content) = (content::total(&whole), whole)
+                (*len, *content) = (content::total(&pieces), pieces)
             }
         }
         self.file_entry(entry, linked, false)
     }
 
+    /// Adds an entry for which no content was read: a file that is reused from a parent snapshot, or a special file.
     fn whole(&mut self, entry: Entry, linked: bool) -> Result<(), RepoError> {
         match &entry.what {
             What::File { .. } => self.file_entry(entry, linked, true),
@@ -336,6 +342,7 @@ impl Assembly {
         }
     }
 
+    /// Counts a file and adds it to its directory. If `linked` is set, the entry is kept for its other hard links.
     fn file_entry(&mut self, entry: Entry, linked: bool, unchanged: bool) -> Result<(), RepoError> {
         if let What::File { len, .. } = &entry.what {
             self.stats.files += 1;
@@ -351,6 +358,7 @@ impl Assembly {
         self.entry(entry)
     }
 
+    /// Adds a hard link with the content of the file's first name. That file is forgotten after its last link.
     fn link(&mut self, entry: Entry) -> Result<(), RepoError> {
         let key = (entry.attributes.volume, entry.attributes.inode);
         let first = self.links.get_mut(&key);
@@ -381,6 +389,7 @@ impl Assembly {
         directory.content.push(branch, &mut |node| self.node(node))
     }
 
+    /// Stores the remaining nodes of a directory, and returns its finished entry.
     fn close(&mut self, mut directory: Directory) -> Result<Entry, RepoError> {
         let whole = directory.nodes.finish();
         self.branch(&mut directory, whole)?;

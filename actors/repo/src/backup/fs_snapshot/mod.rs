@@ -73,6 +73,8 @@ impl SnapshotPlan {
         self.take_with(env, false, progress, |_| Snapshots { volumes, guard: None })
     }
 
+    /// Calls `take` for the snapshots of the volumes that the walk will enter, and builds the file tree that reads from
+    /// them. A failed snapshot causes a warning here only if snapshots are optional.
     fn take_with(
         self,
         env: &Env,
@@ -191,6 +193,8 @@ impl SnapshotFiles {
         }
     }
 
+    /// Lists the method by which each volume was read. Fails if a snapshot has become invalid, or if snapshots are
+    /// required and a volume that is not exempt has none.
     fn readings(&self) -> Result<Vec<Reading>, String> {
         // A backup whose snapshots are optional starts again by itself.
         let advice = if self.is_required { ". Run the backup again, or set fs_snapshot=auto" } else { "" };

@@ -62,6 +62,7 @@ struct Renumbering {
     live: (u64, u64),
 }
 
+/// Replaces a snapshot's device number, and the inode number of its top directory, with those of the live volume.
 fn renumber(mut metadata: Metadata, renumbering: Option<Renumbering>) -> Metadata {
     if let Some(Renumbering { snapshot, live }) = renumbering {
         metadata.device = live.0;
@@ -81,6 +82,7 @@ fn open_exact(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> 
     names.try_fold(files.directory(start)?, |above, name| above.directory(Name::new(name)?))
 }
 
+/// The device and inode numbers of a path, found without following symbolic links.
 fn numbers(files: &dyn Files, path: &Path) -> io::Result<(u64, u64)> {
     let found = match path.parent() {
         Some(parent) => open_exact(files, parent)?.stat(Name::last_of(path)?)?,
@@ -197,6 +199,8 @@ struct Position<'a> {
 }
 
 impl RedirectedDirectory {
+    /// Finds the directory and name through which an entry is opened. The top of another volume leads to that volume's
+    /// snapshot, or to the live volume if it has none. Any other entry is in this directory.
     fn locate<'a>(&'a self, name: Name<'a>) -> io::Result<Position<'a>> {
         let volume = if self.has_volumes { self.redirects.volumes.get(&self.path.join(name.as_os())) } else { None };
         let elsewhere = match volume {

@@ -144,6 +144,8 @@ impl Tree {
         Ok(counts)
     }
 
+    /// Follows a chain of hard links to the inode that it names. Fails if the target is missing or a directory, or if
+    /// the chain is too long.
     fn resolve(&self, mut inode: usize) -> Result<usize, RepoError> {
         let Body::Link(first) = &self.inodes[inode].body else { return Ok(inode) };
         for _ in 0..LINK_CHAIN_MAX {
@@ -166,12 +168,14 @@ impl Tree {
     /// the way to one. If there is no such prefix, each name in the root moves by itself. If that fails too, or there is
     /// no source, the tree stays and the sources are derived from it.
     pub(super) fn align(&mut self, sources: &[PathBuf]) -> Result<Vec<PathBuf>, RepoError> {
-        let split: Vec<Vec<Blob>> = sources.iter().map(|source| components(source)).collect::<Result<_, _>>()?;
-        let Some(first) = split.first() else { return Ok(self.derive_sources()) };
-        let mut shared = (0..=first.len()).take_while(|&len| split.iter().all(|it| it.starts_with(&first[..len])));
-        let Some(len) = shared.find(|&len| self.is_within(self.root, split.iter().map(|it| &it[len..]).collect()))
+        let source_names: Vec<Vec<Blob>> = sources.iter().map(|source| components(source)).collect::<Result<_, _>>()?;
+        let Some(first) = source_names.first() else { return Ok(self.derive_sources()) };
+        let mut prefix_lens =
+            (0..=first.len()).take_while(|&len| source_names.iter().all(|it| it.starts_with(&first[..len])));
+        let Some(len) =
+            prefix_lens.find(|&len| self.is_within(self.root, source_names.iter().map(|it| &it[len..]).collect()))
         else {
-            let Some(inodes_by_path) = self.full_paths(&split) else { return Ok(self.derive_sources()) };
+            let Some(inodes_by_path) = self.full_paths(&source_names) else { return Ok(self.derive_sources()) };
             self.root = self.implied_directory();
             for (path, inode) in inodes_by_path {
                 let Some((name, parents)) = path.split_last() else { continue };
@@ -251,7 +255,7 @@ impl Tree {
         }
     }
 
-    /// Mode 700, and the owner of the directory's entries if they all have the same.
+    /// The attributes of a private directory: mode 700, and the owner that all its entries share, or else root.
     fn private(&self, directory: usize) -> ImportMetadata {
         let owner = |&child: &usize| (self.inodes[child].metadata.uid, self.inodes[child].metadata.gid);
         let owners: BTreeSet<(u32, u32)> =
@@ -278,7 +282,8 @@ impl Tree {
         true
     }
 
-    /// The topmost entries that are not implied.
+    /// Chooses the topmost entries that are not implied as the sources. If there are more than `DERIVED_SOURCES_MAX`,
+    /// their common parent is the only source.
     fn derive_sources(&self) -> Vec<PathBuf> {
         let mut sources = Vec::new();
         let mut waiting = vec![(PathBuf::from("/"), self.root)];

@@ -85,10 +85,11 @@ impl Walk {
         }
     }
 
+    /// Builds the entry for one name of the inode at `index`. A directory is opened, so that its children come next.
     fn visit(&mut self, name: Blob, index: usize) -> Result<Visit, RepoError> {
         let links = u64::from(self.names[index]).max(1);
-        let unused = self.numbers.len() as u64 + 1;
-        let inode = if links > 1 { *self.numbers.entry(index).or_insert(unused) } else { 0 };
+        let next_number = self.numbers.len() as u64 + 1;
+        let inode = if links > 1 { *self.numbers.entry(index).or_insert(next_number) } else { 0 };
 
         let Inode { metadata, body } = &mut self.inodes[index];
         let mode = metadata.mode;
@@ -110,7 +111,7 @@ impl Walk {
             Body::File { len, content } => Ok(Visit::File {
                 entry: entry(What::File { len: *len, content: Vec::new() }),
                 content: *content,
-                is_first: links == 1 || inode == unused,
+                is_first: links == 1 || inode == next_number,
             }),
             Body::Other(what) => Ok(Visit::Other(entry(what.clone()))),
             Body::Link(_) => Err(RepoError::internal("a hard link of an import was not resolved")),

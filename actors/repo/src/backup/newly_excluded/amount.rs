@@ -41,7 +41,8 @@ pub(super) struct Amount {
 }
 
 impl Amount {
-    /// Adds the excluded ones among a node's entries, without the nodes of subdirectories.
+    /// Adds the entries of a node that are paired with true, which means excluded, but not the nodes of subdirectories.
+    /// The node itself counts in proportion to the encoded length of those entries.
     pub async fn add_node(&mut self, view: &View, node: &ChunkRef, entries: &[(Entry, bool)]) -> Result<(), RepoError> {
         let excluded: Vec<&Entry> = entries.iter().filter(|(_, is_excluded)| *is_excluded).map(|(it, _)| it).collect();
         if excluded.is_empty() {
@@ -85,6 +86,7 @@ impl Amount {
         }
     }
 
+    /// Looks up the stored lengths of the waiting chunks, and adds them to the sums. A missing chunk adds no bytes.
     async fn look_up(&mut self, view: &View) -> Result<(), RepoError> {
         let ids: Vec<ChunkId> = self.waiting.iter().map(|waiting| waiting.id).collect();
         let homes = unless_damaged(view.index.find_without_waiting(&ids).await)?.unwrap_or_default();

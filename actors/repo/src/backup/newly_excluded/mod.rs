@@ -169,7 +169,7 @@ impl Walk {
     }
 }
 
-/// A damaged part counts as not excluded, which can only keep more snapshots.
+/// Turns damaged or missing data into `None`. It then counts as not excluded, which can only keep more snapshots.
 fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
     match result {
         Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(None),

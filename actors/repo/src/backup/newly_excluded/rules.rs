@@ -94,10 +94,10 @@ impl NewRules {
         scope.excludes_contents = is_other_volume && self.new.any_rule_at(&scope.path, |rules| rules.one_file_system)
             || self.has_new_marker(view, &scope.path, content).await?;
 
-        let known = IgnoreFile::names(&self.old, &scope.path);
+        let old_names = IgnoreFile::names(&self.old, &scope.path);
         for name in IgnoreFile::names(&self.new, &scope.path) {
             if let Some(file) = self.ignore_file(view, &scope.path, content, &name).await? {
-                scope.ignore_files.push((Arc::new(file), !known.contains(&name)));
+                scope.ignore_files.push((Arc::new(file), !old_names.contains(&name)));
             }
         }
         Ok(scope)
@@ -139,6 +139,7 @@ impl NewRules {
         })
     }
 
+    /// Whether a stored directory has a marker file whose name only the new rules treat as one.
     async fn has_new_marker(&self, view: &View, path: &Path, content: &Directory) -> Result<bool, RepoError> {
         let is_new = |name: &&OsStr| !self.old.markers(path).any(|known| known == *name);
         let names: Vec<OsString> = self.new.markers(path).filter(is_new).map(ToOwned::to_owned).collect();

@@ -50,7 +50,8 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// Reads the next part. At the end it returns whether both readings agree.
+    /// Reads the next part of the file. Returns `None` while more remains, and then whether both readings agree. A read
+    /// error or an early end counts as a difference.
     pub fn step(&mut self, file: &mut dyn SourceFile) -> Option<bool> {
         if self.left == 0 {
             return Some(self.hasher.finalize() == self.expected);

@@ -49,7 +49,8 @@ impl Scanner {
         self.disks.correction = Some(correction);
     }
 
-    /// Stops as soon as enough has been found. Entries that cannot be read do not count.
+    /// Subtracts the readable files at and below `path` from `rest`, and stops once nothing is left. The result has no
+    /// meaning; it only allows `?`.
     fn count_excluded(&self, rest: &mut Correction, here: &dyn Directory, path: &Path, depth: usize) -> Option<()> {
         if rest.files == 0 && rest.bytes == 0 {
             return None;

@@ -180,6 +180,8 @@ impl Scanner {
         }
     }
 
+    /// Makes a directory the current one of the walk, and adds its entry to the batch. `before` has its entries in the
+    /// parent snapshots.
     pub(super) fn enter(
         &mut self,
         path: PathBuf,
@@ -212,6 +214,7 @@ impl Scanner {
         self.stack.push(Frame { is_new, ..Frame::new(directory, waiting, Parents::new(parents)) });
     }
 
+    /// Whether a directory is within the limits on depth and path length. If it is not, this reports a problem.
     pub(super) fn fits(&mut self, path: &Path) -> bool {
         let fits = self.stack.len() < limits::TREE_DEPTH_MAX && path.as_os_str().len() <= limits::PATH_BYTES_MAX;
         if !fits {

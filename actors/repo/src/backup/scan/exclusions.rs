@@ -121,6 +121,8 @@ impl Scanner {
         cached().filter(|metadata| metadata.kind == Kind::Directory && metadata.device != device)
     }
 
+    /// Applies an ignore file of the directory `above`, which the walk is about to enter. A file or line that cannot be
+    /// used is reported as a problem.
     fn read_ignore_file(&mut self, above: &Path, name: &OsStr, directory: &dyn Directory, metadata: &Metadata) {
         let path = above.join(name);
         let held: usize = self.ignore_files.iter().map(|(_, file)| file.len).sum();
@@ -179,6 +181,8 @@ impl Scanner {
         self.excluding_pattern(here, path, sources).map(|exclusion| exclusion.reason)
     }
 
+    /// The exclusion of an entry of `here` by a pattern, or `None` if no pattern excludes it. It also warns of a
+    /// pattern in an ignore file that a stronger one overrules.
     fn excluding_pattern(&self, here: &dyn Directory, path: &Path, sources: &[Source]) -> Option<Exclusion> {
         let stat_entry = || Name::last_of(path).and_then(|name| here.stat_cached(name));
         let is_dir = LazyCell::new(|| stat_entry().is_ok_and(|found| found.kind == Kind::Directory));

@@ -72,7 +72,8 @@ impl Links {
         self.seen.get(&(attributes.volume, attributes.inode)).is_some_and(|link| link.is_read)
     }
 
-    /// Counts a link, and returns whether its file is tracked and unchanged.
+    /// Counts a further name of a file, and returns whether the file is tracked and unchanged, so that its content can
+    /// be reused. Tracking ends after the last name or a change.
     pub fn take(&mut self, attributes: &Attributes, len: u64) -> bool {
         let key = (attributes.volume, attributes.inode);
         let Some(link) = self.seen.get_mut(&key) else { return false };

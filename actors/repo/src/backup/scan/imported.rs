@@ -59,6 +59,8 @@ impl Scanner {
         }
     }
 
+    /// Adds the next entry of an import to its tree, and starts to read it if it is a file. Returns the next state,
+    /// which is the second pass once the entries have ended.
     fn read_entry(
         &mut self,
         import: Arc<Import>,
@@ -92,7 +94,8 @@ impl Scanner {
         Ok(Importing::Reading { import, tree, sources })
     }
 
-    /// Follows the parent snapshot as a backup does, so that directories that it already has are not stored again.
+    /// Adds the next entry of the second pass to the batch, or returns a parent's node that must be supplied first. It
+    /// follows the parent snapshot as a backup does, so that unchanged directories are not stored again.
     fn write_entry(&mut self, walk: &mut Walk) -> Result<Option<Need>, RepoError> {
         let before = match walk.peek().zip(self.stack.last_mut()).map(|(name, frame)| frame.parents.lookup(name)) {
             Some(Before::Needs(branch)) => {

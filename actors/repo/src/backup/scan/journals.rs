@@ -153,7 +153,8 @@ impl Scanner {
         pinned
     }
 
-    /// Returns `None` for a journal that the backup leaves out.
+    /// Pins one journal: copies it into memory unless it is idle or too large, and otherwise holds it open. Its WAL
+    /// header and any reset are recorded in `pinned`. Returns `None` if the backup leaves it out.
     fn pin_journal(
         &self,
         database: &Path,
@@ -163,14 +164,14 @@ impl Scanner {
     ) -> io::Result<Option<Open>> {
         let began = self.clock.now();
         let Some(mut file) = self.open_journal(&*self.here()?, name)? else { return Ok(None) };
-        let others = || self.stack.iter().flat_map(|frame| frame.journals.values().flatten());
-        if others().count() >= PINNED_MAX {
+        let pinned_journals = || self.stack.iter().flat_map(|frame| frame.journals.values().flatten());
+        if pinned_journals().count() >= PINNED_MAX {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
         let mut metadata = file.metadata()?;
         let settled = self.settling.is_settled(&*self.files, &metadata, began);
 
-        let copies = others().filter(|other| matches!(other.role, Role::Journal { is_copy: true, .. }));
+        let copies = pinned_journals().filter(|other| matches!(other.role, Role::Journal { is_copy: true, .. }));
         let copied_bytes: u64 = copies.map(|other| other.metadata.len).sum();
         let is_idle = is_reused && has_rested(&metadata, IDLE_MS, began);
         let is_copy = !is_idle && metadata.len <= COPIES_BYTES_MAX.saturating_sub(copied_bytes);
@@ -231,6 +232,7 @@ impl Scanner {
         JOURNALS.iter().any(|suffix| self.cached_len(&self.journal_name(database, suffix)).is_some())
     }
 
+    /// Whether a journal may hold transactions: it is longer than a header, and SQLite has not cleared it.
     fn has_content(&self, name: &Blob) -> bool {
         self.cached_len(name).is_some_and(|len| len > HEADER_BYTES as u64) && !self.is_cleared(name)
     }

@@ -50,7 +50,8 @@ impl Scanner {
             && self.stack.last().is_some_and(|frame| !frame.databases.unchanged.contains(&database))
     }
 
-    /// Has the journals of a kept file come from the same backup as the file.
+    /// Notes the names that the journals of a kept database may have, so that the walk takes them from the same earlier
+    /// backup.
     pub(super) fn keep_journals_of(&mut self, database: &Entry) {
         let What::File { len, .. } = database.what else { return };
         let suffixes = sqlite_names::ALL.into_iter().filter(|suffix| may_have_journal(len, suffix));

@@ -3,6 +3,9 @@
 //! It blocks, so it runs one step at a time on `Blocking`, and keeps its state between steps and leases. When it needs
 //! a node of the parent snapshot, it returns a request and resumes once that is supplied.
 //!
+//! The walk's parents are the earlier snapshots that it builds on. An entry is unsettled if it may be incomplete, or
+//! may change without its timestamps showing it. The next backup reads such a file again.
+//!
 //! Invariant: a read error affects only its path. Only a stream, which cannot be read again, fails the whole backup.
 
 mod appended;
@@ -286,6 +289,8 @@ impl Scanner {
         step
     }
 
+    /// Runs the walk until a step ends. The reuse of a file is finished before a pause, whereas the reading of one can
+    /// be interrupted.
     fn advance(&mut self) -> Step {
         loop {
             if self.taking.is_some() {
@@ -418,6 +423,7 @@ impl Scanner {
         batch
     }
 
+    /// Adds an item to the batch. `more_len` estimates the memory of its variable-length data.
     fn item(&mut self, item: Item, more_len: usize) {
         if let Item::Enter(entry) | Item::Read { entry, .. } | Item::Whole { entry, .. } | Item::Link(entry) = &item {
             self.report_stored(entry, matches!(item, Item::Link(_)));

@@ -187,7 +187,8 @@ impl Scanner {
         }
     }
 
-    /// Something may have been moved into any open directory.
+    /// Marks every watched open directory for another listing, because a directory may have been moved into any of
+    /// them.
     fn mark_listings_stale(&mut self) {
         for watch in self.stack.iter_mut().filter_map(|frame| frame.watch.as_mut()) {
             watch.is_stale = true;
@@ -247,6 +248,8 @@ impl Scanner {
         new_names.filter_map(|name| self.examine_new_name(&**here, watch.device, name)).collect()
     }
 
+    /// Describes a new name in `here` if it seems to be a moved directory: one that is older than the walk, not
+    /// excluded and not visited yet.
     fn examine_new_name(&self, here: &dyn Directory, device: u64, name: &OsStr) -> Option<Moved> {
         let path = self.path.join(name);
         if self.exclusion_by_pattern(here, &path, &self.sources).is_some() {

@@ -40,6 +40,7 @@ impl Omitted {
         }
     }
 
+    /// Records the name that was visited last as omitted, unless it got an entry. Too many make the omissions unknown.
     fn settle(&mut self) {
         match self.pending.take() {
             Some(name) if self.digests.len() < Omissions::NAMES_MAX => self.digests.push(Omissions::digest(&name.0)),

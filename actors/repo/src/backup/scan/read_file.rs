@@ -155,6 +155,8 @@ impl Scanner {
         self.try_reading(path, name, PreviousChunks::new(before), RETRIES);
     }
 
+    /// Opens a file and chooses how to read it: as a pinned journal, as a live database, from a reflink copy, or
+    /// directly. `former` has its chunks in the parents, and `retries_left` limits further attempts.
     fn try_reading(&mut self, path: PathBuf, name: Blob, former: PreviousChunks, retries_left: u32) {
         if let Some(journal) = self.take_journal(&name) {
             return self.begin(Open { former: Some(former), ..journal });
@@ -327,6 +329,8 @@ impl Scanner {
         Ok(())
     }
 
+    /// Handles a read error. A stream fails the backup with the returned step. A file is reported, and keeps its
+    /// previous version if it has one.
     fn unreadable(&mut self, open: Open, error: &io::Error) -> Option<Step> {
         if open.is_stream {
             return Some(Step::Failed(broken_stream(error)));
@@ -367,6 +371,8 @@ impl Scanner {
         open.former.as_mut()?.learn(open.read, self.cutter.average(), &self.known).map(Need::Pieces)
     }
 
+    /// Splits the file's buffered bytes into chunks. The incomplete rest stays uncut, unless `last` says that the data
+    /// ends here.
     pub(super) fn cut(&mut self, open: &mut Open, last: bool) {
         while open.uncut < self.filled {
             let Some(len) = open.next_chunk(&self.cutter, &self.filling.data[open.uncut..self.filled], last) else {
@@ -403,6 +409,8 @@ impl Scanner {
         }
     }
 
+    /// Stores a file that did not change while it was read. A changed one is read again from a reflink copy or by a
+    /// retry, or verified if it has grown. If none of these applies, it is normally stored and reported as torn.
     fn end_ordinary_file(&mut self, open: Open) {
         let before = &open.metadata;
         let after = open.file.metadata().ok();
@@ -447,6 +455,8 @@ impl Scanner {
         }
     }
 
+    /// Cuts the last chunks of a file, and adds its entry to the batch. Any `change` marks the entry as unsettled, so
+    /// that the next backup reads the file again.
     pub(super) fn store_file(&mut self, mut open: Open, change: Change) {
         let content = self.short(&open).unwrap_or_default();
         self.cut(&mut open, true);

@@ -1,4 +1,7 @@
 //! Stores the directories that a default exclusion empties, such as `/var/tmp`, with their owners and modes.
+//!
+//! A skeleton is what remains of such a directory: the directory itself and a few levels of subdirectories, without
+//! files. Its shape may name subdirectories that are stored in full.
 
 use std::io;
 
@@ -19,7 +22,8 @@ pub struct OpenSkeleton {
 }
 
 impl Scanner {
-    /// Returns whether an entry of `here` is stored without its contents, although `pattern` excludes it.
+    /// Starts a skeleton at an entry of `here`, if the default `pattern` that excludes it has one. Returns true if it
+    /// did, so that the walk visits the entry after all.
     pub(super) fn enter_skeleton(&mut self, here: &dyn Directory, path: &Path, pattern: &str, reason: &str) -> bool {
         let shapes = self.matcher.rules_at(path).flat_map(|rules| &rules.built_in.skeletons);
         let Some(shape) = shapes.filter(|shape| shape.pattern == pattern).last().cloned() else { return false };
@@ -43,7 +47,8 @@ impl Scanner {
         self.skeleton_at(path).is_some_and(|(skeleton, _)| skeleton.shape.depth == 0 || skeleton.root != path)
     }
 
-    /// The sorted names to visit in a directory of a skeleton. `None` for a directory that is stored with its files.
+    /// Lists the sorted subdirectories to visit in a directory of a skeleton, and reports the other names to a dry run.
+    /// Returns `None` if the directory needs an ordinary listing, because it is outside a skeleton or stored in full.
     pub(super) fn list_skeleton(
         &mut self,
         path: &Path,
@@ -58,6 +63,7 @@ impl Scanner {
         let is_last_level = below.iter().count() >= skeleton.shape.depth;
         let reason = skeleton.reason.clone();
 
+        // Nothing is stored below the last level, so only a dry run lists it, to measure what is excluded.
         let mut names = if is_last_level && self.dry.is_none() {
             Names::default()
         } else {
@@ -73,14 +79,16 @@ impl Scanner {
             let found = || Name::new(*name).and_then(|name| directory.stat_cached(name));
             !is_last_level && found().is_ok_and(|found| found.kind == Kind::Directory)
         };
-        let kept: Names = names.iter().filter(is_kept).collect();
-        let others: Names = names.iter().filter(|name| !kept.has(name)).collect();
-        if below.iter().next().is_none() {
+        let subdirectories: Names = names.iter().filter(is_kept).collect();
+        let excluded_names: Names = names.iter().filter(|name| !subdirectories.has(name)).collect();
+        // The whole skeleton counts as one exclusion.
+        let is_root = below.iter().next().is_none();
+        if is_root {
             self.skipped.excluded += 1;
         }
-        if !others.is_empty() {
-            self.report_emptied(path, Some((directory, &others)), &reason);
+        if !excluded_names.is_empty() {
+            self.report_emptied(path, Some((directory, &excluded_names)), &reason);
         }
-        Some(Ok(kept))
+        Some(Ok(subdirectories))
     }
 }

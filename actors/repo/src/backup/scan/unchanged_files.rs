@@ -87,6 +87,7 @@ impl Scanner {
         entry.with_usn(opened.usn)
     }
 
+    /// Whether a program on Windows has a file of the current directory open. It is always false on other systems.
     fn is_in_use(&self, name: &Blob) -> bool {
         self.system == System::Windows
             && self.here().is_ok_and(|here| paths::name(name).is_ok_and(|name| here.is_in_use(name)))

@@ -309,6 +309,8 @@ impl Scanner {
         self.note_listing(self.within.is_empty());
     }
 
+    /// Backs up an entry of `here` that is not excluded, according to its type. `before` has its entries in the parent
+    /// snapshots, and `detail` has any prefetched results.
     fn visit(
         &mut self,
         here: &dyn Directory,
@@ -387,6 +389,8 @@ impl Scanner {
         self.here().and_then(|here| here.stat(Name::last_of(path)?)).is_ok()
     }
 
+    /// Backs up a regular file in the cheapest way that applies: as cloud-only, as a hard link to a file of this
+    /// backup, by reusing a parent's unchanged entry, or by reading it.
     fn file(&mut self, path: PathBuf, name: Blob, metadata: Metadata, mut before: Vec<Entry>, detail: Detail) {
         if metadata.is_cloud_only {
             return self.cloud_only_file(&path, &metadata, before);

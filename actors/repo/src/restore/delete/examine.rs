@@ -1,6 +1,9 @@
 //! Walks the target beside the snapshot, and decides for each name that the snapshot lacks whether it is deleted.
 //!
 //! Everything here blocks. The walk stops at each directory that the snapshot has too, until that has been read.
+//!
+//! A hold is a reason to delete nothing in a part of the target. A directory is doomed while it is expected to be
+//! removed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -84,7 +87,8 @@ struct Inherited {
 }
 
 impl Inherited {
-    /// A source was backed up in spite of the exclusions above it.
+    /// Enters a source, which was backed up in spite of the exclusions above it. That ends any hold, except one for an
+    /// unreadable ignore file.
     fn enter_source(&mut self, path: &Path) {
         self.source.get_or_insert_with(|| path.into());
         self.hold.take_if(|reason| reason != UNREADABLE_RULES);
@@ -282,6 +286,8 @@ impl Examiner {
         self.stack.push(frame);
     }
 
+    /// Adds a directory's ignore files to `to`, both the `stored` ones and those `present` in the target. If one cannot
+    /// be read, nothing is deleted at or below the directory.
     fn add_ignore_files(
         &self,
         to: &mut Inherited,
@@ -289,17 +295,17 @@ impl Examiner {
         present: Option<&dyn Directory>,
         stored: Option<&Stored>,
     ) {
-        let mut is_known = true;
+        let mut are_all_read = true;
         for (name, bytes) in stored.iter().flat_map(|stored| &stored.ignore_files) {
-            is_known &= to.ignore_files.add(path, name, bytes).is_ok();
+            are_all_read &= to.ignore_files.add(path, name, bytes).is_ok();
         }
         if let Some(directory) = present {
             for name in self.ignore_file_names(path) {
                 let read = to.ignore_files.read(path, &name, directory);
-                is_known &= read.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
+                are_all_read &= read.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
             }
         }
-        if !is_known {
+        if !are_all_read {
             to.hold = Some(UNREADABLE_RULES.into());
         }
     }
@@ -382,7 +388,8 @@ impl Examiner {
         Ok(Decision::Enter(Subdirectory { directory, identity: (device, inode), inherited, entry, is_doomed }))
     }
 
-    /// A database that is neither removed nor replaced loses transactions with its journal.
+    /// Whether a name is the journal of a database that may be neither removed nor replaced. Deleting it would lose
+    /// transactions.
     fn is_journal_of_kept_database(&self, frame: &Frame, relative: &Path) -> bool {
         let Some(path) = journals::database_of(relative) else { return false };
         let name = path.file_name().unwrap_or_default();
@@ -431,6 +438,8 @@ impl Examiner {
         frame.is_doomed = false;
     }
 
+    /// Finishes a directory. Its extra ignore files are removed only if nothing in it was spared, and a directory that
+    /// stays keeps its parent too.
     fn leave(&mut self, mut frame: Frame) {
         let has_spared = self.plan.spared > frame.spared_before;
         for (name, file) in std::mem::take(&mut frame.deferred) {

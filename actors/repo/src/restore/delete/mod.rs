@@ -280,6 +280,7 @@ struct StoredReader {
 }
 
 impl StoredReader {
+    /// Reads the names in a stored directory, those that its backup omitted, and the contents of its ignore files.
     async fn read(&self, directory: Entry, ignore_file_names: Vec<OsString>) -> Result<Stored, RepoError> {
         let omissions = directory.more.read::<Omissions>("omissions", Omissions::TAG);
         // A record of a later version may mean anything.

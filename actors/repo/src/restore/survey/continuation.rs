@@ -89,11 +89,13 @@ impl Continuation {
         }
     }
 
-    /// It relies on the clock only where an earlier file must stay.
+    /// Whether an earlier run may have created an entry. The ctime is consulted only if the policy keeps entries that
+    /// were there before the first run.
     fn may_have_made(self, found: &Metadata) -> bool {
         matches!(self.earlier, Earlier::Absent | Earlier::Replaced) || self.has_changed(found)
     }
 
+    /// Whether an entry's ctime is at or after the start of the first run, allowing for rounded times.
     fn has_changed(self, found: &Metadata) -> bool {
         found.ctime.secs.saturating_add_unsigned(ROUNDING_SECS) >= self.since.secs
     }

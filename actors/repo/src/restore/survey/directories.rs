@@ -102,6 +102,8 @@ impl Survey {
         }
     }
 
+    /// Opens a directory that exists in the target, and decides whether it keeps its attributes. Returns its state, the
+    /// attributes that it keeps, if any, and the swap risk of its entries.
     fn open_existing(
         &mut self,
         destination: &Destination,

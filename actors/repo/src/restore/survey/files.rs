@@ -83,7 +83,8 @@ impl Survey {
         }
     }
 
-    /// Some programs keep the mtime of a file that they shorten, so only its content shows that a file was cut.
+    /// Decides whether an existing entry is kept or replaced. A shorter file with the snapshot's mtime is judged by its
+    /// content, because either a power failure or a program that keeps mtimes may have shortened it.
     fn judge(&self, destination: &Destination, found: &Metadata, part: &Part) -> Existing {
         if self.overwrite.keeps_file(found, &part.attributes, part.len) {
             return Existing::Kept;
@@ -116,6 +117,8 @@ impl Survey {
         }
     }
 
+    /// Decides how an existing entry is overwritten. Returns `None` if nothing is written, because it is kept or counts
+    /// as unchanged. Fails if it may be truncated, or is a device or a non-empty directory.
     fn target_state_of(
         &mut self,
         destination: &Destination,

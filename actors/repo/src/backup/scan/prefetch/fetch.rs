@@ -157,6 +157,8 @@ impl Fetcher {
         Some((Prefetched { metadata: Some(metadata), detail: detail.unwrap_or_default() }, listing))
     }
 
+    /// Whether an entry may be prefetched. Long paths, sources and the directories that lead to them, excluded names
+    /// and excluded mount points are left to the walk.
     fn may_stat(&self, parent: &Listing, name: Name<'_>, path: &Path) -> bool {
         if path.as_os_str().len() > PATH_BYTES_MAX || parent.planned.contains(&paths::blob(name.as_os())) {
             return false;
@@ -174,6 +176,8 @@ impl Fetcher {
         !is_excluded_mount
     }
 
+    /// Opens and lists a subdirectory. Returns `None`, which leaves it to the walk, if it is a mount point or another
+    /// tool's data, or if a call fails.
     fn list(&self, parent: &Listing, name: Name<'_>, path: &Path, metadata: &Metadata) -> Option<Detail> {
         let here = &*parent.directory;
         let source = &parent.scope.sources.last()?.path;

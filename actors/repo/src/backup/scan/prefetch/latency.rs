@@ -70,7 +70,8 @@ impl Latency {
         self.score.load(Relaxed) == 0
     }
 
-    /// An update that is lost between two threads does no harm.
+    /// Raises the score if the call that started at `began` took at least `slow`, and lowers it otherwise. An update
+    /// that is lost between two threads does no harm.
     fn record(&self, began: Duration, slow: Duration) {
         let elapsed = self.clock.monotonic().saturating_sub(began);
         let score = self.score.load(Relaxed);

@@ -101,6 +101,7 @@ impl Scanner {
         prefetched
     }
 
+    /// Whether a prefetched listing may still be used, because it is recent or its directory is unchanged.
     fn is_current(&self, path: &Path, listed: &ListedDirectory) -> bool {
         if self.clock.monotonic().saturating_sub(listed.listed_at) <= LISTING_AGE_MAX {
             return true;
