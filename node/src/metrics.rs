@@ -56,7 +56,8 @@ pub async fn serve(env: &Env, listener: &TcpListener, metrics: &Metrics, serves_
     served.await;
 }
 
-/// A node is ready while it is of use for a restore. Its storage is, whatever the state of its orchestrator.
+/// Answers `/readyz`. A node with the built-in storage is ready whatever the state of its orchestrator, because it can
+/// still serve a restore.
 fn readiness(metrics: &Metrics, serves_storage: bool) -> Response<Full<Bytes>> {
     match metrics.readiness() {
         Ok(()) => plain(StatusCode::OK, "ready"),

@@ -32,7 +32,7 @@ impl RealEnv {
         Self::on(Arc::new(DataDir::open(&settings.data)?), Some(settings.data.clone()), &settings.cache).await
     }
 
-    /// The same without a data directory. Its small files are kept in memory.
+    /// Opens an environment without a data directory. Its small files are kept in memory.
     pub async fn in_memory(cache: &CacheSettings) -> io::Result<Self> {
         Self::on(Arc::new(MemoryDir::default()), None, cache).await
     }

@@ -22,12 +22,12 @@ use crate::{
 
 /// Index pages and trees that are kept in memory where nothing may be written to a disk, in bytes.
 const READER_MEMORY_BYTES: usize = 128 << 20;
-/// The smallest cache, for who reads no index pages.
+/// The smallest cache, for commands that read no index pages.
 const NO_CACHE_BYTES: usize = 1 << 20;
 /// The environment variable that locates a user's directories.
 const USER_VARIABLE: &str = if cfg!(windows) { "LOCALAPPDATA" } else { "HOME" };
 
-/// An operator at work.
+/// An operator's open directory and connection, for the duration of a command.
 pub struct OperatorSession {
     real: RealEnv,
     /// The operator's directory.
@@ -49,8 +49,8 @@ pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
         .await
 }
 
-/// The environment of who only reads, with keys that may be a copy: nothing is written
-/// beside them.
+/// The environment of a command that only reads. Its cache is in memory, because `path` may hold only a copy of the
+/// keys.
 pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
     if !path.is_dir() {
         return Err(CliError::not_found(format!(
@@ -116,7 +116,7 @@ impl DataArgs {
         }
     }
 
-    /// Opens the client that is enrolled there.
+    /// Opens the operator's directory. The connection is made at the first request.
     pub async fn open(&self) -> Result<ClientSession, CliError> {
         if self.agent().is_some() {
             return Err(crate::local::needs_keys());
@@ -125,9 +125,8 @@ impl DataArgs {
     }
 }
 
-/// A path as it is written down: from the root, without asking what it leads to.
-///
-/// With `..` in it, the directory is looked up: what `a/..` is depends on where `a` leads.
+/// Makes a path absolute without resolving symbolic links. If it contains `..`, its directory is canonicalized, because
+/// the meaning of `a/..` depends on whether `a` is a link.
 pub fn absolute(path: &Path) -> Result<PathBuf, CliError> {
     let refuse = |error| CliError::file("find", path, &error);
     let whole = std::path::absolute(path).map_err(refuse)?;
@@ -141,7 +140,7 @@ pub fn absolute(path: &Path) -> Result<PathBuf, CliError> {
 }
 
 impl OperatorSession {
-    /// Does something in the operator's directory.
+    /// Opens a session in the operator's directory, runs `work`, and closes the session even if `work` fails.
     pub async fn with<T>(home: &HomeArgs, work: impl AsyncFnOnce(&Self) -> Result<T, CliError>) -> Result<T, CliError> {
         let session = Self::open(&home.path()?).await?;
         let done = Box::pin(work(&session)).await;
@@ -173,33 +172,38 @@ impl OperatorSession {
         Ok(Self { real: self.real.clone(), home: Home::of(self.env()), operator })
     }
 
-    /// The seams.
+    /// The session's environment.
     pub fn env(&self) -> &Env {
         self.real.env()
     }
 
-    /// Says goodbye, keeps what was learnt of the orchestrators, and passes on how it went.
+    /// Disconnects, saves the orchestrators' addresses, and returns `done`. An error in `done` takes precedence over a
+    /// failure to save.
     pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
-        let kept = self.disconnect().await;
+        let disconnected = self.disconnect().await;
         self.real.close().await;
         let done = done?;
-        kept?;
+        disconnected?;
         Ok(done)
     }
 
     /// Closes the connection and saves the orchestrators' addresses, for a session that has several users.
     pub async fn disconnect(&self) -> Result<(), CliError> {
-        let learnt = self.operator.trust();
-        let kept = self.home.admin().and_then(|(_, cluster)| {
-            let mut known = cluster.trust()?;
-            if known.learn(learnt) { self.home.save_cluster(&cluster.name, &known) } else { Ok(()) }
+        let current_trust = self.operator.trust();
+        let saved = self.home.admin().and_then(|(_, cluster)| {
+            let mut stored_trust = cluster.trust()?;
+            if stored_trust.learn(current_trust) {
+                self.home.save_cluster(&cluster.name, &stored_trust)
+            } else {
+                Ok(())
+            }
         });
         self.operator.close().await;
-        Ok(kept?)
+        Ok(saved?)
     }
 }
 
-/// A client at work.
+/// An open client and its environment, for the duration of a command.
 pub struct ClientSession {
     real: RealEnv,
     /// The client.
@@ -230,12 +234,13 @@ impl ClientSession {
         (self.real, self.client)
     }
 
-    /// The seams.
+    /// The session's environment.
     pub fn env(&self) -> &Env {
         self.real.env()
     }
 
-    /// Says goodbye, and passes on how it went.
+    /// Closes the client and its environment, and returns `done`. An error in `done` takes precedence over a failure to
+    /// close.
     pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
         let closed = self.client.close().await;
         self.real.close().await;

@@ -33,10 +33,9 @@ pub fn check_mountable(directory: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The user and group that run the storage, and own its directory.
-///
-/// That is the owner of the disk's directory, who can certainly reach it. If that is root, it is a user of the
-/// service's own. Root remains where the file system has fixed owners, or a parent directory is closed to others.
+/// Chooses the user and group that run the storage, gives them `directory`, and returns its resulting owner. The choice
+/// is the owner of the parent directory, or the service's own user if that owner is root or unknown. The owner stays as
+/// it is if the file system has fixed owners, or if the service's user could not reach the directory.
 pub async fn storage_user(directory: &Path) -> (u32, u32) {
     let mut user = ordinary_owner_of_parent(directory);
     if user.is_none() && can_be_reached_by_all(directory) {
@@ -81,7 +80,8 @@ pub async fn service_user() -> Option<(u32, u32)> {
     find()
 }
 
-/// The name of the unit that would mount a directory below the root, as `systemd-escape --path` writes it.
+/// The name of the unit that would mount a directory, as `systemd-escape --path` writes it. Returns `None` for the root
+/// directory, and for a name that is too long for a unit.
 pub fn mount_unit(directory: &Path) -> Option<String> {
     const NAME_BYTES_MAX: usize = 255;
     let relative: PathBuf = directory.components().skip(1).collect();

@@ -117,7 +117,7 @@ fn print_help_or_error(error: &clap::Error, args: &[OsString]) -> Exit {
     output.finish(if is_wrong { Exit::Usage } else { Exit::Success })
 }
 
-/// Only the first paragraph of clap's text is about the error. The rest is the general usage.
+/// Converts clap's error. It keeps only the first paragraph, because the rest is the general usage.
 fn usage_error(error: &clap::Error) -> CliError {
     let text = error.to_string();
     let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();

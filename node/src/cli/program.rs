@@ -28,7 +28,7 @@ pub fn run(cli: Cli) -> ExitCode {
     if !is_node {
         log_warnings();
     }
-    // These two start the server themselves.
+    // `node run` and `setup` start the server themselves, so they need no advice to start it.
     #[cfg(target_os = "linux")]
     let uses_server = !is_node && !matches!(cli.command, Command::Setup(_));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -70,15 +70,15 @@ fn is_menu_entry() -> bool {
 /// Disables core dumps, because memory holds keys.
 #[cfg(unix)]
 fn disable_core_dumps() {
-    // At exactly 1 the kernel gives nothing to a program that gathers dumps, either (core(5)).
+    // A limit of exactly 1 also stops the kernel from piping a dump to a collector program (core(5)).
     let limit = Rlimit { current: Some(1), ..getrlimit(Resource::Core) };
-    // Where none at all is allowed, that stays so.
+    // This fails if the hard limit is 0, which then stays in force.
     let _ = setrlimit(Resource::Core, limit);
 }
 
+/// Starts logging to stderr, at the level in `NUTHATCH_LOG` or else at `warn`.
 fn log_warnings() {
-    // A cache that fails costs time and nothing else, and what foyer says of it is for
-    // those who know its insides.
+    // A cache failure costs only time, and foyer's messages about it concern its internals.
     const QUIET: &str = "quinn=error,foyer=off,foyer_memory=off,foyer_storage=off";
     let asked = std::env::var("NUTHATCH_LOG").ok().filter(|asked| !asked.is_empty());
     let LogLevel { directives, mut warning } = LogLevel::read(asked.as_deref().unwrap_or_default(), "warn");
@@ -92,10 +92,10 @@ fn log_warnings() {
         .fmt_fields(node_host::text::SafeFields)
         // The classic Windows console would print the escape sequences.
         .with_ansi(cfg!(unix) && std::io::IsTerminal::is_terminal(&std::io::stderr()))
-        // Where in the program a warning was written is of use to those who ask for more.
+        // Module names are shown only to users who set NUTHATCH_LOG.
         .with_target(asked.is_some())
         .without_time()
-        // To where it cannot be written, nothing can be said of that.
+        // A failure to write to stderr cannot be reported there.
         .log_internal_errors(false)
         .init();
     warning.inspect(|warning| tracing::warn!("{warning}"));

@@ -68,7 +68,7 @@ fn first_use(option: &Arg, examples: &str) -> Option<usize> {
     examples.split_whitespace().position(|word| Some(word) == long.as_deref() || Some(word) == short.as_deref())
 }
 
-/// `-h` does not count, because every command has it.
+/// The option's one-letter form, such as `-n`. `-h` does not count, because every command has it.
 fn short_spelling(option: &Arg) -> Option<String> {
     if option.get_id() == "help" {
         return None;

@@ -118,6 +118,7 @@ pub async fn run(config: &Path, options: RunOptions) -> Result<(), CliError> {
     let done = serving.await;
     real.close().await;
     match (done?, program) {
+        // A stop signal that has arrived meanwhile takes precedence over the restart.
         (Ended::Replaced, Some(program)) if signals.next().now_or_never().is_none() => {
             drop(guard);
             return restart(&program.path, options);
@@ -165,7 +166,8 @@ async fn is_taken_back(program: &ThisProgram, disk: &Arc<DataDir>) -> bool {
     }
 }
 
-/// Makes panics fatal on probation, because a role's restart within the process would not be counted.
+/// Makes a panic abort the process while an upgraded program is on probation. Only process starts count towards a
+/// rollback, so a role that restarts within the process would go unnoticed.
 fn die_of_panics(disk: Arc<DataDir>) {
     let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -176,7 +178,8 @@ fn die_of_panics(disk: Arc<DataDir>) {
     }));
 }
 
-/// Continues with the program that an upgrade or a rollback has installed.
+/// Continues with the program that an upgrade or a rollback has installed. A supervised node only returns, because the
+/// Windows service starts it again.
 fn restart(program: &Path, options: RunOptions) -> Result<(), CliError> {
     if options.supervised { Ok(()) } else { Err(go_on_as(Command::new(program).args(std::env::args_os().skip(1)))) }
 }
@@ -217,6 +220,8 @@ fn allows_upgrades(settings: &Settings) -> Option<bool> {
     settings.client_upgrade.or(has_other_roles.then_some(false))
 }
 
+/// Starts the configured roles, prints their lines on stdout, and runs until the node must stop or its program is
+/// replaced.
 async fn serve(
     env: &Env,
     settings: &Settings,
@@ -352,7 +357,7 @@ async fn for_tunnels(env: &Env, settings: &Settings) -> Result<Option<actors_net
     Ok(Some(actors_net::Endpoint::for_tunnels(env, &identity, Arc::new(listener))?))
 }
 
-/// Shows the target `events` at the level `warn` too, which is the one that `setup` configures.
+/// Lets the `info` messages of the target `events` through if the level is `warn`, which `setup` configures.
 fn with_events(directives: &str) -> String {
     let is_warn = directives.split(',').any(|directive| directive == "warn");
     if is_warn { format!("events=info,{directives}") } else { directives.to_owned() }

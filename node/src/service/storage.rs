@@ -14,13 +14,14 @@ use node_session::{error::CliError, settings::StorageRole, terminal::output::lin
 use protocol::{failure::Failure, record::StorageCredential};
 use ractor::Actor as _;
 
-/// The built-in storage. A port that was free at the first start is kept at the next.
+/// The role that serves the built-in storage. After a restart of the role, it binds the same port as at its first
+/// start.
 pub fn role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
-    let given = role
+    let configured_credential = role
         .key_files
         .as_ref()
         .map(|(access, secret_key)| Ok::<_, CliError>(StorageCredential::new(secret(access)?, secret(secret_key)?)));
-    let given = given.transpose()?;
+    let configured_credential = configured_credential.transpose()?;
     let scheme = if role.tls.is_some() || !role.names.is_empty() { "https" } else { "http" };
     let env = env.clone();
     let role = role.clone();
@@ -29,7 +30,7 @@ pub fn role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
         let env = env.clone();
         let bound = bound.clone();
         let role = role.clone();
-        let given = given.clone();
+        let configured_credential = configured_credential.clone();
         Box::pin(async move {
             let listen = bound.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(role.listen);
             let disk = env.disk.clone();
@@ -38,7 +39,7 @@ pub fn role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
                 // This comes first, so that nothing is written where a disk is not mounted.
                 recognise(&role.dir, &*disk, &*rng)?;
                 let access = Access::of(&role.dir);
-                let credential = given.map_or_else(|| access.credential(&*rng), Ok)?;
+                let credential = configured_credential.map_or_else(|| access.credential(&*rng), Ok)?;
                 let tls = if role.names.is_empty() { role.tls } else { Some(access.certificate(&role.names)?) };
                 std::io::Result::Ok(StorageSettings {
                     directory: role.dir,
@@ -57,8 +58,8 @@ pub fn role(env: &Env, role: &StorageRole) -> Result<Role, CliError> {
                 .map_err(|error| Failure::internal(format!("cannot start the storage: {}", start_error(&error))))?;
             let address = ractor::call!(actor, StorageMessage::Address)
                 .map_err(|error| Failure::internal(format!("the storage stopped right after starting: {error}")))?;
-            let first = bound.lock().unwrap_or_else(PoisonError::into_inner).replace(address).is_none();
-            if first {
+            let is_first_start = bound.lock().unwrap_or_else(PoisonError::into_inner).replace(address).is_none();
+            if is_first_start {
                 line(&format!("serving {scheme}://{address}"));
             }
             Ok(actor.get_cell())

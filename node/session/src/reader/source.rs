@@ -23,7 +23,7 @@ impl Workspace {
         Self { real, _remote: None }
     }
 
-    /// Keeps a remote mounted until it is closed.
+    /// Keeps a remote mounted until this workspace is closed.
     pub fn with_remote(self, remote: Option<OpenRemote>) -> Self {
         Self { _remote: remote, ..self }
     }

@@ -33,7 +33,7 @@ pub(super) enum Account {
 }
 
 impl RemoteAddress {
-    /// Whether a text is meant as such an address.
+    /// Whether a text starts with `sftp:` or `rclone:`. It need not be a valid address.
     pub fn is_meant(text: &str) -> bool {
         [SFTP, RCLONE].iter().any(|scheme| text.trim().starts_with(scheme))
     }
@@ -61,7 +61,7 @@ impl RemoteAddress {
         readings
     }
 
-    /// The directory above, and the name in it.
+    /// Splits the address into that of the parent directory and the last name. Returns `None` if the path has no name.
     pub(super) fn split_last(&self) -> Option<(Self, &str)> {
         let (above, name) = self.path.split_at(self.path.rfind('/').map_or(0, |slash| slash + 1));
         (!name.is_empty()).then(|| (Self { path: trim_path(above), ..self.clone() }, name))
@@ -112,6 +112,8 @@ impl fmt::Display for RemoteAddress {
     }
 }
 
+/// Parses `rclone:REMOTE:PATH`, `sftp://HOST/PATH` or `sftp:HOST:PATH`. The error is the end of a sentence that begins
+/// with "the remote's address".
 fn parse(text: &str) -> Result<RemoteAddress, &'static str> {
     if text.len() > BYTES_MAX {
         return Err("is too long");
@@ -185,9 +187,9 @@ fn is_host(host: &str) -> bool {
     }
 }
 
-/// Whether a text has only letters, digits and `others`, and cannot be taken for an option.
-fn is_name(text: &str, others: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || others.contains(c);
+/// Whether a text has only letters, digits and `punctuation`, and cannot be taken for an option.
+fn is_name(text: &str, punctuation: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
     !text.is_empty() && !text.starts_with(['-', ' ']) && text.chars().all(is_allowed)
 }
 

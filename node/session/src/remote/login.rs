@@ -118,7 +118,7 @@ impl Login<'_> {
         Ok(Remote { address, ..remote })
     }
 
-    /// Fails with the cure if the remote refuses this login. `adopt` is the command that renews it.
+    /// Tries the login, and fails with advice if it does not work. `adopt` is the command that renews the login.
     pub async fn check(self, adopt: &str) -> Result<(), CliError> {
         // Another user cannot try the login, and must not be told that it fails.
         if !self.file(ACCOUNT).exists() {
@@ -159,6 +159,7 @@ impl Login<'_> {
         written.map_err(|error| CliError::file("write", &self.file(name), &error))
     }
 
+    /// Tries the login once. For ssh, the error output distinguishes a changed host key from a rejected key.
     async fn attempt(self) -> Result<(), Refusal> {
         let address = &self.0.address;
         if address.is_rclone() {
@@ -177,6 +178,8 @@ impl Login<'_> {
         }
     }
 
+    /// Tests the user's rclone configuration, creates the remote directory if it is missing, and stores a copy of the
+    /// configuration as the login.
     async fn set_up_rclone(self, config: &Path) -> Result<(), CliError> {
         let address = &self.0.address;
         // rclone goes on without a configuration that it cannot find.
@@ -193,6 +196,8 @@ impl Login<'_> {
         self.write(RCLONE_CONFIG, &text)
     }
 
+    /// Creates an SSH key if there is none, pins the host key, and tests the login. `expected` is the fingerprint from
+    /// `--host-key`. On a terminal, it retries while the user adds the key to the account.
     async fn set_up_ssh(self, expected: Option<&str>, output: Output) -> Result<(), CliError> {
         let address = &self.0.address;
         let host_key = HostKey::fetch(address).await?;
@@ -279,7 +284,7 @@ impl Login<'_> {
 }
 
 impl HostKey {
-    /// Connects without logging in.
+    /// Fetches the host key by connecting with a temporary `known_hosts` file, without logging in.
     async fn fetch(address: &RemoteAddress) -> Result<Self, CliError> {
         let unwritable = |error| CliError::file("write to", &std::env::temp_dir(), &error);
         let scratch = tempfile::tempdir().map_err(unwritable)?;
@@ -312,9 +317,11 @@ pub(super) fn unreachable_remote(address: &RemoteAddress, why: &str) -> CliError
         .hint("Check the address and the login. Nothing was changed.")
 }
 
+/// Returns the ssh configuration that uses the key and `known_hosts` in `directory`. Fails if ssh cannot quote the
+/// path.
 fn ssh_config(directory: &Path) -> Result<String, CliError> {
-    let has_no_escape = |c: char| c.is_control() || "\"\\$".contains(c);
-    let Some(path) = directory.to_str().filter(|path| !path.contains(has_no_escape)) else {
+    let is_unquotable = |c: char| c.is_control() || "\"\\$".contains(c);
+    let Some(path) = directory.to_str().filter(|path| !path.contains(is_unquotable)) else {
         return Err(CliError::usage(format!("ssh cannot use the directory {directory:?}"))
             .hint("Choose one without quotes, backslashes and dollar signs."));
     };
@@ -344,7 +351,7 @@ fn rclone(verb: &str, address: &RemoteAddress, config: Option<&Path>) -> Command
     command
 }
 
-/// Returns whether the directory exists. rclone would mount a remote that it cannot read, too.
+/// Returns whether the directory exists. This check is needed because rclone also mounts a remote that it cannot read.
 pub(super) async fn list_with_rclone(address: &RemoteAddress, config: Option<&Path>) -> Result<bool, String> {
     let answer = programs::run(&mut rclone("lsf", address, config)).await?;
     match answer.status.code() {

@@ -75,7 +75,8 @@ impl OpenRemote {
         if buckets.is_dir() { buckets } else { self.directory.clone() }
     }
 
-    /// The error for a search that has found none, or several. The mount point would mean nothing to the user.
+    /// The error for a search that has found no repository, or several. It names the address, because the mount point
+    /// would mean nothing to the user.
     pub fn not_a_copy(&self) -> CliError {
         CliError::not_found(format!("{} is not the directory of a copy", self.address)).hint(COMPARE)
     }

@@ -59,7 +59,8 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Mounts a copy's remote at `point`. Returns None if another process has done so.
+    /// Mounts a copy's remote at `point`. Returns `None` if another process already has a live mount there. A dead
+    /// mount is replaced, and the systemd service replaces any mount.
     pub async fn of_copy(remote: &Remote, point: &Path, supervisor: Supervisor) -> Result<Option<Self>, CliError> {
         let is_service = matches!(supervisor, Supervisor::Service { .. });
         if remote_fs::is_mounted(point) {
@@ -106,7 +107,7 @@ impl Mount {
         Ok(None)
     }
 
-    /// Returns None if the remote has no such directory.
+    /// Runs sshfs or rclone, and waits until the mount answers. Returns `None` if the remote has no such directory.
     async fn start(
         address: &RemoteAddress,
         login: Option<Login<'_>>,
@@ -141,6 +142,7 @@ impl Mount {
         if is_missing { Ok(None) } else { Err(unreachable_remote(address, &why)) }
     }
 
+    /// Starts the mount program, and before it a shell that unmounts `point` when this process closes its pipe or dies.
     fn spawn(command: &mut Command, point: &Path, log: Option<&File>) -> io::Result<Self> {
         if let Some(log) = log {
             command.stderr(log.try_clone()?);
@@ -154,7 +156,8 @@ impl Mount {
         }
     }
 
-    /// Returns false if the program ends instead. sshfs mounts before it logs in, and answers only afterwards.
+    /// Waits until the mount answers, and returns false if the program exits first. sshfs mounts before it logs in, and
+    /// answers only afterwards.
     async fn becomes_ready(&mut self) -> bool {
         let clock = SystemClock::new();
         while self.is_running() {
@@ -169,7 +172,8 @@ impl Mount {
         false
     }
 
-    /// A hostile server could present a link in spite of `follow_symlinks`. Only root can set this flag, from Linux 5.10.
+    /// Remounts with `nosymfollow`, because a hostile server could present a link in spite of `follow_symlinks`. This
+    /// needs root and Linux 5.10, so a failure is only logged.
     async fn forbid_links(&self) {
         if os::is_elevated() {
             let mut remount = tokio::process::Command::new("mount");
@@ -237,6 +241,7 @@ fn mount_command(address: &RemoteAddress, config: Option<&Path>, point: &Path, s
     command
 }
 
+/// Opens an empty file for the mount's errors: the login's log, or a temporary file if there is no login.
 fn open_log(login: Option<Login<'_>>) -> Result<File, CliError> {
     let Some(path) = login.map(Login::mount_log) else {
         return tempfile::tempfile().map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error));

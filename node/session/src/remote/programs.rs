@@ -70,9 +70,9 @@ pub fn no_answer() -> String {
 pub fn reason(errors: &[u8]) -> String {
     let text = String::from_utf8_lossy(errors);
     // sshfs adds one of these lines to every error of ssh.
-    let is_telling =
+    let is_informative =
         |line: &&str| !line.is_empty() && !line.starts_with("read: ") && *line != "remote host has disconnected";
-    let line = text.lines().map(str::trim).rfind(is_telling).unwrap_or("the connection was closed");
+    let line = text.lines().map(str::trim).rfind(is_informative).unwrap_or("the connection was closed");
     // rclone begins with the time and a level.
     let levels = ["CRITICAL: ", "ERROR : ", "NOTICE: "];
     let line = levels.iter().find_map(|level| line.split_once(level)).map_or(line, |(_, rest)| rest);

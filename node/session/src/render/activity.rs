@@ -74,7 +74,7 @@ pub fn share(completion: Completion) -> String {
     format!("{percent}% of about {}{left}", human::bytes(bytes_expected))
 }
 
-/// That share, or the amount so far while there is no total.
+/// Describes progress as a share of the total, or as the files and bytes so far while the total is unknown.
 pub fn amount(completion: Option<Completion>, files: u64, bytes: u64) -> String {
     completion.map_or_else(|| format!("{}, {} so far", human::counted(files, "file"), human::bytes(bytes)), share)
 }
@@ -103,7 +103,7 @@ pub fn percent(backup: Option<RunningBackup>, restore: Option<RunningRestore>) -
     }
 }
 
-/// The wait of a backup that was due at the time `at`, or that will start then.
+/// Says why a backup waits. `at` is the time at which it was due, or at which a window or a pause lets it start.
 pub fn waiting(cause: Cause, at: Option<UnixMillis>, now: UnixMillis) -> String {
     // Only a window and a pause have a known end. Any other time in the future comes from a clock that is ahead.
     let word = if matches!(cause, Cause::WINDOW | Cause::PAUSED) && at > Some(now) { "until" } else { "since" };
@@ -143,7 +143,7 @@ pub fn paused_until(health: &Health) -> Option<UnixMillis> {
     health.report.as_ref()?.1.paused
 }
 
-/// A run that has not started, in a few words.
+/// Describes a run that has not started, such as `in 3 hours` or `due`. `paused` is the end of the machine's pause.
 pub(super) fn next_run(run: NextRun, paused: Option<UnixMillis>, now: UnixMillis) -> String {
     match run.at {
         None => "not scheduled".into(),

@@ -1,7 +1,7 @@
 //! The text forms of a policy: TOML, and one `FIELD=VALUE` line for each setting.
 //!
-//! Invariant: what is written is read as the same. A list says whether it adds or replaces: a plain one would be taken for
-//! either, and what is backed up depends on that.
+//! Invariant: written text parses back to the same policy. A list says whether it adds or replaces: a plain one
+//! would be taken for either, and what is backed up depends on that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,6 +36,7 @@ pub fn read(text: &str) -> Result<Layer, String> {
     read_layer(parse_toml(text)?).map_err(policy::abbreviate)
 }
 
+/// Converts a TOML document into a layer: its `[path.PATH]` sections, its `[job.NAME]` sections and its plain settings.
 fn read_layer(mut table: Table) -> Result<Layer, String> {
     let mut paths = BTreeMap::new();
     for (path, settings) in table.remove("path").map(|paths| section("path", paths)).transpose()?.unwrap_or_default() {
@@ -83,6 +84,7 @@ fn is_unknown_section(name: &str, table: &Table) -> bool {
     policy::Field::spelled(name).is_none() && !["only", "add", "remove"].iter().any(|key| table.contains_key(*key))
 }
 
+/// Reads the settings of one section. The key `fixed` is not a setting: it lists the fields to mark as fixed.
 fn read_settings(mut table: Table) -> Result<Settings, String> {
     let fixed_names = BTreeSet::from_iter(read_strings("fixed", table.remove("fixed"))?);
     for name in &fixed_names {
@@ -100,6 +102,7 @@ fn read_settings(mut table: Table) -> Result<Settings, String> {
     Ok(settings)
 }
 
+/// Reads the value of the field `name`. A bare array is refused, because it does not say whether it adds or replaces.
 fn read_value(name: &str, value: Toml) -> Result<Value, String> {
     let takes_one_value = policy::Field::spelled(name).is_some_and(|field| !field.is_list);
     match value {

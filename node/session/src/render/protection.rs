@@ -46,7 +46,7 @@ impl Issue {
         format!("{} {}", self.text, self.next_step).trim_end().into()
     }
 
-    /// The same with the details, for scripts.
+    /// The issue, its next step and its details, for scripts.
     pub fn whole_line(&self) -> String {
         fold(&self.line(), &self.details)
     }
@@ -128,7 +128,7 @@ pub fn counts(clients: &[ClientStatus]) -> BTreeMap<String, u64> {
     counts
 }
 
-/// Those counts on one line.
+/// Formats the number of clients with each verdict as one line.
 pub fn summary(counts: &BTreeMap<String, u64>) -> String {
     let each: Vec<String> =
         counts.iter().map(|(verdict, count)| format!("{} {}", human::count(*count), text::safe(verdict))).collect();

@@ -122,7 +122,8 @@ impl Deletion {
     }
 }
 
-/// Whether no stale journal is among the paths that could not be deleted.
+/// Whether all stale journals are known to be deleted: every failed deletion is named, and none is a journal or a
+/// directory above one.
 fn has_deleted_journals(deleted: &DeletionOutcome, journals: &BTreeSet<PathBuf>) -> bool {
     let covers_journal = |path: &str| journals.iter().any(|journal| journal.starts_with(path));
     let are_all_named = deleted.problems.count == deleted.problems.named.len() as u64;
@@ -177,7 +178,8 @@ fn mount_points(target: &Path) -> Result<BTreeSet<PathBuf>, CliError> {
     Ok(parse_mounts(&table).filter_map(|point| Some(point.strip_prefix(&real).ok()?.to_owned())).collect())
 }
 
-/// The fifth field of each line, in which the kernel writes blanks and backslashes as `\ooo`.
+/// Returns the mount points in `/proc/self/mountinfo`. Each is the fifth field of a line, in which the kernel writes
+/// blanks and backslashes as octal `\ooo`.
 fn parse_mounts(table: &[u8]) -> impl Iterator<Item = PathBuf> {
     let fields = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
     fields.map(|field| {

@@ -99,7 +99,7 @@ pub fn text(outcome: &RestoreOutcome) -> String {
     format!("{}{}", restored(outcome), untouched(outcome))
 }
 
-/// The same with a target, such as `1 file to /tmp/out (2 unchanged)`.
+/// The totals with the target directory, such as `1 file to /tmp/out (2 unchanged)`.
 pub fn text_with_target(outcome: &RestoreOutcome, target: &Path) -> String {
     format!("{} to {}{}", restored(outcome), safe_path(target), untouched(outcome))
 }
@@ -114,7 +114,7 @@ fn untouched(outcome: &RestoreOutcome) -> String {
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }
 
-/// Lists the file errors that no note explains, and returns the exit code of all of them.
+/// Lists the file errors that no note explains. The exit code reflects all file errors, including the explained ones.
 pub fn finish(outcome: &RestoreOutcome, output: Output) -> Exit {
     let mut limitations = outcome.limitations.affected.iter();
     if limitations.any(|(kind, affected)| kind.is_error() && affected.count > affected.examples.len() as u64) {
@@ -206,14 +206,14 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
         ));
     }
     let left = &outcome.left;
-    let only_root = if outcome.stores_no_owners { "the destination does not accept" } else { "only root may set" };
+    let restriction = if outcome.stores_no_owners { "the destination does not accept" } else { "only root may set" };
     if left.owners > 0 {
         let set_ids = match left.set_ids {
             0 => String::new(),
             count => format!(" The setuid and setgid bits of {} were dropped.", human::counted(count, "file")),
         };
         notes.push(format!(
-            "The owner or group of {} has changed, because {only_root} other owners.{set_ids}",
+            "The owner or group of {} has changed, because {restriction} other owners.{set_ids}",
             human::counted(left.owners, "item")
         ));
     }
@@ -246,7 +246,7 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     }
     if left.xattrs > 0 {
         notes.push(format!(
-            "The restore skipped {} that {only_root}.",
+            "The restore skipped {} that {restriction}.",
             human::counted(left.xattrs, "extended attribute")
         ));
     }
@@ -260,7 +260,7 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     }
     if left.locks > 0 {
         notes.push(format!(
-            "The immutable or append-only flag (chattr +i, +a) was not restored on {}, because {only_root} it.",
+            "The immutable or append-only flag (chattr +i, +a) was not restored on {}, because {restriction} it.",
             human::counted(left.locks, "item")
         ));
     }

@@ -91,9 +91,8 @@ pub async fn is_occupied(env: &Env, target: &Path) -> bool {
         .is_ok_and(|names| !names.is_empty())
 }
 
-/// Fails if a dry run of the request finds a name taken. Directories that exist on both sides do not collide.
-///
-/// The restore that follows should use [`Overwrite::Never`], so that a file that appears meanwhile is kept too.
+/// Fails if a dry run finds that a path to restore already exists. Directories that exist on both sides do not collide.
+/// The restore that follows should use `Overwrite::Never`, so that a file that appears meanwhile is kept too.
 pub async fn refuse_collisions(
     env: &Env,
     reader: &mut dyn Reader,
@@ -106,7 +105,7 @@ pub async fn refuse_collisions(
     let enough = cancel.clone();
     request.options.overwrite = Overwrite::Never;
     request.options.dry_run = Some(Listing::new(move |deed, path| {
-        // Only what an interrupted restore has created is adjusted.
+        // Under `Overwrite::Never`, only entries that an interrupted restore has created are adjusted.
         if matches!(deed, RestoreAction::Made | RestoreAction::Adjusted) {
             return;
         }

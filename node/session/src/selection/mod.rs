@@ -81,6 +81,8 @@ pub fn unknown_job(job: &JobName, existing: &BTreeSet<String>, note: &str) -> Cl
     CliError::not_found(format!("no snapshot belongs to the job {job}")).hint(hint.trim_end())
 }
 
+/// The error for a `latest~N` that goes back further than the `available` snapshots. `older` is an earlier snapshot
+/// that `latest~N` does not count.
 fn too_few(available: usize, older: Option<(SnapshotId, UnixMillis)>) -> CliError {
     let error = CliError::not_found(match available {
         0 | 1 => "there is only one matching snapshot, and it is `latest`".to_owned(),

@@ -50,6 +50,7 @@ pub async fn refusal(session: &OperatorSession, snapshot: &SnapshotRecord, at: U
     with_advice(error, id, &copies, now)
 }
 
+/// The copies that may still have the data of a snapshot that was purged `at`.
 async fn retaining_copies(
     session: &OperatorSession,
     snapshot: &SnapshotRecord,

@@ -1,4 +1,6 @@
 //! Shows the cautions of a command on standard error and in its JSON output, and lets them decide its exit code.
+//!
+//! A caution is a note or warning about the snapshots that a command reads, such as that an earlier one has more data.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -97,6 +99,7 @@ impl Reporter {
         format!("run {restore} with an empty directory")
     }
 
+    /// Shows a caution unless it repeats an earlier one. `advice` says how to get the files of an alternative snapshot.
     fn show_with(&self, caution: &Caution, advice: impl Fn(SnapshotId) -> String) {
         {
             let mut shown = self.shown();
@@ -145,7 +148,8 @@ impl Reporter {
         losses
     }
 
-    /// Shows the postponed cautions, and adjusts the result of the command to all of them.
+    /// Shows the postponed cautions. A success becomes `Exit::FileErrors` if the user has not got the requested files,
+    /// and an error about missing data gets other advice if the snapshot was purged.
     pub fn conclude(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
         let postponed = std::mem::take(&mut self.shown().postponed);
         for caution in &postponed {

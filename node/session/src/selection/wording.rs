@@ -131,6 +131,7 @@ impl Wording {
         }
     }
 
+    /// Words the warning that a snapshot may lack data of an earlier one, which becomes the alternative.
     fn of_loss(loss: &Loss) -> Self {
         let (kind, reason) = match loss.kind {
             LossKind::Held => ("held", "is held, because it has data that later ones lack"),
@@ -185,7 +186,7 @@ pub(super) fn obstacle_text(count: u64, obstacle: &Obstacle) -> String {
     }
 }
 
-/// The sentence, without its full stop, that says how to read them.
+/// The sentence, without its full stop, that says how to read the newer snapshots in spite of the obstacle.
 pub(super) fn way_around(obstacle: &Obstacle) -> &'static str {
     match obstacle {
         Obstacle::ReplacedKit => "Use the new kit",

@@ -71,7 +71,7 @@ impl LogLevel {
     pub fn read(text: &str, default: &str) -> Self {
         let mut directives = Vec::<String>::new();
         let mut has_level = false;
-        let mut unknown = None;
+        let mut unknown_word = None;
         for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
             let (target, name) = directive.rsplit_once('=').unwrap_or(("", directive));
             directives.push(match (target.trim(), level(name.trim())) {
@@ -82,20 +82,20 @@ impl LogLevel {
                 (target, Some(level)) => format!("{target}={level}"),
                 (target, None) => {
                     if target.is_empty() && !directive.contains([':', '[']) {
-                        unknown = Some(directive);
+                        unknown_word = Some(directive);
                     }
                     directive.to_owned()
                 }
             });
         }
-        // They come first, so that a directive for the current name wins.
+        // The directives derived from old module names come first, so that a directive for the current name wins.
         let mut directives: Vec<String> =
             directives.iter().flat_map(|directive| renamed(directive)).chain(directives.iter().cloned()).collect();
-        let unknown = unknown.filter(|_| !has_level);
-        if unknown.is_some() || directives.is_empty() {
+        let unknown_word = unknown_word.filter(|_| !has_level);
+        if unknown_word.is_some() || directives.is_empty() {
             directives.insert(0, default.into());
         }
-        let warning = unknown.map(|word| {
+        let warning = unknown_word.map(|word| {
             format!(
                 "{word:?} is not a log level, so {default} is used. The levels are error, warn, info, debug and trace."
             )

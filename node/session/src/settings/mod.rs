@@ -203,7 +203,7 @@ impl Settings {
         })
     }
 
-    /// Checks the text of a file.
+    /// Parses and validates the text of a configuration file, and fills in the defaults.
     pub fn parse(text: &str) -> Result<Self, String> {
         let file: File = parse_toml(text)?;
         if !file.data_dir.is_absolute() {
@@ -289,6 +289,7 @@ fn check_tcp(listen: Option<SocketAddr>, storage: Option<SocketAddr>, roles: &[R
 }
 
 impl StorageFile {
+    /// Validates the `[storage]` section and fills in its defaults. Plain HTTP is allowed only on a loopback address.
     fn check(self, data_dir: &Path) -> Result<StorageRole, String> {
         let listen = self.listen.unwrap_or_else(|| STORAGE_LISTEN.into());
         let tls = match (self.certificate_file, self.certificate_key_file) {

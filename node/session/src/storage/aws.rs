@@ -26,12 +26,12 @@ pub fn find(
     {
         return Ok(Some(credential));
     }
-    let inherited = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
+    let exported_profile = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
     let path = if let Some(file) = file {
         file.to_owned()
     } else if let Some(path) = variable("AWS_SHARED_CREDENTIALS_FILE") {
         PathBuf::from(path)
-    } else if profile.is_some() || inherited.is_some() {
+    } else if profile.is_some() || exported_profile.is_some() {
         default_file(variable)?
     } else {
         return Ok(None);
@@ -41,10 +41,10 @@ pub fn find(
     input::warn_if_open(&path);
     let profiles = profiles(&text);
     // A file with one credential, named on the command line, is meant whatever profile the shell has exported.
-    let is_only_one = file.is_some() && profiles.iter().filter_map(Profile::credential).count() == 1;
-    let inherited =
-        inherited.filter(|name| !is_only_one || profiles.iter().any(|profile| profile.name == name.as_str()));
-    let chosen = choose(&profiles, profile.or(inherited.as_deref()));
+    let names_single_credential = file.is_some() && profiles.iter().filter_map(Profile::credential).count() == 1;
+    let exported_profile = exported_profile
+        .filter(|name| !names_single_credential || profiles.iter().any(|profile| profile.name == name.as_str()));
+    let chosen = choose(&profiles, profile.or(exported_profile.as_deref()));
     chosen.map(Some).map_err(|why| CliError::invalid(format!("{} {why}", path.display())))
 }
 
@@ -57,6 +57,7 @@ fn default_file(variable: Variables<'_>) -> Result<PathBuf, CliError> {
     Ok(Path::new(&home).join(".aws/credentials"))
 }
 
+/// Reads the credential from the key variables. Returns `None` if neither key is set, and fails if only one is.
 fn from_variables(variable: Variables<'_>) -> Result<Option<StorageCredential>, CliError> {
     let value = |name| variable(name).map(|value| unquoted(&value).to_owned());
     match (value("AWS_ACCESS_KEY_ID"), value("AWS_SECRET_ACCESS_KEY")) {
@@ -68,6 +69,8 @@ fn from_variables(variable: Variables<'_>) -> Result<Option<StorageCredential>, 
     }
 }
 
+/// Returns the credential of the `wanted` profile. Without one, it takes `default`, or else the first profile that has
+/// keys. The error is a phrase that follows the file's name.
 fn choose(profiles: &[Profile<'_>], wanted: Option<&str>) -> Result<StorageCredential, String> {
     const EXPECTED: &str = "expected lines aws_access_key_id = ... and aws_secret_access_key = ... (single sign-on, roles \
                             and credential_process are not supported)";

@@ -30,7 +30,7 @@ pub fn parse(address: &str) -> Result<Address, CliError> {
     })
 }
 
-/// No shell has expanded `~` in an answer at a prompt, or after `=`.
+/// Expands a leading `~`, which no shell does in an answer at a prompt or after `=`.
 pub fn expand_home(path: PathBuf) -> PathBuf {
     match (path.strip_prefix("~"), os::home_dir()) {
         (Ok(rest), Some(home)) => home.join(rest),
@@ -38,7 +38,7 @@ pub fn expand_home(path: PathBuf) -> PathBuf {
     }
 }
 
-/// The record of a bucket, under a name and in no repository yet. No request is made.
+/// Builds the record of the bucket at `address`, without a repository id and without a request. A directory is refused.
 pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<Storage, CliError> {
     let bucket = match parse(address)? {
         Address::Bucket(bucket) => {
@@ -64,7 +64,7 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
     Ok(storage)
 }
 
-/// The same with its credential, and with the region that the server names.
+/// Builds the record of a bucket and reads its credential. Without `--region`, it asks the server for the region.
 pub async fn read_location(
     address: &str,
     options: &BucketArgs,
@@ -130,13 +130,14 @@ impl Keys {
         discover_region(storage, options, first).await?;
         match self {
             Self::Cluster(credential) => Ok(credential),
-            Self::Administrator(administrator, own) => {
-                let made = S3Storages::standalone()?.provision(storage, &administrator, own.is_none()).await;
-                let made = made.map_err(|error| about(storage, error))?;
-                for note in &made.notes {
+            Self::Administrator(administrator, cluster_credential) => {
+                let provisioned =
+                    S3Storages::standalone()?.provision(storage, &administrator, cluster_credential.is_none()).await;
+                let provisioned = provisioned.map_err(|error| about(storage, error))?;
+                for note in &provisioned.notes {
                     output.note(note);
                 }
-                own.or(made.credential).ok_or_else(|| CliError::internal("no key was created"))
+                cluster_credential.or(provisioned.credential).ok_or_else(|| CliError::internal("no key was created"))
             }
         }
     }

@@ -59,7 +59,7 @@ impl NewStorage {
         }
     }
 
-    /// Refuses a name, a location or an option that conflicts with a copy. `same` is the storage that is updated.
+    /// Refuses a name, a location or an option that conflicts with a copy. `existing` is the storage that is updated.
     fn check_copies(&self, known: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
         let name = &self.storage.name;
         if let Some(copy) = known.iter().flat_map(Storage::copies).find(|copy| copy.storage.is_at(&self.storage)) {
@@ -159,7 +159,8 @@ impl NewStorage {
         }
     }
 
-    /// Tests the location, and adapts the record to it.
+    /// Probes the location, and adapts the record to it. If the probe fails with a CA that was inherited from
+    /// `existing`, it is repeated without that CA.
     async fn probe(&mut self, env: &Env, existing: Option<&Storage>) -> Result<Vec<ProbeResult>, CliError> {
         let mut has_inherited_ca = false;
         if let Some(existing) = existing {
@@ -207,12 +208,13 @@ pub fn name_taken(storage: &Storage) -> CliError {
 /// Whether any orchestrator can read the marker of a storage's primary.
 pub async fn is_reachable(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
     let roster = session.operator.roster().await?;
-    let seen = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;
-    let reaches = |seen: &wire::NodeDiagnostics| seen.unreachable.iter().all(|one| one.storage != storage.name);
-    Ok(seen.iter().flatten().any(reaches))
+    let diagnostics = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;
+    let reaches =
+        |diagnostics: &wire::NodeDiagnostics| diagnostics.unreachable.iter().all(|one| one.storage != storage.name);
+    Ok(diagnostics.iter().flatten().any(reaches))
 }
 
-/// Nothing starts over that an orchestrator can still read.
+/// Refuses to start a storage over while any orchestrator can still read it.
 async fn refuse_if_alive(session: &OperatorSession, storage: &Storage) -> Result<(), CliError> {
     if !is_reachable(session, storage).await? {
         return Ok(());

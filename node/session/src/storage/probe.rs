@@ -34,7 +34,7 @@ pub async fn adapt(
     Ok(with_credential_finding(findings, credential))
 }
 
-/// Adds a warning if the credential is temporary. It passes every probe today.
+/// Adds a warning if the credential is temporary. No probe detects that, because it works until it expires.
 fn with_credential_finding(mut findings: Vec<ProbeResult>, credential: &StorageCredential) -> Vec<ProbeResult> {
     if credential.session_token.is_some() {
         findings.push(ProbeResult::warning(
@@ -55,9 +55,10 @@ pub fn about(storage: &Storage, error: StoreError) -> CliError {
 
 /// Returns a warning for each finding that is a risk.
 pub fn dangers(findings: &[ProbeResult]) -> impl Iterator<Item = String> {
-    let is_lesser_form = |finding: &ProbeResult| finding.check == "upload_headers" && finding.verdict > Verdict::Good;
-    let danger = move |finding: &&ProbeResult| finding.verdict >= Verdict::Warning || is_lesser_form(finding);
-    findings.iter().filter(danger).map(|finding| format!("{} {}", finding.found, finding.follows))
+    let has_weaker_headers =
+        |finding: &ProbeResult| finding.check == "upload_headers" && finding.verdict > Verdict::Good;
+    let is_risk = move |finding: &&ProbeResult| finding.verdict >= Verdict::Warning || has_weaker_headers(finding);
+    findings.iter().filter(is_risk).map(|finding| format!("{} {}", finding.found, finding.follows))
 }
 
 /// A finding in JSON output.

@@ -109,7 +109,7 @@ pub fn status_json(status: &PruningStatus) -> PruningJson {
     }
 }
 
-/// Returns the same as whole lines of text. `storages` identifies the archives, which cannot be pruned.
+/// Describes retention and pruning in whole lines of text. `storages` identifies the archives, which cannot be pruned.
 pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
     let mut lines = Vec::new();
     if !status.has_retention && status.storages.iter().any(|storage| !storage.domains.is_empty()) {
@@ -159,7 +159,8 @@ fn domain_state(domain: &DomainPruning) -> Option<String> {
     Some(state)
 }
 
-/// The activity in a domain, and how far it has come.
+/// The current activity in a domain, and a suffix such as ` (3 of 10)` that is empty without a total. Returns `None` if
+/// no activity is reported.
 pub fn activity(domain: &DomainPruning) -> Option<(String, String)> {
     let activity = match (domain.wait, &domain.progress) {
         _ if domain.is_reindexing => "rebuilding the index from the packs".into(),

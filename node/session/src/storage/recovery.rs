@@ -13,7 +13,7 @@ pub const BUILT_IN_PREFIX: &str = "repository";
 /// A copy's directory on its disk or remote.
 pub const COPY_SUBDIRECTORY: &str = "nuthatch-copy";
 
-/// Whether a location is such a directory.
+/// Whether a location looks like a built-in storage: it has that storage's bucket and prefix, and its own CA.
 pub fn is_built_in(storage: &Storage) -> bool {
     storage.bucket == BUILT_IN_BUCKET && storage.prefix == BUILT_IN_PREFIX && !storage.ca_certificates.is_empty()
 }

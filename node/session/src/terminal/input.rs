@@ -13,9 +13,9 @@ use zeroize::Zeroizing;
 use super::output::{Output, say};
 use crate::error::CliError;
 
-/// Nothing that is read whole is longer: tokens, passphrases, credentials, configurations.
+/// The size limit for tokens, passphrases, credentials and configurations, which are read whole.
 const INPUT_BYTES_MAX: u64 = 64 << 10;
-/// But for what goes to escrow: two kilobytes for each of the most clients that a cluster has.
+/// The size limit for escrow files, which have about two kilobytes for each client of a cluster.
 const LONG_BYTES_MAX: u64 = 256 << 20;
 
 /// A whole small file.
@@ -48,7 +48,7 @@ pub fn can_ask(output: Output) -> bool {
     output.is_watched() && io::stdin().is_terminal()
 }
 
-/// Asks that person. Anything but yes is no.
+/// Asks a yes-or-no question on the terminal. Any answer but yes counts as no.
 pub fn agrees(question: &str) -> bool {
     say(&format!("{question} [y/N]"));
     let mut answer = String::new();
@@ -60,7 +60,8 @@ pub(super) fn is_yes(answer: &str) -> bool {
     ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }
 
-/// Asks that person for a line of text. An empty answer means the default, if there is one.
+/// Asks for a line of text on the terminal. An empty answer means the default, or repeats the question if there is
+/// none.
 pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
     loop {
         say(&default.map_or_else(|| question.to_owned(), |default| format!("{question} [{default}]")));
@@ -99,7 +100,7 @@ fn empty(path: &Path) -> CliError {
     CliError::invalid(format!("{} is empty: it should hold a secret on its first line", path.display()))
 }
 
-/// A secret that others can read is none: it is used, and that is said.
+/// Warns if other users can read a file that holds a secret. The secret is used all the same.
 pub fn warn_if_open(path: &Path) {
     if os::is_private(path).is_ok_and(|is_private| !is_private) {
         let path = text::safe_path(path);

@@ -43,6 +43,7 @@ pub fn with_keys<T: JsonSchema>(help: &str) -> String {
     text
 }
 
+/// Lists the keys of a schema, with those of nested objects down to `DEPTH_MAX`. The text is empty if it has no keys.
 fn keys(schema: &Value, depth: usize) -> String {
     let mut all = Map::new();
     collect_properties(schema, &mut all);

@@ -61,6 +61,7 @@ impl Stdout {
         written.map_err(|error| self.failed(error)).is_ok()
     }
 
+    /// Records the first failed write. A closed pipe is not a failure, because a reader such as `head` may stop early.
     fn failed(&mut self, error: io::Error) {
         if error.kind() != io::ErrorKind::BrokenPipe {
             self.error.get_or_insert(error);
@@ -75,12 +76,12 @@ pub struct Output {
 }
 
 impl Output {
-    /// For people, or with `json` for scripts.
+    /// Creates the output of a command: JSON if `json` is set, and text otherwise.
     pub fn new(json: bool) -> Self {
         Self { json }
     }
 
-    /// Whether scripts read.
+    /// Whether the command prints JSON.
     pub fn is_json(&self) -> bool {
         self.json
     }
@@ -90,7 +91,7 @@ impl Output {
         !self.json && io::stderr().is_terminal()
     }
 
-    /// The result of a command: `ok` is added to the object.
+    /// Prints a command's result: `object` in JSON mode, and `text` otherwise.
     pub fn result(&self, object: impl Serialize, text: impl FnOnce() -> String) {
         if self.json {
             self.object(object);
@@ -104,7 +105,8 @@ impl Output {
         self.result(object, || advice::render(&text()));
     }
 
-    /// One object, if scripts read. It is printed before the next output, or when the command ends.
+    /// In JSON mode, queues an object with `"ok": true`, unless it sets `ok` itself. It is printed before the next
+    /// output, or when the command ends. In text mode, this does nothing.
     pub fn object(&self, object: impl Serialize) {
         if !self.json {
             return;
@@ -201,7 +203,7 @@ pub fn new_file(path: &Path) -> Result<File, CliError> {
     })
 }
 
-/// Writes a secret to such a file.
+/// Writes a secret to a new file that only its owner can read.
 pub fn write_new(path: &Path, text: &str) -> Result<(), CliError> {
     fill_new(new_file(path)?, path, text)
 }
@@ -233,7 +235,7 @@ pub fn record_write(written: io::Result<()>) {
 
 /// A line on stderr.
 pub fn say(text: &str) {
-    // There is nowhere left to complain to.
+    // A failure to write to stderr cannot be reported anywhere.
     let _ = writeln!(io::stderr().lock(), "{}", printable(text.trim_end_matches('\n')));
 }
 

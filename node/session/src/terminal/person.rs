@@ -32,7 +32,8 @@ impl Person {
         if input::can_ask(output) { Self::AtStdin } else { Self::Absent }
     }
 
-    /// Like [`Self::at_stdin`], for a command that has read its secret from standard input.
+    /// Finds the person for a command that has read its secret from standard input. If that is a pipe, questions go to
+    /// the controlling terminal.
     pub fn behind_pipe(output: Output) -> Self {
         if input::can_ask(output) || !output.is_watched() {
             return Self::at_stdin(output);

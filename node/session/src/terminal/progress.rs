@@ -20,11 +20,11 @@ use super::{
 };
 use crate::{error::CliError, render::activity};
 
-/// Between two looks at a terminal.
+/// The interval at which the progress bar is redrawn.
 const GLANCE: Duration = Duration::from_millis(120);
-/// Between two lines in a pipe.
+/// The interval between two progress lines in a pipe.
 const LINE: Duration = Duration::from_secs(5);
-/// Between two lines in a pipe that say what is waited for.
+/// The interval between two lines in a pipe that say why the job waits.
 const WAITING_LINE: Duration = Duration::from_secs(30);
 
 /// A job's label and total size.

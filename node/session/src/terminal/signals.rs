@@ -22,7 +22,7 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Takes the signals over: from now on they end nothing by themselves.
+    /// Installs the handlers. From now on, these signals no longer terminate the process.
     pub fn listen() -> io::Result<Self> {
         #[cfg(unix)]
         let interrupt = signal(SignalKind::interrupt())?;

@@ -206,7 +206,8 @@ fn read_token(file: Option<&Path>) -> Result<Token, CliError> {
     word.parse().map_err(|error| CliError::invalid(format!("{error}")))
 }
 
-/// Pins the escrow key that the domain has when the machine enrolls, unless the owner declines.
+/// Pins the escrow key that the domain has when the machine enrolls, unless the owner declines. A company machine
+/// accepts without a question, and so does any machine at which nobody answers.
 async fn accept_escrow(
     client: &mut Client,
     args: &Args,

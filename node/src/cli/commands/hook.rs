@@ -83,6 +83,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     }
 }
 
+/// Writes the missing stubs of a set of hooks. A stub is a small file that runs the script built into this program.
 fn install(set: &str, output: Output) -> Result<Exit, CliError> {
     let directory = absolute(&Hooks::default().0)?;
     let hooks: Vec<BuiltInHook> = built_in_hooks::ALL.into_iter().filter(|hook| hook.set == set).collect();

@@ -158,6 +158,7 @@ struct Warning {
     text: String,
 }
 
+/// The notification to show, or `None` if nothing is urgent or the agent does not tell users its state.
 async fn warning(now: UnixMillis) -> Result<Option<Warning>, CliError> {
     match local::status(&LocalLink::new(node_host::local::dialer())).await {
         Ok(status) => {

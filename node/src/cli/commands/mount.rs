@@ -109,7 +109,8 @@ fn announce(directory: &Path, session: &ReaderSession, output: Output) {
     output.status("Browse it from another terminal. Press Ctrl-C to unmount.");
 }
 
-/// A closed terminal should unmount too, unless the signal is ignored, as it is under `nohup`.
+/// Listens for SIGHUP, so that a closed terminal unmounts too. Returns `None` if the signal is ignored, as it is under
+/// `nohup`, or if that cannot be determined.
 fn listen_for_hangup() -> Option<Signal> {
     let status = text_file::read_bytes(Path::new("/proc/self/status"), STATUS_BYTES_MAX).ok()?;
     let status = String::from_utf8_lossy(&status);

@@ -235,6 +235,7 @@ fn check_options(args: &Args, is_device: bool) -> Result<(), CliError> {
     refusal.map_or(Ok(()), |refusal| Err(CliError::usage(refusal)))
 }
 
+/// Resolves the snapshot with the help of the `--path` values, and prints its id and time.
 async fn select(session: &ReaderSession, args: &Args, output: Output) -> Result<SnapshotRecord, CliError> {
     let start = args.source.path.as_deref().unwrap_or(Path::new("/"));
     let paths: Vec<PathBuf> =
@@ -278,6 +279,7 @@ async fn restore_device(
     Ok(Exit::Success)
 }
 
+/// Restores files into a directory, applies or previews `--delete`, and prints the result.
 async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Output) -> Result<Exit, CliError> {
     let snapshot = select(session, args, output).await?;
     let id = snapshot.id;
@@ -475,10 +477,10 @@ fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
 }
 
 /// Says where to look for files that the user may expect and that this snapshot does not have.
-fn note_absent_files(outcome: &RestoreOutcome, others: &[SnapshotRecord], names: &JobNames, output: Output) {
+fn note_absent_files(outcome: &RestoreOutcome, other_series: &[SnapshotRecord], names: &JobNames, output: Output) {
     note_never_saved(outcome.never_saved, output);
-    if !others.is_empty() {
-        let newest: Vec<_> = others.iter().map(|other| described(other, names)).collect();
+    if !other_series.is_empty() {
+        let newest: Vec<_> = other_series.iter().map(|other| described(other, names)).collect();
         output.note(&format!(
             "Note: this machine also has snapshots of a different set of source paths. The newest are: {}.",
             newest.join(", ")

@@ -118,7 +118,7 @@ async fn pause(data: &DataArgs, lasts: Option<Duration>, output: Output) -> Resu
     Ok(Exit::Success)
 }
 
-/// An admin's choice also replaces a user's pause.
+/// Saves an admin's pause, or ends it if `lasts` is `None`. Either also ends a user's pause. Returns the pause's end.
 async fn save_pause(env: &Env, lasts: Option<Duration>) -> Result<Option<UnixMillis>, CliError> {
     let until = lasts.map(|lasts| env.clock.now().plus_secs(lasts.as_secs()));
     RunLog::change(env, |log| log.paused = until).await?;

@@ -183,6 +183,7 @@ impl ScheduleState {
             passed_checks.push(PassedCheck { at: check.run.at, scope: None });
         }
 
+        // The stored next runs apply only while an agent runs to start them.
         let mut jobs = JobRuns::load_all(env);
         if !has_agent {
             for (_, runs) in &mut jobs {

@@ -231,6 +231,8 @@ async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Ends the share that `wanted` names by its path or by a prefix of its id. A Windows path matches in any letter case,
+/// and an exact match is preferred.
 async fn end_share(client: &Client, wanted: &str) -> Result<OwnShare, CliError> {
     let shares = client.shares().await?;
     let id = |own: &OwnShare| own.token.guest().to_string();

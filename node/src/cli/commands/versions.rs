@@ -95,6 +95,7 @@ async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output
     Ok(report::note_unreadable(&found, output))
 }
 
+/// The error for a path that no snapshot has. It reports damage if parts of the snapshots could not be searched.
 fn not_found(found: &SearchResults, path: &Path) -> CliError {
     let snapshots = human::counted(found.listing.len() as u64, "snapshot");
     let code = if found.unreadable.is_empty() { ErrorCode::NotFound } else { ErrorCode::Corrupt };

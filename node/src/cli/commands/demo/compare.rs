@@ -109,6 +109,8 @@ impl Comparer<'_> {
         directory.directory(name)?.names()
     }
 
+    /// Compares one entry and records any difference. An entry is excluded instead if the backup reported it, if its
+    /// source cannot be inspected, or if it differs and has changed since the backup began.
     fn compare_pair(&mut self, pair: &Pair) {
         if let Some(reason) = self.problems.get(&*pair.source.to_string_lossy()) {
             self.done.excluded.add(&pair.source, format!("was reported by the backup: {reason}"));
@@ -184,45 +186,54 @@ impl Comparer<'_> {
         None
     }
 
+    /// Compares the length, hard links and content of two regular files, and describes the first difference.
     fn file(&mut self, pair: &Pair, source: &Metadata, restored: &Metadata) -> io::Result<Option<String>> {
         self.done.files += 1;
         if source.len != restored.len {
             return Ok(Some(format!("had {} bytes and has {}", source.len, restored.len)));
         }
         if source.links > 1 || restored.links > 1 {
-            let was = (source.device, source.inode);
-            let is = (restored.device, restored.inode);
-            let one = *self.links[0].entry(was).or_insert(is) == is && *self.links[1].entry(is).or_insert(was) == was;
-            if !one {
+            // Source and restored inodes must correspond one to one, so the mapping is checked in both directions.
+            let source_inode = (source.device, source.inode);
+            let restored_inode = (restored.device, restored.inode);
+            let has_same_links = *self.links[0].entry(source_inode).or_insert(restored_inode) == restored_inode
+                && *self.links[1].entry(restored_inode).or_insert(source_inode) == source_inode;
+            if !has_same_links {
                 return Ok(Some("is not a hard link of the same files as before".into()));
             }
         }
         let mut readers = [self.open(&pair.source)?, self.open(&pair.restored)?];
-        let mut at = 0;
+        let mut offset = 0;
         loop {
-            let [one, other] = &mut self.buffers;
-            let read = fill(&mut *readers[0], one)?;
-            let also = fill(&mut *readers[1], other)?;
-            if one[..read] != other[..also] {
-                let same =
-                    one.iter().zip(other.iter()).take_while(|(one, other)| one == other).count().min(read).min(also);
-                return Ok(Some(format!("differs at byte {}", at + same as u64)));
+            let [source_block, restored_block] = &mut self.buffers;
+            let read = fill(&mut *readers[0], source_block)?;
+            let restored_read = fill(&mut *readers[1], restored_block)?;
+            if source_block[..read] != restored_block[..restored_read] {
+                let equal_bytes = source_block
+                    .iter()
+                    .zip(restored_block.iter())
+                    .take_while(|(one, other)| one == other)
+                    .count()
+                    .min(read)
+                    .min(restored_read);
+                return Ok(Some(format!("differs at byte {}", offset + equal_bytes as u64)));
             }
-            at += read as u64;
+            offset += read as u64;
             if read == 0 {
-                self.done.bytes += at;
+                self.done.bytes += offset;
                 return Ok(None);
             }
         }
     }
 
+    /// Queues the source's children for comparison, and describes an entry that only the restored directory has.
     fn directory(&mut self, pair: &Pair) -> io::Result<Option<String>> {
         let mut names = self.names(&pair.source)?;
         let mut restored = self.names(&pair.restored)?;
         names.sort();
         restored.sort();
-        let more = restored.iter().find(|name| !names.has(name));
-        let difference = more.map(|name| format!("has the extra entry {:?}", name.to_string_lossy()));
+        let extra = restored.iter().find(|name| !names.has(name));
+        let difference = extra.map(|name| format!("has the extra entry {:?}", name.to_string_lossy()));
         let below = |name: &OsString| Pair { source: pair.source.join(name), restored: pair.restored.join(name) };
         self.stack.extend(names.to_vec().iter().rev().map(below));
         Ok(difference)

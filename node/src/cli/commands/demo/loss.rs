@@ -55,10 +55,11 @@ impl Moment {
         (Arc::new(Self { bytes_min, stored: AtomicU64::new(0), ask: Mutex::new(Some(ask)) }), asked)
     }
 
+    /// Requests the kill once enough is stored or the commit is uploaded, and blocks uploads until the kill is done.
     async fn before_upload(&self, path: &str) {
         let stored = self.stored.load(Relaxed);
-        let middle = stored > 0 && stored >= self.bytes_min;
-        if !middle && !path.contains("/snapshot/") {
+        let has_stored_enough = stored > 0 && stored >= self.bytes_min;
+        if !has_stored_enough && !path.contains("/snapshot/") {
             return;
         }
         // Held until it is done, so that no upload slips past.
@@ -127,7 +128,8 @@ pub struct Loss {
     pub bytes_stored: u64,
 }
 
-/// Waits for the moment, and kills the orchestrator that the client is using.
+/// Waits for the request, and kills the orchestrator that the client is using. Returns `None` if none was killed.
+/// Uploads resume when this returns, because that drops `_done`.
 pub async fn lose(
     asked: oneshot::Receiver<oneshot::Sender<()>>,
     moment: &Moment,

@@ -54,15 +54,15 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
             line(&format!("[{number}/{STEPS}] {text}"));
         }
     };
-    let own = args.dir.as_deref().map(|dir| source_directory(dir, stage)).transpose()?;
+    let user_source = args.dir.as_deref().map(|dir| source_directory(dir, stage)).transpose()?;
 
     // First, so that its files have settled when they are backed up: one that was
     // changed less than two seconds before is read again by the next backup.
     let real = client_env(&stage.path("client")).await?;
     let player = Player { env: real.env().clone(), output };
-    let extra = sample::location(&stage.path(""), own.is_none());
-    step(if own.is_none() { "creating a sample tree" } else { "creating a few extra files to change later" });
-    player.make(&extra, own.is_none()).await?;
+    let extra = sample::location(&stage.path(""), user_source.is_none());
+    step(if user_source.is_none() { "creating a sample tree" } else { "creating a few extra files to change later" });
+    player.make(&extra, user_source.is_none()).await?;
     let settled = player.env.clock.monotonic() + SETTLES;
 
     step(&match stage.elsewhere() {
@@ -73,7 +73,7 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     });
     let new = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };
     let token = set_up(stage, async |session| Ok(new.make(session).await?.0)).await?;
-    let sources: Vec<PathBuf> = own.iter().cloned().chain([extra.clone()]).collect();
+    let sources: Vec<PathBuf> = user_source.iter().cloned().chain([extra.clone()]).collect();
 
     step("enrolling a client with a single-use token");
     actors_client::enroll(&player.env, &token, "demo-client").await?;
@@ -112,7 +112,7 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     step("trying to enroll a second client with the spent token");
     let token_refusal = second_key(stage, &token).await?;
 
-    let source = match &own {
+    let source = match &user_source {
         Some(dir) => format!("{}, plus a few files that the demo created", dir.display()),
         None => "A sample tree".into(),
     };
@@ -201,7 +201,7 @@ impl Player {
         made.map_err(|error| CliError::file("create", root, &error))
     }
 
-    /// The first backup, with the loss in the middle.
+    /// Makes the first backup, and kills the client's orchestrator during it. The loss is `None` if none was killed.
     async fn first_backup(
         &self,
         sources: &[PathBuf],

@@ -223,6 +223,7 @@ impl Stage {
         Ok(None)
     }
 
+    /// Restarts the killed orchestrator, and describes the cluster that stays running.
     async fn leave(&mut self) -> Result<Kept, CliError> {
         for orchestrator in self.orchestrators.iter_mut().filter(|orchestrator| orchestrator.lost) {
             orchestrator.process.end().await;
@@ -252,7 +253,7 @@ impl Stage {
     }
 }
 
-/// Creates the user's working directory, or checks that it is empty.
+/// Creates the user's working directory, or checks that it is empty. Also returns whether it was created.
 fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
     match fs::read_dir(path) {
         Ok(mut entries) => match entries.next() {

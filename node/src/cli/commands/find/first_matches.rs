@@ -19,7 +19,7 @@ const QUIET_TIME: Duration = Duration::from_millis(200);
 /// The number of matches that are shown early, which fits on a screen.
 const SHOWN_MAX: usize = 20;
 
-/// Runs [`snapshots::find`].
+/// Searches the snapshots. If that takes longer than `QUIET_TIME`, it prints the first matches while it runs.
 pub async fn find(
     catalog: &Catalog,
     pattern: NamePattern,

@@ -124,6 +124,7 @@ async fn find(
     let limit = args.limit.map_or(PATHS_MAX, |limit| limit as usize);
     let found = first_matches::find(&session.catalog, pattern, under, limit, output).await?;
     let is_empty = |found: &SearchResults| found.paths.is_empty() && found.unreadable.is_empty();
+    // If nothing matches, check whether any snapshot has the directory of --under at all.
     let lacks_directory = under.parent().is_some()
         && is_empty(&found)
         && snapshots::versions(&session.catalog, under, &CancellationToken::new()).await.as_ref().is_ok_and(is_empty);
@@ -142,6 +143,7 @@ async fn find(
         return Ok(exit);
     }
     output.note(&format!("Note: more paths match. Narrow the search, or raise --limit above {limit}."));
+    // A result that the user's own --limit has cut is complete, but one that the default limit has cut is not.
     Ok(if args.limit.is_some() { exit } else { Exit::FileErrors })
 }
 

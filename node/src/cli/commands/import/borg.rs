@@ -147,7 +147,8 @@ struct Survey {
     items: u64,
 }
 
-/// Reads items of the form `HEALTH/PATH`. A directory precedes its content, so a source is an item outside all others.
+/// Reads NUL-separated items of the form `HEALTH/PATH`, and derives the archive's sources: the items that lie below no
+/// other item. More than `SOURCES_MAX` sources are replaced by their common parent.
 fn survey(items: impl BufRead) -> io::Result<Survey> {
     let mut survey = Survey::default();
     for item in items.split(0) {

@@ -182,6 +182,8 @@ impl History for Restic<'_> {
         listed.into_iter().map(convert).collect()
     }
 
+    /// Checks an earlier import against restic's recorded file count, and against a listing if they differ. Without a
+    /// recorded count, it lists only if the import was not compared when it was made.
     async fn is_whole(&self, env: &Env, snapshot: &OldSnapshot, earlier: &EarlierImport) -> Result<bool, CliError> {
         let stats = earlier.stats;
         let recorded = self.files.borrow().get(&snapshot.id).copied();

@@ -89,6 +89,7 @@ async fn rotate(env: &Env, args: &Args, output: Output) -> Result<bool, CliError
     let is_resumed = Recovery::resume(env, &lock_holder()).await.map_err(again)?.is_some();
     let (profile, ..) = Profile::enrolled(&*env.disk)?;
     let keys = profile.present();
+    // An interrupted rotation has just been finished. Rotate again only if it did not make the requested new kit.
     if is_resumed && (keys.has_new_kit() || !args.new_kit) {
         return Ok(true);
     }

@@ -69,7 +69,8 @@ impl Destination {
 }
 
 impl Route {
-    /// An absolute path of the snapshot, relative to the start. The path is empty if it is the start or lies above it.
+    /// Makes an absolute path of the snapshot relative to the start. The result is empty if the path is the start or
+    /// lies above it, and `None` if it is unrelated to the start.
     pub fn below_start(&self, path: &Path) -> Option<PathBuf> {
         let start = self.start.as_deref().unwrap_or(Path::new("/"));
         if repo::starts_with_ignoring_case(start, path) {

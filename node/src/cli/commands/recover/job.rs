@@ -40,8 +40,8 @@ impl StoredJob {
     }
 }
 
-/// Fixes the snapshots right after a takeover, because the next step may fail and a backup may follow. Nothing expires
-/// so soon, so the job need not name those that it uses yet.
+/// Stores a job with the current snapshots right after a takeover, because the next step may fail and a backup may
+/// follow. Nothing expires so soon, so the job need not name the snapshots that it uses yet.
 pub async fn begin(client: &Client, now: UnixMillis) -> Result<RecoveryJob, CliError> {
     let candidates = complete_snapshots(client).await?.iter().map(|record| record.id).collect();
     let job = RecoveryJob { started: now, candidates, used: Vec::new() };
@@ -49,7 +49,7 @@ pub async fn begin(client: &Client, now: UnixMillis) -> Result<RecoveryJob, CliE
     Ok(job)
 }
 
-/// A failure must not stop the recovery.
+/// Saves the job. A failure is only a warning, because it must not stop the recovery.
 async fn store(client: &Client, job: &RecoveryJob) {
     if let Err(failure) = client.save_recovery_job(job.clone()).await {
         tracing::warn!("cannot record this recovery; make no backup until it has finished: {failure}");

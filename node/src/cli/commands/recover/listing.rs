@@ -72,10 +72,10 @@ pub async fn require_jobs(env: &Env, recovery: &Recovery, jobs: &[JobName]) -> R
 async fn newest(reader: &mut KitReader) -> Result<(Vec<ListedSnapshot>, Vec<Caution>), RepoError> {
     let all = reader.snapshots().await?;
     let complete = in_time_order(all.iter().filter(|snapshot| snapshot.commit.complete));
-    let older = complete.len().saturating_sub(LISTED_MAX);
-    let of_jobs = newest_of_each_job(complete.iter().copied());
-    let older_of_jobs = complete[..older].iter().filter(|snapshot| of_jobs.contains(snapshot));
-    let newest: Vec<SnapshotRecord> = older_of_jobs.chain(&complete[older..]).copied().cloned().collect();
+    let older_count = complete.len().saturating_sub(LISTED_MAX);
+    let newest_of_jobs = newest_of_each_job(complete.iter().copied());
+    let older_of_jobs = complete[..older_count].iter().filter(|snapshot| newest_of_jobs.contains(snapshot));
+    let newest: Vec<SnapshotRecord> = older_of_jobs.chain(&complete[older_count..]).copied().cloned().collect();
     let listed = snapshots::list(reader, &newest, &[], &SnapshotFilter::default()).await?;
 
     let latest = Box::pin(snapshots::select(reader, &Scope::of(&all), &SnapshotRef::Latest.into(), &[])).await;

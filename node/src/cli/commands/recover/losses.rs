@@ -1,4 +1,7 @@
 //! Shows the cautions of the last state's snapshots, except for losses that its older layers make up.
+//!
+//! A layer is a snapshot with the paths that are restored from it. A loss is data that an earlier snapshot has and a
+//! later one lacks.
 
 use actors_client::{
     Client, Reader as _,
@@ -33,7 +36,8 @@ pub async fn warn(client: &mut Client, layers: &[Layer], reporter: &Reporter) ->
     Ok(reporter.larger_snapshots())
 }
 
-/// Whether the earlier snapshot is restored too, and the older layers supply what `shrunk` lacks against it.
+/// Whether the recovery compensates for the loss in `shrunk`: the earlier snapshot is a layer too, and the older layers
+/// of either series add enough bytes for the loss to count as ended.
 async fn is_made_up(client: &mut Client, layers: &[Layer], shrunk: &Layer, loss: &Loss) -> bool {
     let (Some(before), Some(after)) = (&loss.before, &loss.after) else { return false };
     if !layers.iter().any(|layer| layer.record.id == loss.earlier.id) {

@@ -259,6 +259,7 @@ async fn restore(
         }
         return Ok(None);
     }
+    // A repeated run without --yes finishes the takeover only now that the restore is confirmed.
     let keys = match keys {
         Some(keys) => keys,
         None => finish_takeover(client, args, output).await?,
@@ -337,7 +338,8 @@ fn caveat(larger_snapshots: &[SnapshotId], plan: &Plan) -> String {
     text
 }
 
-/// Names the images of block devices if the destination is a system, whose `/dev` is no place for them.
+/// Warns of the block device images and returns their paths, if the destination is a system, whose `/dev` is no place
+/// for them. Images that `--exclude` already covers are not returned.
 fn leave_out_images(plan: &Plan, args: &Args, target: &Path, reporter: &Reporter) -> Vec<PathBuf> {
     let is_system = args.new_system || target.parent().is_none();
     let mut images = Vec::new();

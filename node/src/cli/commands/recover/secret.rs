@@ -38,6 +38,7 @@ impl Secret {
             Self::Kit(words) if Recovery::has_replaced(env, words) => Ok(None),
             Self::Kit(words) => {
                 let recovery = Recovery::find(env, words, &args.orchestrators).await?;
+                // With --new-kit, the keys must be replaced even if this machine has already taken over the client.
                 Ok((args.new_kit || !recovery.is_done(env)).then_some(recovery))
             }
             Self::Token(token) if Recovery::has_used(env, token) => Ok(None),

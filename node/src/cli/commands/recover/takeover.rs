@@ -68,6 +68,7 @@ pub async fn take_over(
     Ok(Takeover::Done)
 }
 
+/// The effects of the takeover, as lines of the preview.
 fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
     let status = &recovery.found.status;
     let newest = status.newest.map(|at| format!(", the newest from {}", human::time(at))).unwrap_or_default();

@@ -65,6 +65,7 @@ pub async fn gather(args: &Args, home: &Path, earlier: Option<State>, output: Ou
     let choices = choices(args, earlier.as_ref(), has_cluster)?;
     // Bad sources are refused before any question is asked.
     first_policy(&choices.sources, None)?;
+    // `is_new` means that this machine has no cluster yet.
     let (mut state, is_new) = match earlier {
         // Until the orchestrator is adopted, nothing depends on its address.
         Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => (unchanged(args, earlier)?, false),
@@ -96,11 +97,14 @@ pub fn has_cluster(home: &Path) -> Result<bool, CliError> {
 /// Asks whether other machines use this server, and at which address. An ordinary user who backs up their own folders
 /// most likely has none.
 async fn ask_address(args: &Args, state: &mut State) -> Result<(), CliError> {
-    let known = state.address.clone();
+    let known_address = state.address.clone();
     let (question, default) = if state.own_sources.is_some() && !os::is_elevated() && args.machines.is_none() {
-        (format!("If other machines will back up here, give this one's lasting address, such as {known}."), "none")
+        (
+            format!("If other machines will back up here, give this one's lasting address, such as {known_address}."),
+            "none",
+        )
     } else {
-        (format!("{ADDRESS_QUESTION} Without other machines, type none."), known.as_str())
+        (format!("{ADDRESS_QUESTION} Without other machines, type none."), known_address.as_str())
     };
     let answer = until_valid(true, async || {
         let answer = input::ask(&question, Some(default)).map_err(Rejected::Fatal)?;
@@ -124,7 +128,7 @@ async fn root_passphrase(args: &Args, output: Output) -> Result<Passphrase, CliE
     .await
 }
 
-/// The flags of this run over those of earlier ones. A choice that has taken effect cannot be changed here.
+/// Merges the flags of this run over those of earlier runs. Fails if a flag changes a choice that has taken effect.
 fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Choices, CliError> {
     let before = earlier.map(|state| state.choices.clone()).unwrap_or_default();
     let after = Choices {
@@ -148,7 +152,8 @@ fn choices(args: &Args, earlier: Option<&State>, has_cluster: bool) -> Result<Ch
     Err(CliError::invalid(format!("this server was set up with another {flag}. Nothing was changed")).hint(hint))
 }
 
-/// The policy excludes the built-in storage, because the server may be a client too and would back up its own backups.
+/// Builds the cluster's first policy from the retention preset and the sources. It excludes the built-in `storage`,
+/// because the server may be a client too and would back up its own backups.
 fn first_policy(sources: &[String], storage: Option<&Path>) -> Result<Layer, CliError> {
     let retention = policy_text::PRESETS.iter().find(|(name, _)| *name == "retention").map_or("", |(_, text)| text);
     let layer = policy_text::read(retention).map_err(CliError::invalid)?;
@@ -179,6 +184,7 @@ pub fn sources_policy(sources: &[String]) -> Result<Layer, CliError> {
     apply(source_settings(sources), Layer::default())
 }
 
+/// The settings for a list of sources: the first replaces the inherited list, and the others add to it.
 fn source_settings(sources: &[String]) -> impl Iterator<Item = String> {
     sources.iter().enumerate().map(|(at, path)| format!("sources{}={path}", if at == 0 { "" } else { "+" }))
 }
@@ -194,6 +200,7 @@ fn open(path: &Path) -> Result<Option<DataDir>, CliError> {
     path.is_dir().then(|| DataDir::open(path)).transpose().map_err(|error| CliError::file("read", path, &error))
 }
 
+/// Whether the orchestrator in this data directory belongs to a cluster.
 pub fn is_adopted(data_dir: &Path) -> Result<bool, CliError> {
     Ok(open(data_dir)?.is_some_and(|disk| actors_orchestrator::is_adopted(&disk)))
 }
@@ -219,11 +226,11 @@ pub fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
 
 /// The state of a new cluster's server. A person is asked for the address later, after the folders.
 async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
-    let known = earlier.as_ref().filter(|it| !it.is_alone).map(|it| it.address.clone()).or_else(local_address);
+    let known_address = earlier.as_ref().filter(|it| !it.is_alone).map(|it| it.address.clone()).or_else(local_address);
     let address = if args.is_guided(output) && args.address.is_none() {
-        known.unwrap_or_else(|| LOOPBACK.into())
+        known_address.unwrap_or_else(|| LOOPBACK.into())
     } else {
-        address(args, known, output).await?
+        address(args, known_address, output).await?
     };
     let State { recovery_key, directory, storage_port, .. } = earlier.unwrap_or_default();
     Ok(State { recovery_key, directory, storage_port, ..new_state(args, home, address, None).await? })
@@ -312,6 +319,7 @@ fn address_of_first_interface() -> Option<String> {
     None
 }
 
+/// Checks with `bind` that a port is free, and returns it, or a free one for port 0. The error advises `flag`.
 pub fn free_port(
     port: u16,
     flag: &str,

@@ -83,7 +83,8 @@ pub async fn adoption_code(state: &State) -> Result<AdoptionCode, CliError> {
     started(state, "orchestrator", || actors_orchestrator::adoption_code(&open()?)).await
 }
 
-/// Creates whatever the cluster lacks.
+/// Creates whatever the cluster lacks. The domain, the policy and the first token are made only until the setup has
+/// finished once, so that a later run keeps an admin's changes.
 pub async fn configure(
     args: &Args,
     home: &Path,
@@ -107,8 +108,8 @@ pub async fn configure(
         }
         let storage = own_storage(state, storages(session).await?)?;
         let name = session.operator.keyset().await?.1.name;
-        let is_first = state.stage < Stage::Done;
-        if is_first {
+        let is_unfinished = state.stage < Stage::Done;
+        if is_unfinished {
             state.stage = Stage::StorageAdded;
             state.save(home)?;
             if domains(session).await?.is_empty() {
@@ -119,21 +120,21 @@ pub async fn configure(
                 recovery_key::set(session, args, &name, key, answers.passphrase.as_ref()).await?;
             }
         }
-        if is_first || args.irreversible {
+        if is_unfinished || args.irreversible {
             enable_pruning(session, &storage, state.choices.irreversible, output).await?;
         }
-        if is_first && state.directory.is_some() {
+        if is_unfinished && state.directory.is_some() {
             read_regularly(session, &storage).await?;
         }
-        if is_first {
+        if is_unfinished {
             Box::pin(this_machine::enroll(session, state, output)).await?;
         }
         let mut outcome = outcome(session, state).await?;
-        if is_first && !state.is_alone {
+        if is_unfinished && !state.is_alone {
             let uses = state.choices.machines;
             let new = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
-            let (made, expires_ms) = new.make(session).await?;
-            outcome.token = Some(FirstToken { text: made.to_text(), uses, expires_ms });
+            let (token, expires_ms) = new.make(session).await?;
+            outcome.token = Some(FirstToken { text: token.to_text(), uses, expires_ms });
         }
         state.stage = Stage::Done;
         state.save(home)?;
@@ -245,7 +246,8 @@ pub async fn set_policy(
     Ok(amendment.apply(&change).await?)
 }
 
-/// The orchestrator refuses pruning on a storage that does not delay deletion. Backups work all the same.
+/// Turns on scheduled pruning. The orchestrator refuses it on a storage that does not delay deletion, unless
+/// `irreversible` is set. That is only a note, because backups work all the same.
 async fn enable_pruning(
     session: &OperatorSession,
     storage: &Storage,

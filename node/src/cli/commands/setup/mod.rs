@@ -224,7 +224,8 @@ fn listen_for_signals() -> Result<StopSignals, CliError> {
     StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))
 }
 
-/// Starts the server, and takes the steps that need it. If they fail or are interrupted, it stops the server again.
+/// Starts the server, and runs the `steps` that need it. If they fail or are interrupted, it stops the server again,
+/// unless one was running before this command.
 async fn start_and<T>(
     args: &Args,
     home: &Path,

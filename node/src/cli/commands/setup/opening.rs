@@ -37,10 +37,11 @@ const STOP_PAUSE: Duration = Duration::from_millis(100);
 /// The command line of a node has little more than two paths.
 const COMMAND_LINE_BYTES_MAX: u64 = 16 << 10;
 
-/// Gives the state the address of the arguments, if they open this server. It writes nothing.
+/// Marks the state as opening if `--address` gives a new address to a finished server that listens only on loopback, or
+/// whose opening was interrupted. It writes nothing.
 pub fn plan(args: &Args, state: &mut State) -> Result<(), CliError> {
     let Some(address) = args.address.as_deref().map(check_address).transpose()? else { return Ok(()) };
-    // Machines elsewhere would lose a server that they already use.
+    // An open server must keep its address, or the machines that use it would lose it.
     let is_closed = state.is_on_loopback() || state.is_opening;
     if state.stage == Stage::Done && is_closed && address != state.address {
         state.address = address;

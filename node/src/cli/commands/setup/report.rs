@@ -80,9 +80,10 @@ impl Summary<'_> {
 
     fn for_several_machines(&self) -> Vec<String> {
         let Self { state, outcome, .. } = self;
-        let away = tcp::advice(&state.config(self.home));
+        let remote_access_advice = tcp::advice(&state.config(self.home));
         let verb = if self.is_rebuilt { "is rebuilt" } else { "is ready" };
-        let mut parts = vec![format!("The cluster {:?} {verb}.", outcome.name), self.facts(away.is_some())];
+        let mut parts =
+            vec![format!("The cluster {:?} {verb}.", outcome.name), self.facts(remote_access_advice.is_some())];
         parts.extend(missing(&outcome.missing, false));
         if self.is_rebuilt {
             parts.extend(self.page.map(Prepared::text));
@@ -102,7 +103,7 @@ impl Summary<'_> {
         if state.is_on_loopback() {
             parts.push(LOOPBACK_ONLY.into());
         } else {
-            parts.extend(away);
+            parts.extend(remote_access_advice);
         }
         parts.push(format!(
             "Away from this machine, keep the recovery sheet, its passphrase, and {}",
@@ -169,8 +170,9 @@ impl Summary<'_> {
     }
 }
 
-/// The missing safeguards for which a person must act, each with its command. Unless this machine is the only one, a
-/// kit is saved on other machines, which its line names.
+/// Lists the missing safeguards that need a person's action, each with its command, or returns `None` if there are
+/// none. With several machines, the recovery kit's line shows its own step instead, because kits are saved on those
+/// machines.
 fn missing(all: &[Missing], is_alone: bool) -> Option<String> {
     let line = |missing: &Missing| {
         let step = match missing.safeguard {

@@ -30,12 +30,12 @@ pub enum Lifetime {
 }
 
 impl Lifetime {
-    /// That of a server which never outlives the command.
+    /// The lifetime of a server that never outlives the command.
     pub fn attached(args: &Args, output: Output) -> Self {
         if args.no_run || output.is_json() { Self::Setup } else { Self::Foreground }
     }
 
-    /// That of a cluster's first server.
+    /// The lifetime of a cluster's first server, which stays in the background after an interactive setup.
     pub fn of(args: &Args, output: Output) -> Self {
         match Self::attached(args, output) {
             Self::Foreground if args.is_guided(output) => Self::Background,
@@ -132,8 +132,8 @@ fn is_running(disk: &DataDir) -> bool {
     disk.lock(actors_client::state::NODE_LOCK.name).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
-/// Adds the way to start this user's server to the error of an outage, if `setup` has made one that is stopped. Nothing
-/// but `setup` starts a server without systemd, also after a reboot.
+/// Adds advice to run `setup` to the error of an outage, if this user's server is stopped. Only `setup` starts a server
+/// without systemd, also after a reboot.
 pub fn advise_start(error: CliError) -> CliError {
     if error.code != ErrorCode::Retry {
         return error;

@@ -96,7 +96,8 @@ fn holds_cluster(location: &str) -> CliError {
         .hint("To rebuild its lost server, give the recovery sheet with --root-key. For a new cluster, choose another storage.")
 }
 
-/// Chooses and creates the storage's own subdirectory.
+/// Creates the storage's subdirectory on `disk`, and records it in `state`. If the disk holds a cluster and this
+/// machine has none (`is_new`), it first offers a rebuild. A directory that an earlier run has chosen cannot change.
 async fn claim(args: &Args, state: &mut State, disk: &Path, is_new: bool, output: Output) -> Result<Chosen, Rejected> {
     let own = subdirectory(disk)?;
     if is_chosen(state) {
@@ -129,7 +130,7 @@ pub fn subdirectory(disk: &Path) -> Result<PathBuf, CliError> {
     Ok(disk.canonicalize().unwrap_or(disk).join(SUBDIRECTORY))
 }
 
-/// The same, which must be absent or empty.
+/// Returns the storage's subdirectory on a disk, and fails if it already has files.
 pub fn new_directory(disk: &Path) -> Result<PathBuf, CliError> {
     let own = subdirectory(disk)?;
     if own.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
@@ -193,7 +194,8 @@ pub fn location(storage: &Storage) -> String {
     format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix)
 }
 
-/// Chooses a bucket.
+/// Chooses a bucket, reads its credential, and checks whether it holds a cluster. A wrong address is asked for again
+/// only if it was typed. If nothing was typed, an access error is left to the later test of the storage.
 async fn bucket(
     args: &Args,
     state: &mut State,

@@ -31,7 +31,8 @@ pub fn settings(state: &State) -> String {
     lines
 }
 
-/// Adds the settings to the packaged configuration, unless somebody has edited it.
+/// Adds the TCP settings to the packaged configuration, and makes it listen on IPv6 too. A file counts as unedited, and
+/// is rewritten, only if it is the packaged text after at most the lines that setup writes.
 pub fn add_to_packaged(state: &State, path: &Path) -> Result<(), CliError> {
     let is_from_setup = |line: &str| line == HEADING.trim_end() || line.starts_with("tcp_");
     let for_both_families = PACKAGED.replace("\nlisten = \"0.0.0.0:", "\nlisten = \"[::]:");

@@ -75,8 +75,8 @@ pub async fn ask(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliE
 
 /// The absolute paths in an answer. A comma may also be part of a folder's name.
 fn folders(answer: &str) -> Result<Vec<String>, CliError> {
-    let is_one = expand_home(answer.into()).exists();
-    let typed: Vec<&str> = if is_one { vec![answer] } else { answer.split(',').map(str::trim).collect() };
+    let is_single_path = expand_home(answer.into()).exists();
+    let typed: Vec<&str> = if is_single_path { vec![answer] } else { answer.split(',').map(str::trim).collect() };
     let folder = |typed: &str| {
         let path: PathBuf = absolute(&expand_home(typed.into()))?.components().collect();
         path.read_dir().map_err(|error| CliError::file("read the folder", &path, &error))?;
@@ -161,7 +161,8 @@ pub async fn back_up(output: Output) -> Result<Exit, CliError> {
     Ok(outcome.into())
 }
 
-/// Starts the agent unless it runs: as a service, or else as a process that outlives this command.
+/// Starts the agent unless it runs: as a service, or else as a process that outlives this command. Returns that
+/// process, if it has started one.
 pub async fn start_agent(may_use_service: bool) -> Result<Option<Process>, CliError> {
     let data = data_dir()?;
     let real = client_env(&data).await?;

@@ -44,7 +44,8 @@ pub struct WebArgs {
     web_port: Option<u16>,
 }
 
-/// Whether the fleet page among these people could order backups, if there is one.
+/// Whether the lost server's fleet page could order backups, or `None` if it had no page. A page is a person named
+/// `web` or `web-*`, and the one that expires last counts.
 pub fn former_role<'a>(people: impl Iterator<Item = &'a Person>) -> Option<bool> {
     let pages = people.filter(|person| person.name == "web" || person.name.starts_with("web-"));
     pages.max_by_key(|page| page.expires).map(|page| page.role == Some(Role::Operator))
@@ -69,8 +70,8 @@ pub async fn ask(
     let present = Settings::load(&directory).ok();
     let can_ask = input::can_ask(output);
     let file = args.web_password_file.as_deref();
-    let former = state.rebuild.as_ref().and_then(|rebuild| rebuild.page_may_order);
-    let may_order = match (args.web.as_deref(), former) {
+    let former_may_order = state.rebuild.as_ref().and_then(|rebuild| rebuild.page_may_order);
+    let may_order = match (args.web.as_deref(), former_may_order) {
         (Some("none"), _) => return Ok(None),
         (Some(role), _) => role != "viewer",
         (None, Some(may_order)) if file.is_some() => may_order,

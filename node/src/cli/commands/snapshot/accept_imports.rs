@@ -31,8 +31,8 @@ impl AcceptArgs {
                 .hint(format!("Change the policy first, with {}.", command!("nuthatch policy set"))));
         }
         let current = session.operator.review_snapshots(client, Some(overrides.clone())).await?;
-        let waiting = current.snapshots.items.iter().filter(|it| Reason::Imported.keeps(it));
-        let leases: Vec<_> = waiting.map(|it| it.record.commit.lease).collect();
+        let waiting = current.snapshots.items.iter().filter(|snapshot| Reason::Imported.keeps(snapshot));
+        let leases: Vec<_> = waiting.map(|snapshot| snapshot.record.commit.lease).collect();
         let imports = human::counted(leases.len() as u64, "imported snapshot");
         let command = command!("nuthatch snapshot retention {} --accept-imports", client.short());
         let Some(through) = leases.into_iter().max() else {

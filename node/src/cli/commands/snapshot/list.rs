@@ -216,7 +216,7 @@ fn table(listed: &[ListedSnapshot]) -> String {
     human::columns(&rows, &[2 + shift, 3 + shift, 4 + shift])
 }
 
-/// Only imports bring the snapshots of other hosts to a client.
+/// Whether the table needs a column for the host. Only imports bring the snapshots of other hosts to a client.
 fn has_other_hosts(listed: &[ListedSnapshot]) -> bool {
     let hosts: BTreeSet<String> = listed.iter().filter_map(host).collect();
     hosts.len() > 1 && listed.iter().any(|snapshot| snapshot.record.imported().is_some())
@@ -237,6 +237,7 @@ fn own_text(listed: &[ListedSnapshot]) -> String {
     }
     let mut rows = vec![["ID", "TIME", "PATHS"].map(String::from).to_vec()];
     for mut cells in listed.iter().map(row) {
+        // Keep the id, the time and the paths.
         cells.drain(2..cells.len() - 1);
         rows.push(cells);
     }

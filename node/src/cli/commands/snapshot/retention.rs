@@ -212,7 +212,7 @@ fn tables(review: &SnapshotReview, names: &JobNames) -> String {
     text
 }
 
-/// The series with the newest snapshot comes last.
+/// Groups the snapshots by storage and series. The series with the newest snapshot comes last.
 fn group_by_series(review: &SnapshotReview) -> Vec<Vec<&ReviewedSnapshot>> {
     let mut by_series: BTreeMap<_, Vec<&ReviewedSnapshot>> = BTreeMap::new();
     for snapshot in &review.snapshots.items {

@@ -29,7 +29,8 @@ pub async fn client(session: &OperatorSession, named: Option<&str>, data: &DataA
     Ok(client_status(session, named, data).await?.enrollment)
 }
 
-/// The same client, with its health.
+/// The status of the named client, or else of the one on this machine. If this machine has no client, the cluster's
+/// only client is taken.
 pub async fn client_status(
     session: &OperatorSession,
     named: Option<&str>,

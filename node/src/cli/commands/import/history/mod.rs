@@ -144,7 +144,8 @@ struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// Returns each snapshot with its result, and the reason if the import stopped early.
+    /// Imports the pending snapshots, oldest first. Returns each selected snapshot with its result, and the reason if
+    /// the import stopped early.
     async fn import_all(&mut self) -> Result<(Vec<Item>, Option<CliError>), CliError> {
         let cancel = self.cancel.clone();
         let _lock = if self.args.dry_run { None } else { Some(self.lock()?) };
@@ -154,7 +155,7 @@ impl Driver<'_> {
         }
         let pending: Vec<&mut Item> = items.iter_mut().filter(|item| matches!(item.state, State::Pending)).collect();
         let count = pending.len();
-        let mut failures = 0;
+        let mut failures_in_a_row = 0;
         let mut stop = None;
         for (index, item) in pending.into_iter().enumerate() {
             let waited = cancel.run_until_cancelled(Box::pin(self.wait_for_daily_limit(count - index))).await;
@@ -169,16 +170,16 @@ impl Driver<'_> {
                     self.output.status(&format!("imported as {}", outcome.snapshot.short()));
                     finish(&outcome.problems, "could not be imported completely", self.output);
                     item.state = State::Imported(Box::new(outcome));
-                    failures = 0;
+                    failures_in_a_row = 0;
                 }
                 Err(_) if cancel.is_cancelled() => stop = Some(interrupted()),
                 // Only these can be due to one snapshot. Any other error would recur with the next.
                 Err(error) if matches!(error.code, ErrorCode::Invalid | ErrorCode::Corrupt | ErrorCode::NotFound) => {
                     self.output.status(&format!("failed: {error}"));
                     item.state = State::Failed(error);
-                    failures += 1;
-                    if failures == FAILURES_IN_A_ROW_MAX && index + 1 < count && !self.args.keep_going {
-                        let message = format!("the import stopped after {failures} failures in a row");
+                    failures_in_a_row += 1;
+                    if failures_in_a_row == FAILURES_IN_A_ROW_MAX && index + 1 < count && !self.args.keep_going {
+                        let message = format!("the import stopped after {failures_in_a_row} failures in a row");
                         stop = Some(CliError::invalid(message).hint("Use --keep-going to try the others."));
                     }
                 }
@@ -191,7 +192,7 @@ impl Driver<'_> {
         Ok((items, stop))
     }
 
-    /// Two imports at once would both find the same snapshots missing, and store each twice.
+    /// Takes the import lock. Two imports at once would both find the same snapshots missing, and store each twice.
     fn lock(&self) -> Result<Box<dyn Guard>, CliError> {
         self.env.disk.lock(actors_client::state::IMPORT_LOCK.name).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => CliError::busy("another import is running on this machine")

@@ -118,7 +118,8 @@ fn find(listed: &[OldSnapshot], name: &str) -> Result<String, CliError> {
     }
 }
 
-/// Finds the state of each snapshot. Forgotten imports are repeated only if the user named them.
+/// Finds the state of each snapshot. Existing imports are matched by origin, and forgotten ones by their original time.
+/// Forgotten imports are repeated only if the user named them.
 pub fn compare(program: &str, selected: Vec<OldSnapshot>, mut earlier: EarlierImports, are_named: bool) -> Vec<Item> {
     let item = |snapshot: OldSnapshot| {
         let state = match earlier.by_origin.get(&snapshot.origin(program)) {
@@ -135,7 +136,8 @@ pub fn compare(program: &str, selected: Vec<OldSnapshot>, mut earlier: EarlierIm
     selected.into_iter().map(item).collect()
 }
 
-/// The time until which a client that committed snapshots at these times has to pause its import, if it has to.
+/// The time until which an import must pause to leave `BACKUPS_RESERVED` of the daily limit to backups, or `None` if it
+/// can go on. `committed` has the commit times of the client's snapshots.
 pub fn blocked_until(mut committed: Vec<UnixMillis>, now: UnixMillis) -> Option<UnixMillis> {
     committed.sort_unstable();
     let oldest_that_counts = committed.iter().nth_back(limits::SNAPSHOTS_A_DAY_MAX - BACKUPS_RESERVED - 1)?;

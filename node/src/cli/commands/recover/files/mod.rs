@@ -1,4 +1,6 @@
 //! The restore of a recovered client's files from the layers of its last state, with urgent paths first.
+//!
+//! A layer is a snapshot with the paths that are restored from it. The urgent paths are those of `--first`.
 
 mod fill;
 mod supersede;
@@ -113,7 +115,8 @@ impl<'a> Files<'a> {
         Ok(files)
     }
 
-    /// Chooses the overwrite policies of this run, and records that it may write to the destination.
+    /// Chooses the overwrite policies of this run, and records that it may write to the destination. If an earlier run
+    /// has begun there, the policies continue from that run's start time.
     async fn begin_or_continue(&mut self) -> Result<(), CliError> {
         let asked = self.options.overwrite;
         let now = self.env.clock.now();
@@ -143,6 +146,7 @@ impl<'a> Files<'a> {
         self.client
     }
 
+    /// Adds a job, unless its drive cannot be opened. That gives a warning, and leaves the recovery incomplete.
     async fn add_job(&mut self, job: Job) {
         if let Some(drive) = job.route.start.clone() {
             let warning = cautions::missing_drive(&job.layer.record, &drive);
@@ -155,6 +159,8 @@ impl<'a> Files<'a> {
         self.jobs.push(Arc::new(job));
     }
 
+    /// The request that restores a job's `paths`, or its whole region if there are none. `paths` are relative to the
+    /// route's start, whereas `except` has absolute paths of the snapshot.
     fn request(&self, job: &Job, paths: Vec<PathBuf>, except: &[PathBuf]) -> RestoreRequest {
         let selection = Selection {
             paths,
@@ -188,7 +194,8 @@ impl<'a> Files<'a> {
         Ok(())
     }
 
-    /// Makes every job keep the numbers of owners if one of them restores the list of accounts.
+    /// Makes all jobs restore owners by numeric id if one of them restores the account list, which a dry run
+    /// determines.
     async fn agree_on_owners(&mut self) -> Result<(), CliError> {
         let accounts = Path::new(repo::ACCOUNTS);
         let Some(job) = self.jobs.iter().find(|job| job.layer.region.contains(accounts)) else { return Ok(()) };
@@ -214,16 +221,16 @@ impl<'a> Files<'a> {
             if restored_first.iter().any(|done| path.starts_with(done)) {
                 continue;
             }
-            let unit = self.with_journals(path).await?;
+            let path_and_journals = self.with_journals(path).await?;
             if self.resume.is_ready(path) && self.exists(path).await {
                 self.output.note(&format!("{} was restored by an earlier run.", safe_path(&self.destination.of(path))));
-                restored_first.extend(unit);
+                restored_first.extend(path_and_journals);
                 continue;
             }
             let mut is_found = false;
             let mut problems = 0;
             for job in self.jobs.clone() {
-                if let Some(outcome) = self.restore_paths(&job, &unit, &restored_first).await? {
+                if let Some(outcome) = self.restore_paths(&job, &path_and_journals, &restored_first).await? {
                     is_found |= !outcome.is_empty() || outcome.directories > 0;
                     problems += outcome.problems.count;
                 }
@@ -237,7 +244,7 @@ impl<'a> Files<'a> {
                     self.resume.save(self.env).await;
                 }
                 self.output.note(&format!("{} is restored and ready to use.", safe_path(&self.destination.of(path))));
-                restored_first.extend(unit);
+                restored_first.extend(path_and_journals);
             } else {
                 tracing::warn!("{} is in none of the newest snapshots", safe_path(path));
             }
@@ -259,7 +266,7 @@ impl<'a> Files<'a> {
         Ok(unit)
     }
 
-    /// Whether a job's snapshot has a path.
+    /// Whether a job's snapshot has a path. If damage hides the answer, a path that overlaps the job's region counts.
     async fn has(&mut self, job: &Job, path: &Path) -> Result<bool, CliError> {
         match self.client.ls(&job.layer.record, path.into(), false, &mut |_, _| false).await {
             Ok(()) => Ok(true),
@@ -277,7 +284,7 @@ impl<'a> Files<'a> {
         run_blocking(&*self.env.blocking, move || files.stat(&restored).is_ok()).await
     }
 
-    /// Restores a job's part of some paths, if its snapshot has any of them.
+    /// Restores a job's part of some paths. Returns `None` if its snapshot has none of them.
     async fn restore_paths(
         &mut self,
         job: &Job,
@@ -361,6 +368,8 @@ impl<'a> Files<'a> {
         RestoredSnapshot { snapshot: record.id.to_string(), outcome: summary::json(outcome, seconds) }
     }
 
+    /// Runs one restore with progress. Damage and an unusable drive become file errors, so that the other jobs still
+    /// run.
     async fn restore(&mut self, request: RestoreRequest) -> Result<Done, CliError> {
         let clock = &self.env.clock;
         let progress = Arc::new(Progress::default());
@@ -378,7 +387,7 @@ impl<'a> Files<'a> {
                 outcome.problems.add(&drive, error.full_message());
                 outcome
             }
-            // Nor must a snapshot whose first directories are damaged.
+            // A snapshot whose first directories are damaged must not stop the other jobs either.
             (Err(error), _) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
                 let mut outcome = RestoreOutcome { has_damage: true, ..RestoreOutcome::default() };
                 outcome.problems.add(&target, error.full_message());

@@ -88,8 +88,8 @@ impl Plan {
         Ok(left_out)
     }
 
-    /// Assigns the paths again, because another job may back up the same ones. Only its newest snapshot may supply
-    /// them: an older one may be from before a disk got its own job.
+    /// Assigns the paths again without the jobs that are left out, because another job may back up the same paths. Only
+    /// that job's newest snapshot may supply them: an older one may be from before a disk got its own job.
     async fn assign_without(
         &mut self,
         client: &mut Client,
@@ -101,8 +101,8 @@ impl Plan {
             all.filter(|(record, _)| self.choice.leaves_out(record).is_none()).unzip();
         let mut layers = self.assign(client, &records, &snapshots, newest).await?;
 
-        let current = newest_of_each_job(records.iter().rev());
-        for layer in layers.iter_mut().filter(|layer| !current.contains(&&layer.record)) {
+        let newest_of_jobs = newest_of_each_job(records.iter().rev());
+        for layer in layers.iter_mut().filter(|layer| !newest_of_jobs.contains(&&layer.record)) {
             for other in left_out {
                 layer.region = Arc::new(layer.region.minus(&other.region));
             }

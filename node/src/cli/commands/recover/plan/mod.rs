@@ -1,4 +1,7 @@
 //! Chooses the snapshots from which `recover --to` restores a machine's last state, and describes that choice.
+//!
+//! The last state has each path from the newest snapshot that covered it. Each of those snapshots, with the region of
+//! paths that it supplies, is a layer.
 
 mod left_out;
 
@@ -148,12 +151,12 @@ impl Plan {
         let view = view_of(client, &damaged.record).await?;
         let lost = view.unreadable_paths(&self.snapshots[index], &damaged.region).await?;
 
-        // The files were restored after an attack, so the snapshots from its time have the wrong ones.
-        let is_restored = !damaged.record.findings().looks_attacked;
+        // If the damaged snapshot shows no attack, older ones from the time of an attack have the wrong files.
+        let skips_attacked = !damaged.record.findings().looks_attacked;
         let mut older = Vec::new();
         let mut snapshots = Vec::new();
         for (record, snapshot) in self.records.iter().zip(&self.snapshots).skip(index + 1) {
-            if is_restored && record.looks_attacked() {
+            if skips_attacked && record.looks_attacked() {
                 continue;
             }
             older.push(record.clone());
@@ -207,16 +210,17 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns the snapshots whose manifests can be read, as records and as contents.
+    /// Returns the snapshots whose manifests can be read, as records and as contents. An unreadable snapshot gets a
+    /// warning only if it is the newest of its series, and an outage fails the plan.
     fn keep_readable(
         &mut self,
         all: &[SnapshotRecord],
         shown: Vec<Result<Snapshot, RepoError>>,
     ) -> Result<(Vec<SnapshotRecord>, Vec<Snapshot>), CliError> {
         let mut readable = Vec::new();
-        let mut series = BTreeSet::new();
+        let mut seen_series = BTreeSet::new();
         for (record, snapshot) in all.iter().zip(shown) {
-            let is_newest = series.insert(record.commit.series);
+            let is_newest = seen_series.insert(record.commit.series);
             match snapshot {
                 Ok(snapshot) => readable.push((record.clone(), snapshot)),
                 Err(error) if is_newest || is_outage(record, &all[0], &error) => self.skip(record, &all[0], error)?,
@@ -226,7 +230,8 @@ impl Plan {
         Ok(readable.into_iter().unzip())
     }
 
-    /// Goes on without a snapshot, unless a second attempt is likely to read it.
+    /// Records a warning about an unreadable snapshot. Fails instead during an outage, because a second attempt is
+    /// likely to read it. `newest` identifies the current storage.
     fn skip(&mut self, record: &SnapshotRecord, newest: &SnapshotRecord, error: RepoError) -> Result<(), CliError> {
         if is_outage(record, newest, &error) {
             let hint = "This machine has taken over the client, but no file was restored. Run this again to continue.";
@@ -241,15 +246,18 @@ impl Plan {
         Ok(())
     }
 
-    /// Names the series that supply nothing. However many there are, that includes the newest of each named job.
+    /// Adds a note for each series that supplies no path, up to `LISTED_MAX`. The newest snapshot of a named job gets
+    /// its note beyond that limit too. If it is a stream whose name a newer snapshot has taken, its job counts as left
+    /// out.
     fn note_unused(&mut self, left_out: &[Layer]) {
-        let mut series: BTreeSet<_> = self.layers.iter().chain(left_out).map(|it| it.record.commit.series).collect();
-        let mut jobs = BTreeSet::new();
-        let mut count = 0;
+        let mut seen_series: BTreeSet<_> =
+            self.layers.iter().chain(left_out).map(|layer| layer.record.commit.series).collect();
+        let mut seen_jobs = BTreeSet::new();
+        let mut noted_count = 0;
         for (record, snapshot) in self.records.iter().zip(&self.snapshots) {
             let job = job_of(snapshot).filter(|job| !job.is_main());
-            let is_newest_of_job = job.is_some() && jobs.insert(job.clone());
-            if !series.insert(record.commit.series) {
+            let is_newest_of_job = job.is_some() && seen_jobs.insert(job.clone());
+            if !seen_series.insert(record.commit.series) {
                 continue;
             }
 
@@ -258,9 +266,9 @@ impl Plan {
             if let Some(job) = job.as_ref().filter(|_| is_wanted_stream) {
                 self.notes.push(cautions::same_stream(record, job, &paths));
                 self.jobs_left_out.insert(job.to_string());
-            } else if is_newest_of_job || count < LISTED_MAX {
+            } else if is_newest_of_job || noted_count < LISTED_MAX {
                 self.notes.push(cautions::unused(record, job, &paths));
-                count += 1;
+                noted_count += 1;
             }
         }
     }
@@ -330,7 +338,8 @@ async fn read_all(client: &mut Client, all: &[SnapshotRecord]) -> Vec<Result<Sna
     shown
 }
 
-/// Runs a search. Returns its layers, and the snapshots that it could not read. It stops at an outage.
+/// Reads the snapshots that `state` asks for. Returns the layers, and the errors with their indexes in `records`. An
+/// outage ends the search, and is then the last error.
 async fn search(
     client: &mut Client,
     mut state: LastState<'_>,
@@ -350,9 +359,9 @@ async fn search(
             added
         };
         if let Err(error) = Box::pin(added).await {
-            let is_final = is_outage(record, &records[0], &error);
+            let is_storage_down = is_outage(record, &records[0], &error);
             failures.push((index, error));
-            if is_final {
+            if is_storage_down {
                 break;
             }
         }

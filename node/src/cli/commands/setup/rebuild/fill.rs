@@ -66,7 +66,8 @@ impl Fill<'_> {
         Ok(unreadable)
     }
 
-    /// Copies one object. One bad sector must not prevent the rebuild, so damage is only described.
+    /// Copies one object. Returns a description if it is damaged or unreadable, because one bad sector must not prevent
+    /// the rebuild. Fails if the copy as a whole can no longer be read.
     async fn copy(&self, path: &str) -> Result<Option<String>, CliError> {
         let body = match self.with_retries(|| self.from.get(path, limits::OBJECT_BYTES_MAX)).await {
             Ok(body) => body,

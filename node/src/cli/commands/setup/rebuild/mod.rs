@@ -76,6 +76,7 @@ pub fn is_wanted(args: &Args, earlier: Option<&State>) -> Result<bool, CliError>
 
 /// Rebuilds the cluster. `found` is the location that the questions for a new cluster have come across.
 pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output) -> Result<Exit, CliError> {
+    // There is no plan if an earlier run has rebuilt the cluster, and only the last steps remain.
     let (mut state, plan) = match earlier_rebuild(home)? {
         Some(state) if state.stage > Stage::Begun => {
             check_same_cluster(args, home, output).await?;
@@ -191,6 +192,7 @@ async fn check_same_cluster(args: &Args, home: &Path, output: Output) -> Result<
         return Ok(());
     }
     let given = plan::encrypted_key(args, &home, output).await?.trust(Vec::new())?;
+    // For another root key, `check_vacant` supplies the error that the directory already has a cluster.
     if given.root == home.admin()?.1.trust()?.root { Ok(()) } else { Ok(home.check_vacant()?) }
 }
 
@@ -322,7 +324,7 @@ async fn request_reading(session: &OperatorSession, state: &State) -> Result<(),
     Ok(())
 }
 
-/// Returns whether every mounted disk works.
+/// Reattaches the cluster's disk copies to the new server. Returns whether every mounted disk works.
 async fn serve_disks(session: &OperatorSession, home: &Path, state: &State, output: Output) -> Result<bool, CliError> {
     let server = NewServer { home, address: &state.address, is_service: state.is_service };
     let given = state.rebuild.as_ref().and_then(|rebuild| Path::new(&rebuild.source).parent());

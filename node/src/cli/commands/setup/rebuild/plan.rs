@@ -110,13 +110,13 @@ impl Plan {
 
     /// The state of a server that takes the old address and ports, if it can.
     async fn begin(&mut self, args: &Args, home: &Path, repository: String, output: Output) -> Result<State, CliError> {
-        let old = self.old_addresses();
-        let own = old.iter().find(|address| is_this_machine(address));
-        let address = match own.and_then(|address| split(address)) {
+        let old_addresses = self.old_addresses();
+        let own_address = old_addresses.iter().find(|address| is_this_machine(address));
+        let address = match own_address.and_then(|address| split(address)) {
             Some((host, _)) if args.address.is_none() => host.to_owned(),
             _ => answers::address(args, answers::local_address(), output).await?,
         };
-        let port = own.or(old.first()).and_then(|address| split(address)).map(|(_, port)| port);
+        let port = own_address.or(old_addresses.first()).and_then(|address| split(address)).map(|(_, port)| port);
         let mut state = answers::new_state(args, home, address, port).await?;
         state.repository = repository;
         state.choices.name.clone_from(&self.remains.keyset.1.name);
@@ -127,19 +127,20 @@ impl Plan {
         Ok(state)
     }
 
-    /// Records the primary in `state`, and returns whether it is a new one.
+    /// Records the primary in `state`, and returns whether it is a new one. The source is used again if it is the old
+    /// primary, it can be served as it is, and the flags name no other storage.
     async fn choose_primary(&mut self, args: &Args, state: &mut State, output: Output) -> Result<bool, CliError> {
-        let old = self.remains.lost_storage()?.primary();
-        let port = match split(&old.storage.endpoint) {
-            Some((_, old_port)) if is_built_in(&old.storage) => old_port,
+        let old_primary = self.remains.lost_storage()?.primary();
+        let port = match split(&old_primary.storage.endpoint) {
+            Some((_, old_port)) if is_built_in(&old_primary.storage) => old_port,
             _ => STORAGE_PORT,
         };
         // A disk that the cluster no longer lists is still a copy.
-        let is_former_copy = self.source.copy_mount_point().is_some() && !old.settings.is_removable;
-        let is_primary = self.remains.promoted.is_none() && !is_former_copy;
+        let is_former_copy = self.source.copy_mount_point().is_some() && !old_primary.settings.is_removable;
+        let is_source_primary = self.remains.promoted.is_none() && !is_former_copy;
 
         let given = new_primary_address(args);
-        if given.is_none() && is_primary {
+        if given.is_none() && is_source_primary {
             if self.source.is_bucket {
                 state.bucket = Some(storage::location(&self.source.storage));
                 return Ok(false);
@@ -216,7 +217,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Continues with the primary of an interrupted run.
+    /// Continues with the primary of an interrupted run, and fails if the flags name another. The source may change
+    /// until the orchestrator is adopted.
     fn resume(&mut self, args: &Args, mut state: State) -> Result<State, CliError> {
         if let Some(directory) = state.directory.as_ref().filter(|directory| !directory.is_dir()) {
             return Err(CliError::not_found(format!("this rebuild stores in {}, which is gone", directory.display()))
@@ -276,7 +278,7 @@ impl Plan {
     }
 }
 
-/// The storage's address names a new primary only if --from names the source.
+/// The address of the new primary. Without `--from` there is none, because the storage argument then names the source.
 fn new_primary_address(args: &Args) -> Option<String> {
     if args.rebuild.from.is_some() { args.storage_address() } else { None }
 }
@@ -371,6 +373,7 @@ fn new_bucket(args: &Args, address: &str) -> Result<(Storage, Keys), CliError> {
     Ok((bucket, Keys::read(&args.options, &args.provision)?))
 }
 
+/// Fails if the disk of `directory` has less than `bytes` free. If the free space is unknown, the check passes.
 fn check_space(directory: &Path, bytes: u64) -> Result<(), CliError> {
     let Some(space) = directory.ancestors().find_map(|path| os::space(path).ok()) else { return Ok(()) };
     if space.free >= bytes {

@@ -87,11 +87,12 @@ impl Source {
         }))
     }
 
-    /// The cluster in or below a directory.
+    /// Opens the cluster in or below a directory. Returns `None` if the repository there has no ledger backup.
     pub async fn in_directory(path: &Path) -> Result<Option<Self>, CliError> {
         let path = recognise(path).unwrap_or_else(|| path.into());
         let mut storage = directory_storage(&path, STORAGE).map_err(CliError::not_found)?;
         let repository = PathBuf::from(&storage.bucket);
+        // `directory` is set only if the repository lies in a built-in storage that still has its credential.
         let directory = repository.ancestors().nth(repository_path().components().count());
         let directory = directory.filter(|directory| {
             repository.ends_with(repository_path()) && Access::of(directory).credentials_file().exists()

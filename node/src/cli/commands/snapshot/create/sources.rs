@@ -159,6 +159,7 @@ fn find_sources(args: &SourceArgs) -> Result<Vec<Source>, CliError> {
     })
 }
 
+/// Whether a path is a block device. A symbolic link to one counts only in the root-controlled part of `/dev`.
 fn names_block_device(path: &Path) -> bool {
     let may_follow = is_device_name(&from_host(path)) || !path.is_symlink();
     may_follow && path.metadata().is_ok_and(|metadata| is_block_device(&metadata))
@@ -204,7 +205,8 @@ struct Source {
 }
 
 impl Source {
-    /// A symbolic link is backed up as a link, unless it is written with a trailing slash.
+    /// Looks up a path of the command line. A symbolic link is backed up as a link, unless it is written with a
+    /// trailing slash.
     fn find(given: &Path, reads_devices: bool) -> Result<Self, CliError> {
         if given.as_os_str().is_empty() {
             return Err(
@@ -277,17 +279,21 @@ fn naming_stalls<T>(paths: &[PathBuf], lookup: impl Fn(&Path) -> Result<T, CliEr
     std::thread::scope(|scope| {
         // Without the thread only the message is lost.
         let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
-            let mut before = 0;
-            let mut named = None;
+            let mut previous_index = 0;
+            let mut reported_index = None;
             while ended.recv_timeout(STALL_AFTER) == Err(RecvTimeoutError::Timeout) {
-                let now = current.load(Ordering::Relaxed);
-                if let Some(path) = paths.get(now).filter(|_| now == before && named != Some(now)) {
+                let current_index = current.load(Ordering::Relaxed);
+                if let Some(path) = paths
+                    .get(current_index)
+                    .filter(|_| current_index == previous_index && reported_index != Some(current_index))
+                {
                     say(&format!("{} does not respond, and the backup is waiting for it.", safe_path(path)));
-                    named = Some(now);
+                    reported_index = Some(current_index);
                 }
-                before = now;
+                previous_index = current_index;
             }
         });
+        // Dropping the sender at the end of this scope stops the thread.
         let _running = running;
         let numbered = paths.iter().enumerate().inspect(|(index, _)| current.store(*index, Ordering::Relaxed));
         numbered.map(|(_, path)| lookup(path)).collect()

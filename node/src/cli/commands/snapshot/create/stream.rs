@@ -1,7 +1,7 @@
 //! Standard input, and the output of a command, as the content of a file.
 //!
-//! Invariant: a stream ends well only if whoever writes it says so: a command by its
-//! exit code. Of standard input nobody can tell more than that it was closed.
+//! Invariant: a command's output counts as complete only if the command exits with 0. Standard input has no such
+//! signal, so it counts as complete when it is closed.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -21,7 +21,7 @@ const MODE: u32 = 0o600;
 
 /// The source of a stream.
 trait Origin: Send {
-    /// Reads on; 0 once it has ended well.
+    /// Reads the next bytes. Returns 0 only if the stream has ended successfully.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
 }
 

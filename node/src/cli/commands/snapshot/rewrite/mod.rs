@@ -95,6 +95,8 @@ fn paths_to_remove(args: &Args) -> Result<Vec<PathBuf>, CliError> {
     Ok(all)
 }
 
+/// Checks the replacements with a recovery kit if one is given, and otherwise works as this machine's client. `admin`
+/// is set only if the originals are to be forgotten.
 async fn with_reader(
     args: &Args,
     paths: &[PathBuf],
@@ -128,6 +130,7 @@ async fn check_with_kit(
     Ok(outcome.show(output))
 }
 
+/// Checks, previews or makes the replacements with this machine's keys. With `admin`, it then forgets the originals.
 async fn on_machine(
     session: &mut ClientSession,
     args: &Args,
@@ -137,6 +140,7 @@ async fn on_machine(
 ) -> Result<Exit, CliError> {
     let client = &mut session.client;
     if let Some(admin) = admin {
+        // The result is not needed: a key that the cluster refuses must fail the command before it adds anything.
         admin.operator.review_snapshots(client.enrollment().client, None).await?;
     }
     let plan = client.plan_rewrite(paths).await?;

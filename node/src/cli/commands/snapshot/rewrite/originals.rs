@@ -37,7 +37,7 @@ struct Steps {
 }
 
 impl Steps {
-    /// None if nothing can be forgotten.
+    /// Plans the steps for the client of the last original that can be forgotten. Returns `None` if there is none.
     fn of(plan: &RewritePlan, expired: &[SnapshotRecord]) -> Option<Self> {
         let mut originals = plan.forgettable();
         let client = originals.last()?.client;
@@ -160,6 +160,8 @@ enum Acceptance {
     NeedsPreview,
 }
 
+/// Decides whether retention can apply to the replacements without an admin's preview. They count as imports, and an
+/// acceptance covers all imports up to a lease, so no unrelated import may lie before the last replacement.
 fn acceptance(review: &SnapshotReview, originals: &[SnapshotId], replacements: &BTreeSet<SnapshotId>) -> Acceptance {
     // These reasons come from measurements, which imports do not get.
     let measured = [Reason::AtRisk, Reason::BeforeExclusion, Reason::HasMissingSource];
@@ -167,12 +169,12 @@ fn acceptance(review: &SnapshotReview, originals: &[SnapshotId], replacements: &
     let loses_protection = originals.any(|original| measured.iter().any(|reason| reason.keeps(original)));
 
     let waiting = review.snapshots.items.iter().filter(|it| Reason::Imported.keeps(it)).map(|it| &it.record);
-    let (own, others): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
+    let (waiting_replacements, other_imports): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
         waiting.partition(|record| replacements.contains(&record.id));
-    match own.iter().map(|record| record.commit.lease).max() {
+    match waiting_replacements.iter().map(|record| record.commit.lease).max() {
         None => Acceptance::Unneeded,
         Some(_) if loses_protection => Acceptance::NeedsPreview,
-        Some(through) if others.iter().any(|other| other.commit.lease < through) => Acceptance::NeedsPreview,
+        Some(through) if other_imports.iter().any(|other| other.commit.lease < through) => Acceptance::NeedsPreview,
         Some(through) => Acceptance::Through(through),
     }
 }

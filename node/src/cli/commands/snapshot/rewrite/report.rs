@@ -64,7 +64,7 @@ pub struct Outcome {
     pub expired: Vec<SnapshotRecord>,
 }
 
-/// Whether a snapshot may have any path, because it cannot be read.
+/// Whether a snapshot is too damaged to tell which of the paths it has.
 pub fn has_unreadable(plan: &RewritePlan) -> bool {
     plan.affected.iter().any(|it| it.state == RewriteState::Refused(Refusal::Damaged) && it.files == 0)
 }
@@ -169,7 +169,7 @@ impl Outcome {
         text
     }
 
-    /// One for each reason why snapshots keep the paths, with the next step.
+    /// One warning for each reason why snapshots cannot be rewritten, with the next step.
     fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for refusal in REFUSALS {
@@ -225,6 +225,8 @@ impl Outcome {
         warnings
     }
 
+    /// The commands that an admin must still run: all steps if the originals were not forgotten, or else at most the
+    /// acceptance of the replacements. A preview has none.
     fn commands(&self) -> Vec<String> {
         match (&self.stage, &self.forgotten) {
             (Stage::Preview { .. }, _) => Vec::new(),
