@@ -59,7 +59,8 @@ impl Terms {
         }
     }
 
-    /// The time from which backups are late.
+    /// The time from which backups are late, counted from the last complete backup or else from the first policy.
+    /// Returns `None` if the machine has neither, or if it is never late.
     pub fn late_from(&self, last_complete: Option<UnixMillis>) -> Option<UnixMillis> {
         Some(last_complete.or(self.since)?.plus_secs(self.late_after?.as_secs()))
     }
@@ -171,7 +172,8 @@ pub fn is_paused(until: UnixMillis, now: UnixMillis) -> bool {
     now < until && until <= now.plus_secs(limits::LOCAL_PAUSE_SECS_MAX + 3600)
 }
 
-/// Whether a user who was last notified at that time may be notified again.
+/// Whether a user who was last notified at `last` may be notified again. A time in the future comes from a wrong clock,
+/// and does not delay the notification.
 pub fn may_notify(last: Option<UnixMillis>, now: UnixMillis) -> bool {
     last.is_none_or(|last| now < last || last.plus_secs(NOTIFY_INTERVAL_SECS) <= now)
 }

@@ -26,7 +26,7 @@ pub fn period_secs(status: &LockStatus) -> u64 {
     u64::from(status.period_days) * DAY_SECS
 }
 
-/// Whether the leader should renew the locks now.
+/// Whether the leader should renew the locks now: an object is not locked, or a third of the lock period has passed.
 pub fn is_due(status: &LockStatus, now: UnixMillis) -> bool {
     let period = period_secs(status);
     status.until < Some(now.plus_secs(period - period / PASSES_PER_PERIOD))

@@ -39,7 +39,8 @@ impl NextRun {
         runs.min_by_key(|run| (run.at.is_none(), run.waits == Some(Cause::WAITS_FOR_PATH), run.at))
     }
 
-    /// Applies the pause that is in force, which the agent may not have noticed yet, or its end.
+    /// Postpones the run to `until`, the end of a pause that the agent may not have noticed yet. Without a pause, a run
+    /// that is still reported as paused becomes due.
     pub fn with_pause(self, until: Option<UnixMillis>, now: UnixMillis) -> Self {
         match until {
             Some(until) => Self { at: self.at.map(|at| at.max(until)), ..self },

@@ -60,8 +60,8 @@ pub fn is_running(order: &Order, client: &ClientStatus, is_unanswered: bool, now
         return is_unanswered && order.task == Task::BackUp && has_started_since;
     }
     // A machine that was switched off cannot take its report back, and a backup can outlast its order.
-    let is_running = client.lease.is_some() || health.restoring().is_some();
-    reported.contains(&order.id) && (now < order.expires || is_running)
+    let is_busy = client.lease.is_some() || health.restoring().is_some();
+    reported.contains(&order.id) && (now < order.expires || is_busy)
 }
 
 /// The order that an entry of the audit trail holds.
@@ -116,17 +116,17 @@ pub fn to_send<'a>(
     member: &Member,
     now: UnixMillis,
 ) -> Vec<&'a KeptOrder> {
-    let mut to_report: Vec<_> =
+    let mut orders: Vec<_> =
         ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
     // An older client never answers an order that it cannot read, so those would crowd out the others.
-    to_report.retain(|kept| kept.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
-    to_report.sort_by_key(|kept| {
-        let is_open = ledger.answer(&enrollment.client, &kept.order.id).is_none();
-        (is_open, ledger.is_admin(&kept.record.head.author), kept.at)
+    orders.retain(|kept| kept.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
+    orders.sort_by_key(|kept| {
+        let is_unanswered = ledger.answer(&enrollment.client, &kept.order.id).is_none();
+        (is_unanswered, ledger.is_admin(&kept.record.head.author), kept.at)
     });
-    let mut to_report = to_report.split_off(to_report.len().saturating_sub(limits::ANSWERS_MAX));
-    to_report.sort_by_key(|kept| kept.at);
-    to_report
+    let mut orders = orders.split_off(orders.len().saturating_sub(limits::ANSWERS_MAX));
+    orders.sort_by_key(|kept| kept.at);
+    orders
 }
 
 /// Verifies that the client may run an order at its local time `now`. Returns the order and its author.

@@ -31,7 +31,8 @@ impl Notification {
 }
 
 impl Refusals {
-    /// Selects at most `most` alerts from all that are owed, and forgets those that no longer are.
+    /// Selects the next message: those of the `owed` alerts that were refused least often. It has at most `most` new
+    /// alerts, or `retried_max` refused ones. The refusals of alerts that are no longer owed are forgotten.
     pub fn next_message<'a>(&mut self, owed: impl Iterator<Item = &'a Alert>, most: usize) -> Vec<Alert> {
         let before = std::mem::take(&mut self.counts);
         let mut counted = Vec::new();
@@ -46,7 +47,8 @@ impl Refusals {
         counted.into_iter().filter(|(count, _)| *count == fewest).take(most).map(|(_, alert)| alert.clone()).collect()
     }
 
-    /// Records that the target has refused a message.
+    /// Records that the target has refused a message, and halves the size of retries. A refusal of a single alert
+    /// leaves that size alone while refusals of any alert are on record.
     pub fn note(&mut self, message: &[Alert]) {
         if message.len() > 1 || self.counts.is_empty() {
             self.retried_max = message.len().div_ceil(2);

@@ -24,7 +24,8 @@ pub fn is_failure(record: &RunRecord) -> bool {
     matches!(RunOutcome::of(&record.run), RunOutcome::Failed(_))
 }
 
-/// The record that stands for both runs, if `next` has ended as the job's `last` one did, and neither has a snapshot.
+/// Merges two consecutive runs of a job into one record that counts both. Returns `None` unless both have failed for
+/// the same cause, and neither has made a snapshot.
 pub fn repeated(last: &RunRecord, next: &RunRecord) -> Option<RunRecord> {
     let is_same_cause = next.run.failed.is_some() && last.run.failed == next.run.failed;
     let is_repeated = is_same_cause && last.lease.is_none() && next.lease.is_none();

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt::Write as _};
 
 use protocol::replicated::ShareRead;
 
-/// A text with what a terminal would act on written as `\n`, `\x1b` or `\u{202e}`.
+/// Escapes the characters that a terminal would act on, as `\n`, `\x1b` or `\u{202e}`.
 pub fn safe(text: &str) -> Cow<'_, str> {
     if !text.chars().any(acts) {
         return Cow::Borrowed(text);

@@ -117,7 +117,7 @@ pub trait TicketedStore: Send + Sync {
     /// One attempt to store `body` as the ticket says. The caller guarantees that
     /// the body has the ticket's hash; the length is checked here.
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError>;
-    /// The same, no faster than a throttle lets it.
+    /// Like `put`, but sends no faster than the throttle allows.
     async fn put_throttled(
         &self,
         ticket: &PutTicket,
@@ -162,22 +162,22 @@ pub trait ObjectStore: Send + Sync {
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes, StoreError>;
     /// One attempt to store an object that must not exist yet.
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StoreError>;
-    /// The same for a body whose SHA-256 the caller already has, so that it is not hashed again.
+    /// Like `put_new`, for a body whose SHA-256 the caller already has, so that it is not hashed again.
     async fn put_hashed(&self, path: &str, body: Bytes, _hash: &Sha256) -> Result<(), StoreError> {
         self.put_new(path, body).await
     }
     /// Names below `path`, relative to the prefix, with their lengths, in order.
     async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError>;
-    /// The same without holding the listing in memory. Names may come in any order, and more than once.
+    /// Like `list`, but need not hold the listing in memory. Names may come in any order, and more than once.
     async fn list_each(&self, path: &str, visit: &mut ListVisitor<'_>) -> Result<(), StoreError> {
         self.list(path).await?.iter().for_each(|(path, len)| visit(path, *len));
         Ok(())
     }
-    /// The same without objects that are listed in an archive class, unless an admin intends that.
+    /// Like `list`, but omits the objects that are listed in an archive class, unless an admin intends that class.
     async fn list_readable(&self, path: &str) -> Result<Vec<(String, u64)>, StoreError> {
         self.list(path).await
     }
-    /// The same of all names that begin with `start`, which may end in the middle of one.
+    /// Like `list`, for all names that begin with `start`, which may end in the middle of a name.
     async fn list_prefix(&self, start: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let (directory, _) = start.rsplit_once('/').unwrap_or_default();
         let mut listed = self.list(directory).await?;
@@ -196,7 +196,7 @@ pub trait ObjectStore: Send + Sync {
     async fn is_full(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
-    /// The same, with the storage's capacity and free space.
+    /// Whether the storage is full, with its capacity and free space if it reports them.
     async fn space(&self) -> Result<StoreSpace, StoreError> {
         Ok(StoreSpace { disk: None, is_full: self.is_full().await? })
     }
@@ -216,8 +216,8 @@ pub trait ObjectStore: Send + Sync {
 
 /// Connects to storages.
 pub trait Storages: Send + Sync {
-    /// The client's half.
+    /// Opens a storage for a client, which makes requests only with tickets.
     fn ticketed(&self, storage: &Storage) -> Result<Arc<dyn TicketedStore>, StoreError>;
-    /// The orchestrator's half.
+    /// Opens a storage for an orchestrator, which holds the credential.
     fn store(&self, storage: &Storage, credential: &StorageCredential) -> Result<Arc<dyn ObjectStore>, StoreError>;
 }

@@ -233,6 +233,8 @@ impl Listing {
 }
 
 impl Entry {
+    /// Applies a new rank to the connection. It is closed if its key is revoked or no longer known, and otherwise gets
+    /// the limits of that rank.
     fn take(&mut self, rank: Rank) {
         if rank == Rank::Refused {
             self.connection.close(CLOSE_DENIED, REVOKED);

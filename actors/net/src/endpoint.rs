@@ -276,7 +276,7 @@ impl Endpoint {
     }
 }
 
-/// The first of several attempts that succeeds; if none does, why each failed.
+/// Runs the attempts concurrently, and returns the first success. If all fail, the error joins their messages.
 pub async fn first_of<T, A>(attempts: impl IntoIterator<Item = A>) -> Result<T, Failure>
 where
     A: Future<Output = Result<T, Failure>>,
@@ -292,8 +292,8 @@ where
     // The combined failure is retryable if any of them is.
     let codes = || failures.iter().map(|failure| failure.code);
     let code = codes().find(|code| *code == Code::Retry).or(codes().next());
-    let said: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
-    Err(Failure::new(code.unwrap_or(Code::Invalid), said.join("; ")))
+    let messages: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
+    Err(Failure::new(code.unwrap_or(Code::Invalid), messages.join("; ")))
 }
 
 impl std::fmt::Debug for Endpoint {

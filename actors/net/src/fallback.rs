@@ -118,6 +118,8 @@ impl Endpoint {
         true
     }
 
+    /// Opens a tunnel, and makes the QUIC handshake through it. For an administrative command it fails if the
+    /// orchestrator has a separate address for those, because that address is reached only by UDP.
     async fn dial_tunnel(
         &self,
         dialer: &dyn TunnelDialer,

@@ -51,7 +51,7 @@ impl Identity {
         Self::from_seeds(Seeds { tls: admin_seed, sealing: [0; 32], voter: 0 })
     }
 
-    /// An identity whose keys are kept elsewhere: a client's stand in its own file.
+    /// The identity of a client, whose keys are stored in the client's own file and not in the identity file.
     pub fn of_client(tls_seed: [u8; 32], sealing_seed: [u8; 32]) -> Self {
         Self::from_seeds(Seeds { tls: tls_seed, sealing: sealing_seed, voter: 0 })
     }
@@ -103,7 +103,7 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// A voter id is never 0, so that 0 can stand for "none".
+/// Draws a random voter id. It is never 0, so that 0 can stand for "none".
 fn fresh_voter(rng: &dyn Rng) -> u64 {
     u64::from_le_bytes(rng.array()).max(1)
 }

@@ -30,7 +30,7 @@ async fn all_pages<F: Future<Output = Result<wire::SnapshotReview, Failure>>>(
     items_max: usize,
 ) -> Result<wire::SnapshotReview, Failure> {
     let mut review = page(None).await?;
-    let mut known: BTreeSet<SnapshotId> = review.snapshots.items.iter().map(|item| item.record.id).collect();
+    let mut seen_ids: BTreeSet<SnapshotId> = review.snapshots.items.iter().map(|item| item.record.id).collect();
     let mut after = review.snapshots.items.last().map(|last| last.record.id);
     let mut received = review.snapshots.items.len();
     while review.snapshots.more {
@@ -45,7 +45,7 @@ async fn all_pages<F: Future<Output = Result<wire::SnapshotReview, Failure>>>(
         after = next.items.last().map(|last| last.record.id);
         received += next.items.len();
         // The pages begin again if a prune has dropped the record after which they should continue.
-        review.snapshots.items.extend(next.items.into_iter().filter(|item| known.insert(item.record.id)));
+        review.snapshots.items.extend(next.items.into_iter().filter(|item| seen_ids.insert(item.record.id)));
     }
     Ok(review)
 }

@@ -44,7 +44,7 @@ pub fn read<T: DeserializeOwned>(disk: &dyn Disk, name: &'static str) -> Result<
     read_up_to(disk, name, VERSION, |_, body| codec::decode(name, body))
 }
 
-/// The same for a file that may have its `Previous` form.
+/// Reads a file that may still be in its `Previous` format, and converts that. Returns `None` if there is no file.
 pub fn read_next<T, Previous>(disk: &dyn Disk, name: &'static str) -> Result<Option<T>, Failure>
 where
     T: DeserializeOwned,
@@ -56,6 +56,8 @@ where
     })
 }
 
+/// Reads a file, verifies its checksum, and passes its version and body to `decode`. `known` is the newest version that
+/// the caller can decode. Returns `None` if there is no file.
 fn read_up_to<T>(
     disk: &dyn Disk,
     name: &'static str,

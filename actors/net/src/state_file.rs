@@ -168,6 +168,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
         self.read(&*env.disk)
     }
 
+    /// Warns once about a damaged or unreadable file, and returns the value that is declared to stand in for it.
     fn respond(&self, disk: &dyn Disk, failure: &Failure) -> Option<T> {
         if !self.has_warned.swap(true, Relaxed) {
             let fault = if is_damage(failure) { "damaged".into() } else { format!("unreadable ({})", failure.message) };

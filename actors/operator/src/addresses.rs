@@ -26,13 +26,13 @@ impl Operator {
     /// The orchestrators of a keyset, each with the addresses at which it is reached.
     pub(super) async fn located(&self, keyset: &Record) -> Result<Vec<Orchestrator>, Failure> {
         let subjects = keyset_of(keyset)?.orchestrators.iter().map(|node| Subject::Address(node.id())).collect();
-        let said = match self.records(subjects).await {
+        let address_records = match self.records(subjects).await {
             // An older orchestrator has no address records.
             Err(failure) if failure.code == Code::Invalid => Vec::new(),
-            said => said?,
+            address_records => address_records?,
         };
         let mut set = self.trust().records();
-        set.insert_all(said.into_iter().chain([keyset.clone()]));
+        set.insert_all(address_records.into_iter().chain([keyset.clone()]));
         self.link.learn(&set)?;
         let roster = self.link.roster();
         self.offline.write(|offline| offline.roster = roster.clone());
@@ -95,6 +95,8 @@ impl Operator {
         }
     }
 
+    /// Tells an orchestrator the address at which it was reached, and fetches the address record that it has signed
+    /// itself. Returns `None` if it has none.
     async fn address_record(&self, node: &Orchestrator) -> Result<Option<SignedRecord>, Failure> {
         // Orchestrators do not dial public addresses.
         if is_address(&node.address) {

@@ -55,11 +55,12 @@ impl Leaving<'_> {
 
     /// The effective records that this admin has signed.
     pub fn signed(&self) -> impl Iterator<Item = &Record> {
-        // A policy says nothing unless an index names it.
+        // Single policies are left out, because they have no effect unless an index names them.
         self.known.winners().filter(|record| self.is_theirs(record) && !matches!(record.subject(), Subject::Policy(_)))
     }
 
-    /// Excludes shared secrets, which their holders encrypt again.
+    /// Whether the leaving admin has signed this record. Shared secrets do not count, because their holders encrypt
+    /// them again.
     fn is_theirs(&self, record: &Record) -> bool {
         *record.author() == self.admin.key && !matches!(record.subject(), Subject::Secret(_))
     }
@@ -96,14 +97,16 @@ impl Leaving<'_> {
         // Re-sign before the keyset changes, so that there is no gap. If an attacker has used the highest version, the
         // copy takes effect after the removal.
         let next_version = |record: &Record| record.version().next(number).unwrap_or(record.version());
-        let again: Vec<&Record> = rest.winners().filter(|record| self.is_theirs(record)).collect();
-        for batch in batches(again.iter().filter_map(|record| operator.sign_again(record, next_version(record)))) {
+        let to_sign_again: Vec<&Record> = rest.winners().filter(|record| self.is_theirs(record)).collect();
+        for batch in
+            batches(to_sign_again.iter().filter_map(|record| operator.sign_again(record, next_version(record))))
+        {
             operator.submit_to_most(&self.roster, batch).await?;
         }
-        let signed_again = again.len();
-        // What others have signed meanwhile stays: a storage may have got another credential.
-        let others = operator.known_to_most(&self.roster, Vec::new()).await?;
-        rest.insert_all(others.into_iter().filter(|record| *record.author() != self.admin.key));
+        let signed_again = to_sign_again.len();
+        // Keep the records that others have signed meanwhile, because a storage may have a new credential.
+        let latest_records = operator.known_to_most(&self.roster, Vec::new()).await?;
+        rest.insert_all(latest_records.into_iter().filter(|record| *record.author() != self.admin.key));
 
         // Clients reject versions below one that they have seen, and the admin can sign until the removal. Versions
         // under the new keyset outrank all of those.
@@ -183,7 +186,8 @@ impl Operator {
         self.ask_most(roster, submit).await.map(drop)
     }
 
-    /// Calls all orchestrators. Fails unless a majority answers.
+    /// Calls all orchestrators, and returns the successful answers if they are a majority. Otherwise it calls all
+    /// again, and fails after `TIMEOUT`.
     async fn ask_most<'a, T, F>(
         &self,
         roster: &'a Roster,

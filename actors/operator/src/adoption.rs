@@ -31,8 +31,8 @@ pub struct Candidate {
     pub code: AdoptionCode,
 }
 
-/// Makes a cluster of nodes that wait to be adopted: asks each for its card, has
-/// the root sign keyset 1, and hands it to all of them.
+/// Creates a cluster from nodes that wait to be adopted. It fetches the keys of each, signs keyset 1 with the root key,
+/// sends it to all of them, and returns it.
 pub async fn init(
     env: &Env,
     name: &str,
@@ -44,7 +44,7 @@ pub async fn init(
     let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
     let identity = Identity::of_operator(admin_seed);
     let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
-    let made = async {
+    let outcome = async {
         let mut orchestrators = Vec::new();
         let mut adopted = None;
         for candidate in candidates {
@@ -80,7 +80,7 @@ pub async fn init(
     }
     .await;
     endpoint.close().await;
-    made
+    outcome
 }
 
 /// Whether a keyset was made for the same nodes and admins.
@@ -92,7 +92,8 @@ pub(super) fn names_the_same(record: &Record, keyset: &Keyset) -> bool {
     matches!(record.payload(), Payload::Keyset(known) if keys(known) == keys(keyset))
 }
 
-/// Asks a node for its card, and for the keyset by which this root has adopted it.
+/// Verifies that a node has the candidate's adoption code, and returns its entry for a keyset. If this root key has
+/// already adopted the node, its keyset is returned too. Fails if the node belongs to another cluster.
 pub(super) async fn meet(
     endpoint: &Endpoint,
     candidate: &Candidate,
@@ -113,10 +114,10 @@ pub(super) async fn meet(
             candidate.address, candidate.code
         )));
     }
-    let own = |keyset| {
+    let open_if_ours = |keyset| {
         Record::open(keyset, &ClusterId::of_root(root)).ok().filter(|record| record.keyset_under(root).is_some())
     };
-    let adopted = match welcome.keyset.map(own) {
+    let adopted = match welcome.keyset.map(open_if_ours) {
         None => None,
         Some(Some(record)) => Some(record),
         Some(None) => {

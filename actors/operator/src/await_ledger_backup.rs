@@ -52,8 +52,9 @@ impl Operator {
     }
 }
 
-/// Whether a backup has the same records as a majority of the orchestrators. At least one of those has received
-/// whatever was submitted to a majority earlier. If the node does not report them, its log position must be later.
+/// Whether a backup's digest of records equals those of a majority of the orchestrators, at least one of which has
+/// received every earlier submission. `backed_up` is `None` if the node does not report that digest. Then `is_later`
+/// decides, which says that the backup is from a later log position.
 fn is_backed_up(backed_up: Option<Option<Hash>>, digests: &[Option<Hash>], is_later: bool) -> bool {
     backed_up.map_or(is_later, |backed_up| {
         backed_up.is_some() && digests.iter().filter(|digest| **digest == backed_up).count() > digests.len() / 2

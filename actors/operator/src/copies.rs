@@ -1,5 +1,8 @@
 //! Adds, changes, runs, promotes and removes the copies of a storage.
 //!
+//! A *round* brings a copy up to date. A *sweep* checks a copy, and deletes pruned data from it. A *marker* is the
+//! object that says which repository a location holds.
+//!
 //! Invariant: each change is one new version of the storage's record, built on a version that an admin has signed.
 
 use std::time::Duration;
@@ -67,7 +70,8 @@ impl Operator {
         Ok(location)
     }
 
-    /// Returns the storage's next record, and the copy in it.
+    /// Returns the storage's next record, and the copy in it. An earlier copy of the same name keeps its slot only if
+    /// it is the same location and still has its marker. Otherwise it is replaced.
     async fn plan_copy(
         &self,
         copy: Storage,
@@ -144,7 +148,8 @@ impl Operator {
         self.submit(vec![Payload::Storage(storage)]).await
     }
 
-    /// Makes a copy the primary, and the primary a copy. The caller brings the copy up to date first, if it can.
+    /// Makes a copy the primary, and the primary a copy. It first waits up to `SWEEP_TIMEOUT` while a sweep is deleting
+    /// from the copy. The caller brings the copy up to date beforehand, if it can.
     pub async fn promote_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
         let give_up = self.env.clock.monotonic() + SWEEP_TIMEOUT;
         let is_deleting = |state: LocationState| state.progress.is_some_and(|it| it.phase == CopyPhase::Deleting);

@@ -60,7 +60,7 @@ struct Known {
 }
 
 impl Known {
-    /// The version that replaces all that there is about a subject.
+    /// The next version for a record about this subject, which outranks all known ones.
     fn next(&self, subject: Subject) -> Result<Version, Failure> {
         let present = self.records.winner(&subject).map(Record::version).unwrap_or_default();
         next_version(present, self.roster.record.version().keyset)
@@ -238,7 +238,7 @@ impl Operator {
     /// Encrypts these secrets to the admins, and submits them to a majority.
     async fn submit_admin_secrets(&self, known: &Known, secrets: &Welcome) -> Result<(), Failure> {
         let sealed = self.for_admins(&known.roster.keyset, known.domain.id, secrets)?;
-        // Of one admin's records the one with more generations stays, whichever comes last.
+        // The version rises with the generation, so an admin's record with more generations wins in any order.
         let version = known.next(sealed.subject())?.max(self.version_of(known, secrets));
         self.submit_to_most(&known.roster, vec![self.sign(version, sealed)]).await
     }
@@ -284,7 +284,8 @@ impl Operator {
         Ok(Delivered { generation, members: members.len(), left_out })
     }
 
-    /// Advances the domain record to the newest generation. Returns true if it was already there or beyond.
+    /// Advances the domain record to the newest generation. Returns true if it was already there or beyond. After a
+    /// submission it returns false, so that the caller checks again whether the new record has won.
     async fn announce(&self, id: &DomainId, secrets: &Welcome) -> Result<bool, Failure> {
         let known = self.known(id).await?;
         let Some(steps @ 1..) = secrets.generation().checked_sub(known.domain.generation) else { return Ok(true) };
@@ -302,6 +303,8 @@ impl Operator {
         self.submit_to_most(&known.roster, records).await.map(|()| false)
     }
 
+    /// Collects a domain's record, the admins' copies of its secrets and its index key from a majority of the
+    /// orchestrators.
     async fn known(&self, id: &DomainId) -> Result<Known, Failure> {
         let roster = self.roster().await?;
         let subjects =
@@ -319,7 +322,8 @@ impl Operator {
         secrets.ok_or_else(|| Failure::not_found(format!("no admin holds the secrets of {:?}", known.domain.name)))
     }
 
-    /// These secrets, and those of the generation after the `last`.
+    /// Adds a generation with the number `last + 1`, and a new index key, to a copy of these secrets. Fails if the
+    /// domain or the keyset has no generation left.
     fn next_generation(&self, secrets: &Welcome, last: u32, keyset: u64) -> Result<Welcome, Failure> {
         let is_below_limit =
             secrets.generations.len() < limits::GENERATIONS_MAX && last < keys::last_generation(keyset);

@@ -38,7 +38,8 @@ impl Ledger {
         has_suspects || !self.incomplete_snapshots(client).is_empty()
     }
 
-    /// The damage in a repository.
+    /// Collects the suspect objects and incomplete snapshots of a repository, and notes whether attestation has yet to
+    /// check any client. A client without keeper keys cannot be attested, so it never counts as unchecked.
     pub fn known_damage(&self, repository: &RepositoryId) -> KnownDamage {
         let mut damage = KnownDamage::default();
         let mut newest_losses = BTreeMap::new();
@@ -58,8 +59,8 @@ impl Ledger {
             let attest = attests.remove(id).unwrap_or_default();
             let incomplete = repairable_snapshots(client, reuse, &attest);
             let awaits_recheck = attest.again && !incomplete.is_empty();
-            let is_attested = !self.keepers(id).is_empty();
-            if is_attested && (awaits_recheck || has_unattested_before(client, repository, &attest, *newest_loss)) {
+            let can_be_attested = !self.keepers(id).is_empty();
+            if can_be_attested && (awaits_recheck || has_unattested_before(client, repository, &attest, *newest_loss)) {
                 damage.is_unchecked = true;
             }
             if !incomplete.is_empty() {

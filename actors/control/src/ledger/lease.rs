@@ -95,7 +95,7 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// Opens a lease, and closes the one that is open.
+    /// Opens a lease for this attempt. If another lease was still open, closes it and returns its id.
     fn open(&mut self, attempt: AttemptId, lease: OpenLease) -> Option<LeaseId> {
         let closed = self.close();
         self.attempts.push((attempt, lease.id));
@@ -349,6 +349,7 @@ impl Ledger {
     }
 }
 
+/// The lease as its client receives it, with the view: the list of stored data that its backup may reuse.
 fn with_view(lease: &OpenLease, chain: &Chain, reuse: &Reuse) -> Lease {
     Lease {
         id: lease.id,

@@ -1,4 +1,7 @@
 //! Judges single commits of a listing, so that prunes and sweeps need not hold all of it.
+//!
+//! A chain is one client's snapshots in one repository. Its floor is the highest lease among the records that prunes
+//! have dropped. A stray commit is a commit object in the storage that is not a snapshot in the ledger.
 
 use std::{
     cmp::Ordering,
@@ -22,7 +25,7 @@ pub struct DroppedCommits {
 }
 
 impl DroppedCommits {
-    /// Whether this object is one of them.
+    /// Whether this object is a commit that its chain's floor covers, and that has no record.
     pub fn contains(&self, key: &ObjectKey) -> bool {
         let ObjectPrefix::Snapshot(client) = key.prefix else { return false };
         self.floors.get(&client).is_some_and(|floor| floor.covers(key.name.lease)) && !self.recorded.contains(&key.name)

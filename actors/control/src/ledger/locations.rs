@@ -1,5 +1,8 @@
 //! The state of each location of a storage, and the facts that copying takes from the ledger. Cluster version 8.
 //!
+//! A location is the primary of a storage or one of its copies. A round brings a copy up to date, and a claim is a
+//! leader's exclusive right to work on a location.
+//!
 //! Invariant: only the last claim of a location takes steps, and a request is answered only by a run that began after it.
 
 use std::collections::BTreeSet;
@@ -56,6 +59,8 @@ pub(super) fn correct(state: &mut LocationState, correct: impl Fn(UnixMillis) ->
     }
 }
 
+/// Queues corrupt objects for a check of their effect. Objects that are already listed, or exceed the limit, are
+/// skipped.
 fn add_unchecked(damage: &mut CopyDamage, objects: &[ObjectKey]) {
     for key in objects {
         if !damage.has_object(key) && damage.unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX {
@@ -72,9 +77,9 @@ fn record_corrupt(state: &mut LocationState, objects: &[ObjectKey]) {
 
 /// Stores the result of a check. An object that was found corrupt during the check stays unchecked.
 fn record_check(state: &mut LocationState, mut damage: CopyDamage, examined: &[ObjectKey]) {
-    let mut later = state.damage().unwrap_or_default().unchecked;
-    later.retain(|key| !examined.contains(key));
-    add_unchecked(&mut damage, &later);
+    let mut found_meanwhile = state.damage().unwrap_or_default().unchecked;
+    found_meanwhile.retain(|key| !examined.contains(key));
+    add_unchecked(&mut damage, &found_meanwhile);
     state.set_damage(&damage);
 }
 
@@ -98,6 +103,7 @@ fn finish(state: &mut LocationState, request: u64, error: Option<String>, now: U
     state.progress = None;
 }
 
+/// Adds repaired objects to the counts. The recent count restarts after `REPAIRS_RECENT_SECS` without a repair.
 fn count_repairs(state: &mut LocationState, objects: u64, now: UnixMillis) {
     let recent = state.repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS));
     state.repairs = Some(CopyRepairs {
@@ -208,7 +214,8 @@ impl Ledger {
         newest.map(|snapshot| snapshot.at).max().map(|at| self.corrected(at))
     }
 
-    /// The corrected time at which a client last committed its first complete snapshot in a repository.
+    /// The latest of the times at which each client committed its first complete snapshot in a repository. The time is
+    /// corrected for wrong clocks.
     pub fn last_first_backup(&self, repository: &RepositoryId) -> Option<UnixMillis> {
         let chains = self.clients.values().filter_map(|client| client.chains.get(repository));
         let first = chains.filter_map(|chain| chain.snapshots.values().find(|snapshot| snapshot.commit.complete));
@@ -247,12 +254,12 @@ impl Ledger {
 
     /// Keeps the segments that a client may learn of: its own, and published ones that are not private to another member.
     pub fn retain_usable_segments(&self, client: &ClientId, repository: &RepositoryId, segments: &mut Vec<ObjectName>) {
-        let named: BTreeSet<_> =
+        let own_segments: BTreeSet<_> =
             self.history_in(client, repository).flat_map(|snapshot| &snapshot.commit.segments).collect();
         let reuse = self.enrollment(client).and_then(|enrollment| self.reuse(repository, &enrollment.domain));
         segments.retain(|name| {
             let scope = reuse.and_then(|reuse| reuse.published().get(name)?.scope);
-            named.contains(name) || name.lease.is_claim() && scope.is_none_or(|scope| scope == *client)
+            own_segments.contains(name) || name.lease.is_claim() && scope.is_none_or(|scope| scope == *client)
         });
     }
 }

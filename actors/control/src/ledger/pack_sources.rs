@@ -23,8 +23,8 @@ pub struct PackSources {
 impl PackSources {
     /// Whether the commit's segments may name a pack that was stored under this lease.
     pub fn contains(&self, lease: LeaseId) -> bool {
-        let is_between = Some(lease) > self.previous && lease < self.lease && !lease.is_claim();
-        lease == self.lease || self.adopted.contains(&lease) || self.is_rebuilt && is_between
+        let is_since_previous_commit = Some(lease) > self.previous && lease < self.lease && !lease.is_claim();
+        lease == self.lease || self.adopted.contains(&lease) || self.is_rebuilt && is_since_previous_commit
     }
 }
 

@@ -1,4 +1,7 @@
-//! Admins' instructions about pruning, and the task that follows from them for the leader. Level 5.
+//! Admins' instructions about pruning, and the task that follows from them for the leader. Cluster version 5.
+//!
+//! A batch is a set of packs on their way to deletion. Its fence is the log position from which new leases no longer
+//! see them in the index.
 //!
 //! Invariant: nothing is pruned unless an admin has signed that it should be.
 
@@ -133,7 +136,8 @@ impl Ledger {
         Some(options)
     }
 
-    /// The conditions on which a fenced batch still waits at `now`.
+    /// The delay and the open leases that a fenced batch still waits for at `now`. Returns `None` if there is no fenced
+    /// batch, or if its wait is over.
     pub fn prune_wait(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<PruneWait> {
         let state = &self.reuse(repository, domain)?.pruning.state;
         let Phase::Fenced(at) = state.batch.as_ref()?.phase else { return None };
@@ -169,14 +173,15 @@ impl Ledger {
         self.domain_leases(repository, domain).filter(move |lease| Some(lease.id) < fence)
     }
 
-    /// The work that is due at `now`.
+    /// The next pruning work that is due at `now`. Returns `None` if nothing is due, or if the index must be rebuilt
+    /// first. A requested measurement comes before all other work.
     pub fn prune_task(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<PruneTask> {
         let reuse = self.reuse(repository, domain).filter(|reuse| !reuse.needs_reindex())?;
         let state = &reuse.pruning.state;
         if let Some((number, options)) = state.measure {
             return Some(PruneTask::Measure(number, options));
         }
-        let is_scheduled = || {
+        let is_due_by_schedule = || {
             reuse.pruning.last().is_none_or(|last| {
                 let pause = if last.problem.is_some() { RETRY_SECS } else { limits::PRUNE_INTERVAL_SECS };
                 self.corrected(last.at).plus_secs(pause) <= now
@@ -184,7 +189,9 @@ impl Ledger {
         };
         match (state.batch.as_ref().map(|batch| batch.phase), self.prune_options(repository, domain)) {
             (None, None) => None,
-            (None, Some(options)) => (state.wanted.is_some() || is_scheduled()).then_some(PruneTask::Start(options)),
+            (None, Some(options)) => {
+                (state.wanted.is_some() || is_due_by_schedule()).then_some(PruneTask::Start(options))
+            }
             (Some(Phase::Condemned), _) => Some(PruneTask::Close),
             (Some(_), None) => Some(PruneTask::Cancel),
             (Some(Phase::Retired), Some(_)) => Some(PruneTask::Fence),

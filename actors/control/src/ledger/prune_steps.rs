@@ -15,7 +15,8 @@ use protocol::{
 use super::{Ledger, LogPosition, OpenLease, pruning::bounded, publish::Reuse};
 
 impl Ledger {
-    /// Begins a run, or takes over the open batch. Returns the run's claim.
+    /// Begins a run, or takes over the open batch, which needs no order from an admin. Returns the run's claim: the id
+    /// that each of its steps must present.
     pub(super) fn begin_prune(
         &mut self,
         log_position: LogPosition,

@@ -1,4 +1,7 @@
-//! The state of pruning in one repository and domain, and the steps that change it. Level 5.
+//! The state of pruning in one repository and domain, and the steps that change it. Cluster version 5.
+//!
+//! A batch is a set of packs on their way to deletion. Retired packs are being removed from the index, fenced ones are
+//! hidden from new leases, and condemned ones may be deleted.
 //!
 //! Invariant: a batch goes from retired to fenced to condemned, and only the run that began last moves it. It is
 //! condemned only after every lease that could see its packs in the index has ended. No snapshot is purged while it is
@@ -273,7 +276,8 @@ impl Reuse {
         self.published.keys().copied().chain(own).chain(self.suspects.segments()).collect()
     }
 
-    /// The segments among these that the condemned batch deletes: no open lease was ever shown one of them.
+    /// Selects the listed index segments that the condemned batch may delete, because no open lease was ever shown
+    /// them. Returns none unless a batch is condemned.
     pub fn condemned_segments(&self, listed: &[(ObjectName, u64)]) -> Vec<(ObjectName, u64)> {
         let Some(batch) = self.pruning.batch().filter(|batch| batch.phase == Phase::Condemned) else {
             return Vec::new();

@@ -1,6 +1,9 @@
 //! Published index segments and suspect objects, which determine the data that a domain's members may reuse in one
 //! repository.
 //!
+//! A client's *own* segments are those that it has committed and that are not published yet. A segment's *scope* is the
+//! one client that may use it, or else the whole domain. A *claim* is an orchestrator's exclusive right to publish.
+//!
 //! Invariant: a segment is published only under the current claim, and replaces only live segments of the same scope,
 //! so a client can still find every chunk that it could find before.
 
@@ -238,7 +241,8 @@ impl Reuse {
         Ok(())
     }
 
-    /// An upper bound on the published segments in the view of any client in `scope`, after `more` are added to it.
+    /// An upper bound on the published segments in the view of any client in `scope`, after `more` are added to that
+    /// scope. While the domain's total is within the limit, the total serves as the bound.
     fn usable_with(&self, scope: Option<&ClientId>, more: usize) -> usize {
         let all = self.published.len() + more;
         if all <= limits::SHARED_SEGMENTS_MAX {

@@ -43,7 +43,8 @@ struct ReaderToken {
 }
 
 impl Reader {
-    /// A time in the future counts too, so that a wrong clock cannot extend an admission.
+    /// Whether the admission is less than `secs` away from `now`. The distance counts in both directions, so that a
+    /// clock that was far ahead cannot extend an admission.
     fn is_younger_than(&self, secs: u64, now: UnixMillis) -> bool {
         now.0.abs_diff(self.admitted.0) < secs * 1000
     }
@@ -87,12 +88,12 @@ impl Ledger {
         author: &PublicKey,
         now: UnixMillis,
     ) -> Result<bool, Failure> {
-        let known = self.clients.get(&admission.client).and_then(|client| client.readers.get(author));
-        match known {
-            Some(known) if known.key == admission.reader => {
-                Ok(!known.is_younger_than(limits::ADMISSION_RENEWAL_SECS, now))
+        let current = self.clients.get(&admission.client).and_then(|client| client.readers.get(author));
+        match current {
+            Some(current) if current.key == admission.reader => {
+                Ok(!current.is_younger_than(limits::ADMISSION_RENEWAL_SECS, now))
             }
-            Some(known) if known.is_younger_than(limits::ADMISSION_RENEWAL_SECS, now) => {
+            Some(current) if current.is_younger_than(limits::ADMISSION_RENEWAL_SECS, now) => {
                 Err(Failure::denied("this recovery kit or token has admitted another reader within the last day"))
             }
             _ if self.is_taken(&admission.reader) => Err(Failure::denied("a reader needs a key of its own")),
@@ -134,6 +135,7 @@ impl Ledger {
         Ok(())
     }
 
+    /// Checks that a recovery token is valid and is for the admission's client, and returns the terms to store.
     fn read_reader_token(
         &self,
         signed: &SignedRecord,
@@ -147,7 +149,7 @@ impl Ledger {
         Ok(ReaderToken { author: signed.head.author, expires: terms.expires, recovery })
     }
 
-    /// Replaces a client's readers, and updates the index of their keys.
+    /// Replaces a client's readers, and updates the index of their keys. Returns `None` if the client is not enrolled.
     pub(super) fn put_readers(&mut self, client: &ClientId, readers: Readers) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
         for reader in holder.readers.values() {

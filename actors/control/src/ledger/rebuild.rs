@@ -1,5 +1,8 @@
 //! Rebuild of a lost ledger from its backup, as a new incarnation.
 //!
+//! The *charter* is the statement, signed by the root key, of the new incarnation and of the number and digest of the
+//! items to import.
+//!
 //! Invariant: a ledger that has served clients is never rebuilt. During the import it refuses other work, and the
 //! import completes only with exactly the items in the charter. Later lease ids and epochs contain the new incarnation,
 //! so none repeats an earlier one. All leases of earlier incarnations have ended.
@@ -93,11 +96,11 @@ impl Ledger {
         let Some(Import { imported, .. }) = self.import.clone() else {
             return Err(Failure::invalid("this ledger is not being rebuilt, so nothing can be imported"));
         };
-        let Some(known) = imported.checked_sub(from) else {
+        let Some(already_imported) = imported.checked_sub(from) else {
             return Err(Failure::invalid(format!("ledger items {imported} to {from} are missing")));
         };
         let was_importing = self.is_importing();
-        let fresh = items.iter().skip(usize::try_from(known).unwrap_or(usize::MAX));
+        let fresh = items.iter().skip(usize::try_from(already_imported).unwrap_or(usize::MAX));
         for item in fresh {
             self.import_item(item)?;
         }
@@ -218,7 +221,8 @@ impl Ledger {
         chain.ok_or_else(|| Failure::invalid("a floor or summary was imported before the snapshots of its client"))
     }
 
-    /// Whether a client's snapshots are kept for a recovery. A ledger backup follows new keys at once, but not a report.
+    /// Whether a client's snapshots are still kept for a recovery, because the pause after it lasts or its last report
+    /// says that it is unfinished. The pause counts because new keys prompt a ledger backup, and a report does not.
     fn may_be_recovering(&self, client: &ClientId) -> bool {
         let pause_ends = self.recovered(client).map(|at| at.plus_secs(limits::RECOVERY_HOLD_SECS));
         let is_paused = pause_ends.is_some_and(|end| self.corrected(self.cluster_time()) < end);

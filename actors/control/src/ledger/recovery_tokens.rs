@@ -81,8 +81,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether this ledger holds an approval of a key certificate, by somebody who was an admin in it, in the `earlier`
-    /// ledger, or possibly between.
+    /// Whether this ledger holds the terms of a recovery token that was allowed to introduce this key certificate.
+    /// Their author must have been an admin in this ledger, in the `earlier` one, or possibly in between.
     pub(super) fn has_approved(&self, earlier: &Self, certificate: &KeyCertificate) -> bool {
         let Some(client) = self.clients.get(&certificate.client) else { return false };
         let Some(signed) = client.approvals.get(&certificate.number) else { return false };

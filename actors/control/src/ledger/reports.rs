@@ -35,7 +35,8 @@ impl Ledger {
         self.fleet.reports_sent.get(&Target::id_of(target)).copied()
     }
 
-    /// Records the delivery of a weekly report, and drops the deliveries of other weeks.
+    /// Records that a target has received the report of the week that ends at `until`. The deliveries of other weeks
+    /// are dropped.
     pub(super) fn record_report_sent(&mut self, target: Hash, until: UnixMillis) {
         let sent = &mut self.fleet.reports_sent;
         sent.retain(|_, week_end| *week_end == until);

@@ -53,7 +53,8 @@ impl Ledger {
         }
     }
 
-    /// A client's last passed check of each location, newest first.
+    /// A client's last passed check of each location, newest first. If the ledger has kept none, as below cluster
+    /// version 9, they are taken from the client's last report.
     pub fn passed_checks(&self, client: &ClientId) -> Vec<PassedCheck> {
         let Some(holder) = self.clients.get(client) else { return Vec::new() };
         match &holder.reported {

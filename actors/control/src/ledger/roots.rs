@@ -59,7 +59,7 @@ pub struct Root {
 }
 
 impl Root {
-    /// None if the snapshot is purged.
+    /// The root from which a mark walks this snapshot. Returns `None` if the snapshot is purged.
     fn of(chain: &Chain, snapshot: &SnapshotRecord) -> Option<Self> {
         let sequence = snapshot.commit.sequence;
         let forgotten = chain.forgotten(sequence);
@@ -114,7 +114,8 @@ impl Ledger {
         members.filter_map(move |client| Some((&**client, client.chains.get(repository)?)))
     }
 
-    /// The input of a mark. The interrupted backups of the `abandoned` clients, which are sorted, protect nothing.
+    /// Collects the snapshots and leases whose data a prune must keep. The interrupted backups of the `abandoned`
+    /// clients, which must be sorted, are left out. Returns `None` if the domain has stored nothing here.
     pub fn mark_input(
         &self,
         repository: &RepositoryId,
@@ -167,18 +168,19 @@ impl Ledger {
         given_up.map(|(client, _)| client.enrollment.client).collect()
     }
 
-    /// Finds the commit objects that are not snapshots. The listing must be older than this state of the ledger. A commit
-    /// at or below its chain's floor is none: it was known or given up when the floor rose.
+    /// Finds the commit objects that are not snapshots. The listing must be older than this state of the ledger.
+    /// Commits at or below their chain's floor are skipped, because they were known or given up when their records were
+    /// dropped.
     pub fn stray_commits(&self, repository: &RepositoryId, domain: &DomainId, listed: &[ObjectKey]) -> StrayCommits {
         let ignored = self.reuse(repository, domain).map(|reuse| &reuse.pruning.ignored);
         // A ledger that went back in time grants the same lease ids again, so a lease counts only with its client.
         let mut unmatched: BTreeSet<ObjectName> = listed.iter().map(|key| key.name).collect();
         let mut open = BTreeSet::new();
-        let mut left = BTreeSet::new();
+        let mut uncommitted = BTreeSet::new();
         for (holder, chain) in self.members(repository, domain) {
             let client = holder.enrollment.client;
             open.extend(chain.lease.as_ref().map(|lease| (client, lease.id)));
-            left.extend(chain.uncommitted_leases().into_iter().map(|lease| (client, lease)));
+            uncommitted.extend(chain.uncommitted_leases().into_iter().map(|lease| (client, lease)));
             for snapshot in chain.snapshots.values() {
                 unmatched.remove(&snapshot.commit.object);
             }
@@ -194,7 +196,7 @@ impl Ledger {
             }
             if ignored.is_some_and(|ignored| ignored.contains(&key.name.lease)) {
                 strays.abandoned.push(*key);
-            } else if left.contains(&(client, key.name.lease)) {
+            } else if uncommitted.contains(&(client, key.name.lease)) {
                 strays.interrupted.push(*key);
             } else {
                 strays.unknown.push(*key);

@@ -41,7 +41,8 @@ pub struct KeptRun {
 }
 
 impl Runs {
-    /// Adds a run, or replaces the entry that counts fewer of the same runs.
+    /// Adds a run to the history. An entry with the same key stands for repeats of one run: it is replaced, and keeps
+    /// its number, only if the new record counts more repeats.
     fn enter(&mut self, record: RunRecord, at: UnixMillis) {
         let number = match self.kept.iter().position(|kept| kept.record.key == record.key) {
             Some(index) if self.kept[index].record.count >= record.count => return,
@@ -55,6 +56,8 @@ impl Runs {
         self.kept.push(KeptRun { number, change: self.last_change, at, record });
     }
 
+    /// Drops the oldest entries. Besides the failures, it keeps as many runs as were good in the last 31 days, but at
+    /// least `RECENT_RUNS` and at most `GOOD_RUNS_MAX`.
     fn trim(&mut self, now: UnixMillis) {
         let is_young_and_good = |kept: &&KeptRun| !is_failure(&kept.record) && now < kept.at.plus_secs(GOOD_RUN_SECS);
         let good_max = self.kept.iter().filter(is_young_and_good).count().clamp(RECENT_RUNS, limits::GOOD_RUNS_MAX);

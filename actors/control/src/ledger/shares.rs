@@ -33,7 +33,8 @@ impl Shares {
 }
 
 impl Ledger {
-    /// Begins, renews or ends a share.
+    /// Applies a client's signed offer, which begins or renews a guest's share, or ends it if the offer has none. An
+    /// offer that would change nothing succeeds whatever its number, so that it can be retried.
     pub(super) fn update_share(&mut self, signed: &Signed) -> Result<(), Failure> {
         const WHAT: &str = "offer";
         let Offer { client, number, guest, share, more } = signed.open(WHAT, sign::OFFER).map_err(refused)?;
@@ -89,7 +90,7 @@ impl Ledger {
         self.put_shares(client, Shares { offers, by_guest: BTreeMap::new() });
     }
 
-    /// Replaces a client's shares, and updates the index of guests.
+    /// Replaces a client's shares, and updates the index of guests. Returns `None` if the client is not enrolled.
     pub(super) fn put_shares(&mut self, client: &ClientId, shares: Shares) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
         for guest in holder.shares.by_guest.keys() {

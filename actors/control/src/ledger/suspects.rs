@@ -76,7 +76,7 @@ impl Ledger {
         reuse.epoch += 1;
         let epoch = reuse.epoch;
         let published = reuse.published.iter().filter(|(name, _)| is_new_suspect(name));
-        let scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
+        let affected_scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
         for suspect in new_suspects.into_values() {
             reuse.suspects.insert(SuspectEntry { suspect, epoch, own: None });
         }
@@ -90,7 +90,7 @@ impl Ledger {
                 segment.own = Some(client);
             }
         }
-        for scope in scopes {
+        for scope in affected_scopes {
             self.requeue_segments(repository, domain, &scope);
         }
         Ok(epoch)

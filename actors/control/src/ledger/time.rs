@@ -62,7 +62,8 @@ impl Time {
         !self.readings.is_empty()
     }
 
-    /// Advances to a proposer's clock, which is `None` if no majority agrees with it.
+    /// Advances to a proposer's clock, which is `None` if no majority agrees with it. A clock that is behind never sets
+    /// the cluster time back. If it is far behind, its readings are recorded at intervals for `corrected`.
     pub fn follow(&mut self, clock: Option<UnixMillis>) {
         let Some(clock) = clock else { return };
         self.clock = clock;
@@ -75,11 +76,11 @@ impl Time {
             }
             return;
         }
-        let is_due = match self.readings.last() {
+        let is_reading_due = match self.readings.last() {
             None => self.cluster_time.since(clock) > limits::TIME_AHEAD_MS_MAX,
             Some(last) => clock.since(last.clock) >= limits::READING_MS,
         };
-        if is_due {
+        if is_reading_due {
             // Advance by one millisecond, so that each reading has a distinct cluster time.
             self.cluster_time = UnixMillis(self.cluster_time.0.saturating_add(1));
             self.record_reading(Reading { cluster_time: self.cluster_time, clock });
@@ -104,7 +105,8 @@ impl Time {
         self.readings.push(reading);
     }
 
-    /// Corrects a timestamp. It is unchanged unless cluster time is ahead of the clocks.
+    /// Converts a timestamp in cluster time to the time that the clocks showed then. It is unchanged unless cluster
+    /// time is ahead of the clocks.
     pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
         let Some(first) = self.readings.first() else { return date };
         let after = self.readings.partition_point(|reading| reading.cluster_time <= date);
@@ -198,7 +200,8 @@ impl Ledger {
         UnixMillis(self.time.corrected(lease.granted).0.saturating_add(lasts))
     }
 
-    /// Counts the wrong timestamps, if cluster time is ahead of `clock`.
+    /// Counts the enrollments, snapshots and leases with wrong timestamps. Returns `None` unless cluster time is ahead
+    /// of `clock`.
     pub fn misdated(&self, clock: UnixMillis) -> Option<TimeAhead> {
         let mut time = self.time.clone();
         time.follow(Some(clock));

@@ -15,11 +15,11 @@ pub struct Change {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Edit {
-    /// It is this; a list has this alone, or nothing if this is empty.
+    /// Sets the value. A list is replaced by this item, or emptied if the text is empty.
     Set(String),
     Add(String),
     Remove(String),
-    /// The layer says nothing of it.
+    /// Removes the field from the layer.
     Unset,
 }
 
@@ -44,12 +44,13 @@ impl Change {
         Ok(Self { field: field.name.into(), edits })
     }
 
-    /// The layer is to say nothing of a field, which may be one that this program does not know.
+    /// A change that removes a field from the layer. The field may be one that this program does not know.
     pub fn unset(field: &str) -> Self {
         Self { field: Field::stored_name(field).into(), edits: vec![Edit::Unset] }
     }
 
-    /// Makes changes to a layer, or to what that says of a path. What they set is `fixed` or not, if that is said.
+    /// Applies changes to a layer, or to its section for `path`. The changed settings get the flag `fixed` if it is
+    /// given, and otherwise keep theirs. Unsetting a field discards its old value and all earlier edits of it.
     pub fn apply_all(changes: &[Self], layer: &mut Layer, path: Option<&str>, fixed: Option<bool>) {
         let settings = match path {
             Some(path) => layer.paths.entry(path.into()).or_default(),

@@ -186,7 +186,8 @@ fn replacements(pattern: &str) -> Option<&'static [&'static str]> {
     REPLACED.iter().find(|(old, _)| *old == pattern).map(|(_, new)| *new)
 }
 
-/// Corrects the copies of released lists among the patterns that a setting adds.
+/// Updates the patterns that a setting adds. If they contain a whole list of `RELEASED_LISTS`, its outdated patterns
+/// are replaced as `REPLACED` says. Any other pattern stays as it was written.
 pub(super) fn correct_copies(added: &[String]) -> Cow<'_, [String]> {
     let is_copied = |list: &&[&str]| list.iter().all(|pattern| added.iter().any(|own| own == pattern));
     let copied: Vec<&str> = RELEASED_LISTS.into_iter().filter(is_copied).flatten().copied().collect();

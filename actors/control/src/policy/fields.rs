@@ -133,6 +133,7 @@ impl Field {
         self.parse(text).err().and_then(|_| self.converted(text).ok()).unwrap_or_else(|| text.into())
     }
 
+    /// Trims a value, converts it to its stored form unless it has that form already, and validates the result.
     fn converted(&self, text: &str) -> Result<String, String> {
         let text = text.trim();
         let stored = if self.parse(text).is_ok() { text.into() } else { (self.convert)(text)? };

@@ -70,6 +70,7 @@ pub struct Member {
 }
 
 impl Member {
+    /// Reads a client's attributes from its enrollment, and applies the `tags` setting of its `own` policy.
     fn new(enrollment: &Enrollment, own: Option<&Layer>) -> Self {
         let client = enrollment.client;
         let domain = enrollment.domain;
@@ -212,6 +213,7 @@ impl RecordSet {
         lowest.ok_or_else(|| Failure::internal("the policy of this client names no storage"))
     }
 
+    /// All storages that match the name in a policy, or else the domain's storage. Fails if there is none.
     fn storage_candidates(&self, named: Option<&str>, domain: &DomainId) -> Result<Vec<&Storage>, Failure> {
         match named {
             Some(name) => Some(self.storages_called(name)).filter(|found| !found.is_empty()).ok_or_else(|| {
@@ -281,7 +283,7 @@ impl Values {
         )
     }
 
-    /// The maximum age of the newest snapshot, if there is one.
+    /// The age of the newest snapshot at which a client is late. Returns `None` if it is never late.
     pub fn overdue_after(&self) -> Option<Duration> {
         match self.overdue {
             Overdue::Never => None,

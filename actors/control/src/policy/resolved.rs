@@ -215,6 +215,8 @@ impl Resolved {
         !self.foreign_sources.is_empty() && !sources.is_empty() && sources.iter().all(|it| it.origin == Origin::Default)
     }
 
+    /// Merges one section of a layer. The settings of named jobs are not applied here, but only validated, so that the
+    /// invalid ones are listed as ignored.
     fn merge_all(&mut self, settings: &BTreeMap<String, Setting>, origin: &Origin) {
         for (name, setting) in settings {
             if !JobKey::is_one(name) {
@@ -296,12 +298,12 @@ impl<'a> ListEdit<'a> {
 
         // An item that is added again moves to the end.
         items.retain(|item| item.fixed || !(self.replace || is_in(&removed, item) || is_in(&added, item)));
-        let mut missing = added;
+        let mut to_append = added;
         for item in items.iter() {
-            missing.remove(&*key(&item.text, ignores_case));
+            to_append.remove(&*key(&item.text, ignores_case));
         }
         for text in self.add.iter() {
-            if missing.remove(&*key(text, ignores_case)) {
+            if to_append.remove(&*key(text, ignores_case)) {
                 items.push(new_item(text.clone()));
             }
         }

@@ -33,7 +33,8 @@ pub(super) fn is_windows(text: &str) -> bool {
     path::is_windows(Path::new(text))
 }
 
-/// Divides the sources of one setting into those for this system and those for others.
+/// Divides the sources of one setting into those for this system and those for others. If any is a directory of Linux,
+/// a Mac takes only the directories of macOS.
 pub(super) fn divide_sources(sources: &[String], system: System) -> (Vec<String>, Vec<String>) {
     let is_below = |text: &str, directories: &[&str]| directories.iter().any(|it| Path::new(text).starts_with(it));
     // With `/etc` and `/home`, a Mac would report good backups that hold none of its users' files.

@@ -113,7 +113,8 @@ pub fn late(client: &str, since: Since, overdue: Duration, has_later_imports: bo
     delay.add_to(problem, client).issue(IssueKind::Late)
 }
 
-/// `is_certain` says that the later snapshots are known to have other paths.
+/// Begins the problem that no backup has followed the policy `since` that time. It is critical if `is_certain`, which
+/// says that the later snapshots are known to have other paths or exclusions.
 fn off_policy(since: UnixMillis, is_certain: bool) -> (Problem, Severity) {
     let (severity, later) = if is_certain {
         (Severity::Critical, "have other paths or exclusions")
@@ -125,13 +126,14 @@ fn off_policy(since: UnixMillis, is_certain: bool) -> (Problem, Severity) {
     (problem, severity)
 }
 
-/// Only backups by hand keep a machine with an agent from being late.
+/// The issue of a machine with an agent that only manual backups keep from being late. `delay` is the likely reason.
 pub fn unscheduled(client: &str, since: UnixMillis, delay: Delay) -> HealthIssue {
     let (problem, severity) = off_policy(since, true);
     delay.add_to(problem, client).issue_as(IssueKind::Unscheduled, severity)
 }
 
-/// The same without a known reason. `derived_limit` is the age limit, if it would end with the schedule.
+/// The issue of a machine whose recent backups were all made by hand, for no known reason. `derived_limit` is the age
+/// limit if it is derived from the schedule, and so would end with `schedule=manual`.
 pub fn only_by_hand(client: &str, since: UnixMillis, is_certain: bool, derived_limit: Option<Duration>) -> HealthIssue {
     let (problem, severity) = off_policy(since, is_certain);
     let mut commands = Cure::SetForClient(client, "schedule=manual").to_string();
@@ -220,7 +222,8 @@ pub struct Torn {
     pub are_snapshots_off: bool,
 }
 
-/// A report has only the number of files, so the advice must fit every reason.
+/// The issue of files that changed while `main` or a backup of named paths read them. A report has only their number,
+/// so the advice must fit every reason.
 pub fn torn_in_main(client: &str, facts: Torn, severity: Severity) -> HealthIssue {
     let remedy = match facts.system {
         System::Windows => "Otherwise check with `nuthatch self-test` that shadow copies work there. They are used \
@@ -286,7 +289,8 @@ pub fn check_of_copy_failed(client: &str, copy: &str) -> HealthIssue {
         .issue(IssueKind::CheckFailed)
 }
 
-/// The owner of a machine without a running agent may have chosen that, so it gets only a note.
+/// The issue of a machine that has passed no check within `limit`. If its agent is `idle`, the owner may have chosen
+/// that, so the issue is only a note.
 pub fn unchecked(client: &str, passed: Option<UnixMillis>, limit: Duration, idle: Option<Idle>) -> HealthIssue {
     let limit = duration_text(limit);
     let problem = Problem::new(match passed {

@@ -32,7 +32,8 @@ pub fn none(storage: &str) -> HealthIssue {
         .issue(IssueKind::NoCopy)
 }
 
-/// `as_of` is the start of its last round, and `error` that of its last attempt.
+/// The issue of a copy that has exceeded its age limit. `as_of` is the start of its last round, which is the pass that
+/// brings it up to date, and `error` is the error of its last attempt.
 pub fn late(copy: &str, settings: &LocationSettings, as_of: Option<UnixMillis>, error: Option<&str>) -> HealthIssue {
     let state =
         as_of.map_or_else(|| "is not complete yet".into(), |at| format!("has no backups from after {}", at.utc()));
@@ -59,7 +60,8 @@ pub fn write_cache(copy: &str) -> HealthIssue {
     .issue(IssueKind::CopyFailing)
 }
 
-/// The rounds of a copy fail that should always be connected. Its record may be unknown.
+/// The issue of a copy that should always be connected, and whose rounds fail. `record` is `None` if the copy's
+/// settings are unknown.
 pub fn failing(
     copy: &str,
     record: Option<&Location>,
@@ -128,7 +130,8 @@ pub fn expiring(copy: &str, rule: &str) -> HealthIssue {
         .issue_as(IssueKind::Lifecycle, Severity::Warning)
 }
 
-/// This is only a note, because some providers cannot delay deletion, and such a copy still protects against fire.
+/// The issue of a copy whose deletions cannot be undone. It is only a note, because some providers cannot delay
+/// deletion, and such a copy still protects against fire.
 pub fn deletes_at_once(copy: &str, finding: &str) -> HealthIssue {
     // The storage's test gives the reason, the remedy, and then other remedies.
     let (reason, remedies) = sentences::first_sentence(finding);

@@ -12,6 +12,7 @@ use crate::{advice::Cure, units::duration_text};
 
 const DIVIDE: &str = "divide the fleet between two clusters, as docs/cluster.md describes";
 
+/// The issue of a ledger backup that approaches its limit of volumes. The first remedy that applies is the next step.
 /// `unpruned` is a storage that is in use and never pruned.
 pub fn ledger_backup(volumes: usize, needs_upgrade: bool, unpruned: Option<&str>, severity: Severity) -> HealthIssue {
     let upgrade = needs_upgrade
@@ -62,7 +63,8 @@ pub fn alerts(count: usize) -> HealthIssue {
         .issue(IssueKind::Limit)
 }
 
-/// The new enrollment usually has the same name, so the advice gives the `id`.
+/// The issue of a machine that approaches its limit of key replacements. The advice names it by `id`, because its new
+/// enrollment usually has the same name.
 pub fn key_certificates(name: &str, id: &str, count: usize) -> HealthIssue {
     let limit = limits::KEY_CERTIFICATES_MAX;
     Problem::new(format!("The machine {name:?} has had {count} of at most {limit} sets of keys."))

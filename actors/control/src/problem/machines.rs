@@ -47,7 +47,8 @@ pub struct Hold {
     pub others: Vec<String>,
 }
 
-/// Replaced data is critical, because ransomware may be at work.
+/// The issue of a snapshot that is kept from expiring because later backups lack its data. Replaced data is critical,
+/// because ransomware may be at work.
 pub fn held(client: &str, hold: &Hold) -> HealthIssue {
     let Hold { id, at, reason, is_damaged, revision, others } = hold;
     let loss = match reason {
@@ -124,7 +125,8 @@ pub fn no_kit(severity: Severity) -> HealthIssue {
         .issue_as(IssueKind::NoKit, severity)
 }
 
-/// A company's machines follow by themselves, so a new key must not raise an alert for each of them.
+/// The issue of a machine that has no recovery kit and uses an earlier escrow key. A company's machines change to the
+/// new key by themselves, so for them it is only a note.
 pub fn earlier_escrow_key(ownership: Ownership) -> HealthIssue {
     let (severity, step) = match ownership {
         Ownership::Company => (Severity::Info, "The machine changes to the current one with its next backup.".into()),
@@ -182,7 +184,8 @@ pub fn ignored_settings() -> HealthIssue {
         .issue(IssueKind::Policy)
 }
 
-/// Without `idle`, the policy has no schedule.
+/// The issue of a machine on which nothing is scheduled. `idle` says why its agent starts no backups. If it is `None`,
+/// the policy has no schedule.
 pub fn manual(client: &str, idle: Option<Idle>, is_never_late: bool) -> HealthIssue {
     let schedule = || format!("If that is not intended, run {}.", Cure::SetForClient(client, "schedule=daily"));
     let mut problem = Problem::new("Nothing is scheduled on the machine.")

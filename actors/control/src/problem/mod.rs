@@ -112,7 +112,7 @@ impl Problem {
         fold(&self.summary(), &self.explanation)
     }
 
-    /// The same for the advice.
+    /// The advice of a health issue: the next step, with the alternatives behind the fold.
     pub fn advice(&self) -> String {
         fold(&self.next_step, &self.alternatives)
     }

@@ -79,7 +79,7 @@ pub fn unreachable(storage: &str, error: &str, is_built_in: bool) -> HealthIssue
     problem.issue(IssueKind::StorageUnreachable)
 }
 
-/// The same, once the server's own machine has found the storage's directory missing.
+/// Rewords the issue of an `unreachable` storage, once the server's own machine has found its directory missing.
 pub fn not_mounted(unreachable: &HealthIssue, directory: &str) -> HealthIssue {
     let found = Problem::from(unreachable);
     Problem::new("The backup disk is not mounted.")
@@ -90,7 +90,8 @@ pub fn not_mounted(unreachable: &HealthIssue, directory: &str) -> HealthIssue {
         .issue(IssueKind::StorageUnreachable)
 }
 
-/// The same, with a copy that could take over. Its last round began at `as_of`.
+/// Adds to the issue of an `unreachable` storage the advice to promote a copy, which was last brought up to date at
+/// `as_of`.
 pub fn with_promotion(unreachable: &HealthIssue, copy: &str, as_of: &str, is_incomplete: bool) -> HealthIssue {
     let omission =
         if is_incomplete { "The copy also lacks data of earlier ones, which that command names." } else { "" };

@@ -1,5 +1,7 @@
 //! The table of stored chunks, in which a mark records who needs each.
 //!
+//! A *mark* is the walk through all snapshots by which a prune finds the needed chunks.
+//!
 //! Invariant: a row holds eight bytes of a chunk's id, and all rows with the same eight bytes are marked together. A
 //! collision therefore only keeps garbage.
 
@@ -140,6 +142,7 @@ impl Chunks {
         &self.rows
     }
 
+    /// The positions of the rows with this prefix, which are the copies of one chunk. It is empty if there are none.
     fn range(&self, prefix: u64) -> std::ops::Range<usize> {
         let bucket = bucket(prefix, self.buckets.len().saturating_sub(1));
         let Some(&[first, end]) = self.buckets.get(bucket..bucket + 2) else { return 0..0 };
@@ -159,6 +162,8 @@ impl Chunks {
         let len = len_of(copies);
         let client = need.client + 1;
         let mut state = was | if need.is_node { NODE } else { 0 };
+        // Clients are marked one after the other, so another client in the row means that this one has not counted
+        // the chunk yet. If that client keeps the chunk too, it is shared.
         if need.is_kept && (was & KEPT == 0 || was & CLIENT != client) {
             state = state & !CLIENT | client | KEPT | if was & KEPT == 0 { 0 } else { SHARED };
             client_bytes.resize(client_bytes.len().max(client as usize), 0);

@@ -1,5 +1,7 @@
 //! Plans the steps by which a run drops the records of old purged snapshots.
 //!
+//! A *round* is a pass that brings a copy up to date. A chain's *floor* is the highest lease among its dropped records.
+//!
 //! Invariant: a record stays for as long as a copy may hold its snapshot without knowing of the purge, or keeps its data
 //! on purpose. A rebuild from such a copy lists the snapshot again, and a restore from it finds the snapshot by its record.
 

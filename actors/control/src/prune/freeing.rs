@@ -16,7 +16,8 @@ pub enum Step {
     Purge,
 }
 
-/// The last step to take, given the bytes that each would free. None if no step helps.
+/// The last step to take, given the bytes that each would free: the first with which the steps add up to `need`, or
+/// else the last that is worthwhile by itself. Returns `None` if no step helps.
 pub fn last_step(estimates: &[(Step, u64)], stored: u64, need: Option<u64>) -> Option<Step> {
     let worthwhile = (stored / WORTHWHILE_DIVISOR).min(WORTHWHILE_BYTES).min(need.unwrap_or(u64::MAX)).max(1);
     let mut last = None;

@@ -76,20 +76,23 @@ impl Tally {
     }
 }
 
-/// Calls `visit` with each copy of a needed chunk that must be kept, and whether the index lacks the chunk.
+/// Calls `visit` with each copy of a needed chunk that must be kept, and whether the index lacks the chunk. If all
+/// members can use an intact copy, the best one and those under older keys are kept. Otherwise the indexed and pending
+/// copies are, or every copy if none of those is intact.
 pub fn each_useful(copies: &[Row], packs: &[Pack], mut visit: impl FnMut(&Row, bool)) {
     let pack = |row: &Row| &packs[row.pack as usize];
-    let is_known = |pack: &Pack| pack.indexed != Indexed::No || pack.is_pending;
+    let is_indexed_or_pending = |pack: &Pack| pack.indexed != Indexed::No || pack.is_pending;
     let present = || copies.iter().filter(|row| !pack(row).is_absent);
 
     let usable_by_all = present().filter(|row| pack(row).indexed == Indexed::ForAll && !pack(row).is_suspect);
     let best = usable_by_all.min_by_key(|row| (pack(row).key, **row));
-    let is_unindexed = best.is_none() && !present().any(|row| is_known(pack(row)) && !pack(row).is_suspect);
+    let is_unindexed =
+        best.is_none() && !present().any(|row| is_indexed_or_pending(pack(row)) && !pack(row).is_suspect);
     for row in present() {
         let is_useful = match best {
             // The kit of a machine that was lost before a key rotation opens only tables under older keys.
             Some(best) => row == best || pack(row).key < pack(best).key,
-            None => is_unindexed || is_known(pack(row)),
+            None => is_unindexed || is_indexed_or_pending(pack(row)),
         };
         if is_useful {
             visit(row, is_unindexed);

@@ -71,7 +71,9 @@ impl RecordReading {
         (!batch.is_empty()).then_some(batch)
     }
 
-    /// Decodes a record, unless it adds nothing. One that does not match its name stands for no other record.
+    /// Decodes a fetched record. Returns `None` if it cannot be decoded, or if it was already seen, alone or in a
+    /// merged record. The records that it includes are then skipped, unless its bytes do not match the hash in its
+    /// name: such a record is still returned, but its list of included records is not trusted.
     pub fn accept(&mut self, path: &str, bytes: &[u8]) -> Option<FetchedRecord> {
         let record = PruneRecord::decode(bytes).ok()?;
         let hash = named_hash(path).filter(|hash| *hash == Sha256::of(bytes));
@@ -85,6 +87,7 @@ impl RecordReading {
     }
 }
 
+/// The hash in the last component of a path, if that is a valid object name.
 fn named_hash(path: &str) -> Option<Sha256> {
     let (_, name) = path.rsplit_once('/')?;
     name.parse::<ObjectName>().ok().map(|name| name.hash)
@@ -100,7 +103,8 @@ pub struct RecordMerge {
 }
 
 impl RecordMerge {
-    /// Adds the next record of the pass, unless it is damaged.
+    /// Adds the next record of the pass, unless it does not match the hash in its name. If the merge no longer fits
+    /// into one record, the longest records are dropped from it.
     pub fn add(&mut self, fetched: FetchedRecord) {
         let FetchedRecord { mut record, hash: Some(hash) } = fetched else { return };
         record.included.push(hash);
@@ -115,7 +119,7 @@ impl RecordMerge {
         }
     }
 
-    /// The merged record, if it stands for enough others.
+    /// The merged record, or `None` if it would include fewer than `MERGED_RECORDS_MIN` records.
     pub fn finish(self) -> Option<PruneRecord> {
         if self.records.len() < MERGED_RECORDS_MIN {
             return None;

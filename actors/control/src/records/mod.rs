@@ -174,6 +174,8 @@ impl RecordSet {
         }
     }
 
+    /// Stores an admitted record in place of its predecessor. A keyset by another author makes that author the root
+    /// key.
     fn keep(&mut self, record: Arc<Record>) {
         if record.subject() == Subject::Keyset && *record.author() != self.root {
             // Drop the previous root's keyset, whatever its number.
@@ -236,6 +238,7 @@ impl RecordSet {
         self.kept.values().chain(self.boxes.values()).map(Arc::as_ref)
     }
 
+    /// Whether this exact record is stored, either as an admitted one or as a secret that is kept only for its boxes.
     fn holds(&self, record: &Record) -> bool {
         let at = record.subject_and_author();
         self.kept.get(&at).or_else(|| self.boxes.get(&at)).is_some_and(|held| held.hash() == record.hash())

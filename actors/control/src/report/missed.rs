@@ -202,6 +202,7 @@ impl Scope {
         slots.take_while(|slot| *slot <= until).take(limits::REPORT_SLOTS_MAX + 1).collect()
     }
 
+    /// The lowest number of missed runs among all time zone offsets within the margin, tried in steps of half an hour.
     fn fewest_missed(&self, slots: &[UnixMillis], backups: &[UnixMillis]) -> u64 {
         let distances = (0..=self.margin as i64).step_by(OFFSET_STEP_MS);
         let mut fewest = u64::MAX;

@@ -70,7 +70,8 @@ impl<'a> Reporter<'a> {
         Page { more: page.more || enrollments.peek().is_some(), ..page }
     }
 
-    /// None for a permanently revoked client that has made no backup in the period.
+    /// Gathers one machine's figures. Returns `None` for a permanently revoked client that has made no backup in the
+    /// period.
     fn machine(&mut self, enrollment: &Enrollment) -> Option<MachineReport> {
         let ledger = self.ledger;
         let client = &enrollment.client;
@@ -155,7 +156,7 @@ pub fn recovery(custody: Option<Custody>, health: Option<&Health>) -> &'static s
     recovery_words(custody, health, health.is_some_and(crate::escrow::has_recovery_key))
 }
 
-/// The same in the released words that scripts match, in which a recovery key counts as escrow.
+/// Like `recovery`, but in the released words that scripts match, in which a recovery key counts as escrow.
 fn recovery_for_scripts(custody: Option<Custody>, health: Option<&Health>) -> &'static str {
     recovery_words(custody, health, false)
 }

@@ -233,7 +233,7 @@ impl Tables<'_> {
         self.table("Jobs", &columns, rows.into_iter().map(|(_, cells)| cells), "No machine has jobs.")
     }
 
-    /// A job has no verdict of its own if it was removed, or if it is `main` and all others were.
+    /// The row of one job. `verdict` is `None` if the job was removed, or if it is `main` and all others were.
     fn job(&self, machine: &MachineReport, job: &JobFigures, verdict: Option<MachineVerdict>) -> Vec<Cell> {
         let (health, newest) = match verdict {
             Some(verdict) => (
@@ -253,6 +253,7 @@ impl Tables<'_> {
         ]
     }
 
+    /// Describes a passed check: its time and, if they are known, how much it read or restored and from which location.
     fn check(&self, check: &PassedCheck) -> String {
         let time = self.time(check.at);
         let Some(scope) = &check.scope else { return time };

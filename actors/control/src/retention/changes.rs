@@ -4,6 +4,8 @@
 //! series lacks most of that snapshot's data, it is held. Bytes and chunks are judged apart, so that a large dump which
 //! changes daily does not hide the loss of many documents.
 //!
+//! A *hold* keeps a snapshot from expiring. A *base* is an earlier snapshot that later ones are compared with.
+//!
 //! Invariant: the result depends only on the recorded comparisons, in their order. It needs no clock and no storage.
 //! A `SeriesSummary` stores the state after the older ones.
 
@@ -137,7 +139,8 @@ impl Default for Changes {
 }
 
 impl Changes {
-    /// Continues from a summary. `released` is the last lease whose losses an admin has confirmed by now.
+    /// Continues from a summary, or returns `None` if it cannot be decoded. `released` is the last lease whose losses
+    /// an admin has confirmed by now.
     pub(super) fn resume(summary: &SeriesSummary, released: Option<LeaseId>) -> Option<Self> {
         let (memories, rest): ([Memory; 2], _) = codec::decode_first(&summary.changes.0)?;
         let mut changes = Self { summarized: summary.through, ..Self::default() };
@@ -198,8 +201,8 @@ impl Changes {
         self.bases().filter(|base| base.is_held()).map(|base| base.sequence).collect()
     }
 
-    /// The watched snapshots that have lost a quarter. They must outlast short rules, or the next slice would find
-    /// nothing to hold.
+    /// The watched snapshots of which a quarter is lost. They must outlast short retention rules, or there would be
+    /// nothing to hold when more of their data is lost.
     pub fn at_risk(&self) -> BTreeSet<u64> {
         self.bases().filter(|base| base.is_at_risk()).map(|base| base.sequence).collect()
     }
@@ -240,8 +243,9 @@ impl Changes {
         Measure::ALL.into_iter().filter_map(judge).collect()
     }
 
-    /// The second largest recent amount, so that one attack does not excuse the next, or a larger one that the next
-    /// snapshot would continue. None if no snapshot was compared yet.
+    /// The amount of this measure that is usual for the series: the second largest recent one, so that one attack does
+    /// not excuse the next. A larger amount of the last snapshot or of the last `RUN_MS` counts instead, because the
+    /// next snapshot may continue it. Returns `None` if no snapshot was compared yet.
     fn usual(&self, measure: Measure, now: UnixMillis) -> Option<u64> {
         let within = |time_ms| self.seen.iter().filter(move |seen| now.since(seen.at) <= time_ms);
         let mut recent: Vec<u64> = within(LOSS_MEMORY_MS).map(|seen| seen.amount(measure)).collect();

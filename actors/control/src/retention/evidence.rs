@@ -112,10 +112,9 @@ fn recoveries(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
     needed
 }
 
-/// Chooses among the snapshots in which lost data is `back`. The first one is needed, because it has ended a hold.
-///
-/// So is the first one that stayed good until it was purged. An unpurged one would not do,
-/// because the earlier snapshot must stay if a person forgets it.
+/// Of the snapshots in which lost data is `back`, selects those whose records must stay. One is the first, because it
+/// has ended a hold. The other is the first that stayed good until it was purged: an unpurged one would not do, because
+/// the earlier snapshot must stay if a person forgets it.
 fn witnesses<'s, 'a: 's>(
     back: impl Iterator<Item = &'s Measured<'a>>,
     is_purged: impl Fn(&Measured<'a>) -> bool,

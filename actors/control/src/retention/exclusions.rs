@@ -13,7 +13,8 @@ use protocol::{
 use super::thresholds::{NOTABLE_PARTS, TINY};
 use crate::{Ledger, RecordSet, policy::excluding_revisions};
 
-/// The client's statement with the revision that explains it, if one does.
+/// Verifies a client's statement that a policy change has excluded a part of a snapshot's predecessor. Returns it with
+/// the revision that added the exclusions, or `None` if there is no such revision or the series has used it already.
 pub fn confirm_exclusion(
     (records, ledger): (&RecordSet, &Ledger),
     snapshot: &SnapshotRecord,
@@ -45,7 +46,8 @@ pub(super) fn is_notable(excluded: &Excluded, size: TreeSize) -> bool {
         || part.bytes >= size.bytes.div_ceil(NOTABLE_PARTS)
 }
 
-/// Whether it leaves less than a tenth by both measures, as a mistyped pattern does.
+/// Whether an exclusion leaves less than a tenth of both the bytes and the chunks, as a mistyped pattern does. A tiny
+/// snapshot does not count.
 pub(super) fn is_nearly_all(excluded: &Excluded, size: TreeSize) -> bool {
     let rest = excluded.rest_of(size);
     size.bytes >= TINY.bytes && rest.bytes < size.bytes / 10 && rest.chunks < size.chunks / 10

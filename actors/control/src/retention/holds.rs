@@ -3,6 +3,8 @@
 //! A series can lose data in three ways. It shrinks, or its data is replaced, which orchestrators measure by themselves.
 //! Or it loses a disk, which only the client can see, however small the disk is. Holds are derived from the ledger, and
 //! only ever keep more.
+//!
+//! A snapshot is *judged* if retention still applies to it: no person has forgotten it, and it is not purged.
 
 use std::{
     cmp::Reverse,
@@ -141,14 +143,16 @@ fn excluded_mounts<'a>(snapshot: &'a Measured<'_>) -> &'a [u64] {
     snapshot.excluded.as_ref().map_or(&[], |excluded| &excluded.mounts)
 }
 
-/// The position of the snapshot that made a series shrink suddenly after the one at `index`, counted from the next.
+/// Finds the snapshot with which a series has halved soon after the one at `index`. The result is an offset from `index
+/// + 1`, or `None` if the series has not shrunk suddenly.
 pub(super) fn cause_of_shrinking(series: &[Measured<'_>], index: usize) -> Option<usize> {
     let soon_after = with_expected_sizes(series, index).take(SUDDEN_BACKUPS);
     let mut comparable = soon_after.take_while(|(later, _)| !later.is_correction);
     comparable.position(|(later, expected)| has_halved(expected, later.extent.size))
 }
 
-/// If the snapshot after the one at `index` has lost a disk, the bytes with which half of that loss is back.
+/// If the snapshot after the one at `index` has lost a disk, returns the size in bytes at which a later snapshot has
+/// half of that loss back. Returns `None` if no disk was lost, or only a tiny amount of data.
 pub(super) fn bytes_with_disk_back(series: &[Measured<'_>], index: usize) -> Option<u64> {
     let before = &series[index];
     let (after, expected) = with_expected_sizes(series, index).next()?;
@@ -239,7 +243,8 @@ impl Holds {
         }
     }
 
-    /// Settles a loss by the later snapshots that have the data again. Returns whether it still needs a hold.
+    /// Whether `before` still needs a hold, because no snapshot has its data `back`. If only damaged or forgotten ones
+    /// have, it needs none, but is recorded as at risk so that it stays without an alert.
     fn needs_hold<'s, 'a: 's>(&mut self, before: &Measured<'_>, back: impl Iterator<Item = &'s Measured<'a>>) -> bool {
         let mut back = back.filter(|it| !it.is_skipped).peekable();
         if back.peek().is_none() {

@@ -85,6 +85,8 @@ pub(super) struct Measurements<'a> {
 }
 
 impl<'a> Measurements<'a> {
+    /// Sorts a client's measured snapshots into their series. A judged and undamaged snapshot that is not measured yet
+    /// becomes pending, together with the last measured one before it.
     pub fn of((records, ledger): (&RecordSet, &'a Ledger), client: &'a ClientId) -> Self {
         let incomplete = ledger.incomplete_snapshots(client);
         let released = records.released_holds(client);
@@ -144,6 +146,8 @@ impl Changes {
         Self::of(ledger, &series, records.released_holds(&snapshot.client))
     }
 
+    /// Replays the snapshots of a series, starting from its stored summary if it has one. `released` is the last lease
+    /// whose losses an admin has confirmed.
     pub(super) fn of(ledger: &Ledger, series: &[Measured<'_>], released: Option<LeaseId>) -> Self {
         let summary = series.first().and_then(|first| first.summary(ledger));
         let mut changes = summary.and_then(|summary| Self::resume(summary, released)).unwrap_or_default();

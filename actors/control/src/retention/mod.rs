@@ -250,14 +250,16 @@ impl History {
         }
     }
 
-    /// The commands that bring the ledger's marks in line with the policy.
+    /// The commands that bring the ledger's marks in line with the policy. They expire the snapshots that nothing
+    /// keeps, and restore the expired ones that are kept again.
     pub fn expiries(&self, signed: &SignedDates) -> Vec<Expiry> {
         let reasons = self.reasons(signed);
         let mut all = Vec::<Expiry>::new();
         for (snapshot, disposition) in self.judged() {
             let is_kept = reasons.get(&snapshot.id).is_some_and(|reasons| !reasons.is_empty());
             let is_marked = disposition.is_some_and(|disposition| disposition.forgotten().is_some());
-            if is_kept != is_marked {
+            let is_mark_correct = is_kept != is_marked;
+            if is_mark_correct {
                 continue;
             }
             let can_take_more = |expiry: &Expiry| {

@@ -29,7 +29,8 @@ pub struct PartialChange {
 }
 
 impl PartialChange {
-    /// The amount to record. `usual` is None while nothing is known about the series.
+    /// The amount of this measure to record, with the part of it that is unusual. Returns `None` if the amount is too
+    /// small to matter. `usual` is `None` while nothing is known about the series, and then nothing is unusual.
     pub(super) fn judge(&self, measure: Measure, usual: Option<u64>) -> Option<Amount> {
         let (seen, replaced, notable) = match measure {
             Measure::EncryptedFiles => {

@@ -1,5 +1,9 @@
 //! Follows the losses of a series by one measure, and decides which snapshots are watched and held.
 //!
+//! A *base* is an earlier snapshot that later ones are compared with. It is *watched* after an unusual loss, *held*
+//! from expiring once most of its data is lost, and *passed* if it needs no hold. A *slice* is one of several losses
+//! that add up.
+//!
 //! Invariant: a `SeriesSummary` stores the types in `Memory`, so they are a stored format.
 
 use std::collections::VecDeque;
@@ -42,6 +46,7 @@ struct Change {
 }
 
 impl Change {
+    /// Whether the loss or the growth is large enough to be remembered as a sign of what is usual.
     fn is_notable(&self) -> bool {
         // Smaller changes than a notable loss count too, because they can be similar to one.
         is_similar(self.lost.max(self.gained), self.before.div_ceil(NOTABLE_PARTS))
@@ -63,7 +68,7 @@ impl Change {
         }
     }
 
-    /// The same share of another size.
+    /// Scales the loss to a snapshot of this size, so that it is the same share of it.
     fn lost_of(&self, size: u64) -> u64 {
         let scaled = u128::from(self.lost) * u128::from(size) / u128::from(self.before.max(1));
         u64::try_from(scaled).unwrap_or(u64::MAX)
@@ -241,7 +246,8 @@ impl Tracker {
         }
     }
 
-    /// An exclusion can make a daily dump most of a series, so the last loss counts in proportion to the `rest`.
+    /// Records the last loss as one that the next may continue, measured against the `rest` that an exclusion has left.
+    /// An exclusion can make a daily dump most of a series, and its next change must not look unusual.
     pub fn continue_in_rest(&mut self, at: UnixMillis, lost: TreeSize, rest: TreeSize) {
         let before = (self.measure)(rest);
         let change = Change { before, lost: (self.measure)(lost).min(before), gained: 0 };
@@ -272,6 +278,7 @@ impl Tracker {
         self.remember(step, change, is_return);
     }
 
+    /// Drops the watched and passed bases whose time is over. Held ones stay.
     fn drop_old_bases(&mut self, step: &Step<'_>) {
         self.bases.retain(|base| {
             let age = step.at.since(base.left_at);
@@ -314,7 +321,8 @@ impl Tracker {
         second
     }
 
-    /// Beyond the limit the oldest watch stays, because it has lost the most, and the newest bases stay.
+    /// Adds a base. If `BASES_MAX` have its state already, the oldest of those is dropped. Among watched bases the
+    /// second oldest is dropped instead, because the oldest has lost the most.
     fn add_base(&mut self, base: Base) {
         let is_same_kind = |other: &Base| std::mem::discriminant(&other.state) == std::mem::discriminant(&base.state);
         let same_kind: Vec<usize> = (0..self.bases.len()).filter(|index| is_same_kind(&self.bases[*index])).collect();
@@ -366,6 +374,8 @@ impl Tracker {
         }
     }
 
+    /// Records a change as evidence of what is usual. A return to earlier data is not recorded, and ends the current
+    /// run of losses.
     fn remember(&mut self, step: &Step<'_>, change: Change, is_return: bool) {
         self.has_history = true;
         self.run = self.run.filter(|(at, _)| !is_return && step.at.since(*at) <= RUN_MS);

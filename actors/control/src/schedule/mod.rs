@@ -183,8 +183,8 @@ pub struct Timetable {
 impl Timetable {
     /// The timetable of a client, whose slots are up to `jitter` after the calendar's times.
     pub fn new(schedule: Schedule, zone: TimeZone, windows: Vec<Window>, jitter: Duration, client: &ClientId) -> Self {
-        let lot = client.0.iter().take(8).fold(0, |lot, byte| lot << 8 | u64::from(*byte));
-        Self { schedule, zone, windows, jitter_seed: lot, offset: lot % jitter.as_secs().saturating_add(1) * 1000 }
+        let seed = client.0.iter().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte));
+        Self { schedule, zone, windows, jitter_seed: seed, offset: seed % jitter.as_secs().saturating_add(1) * 1000 }
     }
 
     /// This client's delay for work that the whole fleet would otherwise start at once.
@@ -196,6 +196,7 @@ impl Timetable {
     pub fn slot_after(&self, at: UnixMillis) -> Option<UnixMillis> {
         let after = |rule: &Rule| match rule {
             Rule::Every(period) => {
+                // Slots lie at the multiples of the period, shifted by this client's seed.
                 let since_last = (at.0 % period + (period - self.jitter_seed % period)) % period;
                 at.0.checked_add(period - since_last)
             }
@@ -224,7 +225,8 @@ impl Timetable {
         first_opening.map_or(at, |opening| opening.max(at))
     }
 
-    /// The due time of the next run, if any, which may be in the past. The first run is due immediately.
+    /// The due time of the next run, if any, which may be in the past. The first run is due immediately. So is one
+    /// whose predecessor is dated more than `STEP_BACK_MS` in the future, because the clock is unreliable.
     pub fn due(&self, runs: &Runs, now: UnixMillis) -> Option<UnixMillis> {
         let slot = match runs.covered.filter(|covered| covered.since(now) <= STEP_BACK_MS) {
             _ if self.schedule.is_manual() => return None,

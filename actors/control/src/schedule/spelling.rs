@@ -18,6 +18,8 @@ pub fn schedule(text: &str) -> Result<String, String> {
     Ok(parts.collect::<Result<Vec<_>, _>>()?.join("; "))
 }
 
+/// Converts one rule of a schedule. Its first word or its shape says whether it is a cron line, an interval or a
+/// calendar event.
 fn rule(text: &str) -> Result<String, String> {
     let (first, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     let first = first.to_lowercase();

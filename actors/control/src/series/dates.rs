@@ -29,7 +29,7 @@ pub fn without_dates(name: &str, made: Date) -> String {
     formats.map(|format| replace(name, format, year)).find(|masked| masked != name).unwrap_or_else(|| name.into())
 }
 
-/// Like [`without_dates`], but only for the formats that nothing else has.
+/// Replaces dates by `*`, but only those in `CLEAR_FORMATS`, which cannot be mistaken for other numbers.
 pub(super) fn without_clear_dates(text: &str) -> String {
     replace_first(text, CLEAR_FORMATS.split(' '))
 }
@@ -92,6 +92,8 @@ fn replace_first<'a>(text: &str, formats: impl Iterator<Item = &'a str>) -> Stri
     formats.map(|format| replace(text, format, 0)).find(|replaced| replaced != text).unwrap_or_else(|| text.into())
 }
 
+/// Replaces by `*` each date in this format, with its weekday and time. `year` is the archive's year, which a year of
+/// two digits must be close to.
 fn replace(name: &str, format: &str, year: u64) -> String {
     let mut kept = String::new();
     let mut rest = name;

@@ -64,8 +64,8 @@ pub fn group(originals: &[Original]) -> Vec<Group> {
     let usage = Usage::of(originals);
     let mut groups: Vec<Group> = originals.iter().map(|original| usage.mask(original)).collect();
 
-    let alike = positions_by(originals, |index| (groups[index].clone(), traits[index].digests()));
-    for positions in alike {
+    let similar_sets = positions_by(originals, |index| (groups[index].clone(), traits[index].digests()));
+    for positions in similar_sets {
         let run: Vec<&Original> = positions.iter().map(|index| &originals[*index]).collect();
         if is_batched(&run) {
             for index in positions {
@@ -106,7 +106,8 @@ fn labels(history: &[&Traits], is_stream: bool) -> Labels {
     labels
 }
 
-/// Whether snapshots whose paths differ only in their changing parts may be of different things.
+/// Whether snapshots whose paths differ only in their changing parts may be of different things. That is assumed if at
+/// least a third of them closely follow another, as in a loop over several volumes.
 fn is_batched(run: &[&Original]) -> bool {
     let differing = run.windows(2).filter(|pair| pair[0].paths != pair[1].paths || pair[0].paths.is_empty());
     let gaps: Vec<u64> = differing.map(|pair| pair[1].at.since(pair[0].at)).collect();
@@ -141,6 +142,8 @@ impl<'a> Usage<'a> {
         self.0.get(text).is_none_or(|count| *count == 1)
     }
 
+    /// The group of a snapshot before labels are added: its name without random parts, and its paths without random
+    /// parts or its own date.
     fn mask(&self, original: &Original) -> Group {
         let mask_path = |path: &String| {
             // A directory for each month is a source of its own if it was backed up again and again.

@@ -3,6 +3,9 @@
 //! Retention lets a snapshot displace the others of its series, and never expires the last ones of a series. So a backup
 //! must join only a series whose data it has too, and should not leave one behind without need.
 //!
+//! A *trait* is a tag of a backup, or its own exclusions. A *label* is a trait that names what was backed up, and so
+//! keeps two series of the same sources apart.
+//!
 //! Invariant: the choice depends only on stored snapshots, so a machine that has lost its state makes the same one.
 
 mod dates;
@@ -102,7 +105,8 @@ impl Series {
         self.note().is_some_and(|note| note.is_of_policy)
     }
 
-    /// Earlier releases have mixed both kinds in one series. One snapshot with the policy's exclusions then decides.
+    /// Whether the series is for backups with other exclusions than the policy's. Earlier releases mixed both kinds in
+    /// one series, so every member back to the newest one with a note must have its own exclusions.
     fn has_own_exclusions(&self) -> bool {
         let noted = self.members.iter().position(|member| member.note.is_some());
         let mut deciding = self.members.iter().take(noted.map_or(usize::MAX, |position| position + 1));
@@ -113,7 +117,8 @@ impl Series {
         self.members.first().map_or(0, |newest| newest.sequence)
     }
 
-    /// Whether the series is for backups with the same `labels` as `traits`.
+    /// Whether a backup with these `traits` fits the series, comparing only the traits among `labels`. It fits if it
+    /// matches the newest member, the member before a single stray backup, or the labels in the series' note.
     fn is_for(&self, traits: &Traits, labels: &Labels) -> bool {
         let wanted = traits.among(labels);
         let is_alike = |member: &Member| member.traits.among(labels) == wanted;
@@ -157,7 +162,7 @@ impl NewBackup {
             && survey.missing.iter().all(|source| note.sources.contains(source))
     }
 
-    /// Chooses among the series of the backup's job.
+    /// Chooses which of its job's `known` series the backup continues, if any, and builds the note for its manifest.
     pub fn choose(&self, known: &[Series], survey: &Survey) -> Choice {
         let candidates: Vec<&Series> = known.iter().filter(|series| self.is_candidate(series, survey)).collect();
         let labels = if self.is_plain() { Labels::new() } else { self.labels(&candidates) };

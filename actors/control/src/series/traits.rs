@@ -93,6 +93,7 @@ pub(super) fn add_returning(labels: &mut Labels, history: &[&Traits]) {
     }
 }
 
+/// The digests that were absent from at least one backup between two that have them.
 fn returning(history: impl IntoIterator<Item = Labels>) -> Labels {
     let mut returned = Labels::new();
     let mut last_seen = BTreeMap::new();

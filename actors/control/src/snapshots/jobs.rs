@@ -29,12 +29,12 @@ impl JobNames {
         }
     }
 
-    /// That name, or else `#` and the hash, which no name resembles.
+    /// The name of a snapshot's job. If it is unknown, the result is `#` and its hash, which no name resembles.
     pub fn label(&self, snapshot: &SnapshotRecord) -> String {
         self.label_of(snapshot.commit.series.job())
     }
 
-    /// The same for a job's id. None means `main`.
+    /// The name of the job with this id, or `#` and the id if the name is unknown. `None` means `main`.
     pub fn label_of(&self, job: Option<JobId>) -> String {
         let Some(id) = job else { return JobName::main().to_string() };
         self.0.get(&id).map_or_else(|| format!("#{:08x}", u32::from_be_bytes(id.0)), JobName::to_string)

@@ -170,7 +170,8 @@ impl<'a> ShrinkageSearch<'a> {
         (1..self.series.len()).filter(move |age| self.series[*age].is_held() || Some(*age) == last_good)
     }
 
-    /// The age of the newest snapshot that is much larger than the chosen one, then the same for that one, and so on.
+    /// The ages at which the series may have lost data: that of the newest snapshot that is much larger than the chosen
+    /// one, then that of the newest that is much larger than this one, and so on.
     fn larger(&self) -> impl Iterator<Item = usize> {
         let next = |newer: &usize| (newer + 1..self.series.len()).find(|age| self.has_shrunk(*age, *newer));
         std::iter::successors(Some(0), next).skip(1).take(limits::HOLDS_MAX)
@@ -181,6 +182,8 @@ impl<'a> ShrinkageSearch<'a> {
         both.is_some_and(|(before, after)| before.shrinks_to(after, after.excluded.since(before.excluded)))
     }
 
+    /// Whether the series shrank within `SUDDEN_BACKUPS` readable snapshots after the one at this age, and no admin has
+    /// confirmed that loss.
     fn has_unconfirmed_loss_after(&self, age: usize) -> bool {
         let readable = (0..age).rev().filter(|newer| self.contents(self.series[*newer]).is_some());
         let cause = readable.take(SUDDEN_BACKUPS).find(|newer| self.has_shrunk(age, *newer));

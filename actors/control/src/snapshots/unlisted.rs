@@ -54,8 +54,8 @@ impl Unlisted {
     ) -> bool {
         let Some(record) = &self.record else {
             let mut earlier = listed.iter().filter(|snapshot| snapshot.commit.lease < self.lease);
-            let is_too_late = filter.until.is_some_and(|until| earlier.any(|snapshot| snapshot.taken_at() > until));
-            return self.lease > selected.commit.lease && !is_too_late;
+            let is_after_until = filter.until.is_some_and(|until| earlier.any(|snapshot| snapshot.taken_at() > until));
+            return self.lease > selected.commit.lease && !is_after_until;
         };
 
         let has_import = record.imported().or(selected.imported()).is_some();

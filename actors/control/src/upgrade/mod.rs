@@ -85,6 +85,7 @@ struct Pending {
 }
 
 impl Pending {
+    /// Postpones the next attempt by `retry`, doubled for each attempt after the first, up to `PAUSE_MAX`.
     fn pause(&mut self, retry: Duration, now: UnixMillis) {
         let doublings = self.attempts.saturating_sub(1).min(20);
         let pause = Backoff::new(retry, PAUSE_MAX).delay(doublings);
@@ -131,9 +132,10 @@ impl Upgrades {
         let version = wanted.to_string();
         let terms = goal.terms;
         let delay = if wanted < goal.own { Duration::ZERO } else { goal.delay.min(PAUSE_MAX) };
-        let known = self.pending.take().filter(|known| known.version == version && known.terms == terms);
+        let unchanged = self.pending.take().filter(|pending| pending.version == version && pending.terms == terms);
         let due = now.plus_secs(delay.as_secs());
-        let pending = self.pending.insert(known.unwrap_or(Pending { version, terms, due, attempts: 0, failed: None }));
+        let pending =
+            self.pending.insert(unchanged.unwrap_or(Pending { version, terms, due, attempts: 0, failed: None }));
         // A due time far in the future was recorded while the clock was ahead.
         pending.due <= now || pending.due > now.plus_secs(2 * PAUSE_MAX.as_secs())
     }
@@ -154,7 +156,7 @@ impl Upgrades {
         }
     }
 
-    /// The new program has reported, and is about to be installed.
+    /// Begins the probation of the pending version, which has passed its trial run and is about to replace `own`.
     pub fn note_installing(&mut self, own: &Version, now: UnixMillis) {
         self.probation = self.pending.as_ref().map(|pending| {
             let step = Step { from: own.to_string(), to: pending.version.clone(), at: now };

@@ -107,6 +107,7 @@ impl DbFile {
         done
     }
 
+    /// Reopens the database after a failed write, unless another thread has done so while this one waited for the lock.
     fn open_again(&self) -> Io<()> {
         let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
         if self.has_failed.load(Ordering::Acquire) {

@@ -373,8 +373,8 @@ impl Link {
             Ok((address, peer, orchestrator)) => {
                 Box::pin(self.try_given_addresses()).await;
                 // The keyset that it sent may have changed its entry in `candidates`.
-                let is_its = |known: &&String| addresses::each(known).any(|one| one == peer.address());
-                let address = lock(&self.0.trust).addresses.iter().find(is_its).cloned().unwrap_or(address);
+                let lists_peer = |known: &&String| addresses::each(known).any(|one| one == peer.address());
+                let address = lock(&self.0.trust).addresses.iter().find(lists_peer).cloned().unwrap_or(address);
                 lock(&self.0.candidates).worked(&address);
                 let connected = Connected { address, peer };
                 *current = Some(connected.clone());
@@ -416,6 +416,7 @@ impl Link {
         lock(&self.0.candidates).failed(address, self.0.env.clock.monotonic(), jitter);
     }
 
+    /// Chooses the orchestrator to dial next, and waits if all are in backoff. Fails if no address is known.
     async fn next_address(&self) -> Result<String, Failure> {
         loop {
             let now = self.0.env.clock.monotonic();
@@ -434,6 +435,8 @@ impl Link {
         first_of(addresses::each(address).map(|single| self.introduce_at(single))).await
     }
 
+    /// Dials a single address, verifies the keyset that the node sends, and checks that this keyset lists the node as
+    /// an orchestrator. The keyset and the address are then remembered.
     async fn introduce_at(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
         let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
         // The dialer's TLS handshake succeeds even if the callee then refuses it, so only a reply proves the
@@ -471,6 +474,7 @@ impl Link {
         }
     }
 
+    /// Records a new connection in the link's report. Every connection after the first counts as a failover.
     fn note(&self, connected: &Connected, orchestrator: Orchestrator) {
         let mut accounts = lock(&self.0.report);
         accounts.open = Some(connected.peer.clone());

@@ -33,6 +33,8 @@ pub(super) struct ReplicaReads {
 }
 
 impl ReplicaReads {
+    /// Remembers whether a listing came from an isolated orchestrator, and its newest snapshot. An answer that a quorum
+    /// confirms allows the next search at once.
     fn record(&mut self, answer: &ReplicaAnswer) {
         let is_isolated = answer.isolated_at.is_some();
         if !is_isolated {
@@ -74,6 +76,7 @@ impl Link {
         C::reply(answer.data.into_reply()).ok_or_else(unexpected)
     }
 
+    /// Asks the current orchestrator. If that one is isolated and a search is due, asks the others for a better answer.
     async fn best_answer(&self, query: ReplicaQuery) -> Result<ReplicaAnswer, Failure> {
         let newest_listed = lock(&self.0.replica_reads).newest_listed;
         let needs = newest_listed.filter(|_| matches!(query, ReplicaQuery::View(_)));
@@ -87,7 +90,7 @@ impl Link {
         Ok(answer)
     }
 
-    /// Returns whether a search is due, and counts it as made.
+    /// Returns whether a search for an orchestrator with a quorum is due. If so, records that one begins now.
     fn begin_search(&self) -> bool {
         let now = self.0.env.clock.monotonic();
         let mut reads = lock(&self.0.replica_reads);

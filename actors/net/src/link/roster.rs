@@ -99,6 +99,8 @@ impl Link {
         self.verify_keyset_record(&Record::open(keyset, &self.0.cluster)?)
     }
 
+    /// Checks that the newest known root key vouches for a keyset, and that no later keyset is known. Its number and
+    /// its root key then become the link's trust anchors.
     fn verify_keyset_record(&self, record: &Record) -> Result<Keyset, Failure> {
         let mut trust = lock(&self.0.trust);
         let Payload::Keyset(keyset) = record.payload() else {

@@ -47,6 +47,7 @@ impl LastRoute {
         Self { is_tunnel, is_public, problem: None }
     }
 
+    /// Writes the file if the route has changed, or removes it for the best route. Failures are only logged.
     fn save(&self, env: &Env) {
         // An operator makes no backups, which would repair the file. After a failure, the warning is repeated.
         let _ = ROUTE.repair(&*env.disk);
@@ -84,7 +85,8 @@ impl Link {
         LastRoute { problem: Some(problem), ..LastRoute::load(env) }.save(env);
     }
 
-    /// Moves to a better route to the same orchestrator, and returns it. Running calls finish on the old connection.
+    /// Moves to a better route to the same orchestrator, and returns it. Returns `None` if none works, or if the link
+    /// has changed its connection meanwhile. Running calls finish on the old connection.
     async fn improve_route(&self) -> Option<Route> {
         let Connected { address, peer: old } = self.0.current.lock().await.clone()?;
         let mut endpoint = self.0.endpoint.clone();

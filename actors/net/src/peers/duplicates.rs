@@ -95,7 +95,8 @@ impl Peers {
         self.0.refused_by.subscribe()
     }
 
-    /// Goes on with the caller, since the process that was reached takes no part in the cluster.
+    /// Redirects this node's calls to the `caller`, because the `idle` process that they reached takes no part in the
+    /// cluster. Fails if the caller cannot be dialed.
     async fn switch(&self, node: NodeId, idle: &Peer, caller: Process) -> Result<(), Failure> {
         self.watch_copy(node, *idle.key(), Process::of(idle.connection()));
         let Some(peer) = caller.dial(&self.0.endpoint, *idle.key()).await else {

@@ -96,9 +96,9 @@ impl Peers {
     pub fn is_alone(&self) -> bool {
         let others = self.others();
         let is_open = |slot: &mut Slot| matches!(&*slot.dial.borrow(), Dial::Ready(peer) if peer.is_open());
-        let is_near =
+        let is_connected =
             |other: &Orchestrator| self.0.callers.from(&other.key).is_some() || self.with_slot(other.id(), is_open);
-        !others.is_empty() && !others.iter().any(is_near)
+        !others.is_empty() && !others.iter().any(is_connected)
     }
 
     /// This node's local address on the route to `destination`, or on the default route.
@@ -175,10 +175,10 @@ impl Peers {
     /// Whether a peer was last reached at this address, which is also the source address of its calls.
     pub fn is_at(&self, address: SocketAddr) -> bool {
         let slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let there = slots.iter().filter(|(_, slot)| slot.at == Some(address)).map(|(node, _)| *node);
-        let there: Vec<NodeId> = there.collect();
+        let nodes_at_address = slots.iter().filter(|(_, slot)| slot.at == Some(address)).map(|(node, _)| *node);
+        let nodes_at_address: Vec<NodeId> = nodes_at_address.collect();
         drop(slots);
-        !there.is_empty() && self.others().iter().any(|other| there.contains(&other.id()))
+        !nodes_at_address.is_empty() && self.others().iter().any(|other| nodes_at_address.contains(&other.id()))
     }
 
     fn with_slot<R>(&self, node: NodeId, access: impl FnOnce(&mut Slot) -> R) -> R {
@@ -216,14 +216,15 @@ impl Peers {
         named
     }
 
+    /// Returns the open connection to a node, or waits for a dial. Concurrent callers share one dial.
     async fn peer(&self, node: NodeId) -> Result<Peer, Failure> {
         let mut dial = self.with_slot(node, |slot| {
-            let idle = match &*slot.dial.borrow() {
+            let needs_dial = match &*slot.dial.borrow() {
                 Dial::Never | Dial::Failed(_) => true,
                 Dial::UnderWay => false,
                 Dial::Ready(peer) => !peer.is_open() || !self.in_roster(peer),
             };
-            if idle {
+            if needs_dial {
                 slot.dial.send_replace(Dial::UnderWay);
                 self.dial(node, slot.dial.clone());
             }

@@ -74,6 +74,8 @@ impl AddressBook {
             .collect()
     }
 
+    /// Builds one orchestrator's address list from its last handshake, the `known` entries and its announcement. A
+    /// known address at which another orchestrator has since proved its key is dropped.
     fn addresses_of(&self, node: &Orchestrator, known: &[String]) -> String {
         let keyset_public = node.public_address().map(|url| url.to_string());
         let proved = self.proved.get(&node.key).filter(|address| Some(*address) != keyset_public.as_ref());
@@ -116,7 +118,8 @@ fn local_addresses<'a>(entries: &'a [String], keyset_address: &str) -> Vec<&'a s
     matching.flat_map(|entry| each(entry)).filter(|address| !is_public(address)).collect()
 }
 
-/// Builds the part of an entry after its public addresses.
+/// Builds the part of an entry after its public addresses, in the order that the head of this module gives. `proved` is
+/// the address of the last handshake, and `kept` are those of the earlier entry.
 fn combine<'a>(
     proved: Option<&'a str>,
     mut kept: Vec<&'a str>,

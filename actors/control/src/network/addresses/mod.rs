@@ -72,8 +72,8 @@ pub fn candidates_from(from: SocketAddr, known: &str) -> String {
         SocketAddr::V6(from) => format!("[{}]", from.ip()),
     };
     let ports = each(known).filter_map(|address| Some(format!("{host}:{}", address.rsplit_once(':')?.1)));
-    let around: Vec<String> = ports.chain([from.to_string()]).collect();
-    join(around.iter().map(String::as_str))
+    let candidates: Vec<String> = ports.chain([from.to_string()]).collect();
+    join(candidates.iter().map(String::as_str))
 }
 
 /// Whether a majority of a node's `others` peers report that they reach it at `at`.
@@ -81,7 +81,8 @@ pub fn is_agreed(sightings: &BTreeMap<NodeId, String>, at: &str, others: usize) 
     sightings.values().filter(|seen| *seen == at).count() > others / 2
 }
 
-/// What an orchestrator concludes from a report of `at` that no majority shares, given all peers' `sightings`.
+/// Classifies an own address `at` that no majority of the peers reports. It is disputed if any of their `sightings`
+/// names another address, and otherwise unconfirmed.
 pub fn minority_report<'a>(sightings: &'a BTreeMap<NodeId, String>, at: &'a str) -> OwnAddress<'a> {
     match sightings.values().find(|seen| *seen != at) {
         Some(other) => OwnAddress::Disputed(at, other),

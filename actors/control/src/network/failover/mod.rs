@@ -104,8 +104,8 @@ impl Candidates {
     /// Records a failed or broken connection. The backoff doubles from `limits::FAILOVER_BACKOFF_MIN_MS` to
     /// `limits::FAILOVER_BACKOFF_MAX_MS`, and the random `jitter` shortens it by up to half.
     pub fn failed(&mut self, address: &str, now: Duration, jitter: u64) {
-        let worked = self.working.as_deref() == Some(address);
-        if worked {
+        let was_working = self.working.as_deref() == Some(address);
+        if was_working {
             self.working = None;
         }
         for candidate in &mut self.candidates {
@@ -113,7 +113,7 @@ impl Candidates {
                 candidate.failures = candidate.failures.saturating_add(1);
                 candidate.last_failure = Some(now);
                 candidate.ready = now + backoff(candidate.failures, jitter);
-            } else if worked {
+            } else if was_working {
                 // The others may have recovered long ago, so reset their backoff.
                 candidate.failures = 0;
                 candidate.ready = Duration::ZERO;

@@ -82,11 +82,11 @@ impl<T> Slots<T> {
     /// Grants a slot to a peer. Returns `None` if all are occupied and no holder can be evicted.
     pub fn take(&mut self, by: T, address: IpAddr, now: Duration) -> Option<Slot<T>> {
         let from = Origin::of(address);
-        let instead_of = if self.is_full() { self.give_back(self.eviction_victim(from, now)?) } else { None };
+        let evicted = if self.is_full() { self.give_back(self.eviction_victim(from, now)?) } else { None };
         let number = self.next;
         self.next += 1;
         self.taken.insert(number, Taken { by, from, since: now });
-        Some(Slot { number, evicted: instead_of })
+        Some(Slot { number, evicted })
     }
 
     /// Frees a slot, and returns its holder if it had one.
@@ -99,7 +99,8 @@ impl<T> Slots<T> {
         self.taken.retain(|_, taken| needs(&taken.by));
     }
 
-    /// The slot to evict for a newcomer: the oldest eligible one from the origin that holds the most.
+    /// The slot to evict for a newcomer: the oldest eligible one from the origin that holds the most. Returns `None` if
+    /// none is eligible. The newcomer counts as a holder in the comparison.
     fn eviction_victim(&self, newcomer: Origin, now: Duration) -> Option<u64> {
         let mut networks = BTreeMap::new();
         let mut addresses = BTreeMap::new();
@@ -107,20 +108,20 @@ impl<T> Slots<T> {
             *networks.entry(from.network).or_insert(0_usize) += 1;
             *addresses.entry(from).or_insert(0_usize) += 1;
         }
-        let greed = |from: Origin| (networks.get(&from.network), addresses.get(&from));
-        let compared = |from: Origin| {
+        let slots_held = |from: Origin| (networks.get(&from.network), addresses.get(&from));
+        let compare_to_newcomer = |from: Origin| {
             if from.network == newcomer.network {
-                greed(from).1.cmp(&greed(newcomer).1)
+                slots_held(from).1.cmp(&slots_held(newcomer).1)
             } else {
-                greed(from).0.cmp(&greed(newcomer).0)
+                slots_held(from).0.cmp(&slots_held(newcomer).0)
             }
         };
-        let has_to_go = |taken: &Taken<T>| match compared(taken.from) {
+        let is_evictable = |taken: &Taken<T>| match compare_to_newcomer(taken.from) {
             Ordering::Greater => true,
             Ordering::Equal => now.saturating_sub(taken.since) >= TERM,
             Ordering::Less => false,
         };
-        let may_go = self.taken.iter().filter(|(_, taken)| has_to_go(taken));
-        may_go.max_by_key(|(number, taken)| (greed(taken.from), Reverse(**number))).map(|(number, _)| *number)
+        let evictable = self.taken.iter().filter(|(_, taken)| is_evictable(taken));
+        evictable.max_by_key(|(number, taken)| (slots_held(taken.from), Reverse(**number))).map(|(number, _)| *number)
     }
 }

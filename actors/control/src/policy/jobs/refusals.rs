@@ -81,7 +81,8 @@ fn all_names(policies: &Policies) -> BTreeSet<JobName> {
     policies.values().flat_map(JobKey::jobs_in).collect()
 }
 
-/// The names that the change removes count too, because their snapshots remain.
+/// Refuses a new job name whose id collides with that of another job. The names that the change removes count too,
+/// because their snapshots remain.
 fn check_ids(before: &BTreeSet<JobName>, after: &BTreeSet<JobName>) -> Result<(), String> {
     let mut by_id: BTreeMap<_, _> = before.iter().map(|name| (name.id(), name)).collect();
     for name in after.difference(before) {

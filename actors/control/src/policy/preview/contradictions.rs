@@ -42,6 +42,7 @@ impl Effective<'_> {
         found
     }
 
+    /// Finds an `upgrade` that applies to this machine and is older than its `least_version` or `wanted_version`.
     fn upgrade_below_minimum(&self) -> Option<Contradiction> {
         let Values { upgrade, least_version, wanted_version, .. } = &self.values;
         let version = &upgrade.as_ref().filter(|rollout| rollout.includes(&self.client.enrollment.client))?.version;
@@ -61,6 +62,7 @@ impl Effective<'_> {
         })
     }
 
+    /// Finds an `overdue` limit that is shorter than the longest gap in the job's schedule.
     fn late_between_runs(&self, job: &EffectiveJob) -> Option<Contradiction> {
         let Overdue::After(limit) = job.values.overdue else { return None };
         let in_utc = Values { time_zone: None, jitter: Duration::ZERO, ..job.values.clone() };
@@ -78,8 +80,8 @@ impl Effective<'_> {
     }
 
     fn unread_ignore_files(&self, job: &EffectiveJob) -> Option<Contradiction> {
-        let has_names = !job.values.ignore_files && !job.values.ignore_file_names.is_empty();
-        has_names.then(|| Contradiction {
+        let has_unread_names = !job.values.ignore_files && !job.values.ignore_file_names.is_empty();
+        has_unread_names.then(|| Contradiction {
             name: "ignore_files_off",
             text: "ignore_files=false turns off the files of ignore_file_names too".into(),
             cure: self.cure(&job.resolved, &job.name, "ignore_files", "true"),

@@ -69,6 +69,8 @@ pub(super) fn covers(source: &str, path: &str, system: System) -> bool {
     source.split_terminator('/').all(|wanted| names.next().is_some_and(|name| covers_name(wanted, name)))
 }
 
+/// Whether one component of a source is certain to match `name`. Only `*` is evaluated. A name with wildcards of its
+/// own is covered only by the same text, or by a lone `*`.
 fn covers_name(pattern: &str, name: &str) -> bool {
     if pattern == name || pattern == "*" {
         return true;

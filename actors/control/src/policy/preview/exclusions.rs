@@ -30,15 +30,17 @@ pub(super) fn warnings<'a>(machines: impl Iterator<Item = &'a [Layers; 2]>, flee
     let mut reviewed = Reviewed::new();
     let mut warnings = BTreeSet::new();
     for [old, new] in machines.filter(|[old, new]| old != new) {
-        let known = findings(old, fleet, &mut reviewed);
-        let found = findings(new, fleet, &mut reviewed);
-        warnings.extend(found.into_iter().filter(|(finding, _)| !known.contains_key(finding)).map(|(_, text)| text));
+        let old_findings = findings(old, fleet, &mut reviewed);
+        let new_findings = findings(new, fleet, &mut reviewed);
+        warnings.extend(
+            new_findings.into_iter().filter(|(finding, _)| !old_findings.contains_key(finding)).map(|(_, text)| text),
+        );
         warnings.extend(displaced(old, new).map(|finding| finding.to_string()));
     }
     warnings.into_iter().collect()
 }
 
-/// The pattern that excludes the whole content of a source.
+/// The pattern that excludes the whole content of a source, if the layers have one.
 pub(super) fn emptying(layers: &Layers, source: &str) -> Option<String> {
     // Compiling takes too long for each machine of a fleet, so only the patterns that can matter are compiled.
     let depth = source.split_terminator('/').count();

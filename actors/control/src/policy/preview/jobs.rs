@@ -38,6 +38,8 @@ pub(super) fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding>
     found
 }
 
+/// The effects of a change on one job of the `new` policy: new obstacles, changed settings or the job's creation, and
+/// sources that another job has begun to back up too.
 fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> Vec<Effect> {
     let mut effects = new.job_obstacles(job);
     let earlier = old.job(&job.name);
@@ -77,20 +79,24 @@ fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<Effect> {
     (!new.name.is_main() && !settings.is_empty()).then_some(Effect::ChangesJob(settings))
 }
 
-/// The sources of `inner` that `outer` backs up too. A source that both name counts for only one of the two.
+/// The sources of `inner` that `outer` backs up too. A source that both jobs name is reported only once: for the job
+/// that sorts later, with `main` first.
 fn shared_sources<'a>(inner: &'a EffectiveJob, outer: &EffectiveJob) -> Vec<&'a Item> {
-    let is_later = outer.name.is_main() || (!inner.name.is_main() && outer.name < inner.name);
-    let is_shared = |source: &&Item| outer.reaches(&source.text) && (is_later || !names_source(outer, &source.text));
+    let is_inner_later = outer.name.is_main() || (!inner.name.is_main() && outer.name < inner.name);
+    let is_shared =
+        |source: &&Item| outer.reaches(&source.text) && (is_inner_later || !names_source(outer, &source.text));
     inner.sources().iter().filter(is_shared).collect()
 }
 
+/// Whether `path` is itself one of the job's sources or matches one, as opposed to lying below one.
 fn names_source(job: &EffectiveJob, path: &str) -> bool {
     let depth = |path: &str| path.split_terminator('/').count();
     let is_same = |source: &Item| depth(&source.text) == depth(path) && covers(&source.text, path, job.layers.system);
     job.sources().iter().any(is_same)
 }
 
-/// The exclusion goes into the layer that has the source, so that it applies only where another job backs that up.
+/// Groups the `shared` sources by the layer that names them, and gives each group the command that excludes it from
+/// `outer`. In that layer, the exclusion applies only to machines on which `inner` backs the source up.
 fn overlaps(shared: &[&Item], inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective<'_>) -> Vec<Effect> {
     let mut by_layer = BTreeMap::<Option<Selector>, Vec<&str>>::new();
     for source in shared {
@@ -111,6 +117,7 @@ fn overlaps(shared: &[&Item], inner: &EffectiveJob, outer: &EffectiveJob, machin
     effects
 }
 
+/// The commands that exclude these sources of the job `inner` from the job `outer`, in the policy `layer`.
 fn cure(sources: &[&str], [inner, outer]: [&JobName; 2], layer: &Selector, fleet: &Fleet<'_>) -> String {
     let command = |job: &JobName, operator: &str, sources: &[&str]| {
         let settings = sources.iter().map(|source| format!("exclude{operator}{}", exclusion(source)));

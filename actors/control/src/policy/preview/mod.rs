@@ -241,7 +241,8 @@ fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
     findings
 }
 
-/// A source that moves to another job is not dropped, unless that job excludes it.
+/// The sources that no job covers after the change, if there are any. A source that moves to another job is not
+/// dropped, unless that job excludes it.
 fn dropped_sources(old: &Effective<'_>, new: &Effective<'_>) -> Option<Effect> {
     let mut dropped = Vec::new();
     for earlier in &old.jobs {

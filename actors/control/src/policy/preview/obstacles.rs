@@ -74,7 +74,8 @@ impl Effective<'_> {
         [self.version_obstacles(), self.storage_obstacles(), self.quota_obstacles()].concat()
     }
 
-    /// The same for one job.
+    /// Every obstacle that stops the backups of one job, or may stop them. Those of the whole machine are in
+    /// `obstacles`. Each `before` hook may stop the job, because the preview does not know which hooks are installed.
     pub(super) fn job_obstacles(&self, job: &EffectiveJob) -> Vec<Effect> {
         let mut found = Vec::new();
         if !job.name.is_main() {
@@ -93,7 +94,8 @@ impl Effective<'_> {
         }
 
         if job.values.fs_snapshot == FsSnapshot::Required {
-            // On the other systems it depends on the disks, which machines do not report.
+            // macOS cannot take them. Elsewhere the answer is unknown (`None`), because it depends on the disks,
+            // which machines do not report.
             let is_impossible = (job.layers.system == System::MacOs).then_some(true);
             found.extend(Obstacle::NoFsSnapshots.effect(is_impossible));
         }
@@ -106,6 +108,8 @@ impl Effective<'_> {
         Obstacle::JobsNeedUpgrade(JOBS_SINCE).effect(is_too_old)
     }
 
+    /// The obstacles from a program that is too old for the policy's minimum, for the storage, or for named jobs. The
+    /// last stops the whole machine only if it has no job `main`.
     fn version_obstacles(&self) -> Vec<Effect> {
         let agent = reported_agent(self.client);
         let agent = agent.as_deref();

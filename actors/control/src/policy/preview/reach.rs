@@ -54,7 +54,8 @@ fn differ(one: &Layers, other: &Layers, applies: impl Fn(&Field) -> bool) -> boo
     })
 }
 
-/// The items of a field, without the name of the policy that has set them.
+/// The items of a field in a form that can be compared: the text, whether it is fixed, and whether it is a default of a
+/// field in `DEPEND_ON_ORIGIN`. The policy that has set an item is left out.
 fn meaning<'a>(resolved: &'a Resolved, field: &Field) -> Vec<(&'a str, bool, bool)> {
     let is_default = |item: &Item| item.origin == Origin::Default && DEPEND_ON_ORIGIN.contains(&field.name);
     resolved.items(field.name).iter().map(|item| (item.text.as_str(), item.fixed, is_default(item))).collect()
@@ -78,6 +79,7 @@ struct Edit<'a> {
 }
 
 impl Edit<'_> {
+    /// Whether the resolved field shows this edit: it lacks a removed item, or has any other.
     fn is_in_force(&self, resolved: &Resolved, field: &str) -> bool {
         let has_item = resolved.items(field).iter().any(|item| item.text == self.text);
         has_item == (self.operator != "-=")

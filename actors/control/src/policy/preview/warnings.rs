@@ -117,7 +117,7 @@ fn unused_jobs(
     warnings
 }
 
-/// Finds the jobs that the change leaves with a manual schedule and without a lateness.
+/// Warns of the jobs that the change leaves with a manual schedule and without an `overdue` limit.
 fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fleet: Option<&Fleet<'_>>) -> Vec<String> {
     let future = future_machines(before, after, machines);
     let mut found = BTreeSet::new();
@@ -152,7 +152,8 @@ fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fle
     warnings
 }
 
-/// An admin who writes `overdue=never` has decided, and needs no warning.
+/// Whether a job is never reported as late, because its schedule is manual and `overdue` is `auto`. An admin who writes
+/// `overdue=never` has decided, and needs no warning.
 fn lacks_lateness(job: &Job) -> bool {
     job.values.schedule.is_manual() && job.values.overdue == Overdue::Auto
 }

@@ -144,6 +144,7 @@ fn displaced_sources(setting: &Setting, previous: &Setting) -> Option<String> {
     })
 }
 
+/// Explains why a valid value probably does not do what its author meant. Returns `None` if it looks right.
 fn pitfall(field: &str, text: &str) -> Option<&'static str> {
     let is_list = Field::named(field).is_some_and(|field| field.is_list);
     match field {
@@ -161,6 +162,7 @@ fn pitfall(field: &str, text: &str) -> Option<&'static str> {
         "sources" if systems::is_windows(text) && text.matches(':').count() > 1 => {
             Some("this is one path with two drives in it. To set several sources, give each one separately.")
         }
+        // A path may contain a comma, and so may a list of days. The arm for lists must not warn of those.
         "sources" if !text.contains(",/") && !text.contains(", /") => None,
         "bandwidth" | "windows" => None,
         _ if is_list && text.contains(',') && !text.contains('{') => {

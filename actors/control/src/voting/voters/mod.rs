@@ -63,9 +63,9 @@ pub fn may_leave(
     staying: &BTreeSet<NodeId>,
     answering: &BTreeSet<NodeId>,
 ) -> bool {
-    let counts = |set: &BTreeSet<NodeId>| {
-        let there = set.iter().filter(|node| answering.contains(node) && !leaving.contains(node)).count();
-        there > set.len() / 2
+    let keeps_majority = |set: &BTreeSet<NodeId>| {
+        let remaining = set.iter().filter(|node| answering.contains(node) && !leaving.contains(node)).count();
+        remaining > set.len() / 2
     };
-    counts(voters) && counts(staying)
+    keeps_majority(voters) && keeps_majority(staying)
 }
