@@ -1,5 +1,7 @@
 //! The client role: enrollment, backup, restore and verification.
 //!
+//! The edition of a configuration is the hash of its records, by which a long poll detects a change.
+//!
 //! Invariant: a client's domain and storage come from records that an admin of the newest keyset has signed, and that
 //! are no older than any it has seen (I1).
 
@@ -93,7 +95,7 @@ pub struct Client {
     /// The edition of the newest configuration that it has seen.
     seen: Hash,
     verified: Verified,
-    /// The policy in that.
+    /// The policy in that configuration.
     followed: Option<Arc<Followed>>,
     /// The key ring custody that orchestrators last confirmed.
     deposited: Shared<Option<Custody>>,
@@ -263,6 +265,7 @@ impl Client {
         Ok(true)
     }
 
+    /// Saves the link's trust anchors in the profile, if they have changed.
     fn keep_trust(&mut self) {
         if self.profile.learn(self.link.trust()) {
             self.keep_profile();
@@ -274,6 +277,8 @@ impl Client {
         self.configure_for(Need::Policy).await
     }
 
+    /// Fetches, verifies and applies the configuration and new domain secrets. `need` says whether an unusable policy
+    /// is an error.
     async fn configure_for(&mut self, need: Need) -> Result<Configuration, Failure> {
         let (configuration, edition, index) = self.fetch_configuration(need).await?;
         if let Some(index) = index {
@@ -324,9 +329,10 @@ impl Client {
 
     /// Applies a configuration. Older versions are rejected from now on.
     fn take_over(&mut self, configuration: &Configuration, edition: Hash) -> Result<(), Failure> {
-        let is_new = self.profile.raise_floors(&configuration.versions())?;
-        let has_more = self.profile.welcome.replace(self.welcome.clone()).is_none_or(|before| before != self.welcome);
-        if self.profile.learn(self.link.trust()) || is_new || has_more {
+        let has_new_versions = self.profile.raise_floors(&configuration.versions())?;
+        let has_new_secrets =
+            self.profile.welcome.replace(self.welcome.clone()).is_none_or(|before| before != self.welcome);
+        if self.profile.learn(self.link.trust()) || has_new_versions || has_new_secrets {
             self.keep_profile();
         }
         self.verified.clone_from(&configuration.verified);

@@ -46,6 +46,7 @@ impl LocalLink {
 
     async fn exchange(&self, frame: &[u8]) -> io::Result<Vec<u8>> {
         let mut slot = self.connection.lock().await;
+        // An existing connection may have ended with a restart of the agent, so a failure on it leads to a new one.
         if let Some(connection) = slot.as_mut()
             && let Ok(body) = connection.exchange(frame).await
         {
@@ -73,6 +74,7 @@ struct Connection {
 
 impl Connection {
     async fn exchange(&mut self, frame: &[u8]) -> io::Result<Vec<u8>> {
+        // Discard the answers to calls that were dropped.
         while self.unanswered > 0 {
             self.next_answer().await?;
         }
@@ -81,6 +83,7 @@ impl Connection {
         self.next_answer().await
     }
 
+    /// Sends the bytes that are still unsent, and reads the next answer.
     async fn next_answer(&mut self) -> io::Result<Vec<u8>> {
         while !self.unsent.is_empty() {
             match self.stream.write(&self.unsent).await? {

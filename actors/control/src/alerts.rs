@@ -225,7 +225,8 @@ impl Reminders {
         )
     }
 
-    /// Replaces the current conditions, each with its interval. `rank` orchestrators take their turn before this one.
+    /// Replaces the current conditions, each with its reminder interval. `rank` orchestrators take their turn before
+    /// this one. `now` is the monotonic time, and `time` that of the wall clock.
     pub fn note(&mut self, holding: Vec<(Condition, Duration)>, rank: usize, (now, time): (Duration, UnixMillis)) {
         let mut before = std::mem::take(&mut self.0);
         for (condition, wait) in holding {
@@ -239,6 +240,7 @@ impl Reminders {
             };
             self.0.entry(key).or_insert(reminder);
         }
+        // These conditions have ended. A reminder stays only for a while, and only if this node must send a resolution.
         for (key, mut reminder) in before {
             reminder.end(time);
             if reminder.alert.over.is_some_and(|over| time < over.plus_secs(*WAIT_SECS.end())) {

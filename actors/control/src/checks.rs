@@ -90,7 +90,7 @@ struct LocationLog {
 }
 
 impl CheckLog {
-    /// Forgets the locations that this storage does not have.
+    /// Forgets the locations that this storage does not have, and everything if the log was about another storage.
     pub fn follow(&mut self, storage: &Storage) {
         if self.repository != Some(storage.repository) {
             *self = Self { repository: Some(storage.repository), ..Self::default() };

@@ -51,6 +51,7 @@ impl Clocks {
         times.extend(others.iter().filter_map(|node| self.readings.get(node)?.by(at)));
         times.retain(|time| time.0 >= limits::CLOCK_MS_MIN);
 
+        // This is more than half of all nodes, which are the `others` and this one.
         let majority = others.len().div_ceil(2) + 1;
         let agreeing = |time: UnixMillis| times.iter().filter(|other| !are_apart(time, **other)).count();
         times.iter().copied().find(|time| agreeing(*time) >= majority)

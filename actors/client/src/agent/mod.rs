@@ -179,15 +179,15 @@ impl Actor for Agent {
 
 /// Alternates between fetching the configuration and watching it, until this machine's keys are replaced.
 async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, policy_sender: &PolicySender) {
-    let mut reached = true;
+    let mut was_connected = true;
     while !client.is_replaced() {
         let refreshed = client.refresh().await;
         match &refreshed {
-            Ok(()) if reached => {}
+            Ok(()) if was_connected => {}
             Ok(()) => tracing::info!("reconnected to an orchestrator"),
             Err(failure) => tracing::warn!(%failure, "cannot fetch the configuration from the orchestrators"),
         }
-        reached = client.link().report().connected.is_some();
+        was_connected = client.link().report().connected.is_some();
         let pause = match refreshed {
             Ok(()) => {
                 policy_sender.send_replace(client.followed());
@@ -223,7 +223,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, policy_sender
         if client.is_replaced() {
             return Duration::ZERO;
         }
-        let asked = env.clock.monotonic();
+        let requested_at = env.clock.monotonic();
         let watched = client.watch().await;
         let now = env.clock.monotonic();
         match watched {
@@ -237,13 +237,13 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, policy_sender
                 }
             }
             // Watch timeouts are already staggered. Avoid a busy loop if the orchestrator answers immediately.
-            Ok(false) if now - asked < JITTER => env.clock.sleep(JITTER).await,
+            Ok(false) if now - requested_at < JITTER => env.clock.sleep(JITTER).await,
             Ok(false) => {}
             Err(_) if client.is_replaced() => return Duration::ZERO,
             Err(failure) => {
                 tracing::debug!(%failure, "cannot watch for configuration changes");
-                let again = failure.code == Code::Retry && now - began > JITTER;
-                return if again { env.rng.jitter(JITTER.min(refresh)) } else { refresh };
+                let may_retry_soon = failure.code == Code::Retry && now - began > JITTER;
+                return if may_retry_soon { env.rng.jitter(JITTER.min(refresh)) } else { refresh };
             }
         }
     }

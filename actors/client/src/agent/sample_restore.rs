@@ -66,6 +66,7 @@ enum Trial {
 }
 
 impl Client {
+    /// Restores a sample of the snapshots' files, and those that differed from their originals in an earlier check.
     /// Adds failures to `finished`, and returns the number of files that were restored correctly.
     pub(super) async fn restore_sample(
         &mut self,
@@ -123,6 +124,7 @@ impl Client {
         created.map_err(|error| RepoError::internal("cannot create a temporary directory").because(error))
     }
 
+    /// Restores one file into the scratch directory, and judges the copy by its stored length and by the original.
     async fn restore_and_compare(
         &mut self,
         snapshot: &SnapshotRecord,

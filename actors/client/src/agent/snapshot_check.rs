@@ -109,6 +109,8 @@ impl Checker<'_> {
         Ok(Some((snapshots, storage)))
     }
 
+    /// Checks the primary location, unless a scheduled check finds a readable copy whose turn it is. If an order to
+    /// verify passes there, the copies with known damage are checked too, and a failure in one becomes the result.
     async fn check_storage(&mut self, snapshots: CheckedSnapshots, storage: &Storage) -> Finished {
         self.log.follow(storage);
         if matches!(self.check, Check::Scheduled { .. }) {
@@ -132,8 +134,8 @@ impl Checker<'_> {
         finished
     }
 
-    /// Returns `None` if the copy cannot be read or has no snapshot of this machine. Copies have their own health issues
-    /// for that.
+    /// Checks the snapshots in a copy. Returns `None` if the check reaches no verdict, as when the copy cannot be read
+    /// or has no snapshot of this machine. Copies have their own health issues for that.
     async fn check_copy(&mut self, copy: &Location) -> Option<Finished> {
         self.client.locations.read_only_from(Some(copy));
         let checked = match self.cancel.run_until_cancelled(self.select()).await {
@@ -174,6 +176,8 @@ impl Checker<'_> {
         finished
     }
 
+    /// Verifies the snapshots with the next share of their packs and, if they are sound, restores a sample. The amounts
+    /// that were checked go into `scope`, and the findings into `finished`.
     async fn read(
         &mut self,
         snapshots: CheckedSnapshots,

@@ -119,6 +119,7 @@ impl Attempt<'_> {
         false
     }
 
+    /// Downloads a version, verifies its signature and hash, tests it in a trial run, and installs it.
     async fn upgrade(&self, version: &str) -> Result<(), Failed> {
         let because = |cause| move |details: String| (cause, details);
         if !self.is_allowed {
@@ -163,7 +164,7 @@ fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T>
     Some(changed)
 }
 
-/// Like `change`, but writes on a blocking thread.
+/// Updates the upgrade state, and writes it on a blocking thread. Returns `None` if the write fails.
 async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
     state::UPGRADES.change(env, how).await.inspect_err(warn_unsaved).ok()
 }

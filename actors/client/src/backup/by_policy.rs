@@ -99,6 +99,7 @@ impl Client {
         let env = self.env.clone();
         let is_unchanged =
             request.sources.is_empty() && request.overrides.is_empty() && request.rules == repo::Rules::default();
+        // A plain run is one that counts for the job's schedule, unless it is interrupted.
         let is_plain = configuration.followed.find_job(&request)?.is_run_by_hand() || is_unchanged;
         // The run is recorded under this schedule. Under a later one, a slot that passed before the edit would be due.
         let job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
@@ -307,7 +308,7 @@ impl Client {
         let before_attempt = finished.clone();
         let earlier_warnings = progress.warnings();
         let mut policy = configuration.followed.clone();
-        let made = loop {
+        let result = loop {
             let mut request = request.clone();
             if request.sources.is_empty() {
                 let layers = policy.of_run(&request.job, &request.overrides);
@@ -323,16 +324,16 @@ impl Client {
 
             let attempt =
                 self.attempt_backup(request, Some(policy.clone()), snapshots, progress.clone(), cancel.clone());
-            let made = Box::pin(attempt).await;
+            let result = Box::pin(attempt).await;
             if !snapshots.restart_within_hooks(&self.env, &progress).await {
-                break made;
+                break result;
             }
             finished.clone_from(&before_attempt);
             progress.keep_warnings(&earlier_warnings);
             policy = self.followed().unwrap_or(policy);
         };
 
-        made.map_err(|error| match error.kind {
+        result.map_err(|error| match error.kind {
             _ if snapshots.has_failed() => (Cause::FS_SNAPSHOT, error),
             Kind::Denied if readiness::waits_for_space(&progress) => (Cause::STORAGE_FULL, error),
             _ => failed(error),
@@ -341,8 +342,8 @@ impl Client {
 }
 
 /// Adds the snapshot or the error of the last attempt to the record of a run.
-fn with_result(mut finished: Finished, made: &Result<Outcome, Failed>, values: &Values) -> Finished {
-    match made {
+fn with_result(mut finished: Finished, result: &Result<Outcome, Failed>, values: &Values) -> Finished {
+    match result {
         Ok(stored) => {
             if let count @ 1.. = stored.not_stored.cloud_only {
                 finished.say(&format!("Cloud-only items that were not backed up: {count}."));

@@ -5,7 +5,8 @@ use repo::{CancellationToken, Progress};
 
 use crate::BackupRequest;
 
-/// Must run before file system snapshots are taken. A failure is only a warning, because the files matter more.
+/// Records the disk layout if a source is a root directory. It must run before file system snapshots are taken. A
+/// failure is only a warning, because the files matter more.
 pub(super) async fn record(env: &Env, request: &BackupRequest, progress: &Progress, cancel: &CancellationToken) {
     if request.stream.is_some() || request.sources.iter().all(|source| source.parent().is_some()) {
         return;

@@ -15,7 +15,8 @@ use crate::{BackupRequest, Client, Configuration, Reader as _};
 pub(super) const BEFORE_ALL: LeaseId = LeaseId { incarnation: 0, index: 0 };
 
 impl Client {
-    /// Fails if the backup would be refused. Returns its series, and its base commits with their index.
+    /// Fails if the backup would be refused. Returns its series, and its base commits with their index, or `None` if
+    /// there is no snapshot to build on.
     pub(super) async fn predict_lease(
         &self,
         configuration: &Configuration,
@@ -43,8 +44,9 @@ impl Client {
         Ok(Some((series, parents, self.segments(base).await?)))
     }
 
-    /// Only orchestrators know the usage, and they check it first when a lease is requested. A request to follow
-    /// [`BEFORE_ALL`] is then refused as superseded, unless the client has never had a lease that it could displace.
+    /// Fails if a quota is reached. Only orchestrators know the usage, so this requests a lease that follows
+    /// `BEFORE_ALL`. They check the quota first, and then refuse the request as superseded, unless the client has never
+    /// had a lease.
     pub(super) async fn check_quota(&self, configuration: &Configuration, series: SeriesId) -> Result<(), RepoError> {
         let values = configuration.followed.layers.resolve().values();
         if values.quota.or(values.domain_quota).is_none() {

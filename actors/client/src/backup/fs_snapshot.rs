@@ -178,6 +178,7 @@ impl FsSnapshots {
     }
 }
 
+/// Fails with the reason if a file system snapshot can no longer be relied on.
 async fn confirm(env: &Env, files: Arc<SnapshotFiles>) -> Result<(), String> {
     run_blocking(&*env.blocking, move || files.confirm_readings().map(drop)).await
 }

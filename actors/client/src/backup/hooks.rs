@@ -35,6 +35,7 @@ pub(crate) async fn run_pending(env: &Env) -> bool {
     if RunLog::load(env).pending_hooks.names.is_empty() {
         return true;
     }
+    // A later call may try again, because no hook has been attempted.
     let Ok(Some(_lock)) = state::try_lock_backups(env, "the agent") else { return true };
     clean_up_after_crash(env).await;
     RunLog::load(env).pending_hooks.names.is_empty()

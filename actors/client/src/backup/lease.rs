@@ -47,7 +47,8 @@ impl Backup<'_> {
         }
     }
 
-    /// Checks the storage and chooses the series. Only a new lease can list other suspect objects or name another series.
+    /// Checks the storage and chooses the series. Returns false if the lease lists other suspect objects or names
+    /// another series, which only a new lease can correct.
     async fn is_usable(&self, lease: &Lease) -> Result<bool, RepoError> {
         let suspects = self.check_storage(lease.repository).await?;
         Ok(suspects == wire::SuspectSummary::of(&lease.view) && self.choose_series(lease).await?)

@@ -131,6 +131,7 @@ impl Standstill {
             self.since = None;
             return Ok(false);
         };
+        // Any transfer since the last check restarts the timeout.
         let began = self.since.filter(|(_, before)| *before == transferred).map_or(now, |(began, _)| began);
         self.since = Some((began, transferred));
         if now.saturating_sub(began) < timeout { Ok(true) } else { Err(RepoError::new(Kind::Retry, what)) }

@@ -20,7 +20,8 @@ pub(super) enum PolicyChange {
 }
 
 impl PolicyChange {
-    /// Compares two policies of a run, for a request whose sources are known.
+    /// Compares two policies of a run, for a request whose sources are known. Returns `None` if both select the same
+    /// files.
     pub fn between(before: &Layers, after: &Layers, request: &BackupRequest) -> Option<Self> {
         if before == after || request.stream.is_some() {
             return None;

@@ -86,6 +86,8 @@ impl Client {
         ready
     }
 
+    /// Checks once whether the backup may start. Access and free space are tested only if it would first run a hook,
+    /// take a file system snapshot or consume a stream.
     async fn check_readiness(
         &self,
         configuration: &Configuration,

@@ -35,7 +35,8 @@ impl Backup<'_> {
         }
     }
 
-    /// Long-polls for a configuration of another edition than `seen`, and advances that.
+    /// Long-polls for a configuration whose hash differs from `seen`, and updates `seen`. Returns `None` if none
+    /// arrives. If the orchestrator refuses the poll, it returns the current configuration after a delay.
     async fn next_configuration(&self, seen: &mut Hash) -> Option<Configuration> {
         let known = *seen;
         let watch =

@@ -101,7 +101,7 @@ pub struct RetryPolicy {
     pub waits_for_contact: bool,
     /// The time after which a part is committed and the next one starts.
     pub part_after: Duration,
-    /// The same, by bytes read.
+    /// The number of bytes read after which a part is committed.
     pub part_bytes: u64,
     /// If set, the backup stops after a part for a job that waits, once it has walked more than so many bytes. Each
     /// attempt must get further than the last, so that it ends even if its data is new every time.
@@ -178,6 +178,7 @@ impl Client {
 
         match request.retry_policy.contention {
             Contention::Refuse => return Err(lock::busy_error(&self.env)),
+            // Without named jobs, the backup waits for the lock below and asks no other backup to make way.
             Contention::Wait if request.job.is_main() && JobLog::load(&self.env).named.is_empty() => {}
             Contention::Wait | Contention::Queue => {
                 let RetryPolicy { me, contention, timeout, .. } = &request.retry_policy;

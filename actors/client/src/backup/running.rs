@@ -65,6 +65,7 @@ async fn keep_awake(env: Env, progress: Arc<Progress>) {
     env.host.keep_awake("A backup is running", &|| progress.waiting().is_some()).await;
 }
 
+/// Samples the progress at intervals, saves it for local commands, and sends it to `samples`. Never returns.
 async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<RunningBackup>) {
     let mut last = RunningBackup { started: env.clock.now(), ..RunningBackup::default() };
     let mut guard = None;

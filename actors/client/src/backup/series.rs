@@ -2,6 +2,9 @@
 //!
 //! A backup that is like the last one of its series reads none of them, because the machine remembers the choice. The
 //! lease names the client's newest commit, which shows whether anything else has been committed since.
+//!
+//! A series is a group of snapshots that retention judges together, and a member is one of them. A member's note is the
+//! part of its manifest that records the choice. Own exclusions come from the command line, not from the policy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,25 +63,28 @@ impl SeriesQuery {
         self.backup.derived
     }
 
+    /// Reduces a snapshot to the facts by which a series is chosen. Its note says whether it had exclusions of its own.
+    /// For a snapshot of an earlier release, which has no note, that is inferred from the exclusions in its manifest.
     fn member(&self, snapshot: &Snapshot) -> Member {
         let manifest = &snapshot.manifest;
         let note = SeriesNote::of(manifest);
         let exclusions = command_line_exclusions(&manifest.excludes);
-        // Earlier releases did not record that `--set` was the origin of an exclusion.
-        let is_like_this_one = self.backup.traits.has_own_exclusions() && manifest.excludes == self.excludes;
+        // Earlier releases did not record that `--set` was the origin of an exclusion. If this backup has exclusions of
+        // its own, a snapshot with exactly the same list is taken to have had them too.
+        let shares_own_exclusions = self.backup.traits.has_own_exclusions() && manifest.excludes == self.excludes;
         let has_own_exclusions = match &note {
             Some(note) => note.has_own_exclusions,
-            None => self.backup.origin != Origin::Stream && (!exclusions.is_empty() || is_like_this_one),
+            None => self.backup.origin != Origin::Stream && (!exclusions.is_empty() || shares_own_exclusions),
         };
         let traits = traits(self.derived(), &manifest.tags, has_own_exclusions.then_some(&exclusions[..]));
         Member { sequence: snapshot.commit.sequence, traits, note }
     }
 
-    /// Reads the snapshots that can be read.
+    /// Reads one member for each record, in order. It is `None` if the manifest is missing, damaged or invalid.
     async fn read(&self, context: &Context, records: &[&SnapshotRecord]) -> Result<Vec<Option<Member>>, RepoError> {
         let mut members = Vec::new();
-        for some in records.chunks(MANIFESTS_AT_ONCE) {
-            let objects: Vec<_> = some.iter().map(|record| record.commit.object).collect();
+        for batch in records.chunks(MANIFESTS_AT_ONCE) {
+            let objects: Vec<_> = batch.iter().map(|record| record.commit.object).collect();
             for shown in repo::show_all(context, &objects).await {
                 match shown {
                     Ok(snapshot) => members.push(Some(self.member(&snapshot))),
@@ -99,17 +105,19 @@ impl SeriesQuery {
         let newest: Vec<&SnapshotRecord> = examined.iter().map(|records| records[0]).collect();
         let newest = self.read(context, &newest).await?;
 
-        let mut known = Vec::new();
+        let mut all_series = Vec::new();
         for (records, newest) in examined.iter().zip(newest) {
             let mut series = Series { id: records[0].commit.series, members: newest.into_iter().collect() };
-            let has_enough = series.note().is_some() && (self.backup.is_plain() || !series.labels().is_empty());
-            if series.members.is_empty() || series.derived() == self.derived() && !has_enough {
+            // Without labels in a note, older snapshots must show which tags and exclusions distinguish backups. The
+            // policy's plain backup needs no labels.
+            let newest_suffices = series.note().is_some() && (self.backup.is_plain() || !series.labels().is_empty());
+            if series.members.is_empty() || series.derived() == self.derived() && !newest_suffices {
                 let earlier = &records[1..records.len().min(MEMBERS_MAX)];
                 series.members.extend(self.read(context, earlier).await?.into_iter().flatten());
             }
-            known.push(series);
+            all_series.push(series);
         }
-        Ok(known)
+        Ok(all_series)
     }
 
     /// The series that were imported from other programs. A series whose backups were all rewritten has only imports too.
@@ -118,19 +126,20 @@ impl SeriesQuery {
         context: &Context,
         records: &[SnapshotRecord],
     ) -> Result<BTreeSet<SeriesId>, RepoError> {
-        let mut imported = BTreeMap::new();
+        let mut only_imports = BTreeMap::new();
         for record in records.iter().filter(|record| record.commit.series.job() == self.derived().job()) {
-            imported.insert(record.commit.series, record.commit.object);
+            only_imports.insert(record.commit.series, record.commit.object);
         }
         for backup in records.iter().filter(|record| record.imported().is_none()) {
-            imported.remove(&backup.commit.series);
+            only_imports.remove(&backup.commit.series);
         }
 
         let mut foreign = BTreeSet::new();
-        let (series, objects): (Vec<_>, Vec<_>) = imported.into_iter().unzip();
+        let (series, objects): (Vec<_>, Vec<_>) = only_imports.into_iter().unzip();
         for (series, objects) in series.chunks(MANIFESTS_AT_ONCE).zip(objects.chunks(MANIFESTS_AT_ONCE)) {
             for (series, shown) in series.iter().zip(repo::show_all(context, objects).await) {
                 match shown {
+                    // A series whose manifest is missing, damaged or invalid counts as foreign, so no backup joins it.
                     Ok(snapshot) if !snapshot.is_foreign() => {}
                     Err(error) if !matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
                         return Err(error);
@@ -175,27 +184,29 @@ impl SeriesQuery {
         related
     }
 
-    /// Examines the sources in which the backup differs from the series that it might extend.
-    async fn survey(&self, context: &Context, request: &BackupRequest, known: &[Series]) -> Survey {
-        let others = known.iter().filter(|series| series.derived() != self.derived());
-        let unlisted: Vec<Vec<&Blob>> = others.filter_map(|series| self.backup.unlisted_sources(series)).collect();
+    /// Checks on disk whether the backup can extend a series that has other sources. It finds the sources of such
+    /// series that the backup covers without listing them, and those of its own sources that are missing.
+    async fn survey(&self, context: &Context, request: &BackupRequest, all_series: &[Series]) -> Survey {
+        let with_other_sources = all_series.iter().filter(|series| series.derived() != self.derived());
+        let unlisted: Vec<Vec<&Blob>> =
+            with_other_sources.filter_map(|series| self.backup.unlisted_sources(series)).collect();
         if unlisted.is_empty() {
             return Survey::default();
         }
-        let mut reached: BTreeSet<Blob> = unlisted.into_iter().flatten().cloned().collect();
+        let mut maybe_reached: BTreeSet<Blob> = unlisted.into_iter().flatten().cloned().collect();
         // The patterns of a command line are relative to each source, so they mean something else in its parent.
         if !command_line_exclusions(&self.excludes).is_empty() {
-            reached.clear();
+            maybe_reached.clear();
         }
 
         let files = context.files.clone();
         let rules = request.rules.clone();
         let paths = request.sources.clone();
-        let mut missing = self.backup.sources.clone();
+        let mut maybe_missing = self.backup.sources.clone();
         let examine = move || {
-            reached.retain(|name| rules.reaches(&*files, &paths, &path_of(name)));
-            retain_missing(&mut missing, &*files, &paths, &rules.missing_sources);
-            Survey { reached, missing }
+            maybe_reached.retain(|name| rules.reaches(&*files, &paths, &path_of(name)));
+            retain_missing(&mut maybe_missing, &*files, &paths, &rules.missing_sources);
+            Survey { reached: maybe_reached, missing: maybe_missing }
         };
         run_blocking(&*context.blocking, examine).await
     }
@@ -207,9 +218,9 @@ impl SeriesQuery {
         request: &BackupRequest,
         records: &[SnapshotRecord],
     ) -> Result<ChosenSeries, RepoError> {
-        let known = self.read_series(context, records).await?;
-        let survey = self.survey(context, request, &known).await;
-        let Choice { continued, note } = self.backup.choose(&known, &survey);
+        let all_series = self.read_series(context, records).await?;
+        let survey = self.survey(context, request, &all_series).await;
+        let Choice { continued, note } = self.backup.choose(&all_series, &survey);
 
         let salted = |salt: &str| {
             let mut paths = request.series_paths();
@@ -222,13 +233,14 @@ impl SeriesQuery {
     }
 }
 
-/// The tag of a named job is left out, because all of its snapshots have it.
+/// The tags and own exclusions of a backup, in the form in which they are compared. The tag of a named job is left out,
+/// because all of its snapshots have it.
 fn traits(series: SeriesId, tags: &[String], exclusions: Option<&[String]>) -> Traits {
     let job_tag = JobName::of_snapshot(&series, tags).and_then(|job| job.tag());
     Traits::of(tags.iter().filter(|tag| Some(*tag) != job_tag.as_ref()), exclusions)
 }
 
-/// A manifest describes the policy's exclusions as `[PATH: RULES]`.
+/// The exclusions of a manifest without those of the policy, which it describes as `[PATH: RULES]`.
 fn command_line_exclusions(excludes: &[String]) -> Vec<String> {
     let is_of_policy = |rule: &str| {
         let is_absolute = matches!(rule.as_bytes(), [b'[', b'/' | b'\\', ..] | [b'[', _, b':', ..]);

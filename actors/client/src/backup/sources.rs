@@ -170,6 +170,7 @@ impl Sources {
         self.found.push(path);
     }
 
+    /// Records a source that cannot be backed up.
     fn miss(&mut self, path: &Path, reason: String) {
         self.missing.push(reason);
         self.missing_paths.push(path.into());

@@ -18,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct PathTests(Arc<Mutex<BTreeSet<PathBuf>>>);
 
 impl PathTests {
-    /// Whether the path exists, and is not an empty directory.
+    /// Whether the path exists, and is not an empty directory. It is false if the test times out, or if an earlier test
+    /// of the path has not returned.
     pub async fn is_there(&self, env: &Env, path: &Path) -> bool {
         if !lock(&self.0).insert(path.to_owned()) {
             return false;
@@ -44,7 +45,8 @@ fn lock(paths: &Mutex<BTreeSet<PathBuf>>) -> MutexGuard<'_, BTreeSet<PathBuf>> {
     paths.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A path that may not be read counts as there, so that the backup reports it. Blocks.
+/// Whether a path exists and is not an empty directory. One that may not be read counts as there, so that the backup
+/// reports it. Blocks.
 fn has_content(files: &dyn Files, path: &Path) -> bool {
     match files.directory(path).and_then(|directory| directory.names_up_to(1)) {
         Ok(names) => !names.is_empty(),

@@ -51,6 +51,7 @@ pub struct Configuration {
 pub struct Verified(Vec<Hash>);
 
 impl Verified {
+    /// Decodes the records and checks their signatures, except those of policies and of records verified before.
     fn open(&self, signed: Vec<SignedRecord>, trust: &Trust) -> Result<Vec<Record>, Failure> {
         let cluster = trust.cluster();
         // A policy counts only if the signed index names the hash of what it says.
@@ -72,6 +73,8 @@ impl Configuration {
         Self::of(Verified::default().open(signed, trust)?, trust, domain)
     }
 
+    /// Builds a configuration with an empty policy. Fails if the keyset is outdated, or the domain or its storage has
+    /// no valid record.
     fn of(opened: Vec<Record>, trust: &Trust, domain: &DomainId) -> Result<Self, Failure> {
         let verified = Verified(opened.iter().map(|record| *record.hash()).collect());
         let mut records = trust.records();
@@ -112,6 +115,7 @@ impl Configuration {
         })
     }
 
+    /// The storage and the policy that apply to a client, with those of the `orders` that are valid for it.
     fn select(
         &self,
         enrollment: &Enrollment,
@@ -150,7 +154,7 @@ impl Configuration {
         self.domain.escrow(self.records.root())
     }
 
-    /// The same, with the terms that say whether it is a recovery key.
+    /// The domain's escrow key, with the terms that say whether it is a recovery key.
     pub fn escrow_terms(&self) -> Option<Escrow> {
         self.domain.verified_escrow(self.records.root())
     }
@@ -160,7 +164,7 @@ impl Configuration {
         self.domain.generation.min(keys::last_generation(self.records.keyset().map_or(0, |(number, _)| number)))
     }
 
-    /// Whether the domain has secrets that are not among these.
+    /// Whether the domain has a newer secret or index key than those in `known`.
     pub fn is_ahead_of(&self, known: &Welcome) -> bool {
         known.generation() < self.generation() || known.index.newest().number < IndexKeys::number_of(self.generation())
     }
@@ -175,8 +179,8 @@ impl Configuration {
         match Committed::from_bytes(&index).ok().filter(|index| index.hash(&id) == self.domain.index) {
             Some(index) => {
                 let all: IndexKeys = codec::decode("index keys", index.secret())?;
-                let believed = all.iter().filter(|key| key.number <= IndexKeys::number_of(self.generation()));
-                IndexKeys::of(believed.cloned().collect()).ok_or_else(|| forged("the domain's index keys"))
+                let allowed = all.iter().filter(|key| key.number <= IndexKeys::number_of(self.generation()));
+                IndexKeys::of(allowed.cloned().collect()).ok_or_else(|| forged("the domain's index keys"))
             }
             None => Err(Failure::retry("the orchestrator's index keys do not match the domain's record")),
         }

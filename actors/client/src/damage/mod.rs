@@ -1,5 +1,7 @@
 //! Damage handling on the client: reports missing or damaged objects, and continues without them.
 //!
+//! A suspect object is one that the orchestrators have excluded from deduplication as possibly damaged.
+//!
 //! Invariant: later backups do not reuse an object that a job found damaged, even if no orchestrator confirms it.
 
 mod fallback_index;
@@ -110,7 +112,7 @@ impl Client {
         }
     }
 
-    /// Like `report_damage`, but gives up shortly after the user cancels.
+    /// Records and reports objects that seem missing or damaged, and gives up shortly after the user cancels.
     pub(super) async fn report_damage_until_cancelled(
         &self,
         repository: RepositoryId,

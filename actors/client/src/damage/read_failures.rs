@@ -64,8 +64,9 @@ impl ReadFailures {
         self.with_last_read(|last| last.iter().flatten().find(|other| *other != key).copied())
     }
 
-    /// Whether a "not found" can be trusted: another object is still readable, or the storage is healthy and has lost
-    /// both.
+    /// Whether a "not found" can be trusted. It is checked by rereading another object: that one must still be
+    /// readable, or else the storage must be healthy and have lost both. If no other has been read, the answer is
+    /// trusted.
     pub async fn is_really_missing<F: Future<Output = bool>>(
         &self,
         key: &ObjectKey,

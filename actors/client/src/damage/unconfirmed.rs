@@ -39,7 +39,7 @@ impl Finding {
         self.reports < REPORTS_MAX && (self.was_just_reported(now) || self.reports == 0 || waited >= pause)
     }
 
-    /// Whether this finding must still be kept.
+    /// Whether this finding has reports left, or is of a pack that backups must still avoid.
     fn must_be_kept(&self, prefix: ObjectPrefix, now: UnixMillis) -> bool {
         self.reports < REPORTS_MAX || is_avoided(prefix) && now.0.saturating_sub(self.found_at.0) < AVOIDED_MS
     }

@@ -34,6 +34,7 @@ impl Memory {
         self.had(snapshot.commit.lease)
     }
 
+    /// Whether a lease is among this machine's recorded ones, or older than the first of them.
     fn had(&self, lease: LeaseId) -> bool {
         self.leases.first().is_none_or(|first| lease < *first) || self.leases.contains(&lease)
     }
@@ -69,7 +70,7 @@ impl Client {
                 return Clones::default();
             }
         };
-        let answered = |memory: &mut Memory| {
+        let advance_markers = |memory: &mut Memory| {
             // Another local command may have sent the same mark and already advanced.
             if memory.next == Some(next) {
                 memory.last = Some(next);
@@ -77,7 +78,7 @@ impl Client {
             }
         };
         // If this write fails, the same mark is sent again.
-        let _ = Memory::change(&self.env, answered).await;
+        let _ = Memory::change(&self.env, advance_markers).await;
         if clones.are_concurrent && !self.is_shared() {
             let _ = self.env.disk.replace(state::SHARED.name, b"");
         }

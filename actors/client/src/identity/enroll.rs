@@ -88,6 +88,8 @@ fn resume(profile: Profile, token: &Token) -> Result<Option<Profile>, Failure> {
     }
 }
 
+/// Redeems the token, decrypts its welcome (the domain's secrets), and acknowledges it. The profile is saved between
+/// the steps, so that an interrupted enrollment can be repeated.
 async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env: &Env) -> Result<Joined, Failure> {
     let signer = token.signer();
     let keys = profile.keys();

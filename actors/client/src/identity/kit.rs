@@ -94,7 +94,7 @@ impl Client {
         Ok(self.configure().await?.escrow())
     }
 
-    /// The same key, with the terms that say whether it is a recovery key.
+    /// The domain's escrow key, with the terms that say whether it is a recovery key.
     pub async fn escrow_terms(&mut self) -> Result<Option<Escrow>, Failure> {
         Ok(self.configure().await?.escrow_terms())
     }
@@ -140,6 +140,8 @@ impl Client {
         *self.deposited.read()
     }
 
+    /// Signs the key ring and its custody, and sends both to the orchestrators. If the machine consents to escrow, the
+    /// ring key is also encrypted to the escrow key.
     pub(crate) async fn deposit_under(&self, configuration: &Configuration) -> Result<(), Failure> {
         let custody = self.custody(configuration)?;
         let author = self.profile.present().author();
@@ -156,6 +158,8 @@ impl Client {
         Ok(())
     }
 
+    /// The state of the client's keys that a deposit declares, such as whether the user has saved the recovery kit and
+    /// which escrow key is in effect.
     fn custody(&self, configuration: &Configuration) -> Result<Custody, Failure> {
         // Reload the profile: the user may have changed the consent or confirmed the kit since this process started.
         let (profile, ..) = Profile::enrolled(&*self.env.disk)?;

@@ -33,8 +33,8 @@ pub async fn accept(env: &Env, address: &str) -> Result<Accepted, Failure> {
     link.close().await;
     let orchestrator = found?;
 
-    let is_accepted = (after.keyset_floor, after.newest_root()) == (before.keyset_floor, before.newest_root());
-    if after.keyset_floor <= before.keyset_floor && !is_accepted {
+    let is_unchanged = (after.keyset_floor, after.newest_root()) == (before.keyset_floor, before.newest_root());
+    if after.keyset_floor <= before.keyset_floor && !is_unchanged {
         return Err(Failure::denied(format!(
             "this orchestrator has keyset {}, but this machine has seen keyset {}, so nothing shows a later rebuild. \
              It is lagging or compromised, unless the cluster was rebuilt twice from the same backup or by release \

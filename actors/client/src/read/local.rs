@@ -1,5 +1,7 @@
 //! Reads a local user's own files through the machine's agent.
 //!
+//! An excerpt is the part of a snapshot that the user may read. A source is one client's snapshots in one repository.
+//!
 //! Invariant: this reader has no secret of the client or the domain, and never contacts an orchestrator or a storage.
 
 use std::{
@@ -82,6 +84,7 @@ impl Agent {
         }
     }
 
+    /// Fetches and caches the user's excerpt of a snapshot. Returns `None` if the snapshot has nothing of this user.
     async fn excerpt(&self, id: SnapshotId) -> Result<Option<Excerpt>, Failure> {
         let known = self.known().excerpts.get(&id).cloned();
         if let Some(excerpt) = known {

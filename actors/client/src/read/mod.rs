@@ -96,7 +96,7 @@ pub trait Reader: Send + Sync {
     async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
         self.reading(snapshot).await
     }
-    /// The index segments for that context.
+    /// The index segments that go with `context_to_verify`.
     async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
         self.segments(snapshot).await
     }
@@ -260,10 +260,10 @@ pub trait Reader: Send + Sync {
     ) -> Result<VerifyReport, RepoError> {
         let (Some(any), Some(last)) = (snapshots.first(), snapshots.last()) else { return Ok(VerifyReport::default()) };
         let mut segments = self.segments_to_verify(any).await?;
-        let mut repeats = VERIFY_REPEATS_MAX;
+        let mut repeats_left = VERIFY_REPEATS_MAX;
         loop {
             let context = self.context_to_verify(last).await?;
-            let distrust = context.damaged.clone();
+            let damaged = context.damaged.clone();
             let job = VerifyJob {
                 snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
                 segments: segments.clone(),
@@ -283,10 +283,10 @@ pub trait Reader: Send + Sync {
                 && let Ok(current) = self.segments_to_verify(any).await
                 && !current.includes(&segments)
             {
-                if repeats > 0 {
+                if repeats_left > 0 {
                     tracing::info!("the index was replaced during the verification, which therefore starts again");
                     segments = current;
-                    repeats -= 1;
+                    repeats_left -= 1;
                     continue;
                 }
                 // Every file is intact, unless the report has more damages than it lists. The orchestrators still
@@ -296,7 +296,7 @@ pub trait Reader: Send + Sync {
                     report.damages_count = 0;
                 }
             }
-            self.report(any.repository, &distrust.found(), &cancel).await;
+            self.report(any.repository, &damaged.found(), &cancel).await;
             return done;
         }
     }
@@ -443,7 +443,8 @@ async fn list_forgotten(link: &Link, client: ClientId) -> Result<Vec<(SnapshotRe
     Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
 }
 
-/// Those of them whose ids begin with `prefix`. Each purged one costs a request if a copy is read.
+/// A client's forgotten snapshots whose ids begin with `prefix`. Filtering early saves a request for each other purged
+/// snapshot if a copy is read.
 async fn list_forgotten_matching(
     link: &Link,
     client: ClientId,

@@ -50,7 +50,7 @@ impl PreparedRestore {
         let objects = context.objects.clone();
         let clock = context.clock.clone();
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
-        let distrust = context.damaged.clone();
+        let damaged = context.damaged.clone();
         let cancel = job.cancel.clone();
         let host = context.host.clone();
         let is_waiting = || progress.waiting().is_some();
@@ -69,7 +69,7 @@ impl PreparedRestore {
                  have the files."
             ));
         }
-        (done, distrust.found())
+        (done, damaged.found())
     }
 }
 

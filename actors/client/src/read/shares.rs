@@ -1,6 +1,8 @@
 //! Creates and updates shares. A share lets others read a snapshot or one path in it, either fixed or following the
 //! newest backup.
 //!
+//! An offer is the signed, numbered request that creates, updates or revokes a share.
+//!
 //! Invariant: a share's token is not stored. It is derived from the client's secret and a salt in the ledger.
 
 use protocol::{
@@ -88,6 +90,8 @@ impl Client {
         }
     }
 
+    /// Moves each share that follows the series of the snapshot `made` to that snapshot. A share whose path cannot be
+    /// shared from it stays unchanged.
     async fn renew_all(&mut self, made: &SnapshotId) -> Result<(), RepoError> {
         let following = self.following();
         if following.is_empty() {
@@ -119,7 +123,7 @@ impl Client {
         Ok(())
     }
 
-    /// Those that have not expired.
+    /// The local records of the unexpired shares that follow the newest backup.
     fn following(&self) -> Vec<Following> {
         let all = state::SHARES.load(&*self.env.disk);
         let now = self.env.clock.now();
@@ -158,6 +162,7 @@ impl Client {
         Ok(token)
     }
 
+    /// Signs and sends the offer after the `offers` committed so far. Without a `share`, it revokes the token's share.
     async fn offer(&self, offers: u64, token: &ShareToken, share: Option<(Share, SnapshotId)>) -> Result<(), Failure> {
         let client = self.enrollment.client;
         let number = offers.saturating_add(1);

@@ -15,7 +15,7 @@ pub(crate) fn count(env: &Env) -> u64 {
     Counts::load(env, &state::CLOUD_ONLY).largest()
 }
 
-/// The same for the paths that backups of named paths no longer read.
+/// The largest number of existing paths that a recent backup of named paths no longer reads.
 pub(crate) fn lapsed(env: &Env) -> u64 {
     Counts::load(env, &state::LAPSED).largest()
 }

@@ -43,6 +43,7 @@ pub(crate) async fn add(env: &Env, job: &JobName, finished: &Finished, stored: O
     }
 }
 
+/// Adds a run, merges it with the job's previous one if it repeats that, and trims the history.
 fn append(history: &mut Vec<PastRun>, mut past: PastRun) {
     if let Some(last) = history.iter().rposition(|earlier| earlier.record.key.job == past.record.key.job)
         && let Some(both) = run_history::repeated(&history[last].record, &past.record)

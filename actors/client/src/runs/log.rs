@@ -42,6 +42,7 @@ impl Finished {
         }
     }
 
+    /// Appends one line to the run's details, which are cut at `DETAILS_BYTES_MAX`.
     pub(crate) fn say(&mut self, line: &str) {
         // Writing into a string does not fail.
         let _ = writeln!(self.details, "{}", line.replace('\n', " "));
@@ -69,6 +70,7 @@ impl RunLog {
         self.outlook = Outlook::default();
     }
 
+    /// If the log was lost, the time up to which orders may have been given and run without a record.
     fn lost_until(&self) -> Option<UnixMillis> {
         self.begun.iter().find(|(_, order)| *order == LOST_ORDERS).map(|(until, _)| *until)
     }
@@ -130,6 +132,8 @@ impl RunLog {
         self.unanswered.retain(|other| other != order);
     }
 
+    /// Records the answer to an order, and drops the oldest beyond the limit. Only the last answer with details keeps
+    /// them.
     pub(crate) fn answer(&mut self, answer: OrderAnswer) {
         self.unanswered.retain(|other| *other != answer.order);
         if answer.details.is_some() {

@@ -48,6 +48,8 @@ impl Counts {
         self.named.values().map(|(_, count)| *count).fold(self.by_policy, u64::max)
     }
 
+    /// Records the count of a backup. A plain backup by policy, which has no `series`, replaces all counts. Any other
+    /// replaces only that of the same paths, and drops expired ones.
     fn after_backup(mut self, series: Option<Series>, count: u64, now: UnixMillis) -> Self {
         let Some(series) = series else { return Self { by_policy: count, named: BTreeMap::new() } };
         self.named.retain(|other, (at, _)| *other != series && now < at.plus_secs(NAMED_SECS));

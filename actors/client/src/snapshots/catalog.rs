@@ -90,6 +90,7 @@ impl State {
         (now < group.expires && !group.is_behind).then(|| group.view.clone())
     }
 
+    /// Keeps the damage that a group's view has found, so that `close` can report it.
     fn retire(&mut self, group: &Group) {
         self.damaged.entry(group.member.repository).or_default().extend(group.damaged.found());
     }
@@ -190,6 +191,7 @@ impl Catalog {
         }
     }
 
+    /// Finds the group of snapshots that read like this one, and opens a view for it unless it has a current one.
     async fn renew_view(&self, snapshot: &SnapshotRecord) -> Result<Arc<View>, RepoError> {
         let mut reader = self.reader().await?;
         let position = {

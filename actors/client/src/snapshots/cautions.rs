@@ -45,7 +45,7 @@ pub(super) async fn of_snapshot(
     cautions
 }
 
-/// One caution for each obstacle that hides newer snapshots than the selected one. Without one, all are newer.
+/// One caution for each obstacle that hides snapshots newer than `selected`. If that is `None`, all count as newer.
 pub(super) fn of_unlisted(
     reader: &dyn Reader,
     scope: &Scope<'_>,

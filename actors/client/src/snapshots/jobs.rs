@@ -38,7 +38,8 @@ pub async fn read_job_names(reader: &mut dyn Reader, snapshots: &[SnapshotRecord
     names.into_iter().collect()
 }
 
-/// Returns the jobs that have snapshots if `job` has none, not even a forgotten or an unreadable one.
+/// The jobs that have snapshots, for use when `job` has none. Returns `None` if `job` has any, even a forgotten or an
+/// unreadable one.
 pub async fn jobs_instead_of(reader: &mut dyn Reader, job: &JobName) -> Result<Option<BTreeSet<String>>, RepoError> {
     let snapshots = reader.snapshots().await?;
     if snapshots.iter().any(|snapshot| is_of_job(snapshot, job)) {

@@ -88,7 +88,7 @@ async fn read_sizes(
     Ok(())
 }
 
-/// The findings of a search. It finds holds even if it has got no manifest.
+/// Turns the earlier snapshots that a search has found into losses. Held ones are found even if no manifest was read.
 fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Vec<Loss> {
     let kind_of = |earlier: &SnapshotRecord| {
         if earlier.is_held() {
@@ -113,7 +113,8 @@ fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Ve
     search.finish().into_iter().map(loss).collect()
 }
 
-/// Reads the manifests of the whole series. A reader without holds has already fetched their commits.
+/// Finds the last snapshot before a recent and unusual replacement of the files in the selected one's series. It reads
+/// the manifests of the whole series, whose commits a reader that knows no holds has already fetched.
 async fn replacement(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,
@@ -188,6 +189,7 @@ async fn affecting(
     affecting
 }
 
+/// The entry at a path in a snapshot, or `None` if there is none. It reuses the scope's views and manifests.
 async fn look_up(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,

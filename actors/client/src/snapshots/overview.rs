@@ -46,10 +46,10 @@ pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: O
     // A former storage may be offline, so only a listing that has already read its manifests covers it.
     let current = newest.first().map(|snapshot| snapshot.repository);
     newest.retain(|snapshot| Some(snapshot.repository) == current || scope.contents(snapshot).is_some());
-    let mut named = BTreeSet::new();
+    let mut reported_earlier = BTreeSet::new();
     for snapshot in newest {
         let mut found = Box::pin(losses::find(reader, scope, snapshot, path)).await;
-        found.retain(|caution| caution.loss().is_none_or(|loss| named.insert(loss.earlier.id)));
+        found.retain(|caution| caution.loss().is_none_or(|loss| reported_earlier.insert(loss.earlier.id)));
         cautions.extend(found);
         // Each further series would wait for the same outage.
         if matches!(cautions.last(), Some(Caution::Uncompared { .. })) {

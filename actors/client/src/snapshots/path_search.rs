@@ -27,6 +27,8 @@ pub(super) async fn newest_with(
 ) -> Result<(usize, Option<Caution>), SelectError> {
     let mut position = 0;
     let mut caution = None;
+    // `confirmed` counts the paths in a row that the candidate at `position` has. A path that moves the search to an
+    // older candidate restarts the count, so the other paths are checked again.
     let mut confirmed = 0;
     let mut remaining = paths.iter().cycle();
     while let Some(path) = remaining.next().filter(|_| confirmed < paths.len()) {

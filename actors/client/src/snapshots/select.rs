@@ -117,6 +117,7 @@ async fn by_prefix(reader: &mut dyn Reader, scope: &Scope<'_>, prefix: &str) -> 
     }
 }
 
+/// Fails if some snapshots need newer keys than the reader has, because `latest` would then select older data.
 fn refuse_outdated_keys(reader: &dyn Reader, scope: &Scope<'_>) -> Result<(), NoMatch> {
     let mut undecryptable = reader.unlisted();
     undecryptable.retain(|snapshot| snapshot.obstacle.refuses_latest());

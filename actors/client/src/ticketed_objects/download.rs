@@ -94,6 +94,8 @@ impl TicketedObjects {
         self.get_without_permit(key, range).await
     }
 
+    /// Makes one attempt to read, outside the limit on concurrent downloads. A missing object is a transient error if
+    /// the whole storage appears empty, and a refused ticket is dropped from the cache.
     pub(super) async fn get_without_permit(
         &self,
         key: &ObjectKey,
@@ -157,6 +159,7 @@ impl TicketedObjects {
         access(&mut self.read_tickets.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// A cached read ticket that is not about to expire, or else a new one that is verified to name the object.
     async fn read_ticket(&self, key: &ObjectKey) -> Result<ReadTicket, Failure> {
         let fresh_until = self.env.clock.now().0 + EXPIRY_MARGIN_MS;
         let cached = self.with_read_tickets(|tickets| tickets.get(key).cloned());

@@ -110,7 +110,7 @@ impl TicketedObjects {
         Ok(Self { copy: Some(copy.slot), copy_name, ..Self::new(env, link, ticketed, copy.storage.repository, None) })
     }
 
-    /// The same for a copy that is read because this primary fails.
+    /// The objects in a copy that is read because this primary fails. Both share one limit on concurrent downloads.
     pub fn fallback(&self, copy: &Location) -> Result<Self, RepoError> {
         let downloads = self.downloads.clone();
         Ok(Self { is_fallback: true, downloads, ..Self::of_copy(&self.env, self.link.clone(), copy)? })

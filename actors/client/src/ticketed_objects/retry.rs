@@ -40,6 +40,8 @@ impl TicketedObjects {
         self.upload_settings.as_ref().map_or(Duration::ZERO, |upload_settings| upload_settings.timeout)
     }
 
+    /// Retries with backoff until success, a permanent error or the end of the budget. Transient errors and refusals
+    /// are counted separately.
     pub(super) async fn retry_within<T, A>(
         &self,
         budget: RetryBudget,
@@ -103,6 +105,7 @@ impl TicketedObjects {
         }
     }
 
+    /// Shows the reason for a wait, or its end if `what` is `None`. A read-only job logs only the start of each wait.
     pub(super) fn report_wait(&self, what: Option<String>) {
         match &self.upload_settings {
             Some(upload_settings) => upload_settings.progress.wait_for(what),

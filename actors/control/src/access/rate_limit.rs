@@ -26,15 +26,16 @@ pub struct Budgets {
 impl Budgets {
     /// Spends one command from a client's budget, or returns the time to wait.
     pub fn take(&mut self, client: &ClientId, now: Duration) -> Result<(), Duration> {
-        let whole_at = self.full_at.get(client).map_or(now, |at| now.max(*at)) + REFILL_INTERVAL;
-        if let Some(wait) = whole_at.checked_sub(now + REFILL_INTERVAL * BURST_MAX).filter(|wait| !wait.is_zero()) {
+        let new_full_at = self.full_at.get(client).map_or(now, |at| now.max(*at)) + REFILL_INTERVAL;
+        // The budget is exhausted if refilling it would take longer than earning a whole burst.
+        if let Some(wait) = new_full_at.checked_sub(now + REFILL_INTERVAL * BURST_MAX).filter(|wait| !wait.is_zero()) {
             return Err(wait);
         }
         if self.full_at.len() >= self.sweep_at_len {
             self.full_at.retain(|_, at| *at > now);
             self.sweep_at_len = 2 * self.full_at.len() + 64;
         }
-        self.full_at.insert(*client, whole_at);
+        self.full_at.insert(*client, new_full_at);
         Ok(())
     }
 }

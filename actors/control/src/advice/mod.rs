@@ -51,7 +51,7 @@ pub fn undelete(location: &str) -> String {
     )
 }
 
-/// The same for the built-in storage.
+/// The sentence that says how to bring back the objects that were deleted from the built-in storage.
 pub fn restore_trash() -> String {
     format!("For a built-in storage, {} on its machine brings deleted objects back.", Cure::RestoreTrash)
 }

@@ -22,7 +22,7 @@ pub fn fold(shown: &str, folded: &str) -> String {
     }
 }
 
-/// Separates them again. A command is never cut.
+/// Splits a text into its shown part and its folded details, which may be empty. A command is never cut.
 pub fn unfold(text: &str) -> (&str, &str) {
     let opens_sentence = |before: &str| before.is_empty() || before.ends_with(". ");
     let is_outside_command = |before: &str| before.matches('`').count().is_multiple_of(2);
@@ -50,7 +50,8 @@ pub fn first_sentence(text: &str) -> (&str, &str) {
     (text, "")
 }
 
-/// The start of an error, which is short and has no command, and whatever a reader of the start still lacks.
+/// Splits an error into a short start without commands, and the details. If the first sentence had to be cut, the
+/// details are the whole error; otherwise they are the sentences after it.
 pub fn brief(error: &str) -> (&str, &str) {
     let (sentence, rest) = first_sentence(error);
     let too_long = sentence.match_indices(' ').nth(BRIEF_WORDS_MAX - 1).map(|(at, _)| at);
@@ -98,7 +99,7 @@ pub enum Remedy {
     Replace,
 }
 
-/// The least destructive remedy that such an orchestrator names.
+/// The least destructive remedy that an orchestrator names in its reason for not taking part.
 pub fn remedy_of_unfit(reason: &str) -> Option<Remedy> {
     if reason.contains("`nuthatch node vouch") {
         return Some(Remedy::Vouch);

@@ -12,6 +12,7 @@ pub(super) fn is_lagging(status: &NodeStatus, newest: u64) -> bool {
     status.applied.saturating_add(LAG_ENTRIES_MAX) < newest
 }
 
+/// Reports orchestrators that do not vote or have an old keyset, and voters that the keyset no longer lists.
 pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
     for (node, _) in view.statuses().filter(|(node, _)| !view.voters.contains(&node.id())) {
         issues.add(cluster::not_voting(&node.name));
@@ -26,6 +27,7 @@ pub(super) fn membership(view: &ClusterView<'_>, wording: &Wording, issues: &mut
     }
 }
 
+/// Reports orchestrators whose records differ, and those that lag behind in the log.
 pub(super) fn replication(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
     let mut digests: Vec<_> = view.statuses().map(|(_, status)| status.records).collect();
     digests.dedup();

@@ -41,7 +41,7 @@ impl ClusterIssue {
         Problem::read(&self.text, &self.advice)
     }
 
-    /// Words it again, with a fact that its detector did not have.
+    /// Replaces the text and the advice with those that `reword` returns, to add a fact that the detector did not have.
     pub(super) fn reword(&mut self, reword: impl FnOnce(&HealthIssue) -> HealthIssue) {
         let Self { kind, severity, text, advice, .. } = self.clone();
         let reworded = reword(&HealthIssue { kind, severity, text, advice });

@@ -19,6 +19,8 @@ pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterI
     }
 }
 
+/// Reports overused tokens, cloned clients, overdue leases and suspect objects. Overdue leases count only if every
+/// orchestrator that has answered sees some.
 pub(super) fn counters(view: &ClusterView<'_>, wording: &Wording, issues: &mut ClusterIssues) {
     let counted = wording.counted;
     let overused = view.highest(|status| status.tokens_overused);

@@ -41,7 +41,8 @@ pub fn of_cluster((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> V
     issues.into_iter().flatten().collect()
 }
 
-/// Every record, import and statement takes space in the ledger backup, so this covers their growth too.
+/// The issue of a ledger backup that uses at least half of the allowed volumes. Every record, import and statement
+/// takes space in it, so this covers their growth too.
 fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Option<HealthIssue> {
     let limit = limits::LEDGER_VOLUMES_MAX;
     if volumes < limit / 2 {
@@ -58,7 +59,7 @@ fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Op
     Some(problem::limits::ledger_backup(volumes, needs_upgrade, unpruned.map(|it| it.name.as_str()), severity))
 }
 
-/// One signed record lists all policies.
+/// The issue of a policy index that is near the size limit of a record. One signed record lists all policies.
 fn policies(records: &RecordSet) -> Option<HealthIssue> {
     let index = records.policy_index().ok()??;
     let bytes = codec::encode(index).len();

@@ -65,13 +65,14 @@ impl LocationCase<'_> {
         if self.is_primary { Subject::Primary(self.storage) } else { Subject::Copy(self.name()) }
     }
 
-    /// A primary without its marker is reported as unreachable.
+    /// The issue of a copy that no longer holds the repository. A primary in that state is reported as unreachable.
     fn emptied(&self) -> Option<HealthIssue> {
         let is_built_in = self.findings.reading.disk.is_some();
         self.findings.is_emptied.then(|| problem::copies::emptied(self.location, is_built_in))
     }
 
-    /// A full primary is reported from the leader's fresher list, which also has the buckets that refuse uploads.
+    /// The issue of a copy that is full. A full primary is reported from the leader's fresher list instead, which also
+    /// has the buckets that refuse uploads.
     fn full(&self) -> Option<HealthIssue> {
         // A bucket shows that it is full only by refusing an upload.
         let error = self.state.error.as_ref();
@@ -98,7 +99,8 @@ impl LocationCase<'_> {
         Some(problem::copies::expiring(self.name(), rule))
     }
 
-    /// A primary is tested by each prune run, which then stops.
+    /// The issue of a copy whose credential can destroy an object at once. A primary is instead tested by each prune
+    /// run, which then stops.
     fn deletion(&self) -> Option<HealthIssue> {
         let protection = self.state.protection.as_ref().filter(|_| !self.is_primary)?;
         let DeleteProtection::Immediate(why) = protection else { return None };

@@ -5,7 +5,8 @@ use protocol::{record::Orchestrator, wire::NodeStatus};
 use super::{ClusterIssues, ClusterView, quorum};
 use crate::{problem::cluster, voting::quorum::Acknowledged};
 
-/// Whether the orchestrator with this status receives packets from another one.
+/// Whether the orchestrator with this status receives packets from another one. A peer that it does not list counts as
+/// heard.
 pub(super) fn hears(status: &NodeStatus, other: &Orchestrator) -> bool {
     status.peers.iter().all(|peer| peer.node != other.id() || peer.alive)
 }

@@ -33,7 +33,8 @@ pub fn acknowledged(view: &ClusterView<'_>) -> Acknowledged {
     newest.map_or_else(|| Acknowledged::none(view.voters.len()), |(_, report)| report)
 }
 
-/// Releases up to 0.4.0 report no acknowledgements. The voters that name the leader and that it hears stand in.
+/// Estimates the voters that acknowledge a leader of release 0.4.0 or earlier, which does not report them. They are
+/// those that name it as their leader, and from which it receives packets.
 fn followers_of_older_program(view: &ClusterView<'_>, leader: &Orchestrator, of_leader: &NodeStatus) -> BTreeSet<u64> {
     let follows = |(node, status): &(&Orchestrator, &NodeStatus)| {
         status.leader == Some(leader.voter) && view.voters.contains(&node.id()) && partition::hears(of_leader, node)
@@ -71,6 +72,7 @@ fn is_a_storage_reached_by_only_one(answers: &Answers) -> bool {
     })
 }
 
+/// Reports a missing quorum with its cause: too few voters answer, too few reach each other, or they have no leader.
 pub(super) fn check(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
     let quorum = acknowledged(view);
     if quorum.has_quorum() {

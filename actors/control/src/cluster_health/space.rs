@@ -64,7 +64,8 @@ pub fn severity(storage: &StorageHealth) -> Option<Severity> {
     if storage.is_full { Some(Severity::Critical) } else { shortage(&storage.space?, storage.stored) }
 }
 
-/// The same for a location that still accepts uploads. `stored` is the size of the repository.
+/// The severity of the lack of space in a location that still accepts uploads, or `None` if it has enough. `stored` is
+/// the size of the repository.
 pub(super) fn shortage(space: &StorageSpace, stored: u64) -> Option<Severity> {
     if space.is_stated && space.free == 0 {
         return Some(Severity::Critical);

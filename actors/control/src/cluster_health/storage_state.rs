@@ -1,4 +1,6 @@
 //! Describes a storage from the ledger and the last answers of its locations: its space, its prune runs and its copies.
+//!
+//! A round is one run that transfers objects between the primary and a copy.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -26,7 +28,7 @@ use crate::{
 const PRUNES_MAX: usize = 8;
 /// The time after which a failing copy raises an alert. It outlasts a short outage.
 const COPY_FAILURE_GRACE_SECS: u64 = 3600;
-/// The same for a remote. Without systemd, its storage may run only during a daily `storage copy run`.
+/// The longer grace for a remote. Without systemd, its storage may run only during a daily `storage copy run`.
 const REMOTE_FAILURE_GRACE_SECS: u64 = 26 * 3600;
 
 /// The state of every storage, the most troubled first.
@@ -42,6 +44,7 @@ pub fn describe_storages(
     storages
 }
 
+/// The state of one storage: the space of its primary, the completeness of its copies, and the issues of all locations.
 fn describe(
     (records, ledger): (&RecordSet, &Ledger),
     locations: &StorageCopies,
@@ -112,6 +115,7 @@ fn add_or_merge(issues: &mut Vec<(String, HealthIssue)>, about: String, issue: H
     }
 }
 
+/// An issue for each domain whose last prune run has stopped early, if the storage's prunes are scheduled.
 fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCopies) -> Vec<(String, HealthIssue)> {
     // A run that an admin started by hand reports to that admin.
     if ledger.prune_schedule(&storage.repository).1.is_none() {
@@ -185,6 +189,7 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
     issues
 }
 
+/// The issue of a copy that cannot restore some snapshots. Its wording depends on whether the primary has their data.
 fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
     let holdings = copies::Holdings::of(&copy.state);
     let is_exact = !holdings.damage().has_unlisted_snapshots && holdings.damage().unchecked.is_empty();

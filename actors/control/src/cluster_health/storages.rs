@@ -25,6 +25,7 @@ pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut Clus
     }
 }
 
+/// Reports each storage that some orchestrator cannot reach, as an outage if none of those that answered can.
 pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     // For each storage, the first error and the orchestrators that cannot reach it.
     let mut unreachable: BTreeMap<&str, (&str, Vec<&str>)> = BTreeMap::new();
@@ -33,9 +34,9 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &m
             unreachable.entry(&storage.storage).or_insert((storage.why.as_str(), Vec::new())).1.push(&node.name);
         }
     }
-    let asked = answers.examinations.iter().flatten().count();
+    let answering_count = answers.examinations.iter().flatten().count();
     for (storage, (error, names)) in unreachable {
-        if names.len() == asked {
+        if names.len() == answering_count {
             let is_built_in = view.storages().iter().any(|it| it.name == storage && it.is_built_in());
             issues.add(problem::storages::unreachable(storage, error, is_built_in)).about(storage);
         } else {

@@ -40,6 +40,7 @@ pub fn misdated(ahead: &TimeAhead, wording: &Wording) -> String {
     if some.is_empty() { "0 snapshots, clients or leases".into() } else { some.join(", ") }
 }
 
+/// Reports the clocks that are far from the median, including the caller's, and a cluster time that is ahead.
 pub(super) fn check(view: &ClusterView<'_>, now: UnixMillis, wording: &Wording, issues: &mut ClusterIssues) {
     let reference = reference_clock(view, now);
     let skew = |clock: UnixMillis| clock.0.abs_diff(reference.0);

@@ -86,6 +86,8 @@ impl Watchlist {
     }
 }
 
+/// The time for which an issue must last before it is alerted. It is `None` for the cluster's count of cloned clients,
+/// because each such machine has its own alert.
 fn grace(cluster_issue: &ClusterIssue) -> Option<Duration> {
     match cluster_issue.kind {
         IssueKind::Cloned if cluster_issue.about.is_empty() => None,

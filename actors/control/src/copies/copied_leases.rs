@@ -1,4 +1,6 @@
 //! The leases whose objects an earlier round has copied, so that the copy must have lost any that it lacks.
+//!
+//! A round is one run that transfers objects between the primary and a copy.
 
 use std::collections::BTreeSet;
 

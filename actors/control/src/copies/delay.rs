@@ -1,4 +1,7 @@
 //! The copies that still hold the data of a purged snapshot, because their delay has not passed.
+//!
+//! A round is one run that transfers objects between the primary and a copy. A sweep deletes pruned objects from the
+//! copy.
 
 use protocol::{record::Location, replicated::LocationState, time::UnixMillis};
 
@@ -12,8 +15,8 @@ pub struct RetainingCopy {
 }
 
 impl RetainingCopy {
-    /// Judges a copy by its settings, which are all that a client knows. A disk is swept only while it is plugged in, so
-    /// it may hold the data long after its delay.
+    /// Returns the copy if it may still hold data that was purged at `purged_at`, judged by its settings, which are all
+    /// that a client knows. A disk is swept only while it is plugged in, so it may hold the data long after its delay.
     pub fn of(copy: &Location, purged_at: UnixMillis, now: UnixMillis) -> Option<Self> {
         let until = purged_at.plus_secs(copy.settings.delay_secs);
         let was_copy = copy.since <= purged_at;

@@ -28,7 +28,8 @@ impl Deletions {
         Self { domain, unrecorded, due: Listing::default(), delay_secs, now }
     }
 
-    /// Applies one of the domain's records.
+    /// Applies one of the domain's deletion records. The objects that it names become due if its delay has passed.
+    /// Otherwise they leave both listings, even if an older record has made them due.
     pub fn apply(&mut self, record: &DeletionRecord) {
         let segments = record.segments.iter().map(|&name| Object { directory: Directory::Index(self.domain), name });
         let packs = record.packs.iter().map(|&name| Object { directory: Directory::Pack(self.domain), name });

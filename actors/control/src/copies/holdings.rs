@@ -1,5 +1,7 @@
 //! Decides whether a copy can restore a snapshot. Status, alerts, metrics, `promote`, advice and a rebuild render that.
 //!
+//! A round is one run that transfers objects between the primary and a copy.
+//!
 //! Invariant: a snapshot is restorable only if a round has covered it, and a check has ruled out that it needs any of the
 //! objects which are known to be missing or corrupt in the copy (I25).
 
@@ -37,7 +39,7 @@ pub struct Holdings {
 }
 
 impl Holdings {
-    /// Those of a copy in this state.
+    /// The holdings of a copy in this state.
     pub fn of(state: &LocationState) -> Self {
         // Below cluster version 10, a round only counts the damage.
         let has_unlisted_snapshots = state.round.is_some_and(|round| round.damaged > 0);
@@ -45,12 +47,12 @@ impl Holdings {
         Self { began: state.round.map(|round| round.began), damage }
     }
 
-    /// Those of a copy after a round that began at this time, and that has left this damage.
+    /// The holdings of a copy after a round that began at this time, and that has left this damage.
     pub fn after_round(began: UnixMillis, damage: CopyDamage) -> Self {
         Self { began: Some(began), damage }
     }
 
-    /// The exceptions.
+    /// The objects and snapshots that are known to be missing or corrupt in the copy.
     pub fn damage(&self) -> &CopyDamage {
         &self.damage
     }
@@ -75,7 +77,7 @@ impl Holdings {
         }
     }
 
-    /// The same for a record of this ledger.
+    /// Whether the copy alone can restore an unpurged snapshot, whose time is corrected by this ledger.
     pub fn restorable_in(&self, ledger: &Ledger, snapshot: &SnapshotRecord) -> Restorable {
         self.restorable(snapshot, ledger.corrected(snapshot.at))
     }
@@ -120,12 +122,13 @@ impl Holdings {
             || !self.lacks_all(suspects(ledger, repository).keys())
     }
 
-    /// Whether each of these objects is listed, or can be one of those that were only counted.
+    /// Whether the copy may lack all of these objects: each is listed in its damage, or can be among the unlisted ones.
     fn lacks_all<'a>(&self, keys: impl Iterator<Item = &'a ObjectKey>) -> bool {
         let listed: BTreeSet<ObjectKey> = self.damage.keys().collect();
         keys.filter(|key| !listed.contains(key)).count() as u64 <= self.damage.unlisted_objects
     }
 
+    /// The clients whose snapshots the copy's damage may affect. If its extent is unknown, that is all of them.
     fn affected_clients(&self, ledger: &Ledger) -> BTreeSet<ClientId> {
         if self.damage.has_unlisted_snapshots || !self.damage.unchecked.is_empty() {
             ledger.enrollments().map(|enrollment| enrollment.client).collect()
@@ -168,6 +171,7 @@ pub fn record_damage(
         for snapshot in ledger.history_in(&client, repository).filter(is_unpurged) {
             let sequence = snapshot.commit.sequence;
             if lacks_data(snapshot) {
+                // The history is newest first, so a range grows at its start.
                 open.get_or_insert(SnapshotRange { client, first: sequence, last: sequence }).first = sequence;
             } else {
                 snapshots.extend(open.take());

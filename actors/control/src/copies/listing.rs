@@ -1,4 +1,6 @@
 //! Compact listings of a location, their comparison, and the order in which a round stores objects.
+//!
+//! A round is one run that transfers objects between the primary and a copy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

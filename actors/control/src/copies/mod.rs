@@ -1,6 +1,9 @@
 //! Decisions about the copies of a storage: their status, the work that is due, and the objects to transfer or delete.
 //!
 //! `docs/design/copies.md` gives the reasons for the rules.
+//!
+//! A round is one run that transfers objects between the primary and a copy. A sweep deletes pruned objects from the
+//! copy.
 
 mod copied_leases;
 mod delay;
@@ -76,7 +79,7 @@ pub fn is_incomplete(state: &LocationState) -> bool {
     }
 }
 
-/// The start of the last round of such a copy, unless the copy is empty or incomplete.
+/// The start of a copy's last round, unless the copy is empty or incomplete. `state` must come from `status`.
 pub fn complete_as_of(state: &LocationState) -> Option<UnixMillis> {
     state.round.filter(|round| round.stored > 0 && !is_incomplete(state)).map(|round| round.began)
 }

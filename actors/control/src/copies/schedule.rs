@@ -1,4 +1,7 @@
 //! The schedule of rounds, sweeps and scrubs in one location.
+//!
+//! A round is one run that transfers objects between the primary and a copy. A sweep deletes pruned objects from the
+//! copy, and a scrub reads objects to verify them.
 
 use std::time::Duration;
 
@@ -63,6 +66,8 @@ pub fn is_just_promoted(primary: &Location, now: UnixMillis) -> bool {
     primary.since > UnixMillis(0) && now < primary.since.plus_secs(DAY_SECS)
 }
 
+/// Whether a round is due: at once for a new copy or leader, on request or after an error, and otherwise after a pause
+/// that depends on the changes in the primary.
 fn is_round_due(location: &Location, state: &LocationState, facts: Facts) -> bool {
     let (Some(round), Some(listing)) = (state.round, facts.listing) else { return true };
     let pause = match facts {
@@ -76,6 +81,8 @@ fn is_round_due(location: &Location, state: &LocationState, facts: Facts) -> boo
     state.requested > state.answered || state.error.is_some() || round.began.plus_secs(pause) <= facts.now
 }
 
+/// Whether a sweep is requested or due by its interval. One that had a problem is repeated after a day, or with the
+/// next requested run.
 fn is_sweep_due(location: &Location, state: &LocationState, now: UnixMillis) -> bool {
     let is_scheduled = match &state.sweep {
         Some(last) if last.problem.is_some() => state.requested > state.answered || last.at.plus_secs(DAY_SECS) <= now,
@@ -85,7 +92,8 @@ fn is_sweep_due(location: &Location, state: &LocationState, now: UnixMillis) -> 
     is_scheduled || state.request.prune || state.request.read
 }
 
-/// A location that was offline catches up, so that a removable disk is read as often as any other.
+/// The number of hash prefixes to scrub now, in proportion to the time since the last scrub. A location that was
+/// offline catches up, so that a removable disk is read as often as any other.
 fn prefixes_due(location: &Location, state: &LocationState, now: UnixMillis) -> u16 {
     match (location.settings.read_every_secs, state.scrub.at) {
         _ if state.request.read => PREFIXES,

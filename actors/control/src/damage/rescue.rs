@@ -48,7 +48,7 @@ impl Rescue {
         Self::Copies(names)
     }
 
-    /// The same for the suspect objects of these storages.
+    /// The rescue for the suspect objects of these storages. It leaves out the copies that are known to lack them all.
     pub fn of_health(storages: &[StorageHealth]) -> Self {
         let mut names = Vec::new();
         for storage in storages {
@@ -59,7 +59,7 @@ impl Rescue {
         Self::Copies(names)
     }
 
-    /// The same for one storage, from the state of its copies.
+    /// The rescue for the suspect objects of one storage. It leaves out the copies that are known to lack them all.
     pub fn of_status(storage: &StorageCopies) -> Self {
         let mut names = Vec::new();
         for copy in &storage.copies {

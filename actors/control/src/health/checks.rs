@@ -11,6 +11,7 @@ impl Case<'_> {
         self.check_failed().or_else(|| self.unchecked(ledger))
     }
 
+    /// The issue of a failed check of the primary, or else of a copy in which a check has found damage.
     fn check_failed(&self) -> Option<HealthIssue> {
         let report = self.report?;
         Some(match report.check.and_then(|run| run.failed) {
@@ -19,6 +20,7 @@ impl Case<'_> {
         })
     }
 
+    /// The issue of a machine that has passed no check within the policy's limit, which starts at its first commit.
     fn unchecked(&self, ledger: &Ledger) -> Option<HealthIssue> {
         let client = &self.enrollment.client;
         let limit = self.terms.check_overdue?;

@@ -11,6 +11,8 @@ const KIT_SECS: u64 = 24 * 3600;
 const OWNER_ALERT_SECS: u64 = 24 * 3600;
 
 impl Case<'_> {
+    /// The issue of a client whose recovery kit is not saved, unless its keys are in escrow for the domain's current
+    /// key. A missing kit is only a note during the first `KIT_SECS`.
     pub(super) fn without_kit(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
         let custody = ledger.custody(&self.enrollment.client).unwrap_or_default();
         if custody.kit_kept {

@@ -23,7 +23,8 @@ impl HeldSnapshots {
         self.held.iter().filter(|snapshot| snapshot.reason != Reason::MostlyExcluded)
     }
 
-    /// The time of the last good snapshot, if that is not the `newest` intact one.
+    /// The time of the last good snapshot, if that is not the `newest` intact one. It is that of a snapshot held for a
+    /// loss, or else of the good one before a newest snapshot that looks attacked.
     pub(super) fn last_good(&self, ledger: &Ledger, newest: Option<UnixMillis>) -> Option<UnixMillis> {
         let held = self.for_losses().min_by_key(|snapshot| snapshot.reason != Reason::BeforeChange);
         let passed_over = self.attacked.iter().find(|(attacked, _)| Some(ledger.corrected(*attacked)) >= newest);

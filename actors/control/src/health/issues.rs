@@ -104,7 +104,7 @@ pub fn unreached(target: &str) -> HealthIssue {
         .issue(IssueKind::Unreached)
 }
 
-/// The same for the weekly report. A test alert may get through where the larger report does not.
+/// Delivery of the weekly report to a target fails. A test alert may get through where the larger report does not.
 pub fn unreported(target: &str) -> HealthIssue {
     let text = format!("The weekly report cannot be delivered to {target:?}. Delivery is being retried.");
     let advice = "To see the cause, read this orchestrator's log.";

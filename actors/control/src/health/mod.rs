@@ -220,6 +220,7 @@ impl Judge {
         }
     }
 
+    /// The effective policy for these policy records and this system. Without a selection, it has the defaults.
     fn terms(&mut self, selection: Option<&Selection<'_>>, system: System) -> Arc<Terms> {
         let policies = selection.iter().flat_map(|selection| &selection.policies);
         let key = (system, policies.map(|(_, record, _)| *record.hash()).collect());
@@ -254,7 +255,8 @@ impl Case<'_> {
         Some(machines::too_many_jobs(&self.word(), name.as_str()))
     }
 
-    /// A machine without a snapshot is shown as new instead.
+    /// The issue of a machine on which no backup is scheduled: `main` is its only job and is manual, or it has a
+    /// scheduled job and no agent has announced a run. A machine without a snapshot is shown as new instead.
     fn manual(&self) -> Option<HealthIssue> {
         self.protection.newest?;
         let jobs = &self.terms.jobs;
@@ -278,6 +280,7 @@ impl Case<'_> {
         Some(machines::damaged(&self.word(), self.protection.is_behind, &rescue))
     }
 
+    /// The issue of a client that is older than the policy's minimum version, or else than the version that it wants.
     fn outdated(&self) -> Option<HealthIssue> {
         let agent = self.report.map(|report| report.agent.as_str());
         let values = &self.terms.values;

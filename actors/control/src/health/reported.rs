@@ -43,6 +43,7 @@ impl Case<'_> {
         if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {
             issues.push(machines::upgrade_failed(&self.word(), &failed.version, failed.cause));
         }
+        // An older client also reports as not understood the settings that it may safely ignore.
         let harmless = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
         if report.not_understood as usize > harmless.count() {
             issues.push(machines::ignored_settings());

@@ -45,6 +45,7 @@ impl StorageAccess<'_> {
         if self.is_primary { Subject::Primary(self.storage) } else { Subject::Copy(&self.location.name) }
     }
 
+    /// The issue of a certificate that ends within `NOTICE_MS`. It is only a note until the last part of its life.
     fn certificate_issue(&self, now: UnixMillis) -> Option<HealthIssue> {
         let Range { start, end } = self.certificate.clone()?;
         let left_ms = end.since(now);

@@ -77,14 +77,14 @@ struct HoldInputs {
     removed_storages: Vec<RepositoryId>,
 }
 
-/// The same for `Ledger::activity`.
+/// The inputs of `Ledger::activity` that a stamp does not cover.
 #[derive(Debug, Clone, PartialEq)]
 struct ActivityInputs {
     today: u32,
     correction: Option<u64>,
 }
 
-/// The same for `copies::newest_copied`.
+/// The inputs of `copies::newest_copied` that a stamp does not cover.
 #[derive(Debug, Clone, PartialEq)]
 struct CopyInputs {
     /// The start of each copy's last round, and a hash of its damage, which is too large to keep for every client.
@@ -167,6 +167,7 @@ impl Summaries {
     }
 }
 
+/// The time of the next complete snapshot in the series of `history[index]`, unless it has files that look encrypted.
 fn plain_successor(ledger: &Ledger, history: &[&SnapshotRecord], index: usize) -> Option<UnixMillis> {
     let series = history[index].commit.series;
     let next = history[index + 1..].iter().find(|it| it.commit.series == series && it.commit.complete)?;

@@ -29,6 +29,8 @@ impl Ledger {
         outcomes
     }
 
+    /// Executes a command, unless its position, the cluster version, a running rebuild or replaced client keys forbid
+    /// it.
     fn check_and_execute(&mut self, log_position: LogPosition, command: &Command) -> Outcome {
         if log_position.position >= limits::COMMANDS_PER_ENTRY_MAX {
             return Err(Failure::invalid(format!(

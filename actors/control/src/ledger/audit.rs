@@ -101,6 +101,7 @@ impl Ledger {
         }
     }
 
+    /// Whether one of the last `RECENT` entries is about the record with this hash.
     fn is_recent(&self, wanted: &Hash) -> bool {
         let mut recent = self.audit.entries.iter().rev().take(RECENT);
         recent.any(|entry| matches!(&entry.act, Act::Signed { hash, .. } if hash == wanted))

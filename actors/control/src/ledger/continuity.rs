@@ -3,6 +3,9 @@
 //! A lagging voter receives a Raft snapshot instead of the entries that it missed, so it validates none of them. A
 //! compromised leader could use that to hide a client, or the fact that its backups are late.
 //!
+//! A tenure is one set of keys in a client's history. A floor marks the leases up to which records may have been
+//! dropped.
+//!
 //! Invariant: no sequence of log entries produces a contradiction. A command that removes a snapshot or a client must
 //! therefore leave its signed authorization in the ledger, and this module must check it.
 
@@ -76,6 +79,8 @@ impl Ledger {
 type IsApproved<'a> = &'a dyn Fn(&KeyCertificate) -> bool;
 
 impl Client {
+    /// The reason, if any, why this client's enrollment, snapshots or keys cannot have come from its earlier state
+    /// `was`. `level` is the cluster version of that state.
     fn contradiction(&self, was: &Self, level: u8, is_approved: IsApproved<'_>) -> Option<&'static str> {
         let now = &self.enrollment;
         let then = &was.enrollment;

@@ -1,5 +1,7 @@
 //! The part of the continuity check that covers dispositions and dropped records.
 //!
+//! A disposition says that a snapshot is pinned or forgotten.
+//!
 //! Invariant: a voter accepts a forgotten snapshot only if a signed statement or an expiry can explain it, and a missing
 //! record only if the snapshot can have been purged.
 

@@ -131,6 +131,7 @@ fn disposition_after(
         }
         (DispositionAction::Forget | DispositionAction::ForgetNow, _) if is_purged => Ok(disposition),
         (DispositionAction::ForgetNow, _) => forgotten(ForgottenBy::AdminNow),
+        // Forgetting replaces only an expiry. A snapshot that was forgotten otherwise keeps its author and time.
         (DispositionAction::Forget, Some(Disposition::Forgotten(known)))
             if !matches!(known.by, ForgottenBy::Policy(_)) =>
         {
@@ -284,6 +285,7 @@ impl Ledger {
         Ok(count)
     }
 
+    /// Fails unless `policy` is the number of the last amendment, so that retention never acts on outdated policies.
     fn check_policy(&self, policy: u64) -> Result<(), Failure> {
         if policy == self.policy_entry() {
             Ok(())

@@ -13,7 +13,7 @@ use super::{Ledger, is_complete_backup, lease::Chain};
 /// The extension in which the record of a forgotten snapshot carries its extent through a rebuild. The extent stays in
 /// the record, so that orchestrators which do not know the extension have the same ledger.
 const CARRIED_EXTENT: u32 = 70;
-/// The same for the comparison of any snapshot.
+/// The extension in which the record of any snapshot carries its comparison through a rebuild.
 const CARRIED_COMPARISON: u32 = 72;
 
 impl Chain {

@@ -1,5 +1,8 @@
 //! A client's key history: the key rings that it deposits, and the machines that replace it.
 //!
+//! A tenure is one set of keys in that history, and a succession is the signed statement that starts the next. A box is
+//! the ring's key, encrypted to an escrow key.
+//!
 //! Invariant: only a client's recovery kit or an admin's recovery token can replace its keys, with consecutively
 //! numbered key certificates. Old keys then serve only to verify old signatures. A compromised machine can add to its
 //! deposits but not overwrite them: the first ring of each certificate is kept, and so is the first box for an escrow
@@ -233,7 +236,8 @@ impl Ledger {
         Ok(enrollment)
     }
 
-    /// Appends a tenure from a serialized ledger. Tenures must arrive oldest first.
+    /// Appends a tenure from a serialized ledger. Tenures must arrive oldest first. Returns `None` for an unknown
+    /// client.
     pub(super) fn put_tenure(&mut self, client: &ClientId, tenure: Tenure) -> Option<()> {
         let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
         if tenure.number > 1 {

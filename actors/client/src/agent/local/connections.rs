@@ -41,6 +41,7 @@ struct Slot {
 }
 
 impl Slots {
+    /// Counts a new connection. Returns `None` if the user's limit or the total limit is reached.
     fn take(&self, user: Option<UserId>) -> Option<Slot> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = counts.get(&user).copied().unwrap_or(0);
@@ -96,6 +97,7 @@ async fn serve(server: &Server, mut stream: Box<dyn LocalStream>, mut slot: Slot
         () = server.env.clock.sleep(FIRST_REQUEST_TIMEOUT) => return Err(io::ErrorKind::TimedOut.into()),
     };
     let user = stream.user()?;
+    // The caller was not identified when it connected, so its connection now moves to its user's limit.
     if slot.user.is_none() {
         let slots = slot.slots.clone();
         drop(slot);

@@ -155,6 +155,8 @@ async fn close_when_idle(env: Env, open: Arc<Mutex<Option<OpenCatalog>>>) {
     }
 }
 
+/// Lists the newest snapshots for a user. Refreshes the catalog if it has other snapshots than the orchestrator lists,
+/// or if reading one of them must be retried.
 async fn list(catalog: &Catalog) -> Result<KnownSnapshots, RepoError> {
     let (mut records, isolation) = {
         let reader = catalog.reader().await?;
@@ -163,8 +165,8 @@ async fn list(catalog: &Catalog) -> Result<KnownSnapshots, RepoError> {
         (records, reader.is_isolated().then(|| unreplicated.collect()))
     };
     let is_read = |listed: &&ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
-    let known: BTreeSet<SnapshotId> = catalog.snapshots().iter().filter(is_read).map(|it| it.record.id).collect();
-    if known != records.iter().map(|record| record.id).collect() {
+    let in_catalog: BTreeSet<SnapshotId> = catalog.snapshots().iter().filter(is_read).map(|it| it.record.id).collect();
+    if in_catalog != records.iter().map(|record| record.id).collect() {
         let listing = catalog.refresh().await?;
         // A snapshot may have expired between the two listings.
         let listed: BTreeSet<SnapshotId> = listing.iter().map(|listed| listed.record.id).collect();
@@ -186,6 +188,7 @@ async fn listing(catalog: &Catalog) -> Result<Listing, RepoError> {
     if listing.is_empty() { catalog.refresh().await } else { Ok(listing) }
 }
 
+/// The user's own part of a snapshot. A snapshot that a clone of this machine has made yields `None`.
 async fn excerpt(catalog: &Catalog, user: &LocalUser, id: SnapshotId) -> Result<Option<OwnExcerpt>, RepoError> {
     let listing = listing(catalog).await?;
     let listed = listing.iter().find(|listed| listed.record.id == id).ok_or_else(no_snapshot)?;

@@ -62,6 +62,7 @@ impl Homes {
             let by_main =
                 if has_run(&JobName::main()) { followed.as_ref().map(under) } else { Some(HomeCoverage::Outside) };
             let by_others = planned.iter().filter(|(name, _)| !name.is_main() && has_run(name)).map(|(_, it)| *it);
+            // Without the current policy, the coverage is known only if no named job has completed a backup.
             let is_known = !planned.is_empty() || all_runs.iter().all(|(job, _)| job.is_main());
             let backed_up = by_main.filter(|_| is_known).map(|by_main| by_others.fold(by_main, Ord::max));
             HomeCoverage::of(backed_up, planned.iter().map(|(_, coverage)| *coverage).max())
@@ -99,6 +100,7 @@ fn under_policy(files: &dyn Files, layers: &Layers, home: &Path) -> HomeCoverage
     each.max().unwrap_or(HomeCoverage::Outside)
 }
 
+/// The part of a home that a backup of one source stores. Symbolic links in `real_home` are already resolved.
 fn by_source(files: &dyn Files, rules: &Rules, source: &Path, real_home: &Path) -> HomeCoverage {
     let is_within = |path: &Path, directory: &Path| {
         path.starts_with(directory) || (rules.ignores_case && starts_with_ignoring_case(path, directory))

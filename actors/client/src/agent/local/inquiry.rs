@@ -23,13 +23,13 @@ use super::saved;
 
 /// The least time between two inquiries, so that a user cannot flood the orchestrators through the agent.
 const INTERVAL_SECS: u64 = 2;
-/// The same after an inquiry that failed, or that had to list all snapshots.
+/// The least time after an inquiry that failed, or that had to list all snapshots.
 const SLOW_INTERVAL_SECS: u64 = 10;
 /// The age at which an unchanged answer is saved again. An open page would otherwise flush the disk all the time.
 const SAVE_INTERVAL_SECS: u64 = 60;
 /// The longest time for which a status waits for the orchestrators.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The same while the agent is not connected. It still asks, because a revoked machine learns that from the refusal.
+/// The timeout while the agent is not connected. It still asks, because a revoked machine learns that from the refusal.
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The orchestrators' answer.
@@ -132,14 +132,16 @@ async fn concern_of_snapshots(link: &Link) -> Result<Option<Concern>, Failure> {
     Ok(Concern::of_snapshots(&snapshots, &attests))
 }
 
+/// Saves the parts of an answer that have changed. An assessment that differs only in its time is saved at most once in
+/// `SAVE_INTERVAL_SECS`.
 async fn save(env: &Env, assessment: &Assessment, concern: Option<Concern>) -> Result<(), Failure> {
-    let known = Answer::load(env);
-    if known.concern != concern {
+    let stored = Answer::load(env);
+    if stored.concern != concern {
         saved::save_concern(env, concern).await?;
     }
-    let is_saved = known.assessment.is_some_and(|known| {
-        let is_recent = (known.at..known.at.plus_secs(SAVE_INTERVAL_SECS)).contains(&assessment.at);
-        is_recent && Assessment { at: assessment.at, ..known } == *assessment
+    let is_saved = stored.assessment.is_some_and(|stored| {
+        let is_recent = (stored.at..stored.at.plus_secs(SAVE_INTERVAL_SECS)).contains(&assessment.at);
+        is_recent && Assessment { at: assessment.at, ..stored } == *assessment
     });
     if is_saved { Ok(()) } else { saved::save_assessment(env, assessment.clone()).await }
 }

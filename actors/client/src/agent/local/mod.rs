@@ -133,6 +133,7 @@ impl Server {
         }
     }
 
+    /// Saves the users' terms if they have changed, and ends a user's pause if they do not allow one.
     async fn save(&self, terms: Terms) -> Result<(), Failure> {
         let may_pause = terms.rights.allows(Right::Pause);
         if saved::terms(&self.env) != terms {
@@ -200,6 +201,8 @@ impl Server {
         }
     }
 
+    /// Passes a user's request for a backup to the scheduler, unless it is refused. A request that is already waiting
+    /// or running counts as success.
     fn back_up(&self, caller: &Caller) -> Result<(), Failure> {
         let mut last = self.last_user_backup();
         let status = self.status(Answer::load(&self.env));
@@ -236,6 +239,7 @@ impl Server {
         Ok(admins_pause(&self.env, &RunLog::load(&self.env)))
     }
 
+    /// Takes the lock for a change of the pause, and waits while holding it, which limits the rate of changes.
     async fn pause_turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let turn = self.pause_turn.lock().await;
         self.env.clock.sleep(PAUSE_CHANGE_INTERVAL).await;

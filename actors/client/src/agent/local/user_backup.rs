@@ -63,7 +63,7 @@ impl UserBackup {
         *self.stage() == Stage::Withdrawn
     }
 
-    /// Marks the running backup as ended.
+    /// Marks the running backup as ended. A request that has arrived meanwhile keeps waiting.
     pub fn end(&self) {
         let mut stage = self.stage();
         if *stage != Stage::Waiting {

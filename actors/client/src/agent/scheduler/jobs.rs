@@ -160,6 +160,7 @@ impl Scheduler {
         }
     }
 
+    /// The time from which a due job counts as waiting: when it became due or last made way, whichever is later.
     fn waiting_since(&self, job: &JobName, due: UnixMillis) -> UnixMillis {
         self.turns().yielded.get(job).map_or(due, |(at, _)| due.max(*at))
     }

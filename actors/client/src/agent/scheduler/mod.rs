@@ -226,8 +226,8 @@ impl Scheduler {
         }
     }
 
-    /// Runs or schedules the check if it is due and has its turn, and then returns the delay before the next job. It
-    /// follows the backups that are ready, but each of them goes ahead only once.
+    /// Runs or schedules the check if it is due, and returns the delay before the next job. Returns `None` if the check
+    /// is not due or must wait. `next` is the first backup that is ready; each job may go ahead of a check only once.
     async fn check_if_due(
         &self,
         plan: &Plan,
@@ -303,6 +303,8 @@ impl Scheduler {
         self.update_run_log(begin).await == Some(true)
     }
 
+    /// Executes an order that is recorded as begun, and returns the delay before the next job. If its work cannot
+    /// start, the order is reopened for a later attempt.
     async fn execute_order(&self, plan: &Plan, order: &Order) -> Duration {
         tracing::info!(order = order.id.short(), "executing an order");
         let performed = match order.task {

@@ -117,6 +117,7 @@ impl Scheduler {
                     let job = plan.jobs.iter().find(|job| Some(&job.name) == work.job());
                     self.blocked_by(&plan.followed, job.map_or(&*plan.values, |job| &job.values)).await
                 }
+                // Work that somebody has asked for stops only for a pause that was set after it began.
                 None if self.user_backup.is_withdrawn() => Some(Cause::PAUSED),
                 None => (log.paused != paused && log.is_paused(self.env.clock.now())).then_some(Cause::PAUSED),
             };
@@ -133,6 +134,7 @@ impl Scheduler {
         }
     }
 
+    /// Runs the work with a client of its own, until it ends or `cancel` stops it.
     async fn perform_until(&self, work: Work<'_>, cancel: CancellationToken) -> Result<Performed, RepoError> {
         let mut client = Client::open(&self.env, Pace::Busy)?;
         let ended = |finished| Ok(Performed { finished, pause: Duration::ZERO, has_yielded: false });

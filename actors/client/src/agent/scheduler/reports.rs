@@ -132,6 +132,7 @@ impl Scheduler {
         SentReport { state, at: now, repeat_after }
     }
 
+    /// Executes and answers the open orders to pause, resume or diagnose.
     pub(super) async fn execute_instant_orders(&self, followed: &Followed) {
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();

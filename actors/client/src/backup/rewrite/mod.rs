@@ -140,8 +140,8 @@ impl Run<'_> {
         self.announce().await?;
 
         let mut batch = Vec::new();
-        for some in originals.chunks(MANIFESTS_AT_ONCE) {
-            for (record, shown) in some.iter().zip(show_all(reading, some).await) {
+        for records in originals.chunks(MANIFESTS_AT_ONCE) {
+            for (record, shown) in records.iter().zip(show_all(reading, records).await) {
                 let prepared = match shown {
                     Ok(snapshot) => self.rewriter.prepare(snapshot, record.taken_at()).await,
                     Err(error) => Err(error),
@@ -175,6 +175,7 @@ impl Run<'_> {
         retry(client, policy, || client.link.call_to_scrub(wire::CheckStorage { repository })).await.map(drop)
     }
 
+    /// Commits the replacements in turn. One whose lease is fenced is tried again, under at most `LEASES_MAX` leases.
     async fn commit_batch(
         &mut self,
         batch: Vec<(SnapshotRecord, Replacement)>,
@@ -213,7 +214,7 @@ impl Run<'_> {
         result.map(drop)
     }
 
-    /// Returns whether the replacement was committed.
+    /// Stores and commits a replacement under `lease`. Returns false if its original is forgotten or lacks data.
     async fn commit_under(
         &mut self,
         lease: &Lease,
@@ -267,7 +268,7 @@ async fn submit(client: &Client, policy: &RetryPolicy, lease: &Lease, commit: Co
 /// Whether a quorum confirms that a snapshot is not forgotten.
 async fn is_listed(client: &Client, snapshot: &SnapshotRecord) -> Result<bool, Failure> {
     let mut after = snapshot.commit.previous;
-    let mut has_skipped_start = after.is_some();
+    let mut must_retry_from_start = after.is_some();
     loop {
         let call = wire::ReviewSnapshots { client: snapshot.client, after, retention: None };
         let page = client.link.call(call).await?.snapshots;
@@ -277,7 +278,7 @@ async fn is_listed(client: &Client, snapshot: &SnapshotRecord) -> Result<bool, F
         match page.items.last() {
             Some(last) if page.more => after = Some(last.record.id),
             // The list is in the order of the dates, and a wrong clock can put a snapshot before its predecessor.
-            _ if std::mem::take(&mut has_skipped_start) => after = None,
+            _ if std::mem::take(&mut must_retry_from_start) => after = None,
             _ => return Ok(false),
         }
     }

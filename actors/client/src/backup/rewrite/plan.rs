@@ -1,5 +1,7 @@
 //! Finds the snapshots that have the paths of a rewrite, and decides what becomes of each.
 //!
+//! A chain is the snapshots of one client in one repository. A part is a partial snapshot of a longer backup.
+//!
 //! Invariant: a snapshot counts as replaced only after its replacement was compared with it. Any reader can make a plan,
 //! so a holder of the recovery kit can check a rewrite on another machine.
 
@@ -185,6 +187,7 @@ struct Planner {
 }
 
 impl Planner {
+    /// Adds the affected snapshots of one chain to the plan. It first finds the imports that claim to be replacements.
     async fn add_chain(
         &mut self,
         context: &Context,
@@ -192,16 +195,16 @@ impl Planner {
         records: &[SnapshotRecord],
     ) -> Result<(), RepoError> {
         let imports: Vec<SnapshotRecord> = records.iter().filter(|it| it.imported().is_some()).cloned().collect();
-        for some in imports.chunks(MANIFESTS_AT_ONCE) {
-            for (record, shown) in some.iter().zip(show_all(context, some).await) {
+        for batch in imports.chunks(MANIFESTS_AT_ONCE) {
+            for (record, shown) in batch.iter().zip(show_all(context, batch).await) {
                 if let Some(original) = unless_damaged(shown)?.and_then(|snapshot| snapshot.manifest.original()) {
                     self.replacements.entry(original.id).or_default().push(record.clone());
                 }
             }
         }
 
-        for some in records.chunks(MANIFESTS_AT_ONCE) {
-            for (record, shown) in some.iter().zip(show_all(context, some).await) {
+        for batch in records.chunks(MANIFESTS_AT_ONCE) {
+            for (record, shown) in batch.iter().zip(show_all(context, batch).await) {
                 let added = match shown {
                     Ok(snapshot) => self.add(context, rewriter, records, (record, &snapshot)).await,
                     Err(error) => Err(error),
@@ -215,6 +218,8 @@ impl Planner {
         Ok(())
     }
 
+    /// Adds a snapshot to the plan, with its next step, if it has a removed path. A part that ends within a file may
+    /// have one unseen, so it is set aside for `finish`.
     async fn add(
         &mut self,
         context: &Context,
@@ -243,6 +248,7 @@ impl Planner {
         Ok(())
     }
 
+    /// Updates the plan's lists of unknown paths and of paths in the newest backup. Snapshots must come oldest first.
     fn note_paths(&mut self, snapshot: &Snapshot, removal: &Removal) {
         let plan = &mut self.plan;
         plan.unknown.retain(|path| !removal.found.contains(path) && !removal.removed_before.contains(path));
@@ -258,6 +264,7 @@ impl Planner {
         }
     }
 
+    /// The reason, if any, why a snapshot must be neither rewritten nor forgotten now.
     fn refusal(&self, record: &SnapshotRecord, chain: &[SnapshotRecord]) -> Option<Refusal> {
         if self.own.chain.is_some_and(|chain| chain != (record.client, record.repository)) {
             Some(Refusal::Elsewhere)
@@ -298,6 +305,7 @@ impl Planner {
         Ok(state)
     }
 
+    /// Completes the plan. The parts that were set aside become dispensable if their series has an affected snapshot.
     fn finish(self) -> RewritePlan {
         let Self { mut plan, parts, .. } = self;
         let series: BTreeSet<_> = plan.affected.iter().map(|it| it.record.commit.series).collect();

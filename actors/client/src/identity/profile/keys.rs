@@ -1,4 +1,7 @@
 //! The keys of one client identity.
+//!
+//! A succession is the signed statement that replaces a client's keys. The key ring holds the secrets that decrypt the
+//! client's snapshots.
 
 use actors_net::identity::Identity;
 use env::Rng;
@@ -86,7 +89,7 @@ impl MachineKeys {
         Ok(keys)
     }
 
-    /// Like `next` with a new kit, but signed by a recovery token.
+    /// Generates successors to the keys in `last` and a new recovery kit, signed by a recovery token.
     pub fn next_by_token(
         rng: &dyn Rng,
         token: &RecoveryToken,

@@ -133,21 +133,21 @@ impl Profile {
     /// Does nothing if another process holds the lock or has replaced the keys.
     pub fn merge_and_save(&mut self, disk: &dyn Disk) -> Result<(), Failure> {
         let Ok(_guard) = Self::lock(disk) else { return Ok(()) };
-        if let Some(mut kept) = Self::load(disk)? {
-            if !kept.keys.is_same(&self.keys) {
+        if let Some(mut on_disk) = Self::load(disk)? {
+            if !on_disk.keys.is_same(&self.keys) {
                 return Ok(());
             }
-            kept.learn(self.trust());
+            on_disk.learn(self.trust());
             for (subject, version) in &self.floors {
-                let floor = kept.floors.entry(*subject).or_default();
+                let floor = on_disk.floors.entry(*subject).or_default();
                 *floor = *version.max(floor);
             }
-            if let Some(welcome) = &mut kept.welcome
+            if let Some(welcome) = &mut on_disk.welcome
                 && let Some(learnt) = &self.welcome
             {
                 welcome.add(learnt);
             }
-            *self = kept;
+            *self = on_disk;
         }
         self.save(disk)
     }
@@ -186,7 +186,7 @@ impl Profile {
         state::PROFILE_LOCK.take(disk)
     }
 
-    /// Like `lock`, but waits briefly for the current holder.
+    /// Locks the profile against other processes, and waits briefly for the current holder.
     pub async fn lock_soon(env: &Env) -> Result<Box<dyn Guard>, Failure> {
         state::PROFILE_LOCK.take_soon(env).await
     }
@@ -224,13 +224,13 @@ impl Profile {
     /// Checks the versions as `check_floors` does, and records them. Returns whether a floor was raised.
     pub fn raise_floors(&mut self, versions: &[(Subject, Version)]) -> Result<bool, Failure> {
         self.check_floors(versions)?;
-        let mut new = false;
+        let mut is_raised = false;
         for (subject, version) in versions {
             let floor = self.floors.entry(*subject).or_default();
-            new |= version > floor;
+            is_raised |= version > floor;
             *floor = *version;
         }
-        Ok(new)
+        Ok(is_raised)
     }
 
     /// The highest version seen of each configuration record.

@@ -174,6 +174,8 @@ impl Recovery {
         }
     }
 
+    /// Proves possession of the kit to one orchestrator, and verifies its answer. An answer that fails verification
+    /// gives a retryable failure, so that another orchestrator can be asked.
     async fn ask(peer: &Peer, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
         let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
@@ -183,7 +185,8 @@ impl Recovery {
             .map_err(|failure| Failure::retry(format!("{}: {failure}", peer.address())))
     }
 
-    /// Checks what an orchestrator has answered.
+    /// Verifies an orchestrator's answer by decrypting its key ring with the kit. The trust anchors start from `known`,
+    /// or else from the root key in the ring's certificate.
     fn of(words: &KitWords, found: wire::Predecessor, peer: &Peer, known: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
         let key = kit.ring_key(&KeyCertificate::open(&found.ring.key_certificate)?);
@@ -233,10 +236,11 @@ impl Recovery {
         answer.and(closed)
     }
 
+    /// Whether this machine's current keys came with a new recovery kit, in a succession that `signer` has signed.
     fn has_new_kit_from(env: &Env, signer: PublicKey) -> bool {
-        let by = |profile: &Profile| profile.present().succession().map(|signed| signed.author);
-        let has = |profile: &Profile| profile.present().has_new_kit() && by(profile) == Some(signer);
-        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| has(&profile))
+        let signer_of = |profile: &Profile| profile.present().succession().map(|signed| signed.author);
+        let has_new_kit = |profile: &Profile| profile.present().has_new_kit() && signer_of(profile) == Some(signer);
+        Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| has_new_kit(&profile))
     }
 
     /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. A token always brings a new

@@ -76,6 +76,7 @@ impl TokenClient {
         found.map_err(explain)
     }
 
+    /// Fetches the token's client with all pages of its key history, and verifies the records that come with it.
     async fn fetch(link: &Link, token: &RecoveryToken) -> Result<Self, Failure> {
         let ask = |after: u64| {
             link.exchange(move |peer| async move {
@@ -169,6 +170,7 @@ impl TokenClient {
         Ok(OpenedRing { certificate, ring, deposited: Vec::new() })
     }
 
+    /// Whether a ring belongs to the token's cluster and client, and has the secrets that open the token's welcome.
     fn is_authentic(&self, certificate: &KeyCertificate, ring: &Ring) -> bool {
         certificate.root == self.trust.root
             && certificate.client == self.recovery.client

@@ -26,7 +26,7 @@ use super::{Locations, Outage};
 
 /// The time to wait for the listing of a copy that the reader may be able to do without, such as an unplugged disk.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same for a copy that has just failed a read, while the primary answers.
+/// The time to wait for the listing of a copy that has just failed a read, while the primary answers.
 const OFFLINE_LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The segments of a domain in some copies, listed when they are first needed.
@@ -85,7 +85,8 @@ impl CopyIndex {
     }
 }
 
-/// A reader whose primary is offline depends on the copies, so it waits even for one that has just failed.
+/// The timeout for listing a copy. It is short for a copy that has just failed, unless the primary is offline too and
+/// the reader therefore depends on the copies.
 fn listing_timeout(copy: &Outage, primary: &Outage, now: Duration) -> Duration {
     if copy.is_recent(now) && !primary.is_recent(now) { OFFLINE_LISTING_TIMEOUT } else { LISTING_TIMEOUT }
 }
@@ -105,6 +106,7 @@ impl FallbackIndex for CopyIndex {
         }
     }
 
+    /// Lists the segments in the copies. After one successful listing, it returns none.
     async fn of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
         if self.is_listed.load(Relaxed) {
             return Ok(Vec::new());
@@ -114,6 +116,8 @@ impl FallbackIndex for CopyIndex {
         Ok(listed)
     }
 
+    /// Returns the segments of the copies first if the caller would wait or the primary is offline, and otherwise those
+    /// of the primary. An offline primary is asked only if the caller would wait.
     async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError> {
         let is_offline = self.primary.is_none() || self.outage.is_recent(self.clock.monotonic());
         if wait || is_offline {

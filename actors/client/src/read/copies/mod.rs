@@ -152,7 +152,8 @@ impl Locations {
         self.is_lag_logged.get_or_init(|| ());
     }
 
-    /// Drops the snapshots that the named copy lacks. A round stores a commit after all the data that it needs.
+    /// Drops the snapshots that the named copy lacks. It tests only their commits, because a commit is copied after all
+    /// the data that it needs.
     pub(super) async fn keep_copied(&self, snapshots: &mut Vec<SnapshotRecord>) -> Result<(), Failure> {
         let Some(copy) = &self.only else { return Ok(()) };
         let name = &copy.storage.name;
@@ -217,7 +218,8 @@ impl Locations {
         Ok(Context { damaged, ..Context::new(&self.env, objects, Arc::new(keys)) })
     }
 
-    /// The index segments for such a context.
+    /// The index segments for reading a snapshot: of the named copy, or of the primary and, with `falls_back`, its
+    /// copies.
     pub(super) async fn segments(&self, snapshot: &SnapshotRecord, falls_back: bool) -> Result<Segments, RepoError> {
         let with_copies = |copies: &[Location], segments: Segments| {
             let index = CopyIndex::new(self, snapshot, copies, segments.fallback_index.clone());

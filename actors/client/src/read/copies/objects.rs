@@ -66,7 +66,7 @@ impl FallbackObjects {
         Self { env, primary, outage, fallback, copies, commit, damaged, intact: Shared::new(BTreeMap::new()) }
     }
 
-    /// Reads from the primary, unless it is offline. An error means that it has lost the object.
+    /// Reads from the primary. Returns `None` if it is offline, and an error if the object is missing or damaged there.
     async fn read_primary(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Option<Bytes>, RepoError> {
         if self.outage.is_recent(self.env.clock.monotonic()) {
             return Ok(None);
@@ -81,7 +81,7 @@ impl FallbackObjects {
         }
     }
 
-    /// Reads from one copy.
+    /// Reads from one copy, and records whether it has answered. A missing or damaged object is no outage.
     async fn read_copy(&self, copy: &Replica, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
         let opened = copy.objects.get_or_init(|| self.primary.fallback(&copy.location));
         let read = self.read_checked(opened.as_ref().map_err(RepoError::clone)?, key, range).await;
@@ -139,7 +139,9 @@ impl FallbackObjects {
         Err(without_object)
     }
 
-    /// Handles an object that these copies lack while the primary is offline.
+    /// Reads an object that no copy could supply while the primary is offline, by retrying the primary. If one of the
+    /// copies `without_object` has the snapshot, it fails with `NotFound` instead: at once for an index segment, and
+    /// otherwise if the primary stays unreachable.
     async fn read_uncopied(
         &self,
         key: &ObjectKey,
@@ -205,6 +207,8 @@ impl Objects for FallbackObjects {
         self.primary.retries() + copies.map(Objects::retries).sum::<u64>()
     }
 
+    /// Reads a whole object to check its hash. Returns true if the primary cannot supply it intact and a copy can.
+    /// Later reads then try that copy first.
     async fn find_intact(&self, key: &ObjectKey) -> bool {
         let known = self.intact.read().get(key).copied();
         if let Some(known) = known {

@@ -28,6 +28,7 @@ pub struct Listing {
     domain: DomainId,
     /// Segments that are asked before all others.
     first: BTreeSet<ObjectName>,
+    /// Whether the segments have been listed and returned.
     is_logged: AtomicBool,
 }
 

@@ -56,6 +56,8 @@ pub struct StoredMachine {
 }
 
 impl StoredMachine {
+    /// Adds the ring of an unlocked commit, unless its certificate is known. Another origin marks the machine as
+    /// disputed.
     fn add(&mut self, unlocked: Unlocked) {
         let is_known = |known: &OpenRing| known.ring.key_certificate == unlocked.ring.ring.key_certificate;
         self.is_disputed |= unlocked.origin != self.origin;
@@ -183,6 +185,7 @@ impl StoredMachines {
         Ok(())
     }
 
+    /// Tries the recovery key on one commit, and records the machine's ring or the reason why the commit stays locked.
     fn take(&mut self, client: ClientId, bytes: &[u8]) {
         let Ok((commit, _)) = CommitBody::with_key_certificate(bytes, &client) else { return };
         match self.unlocker.unlock(&commit) {

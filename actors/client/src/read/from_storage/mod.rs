@@ -154,6 +154,7 @@ impl Reader for StorageReader {
         Ok(self.found.chain.snapshots.clone())
     }
 
+    /// The commits that cannot be read, and one entry for each gap in the chain that none of them explains.
     fn unlisted(&self) -> Vec<Unlisted> {
         let Found { chain, damaged, newer, .. } = &self.found;
         let has_kit = matches!(self.secrets, Secrets::Rings { opener: RingOpener::Kit(_), .. });

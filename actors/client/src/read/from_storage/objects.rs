@@ -68,6 +68,7 @@ impl StoredObjects {
         self.commits().by_key.get(key).cloned()
     }
 
+    /// Caches a commit, if it matches the hash in its name and the cache has space for it.
     fn keep_commit(&self, key: &ObjectKey, bytes: &[u8]) {
         let is_intact = Sha256::of(bytes) == key.name.hash;
         let mut commits = self.commits();
@@ -83,7 +84,7 @@ impl StoredObjects {
         self.persist(|| self.store.list(path)).await
     }
 
-    /// The same of all objects whose paths begin like this.
+    /// Paths and lengths of all objects whose paths begin with `start`.
     pub async fn list_beginning(&self, start: &str) -> Result<Vec<(String, u64)>, RepoError> {
         self.persist(|| self.store.list_prefix(start)).await
     }
@@ -100,7 +101,7 @@ impl StoredObjects {
         }
     }
 
-    /// Tries again while there is no clear answer, for a while.
+    /// Retries a request that gets no clear answer, up to `ATTEMPTS_MAX` attempts or until `TIMEOUT`.
     async fn persist<T, A>(&self, attempt: impl Fn() -> A) -> Result<T, RepoError>
     where
         A: Future<Output = Result<T, StoreError>>,
@@ -163,13 +164,14 @@ impl StoredObjects {
             return Err(error);
         }
         let path = key.to_string();
-        let reads = |known: ObjectKey| async move { self.store.get_range(&known.to_string(), 0..1).await.is_ok() };
+        let is_readable =
+            |other: ObjectKey| async move { self.store.get_range(&other.to_string(), 0..1).await.is_ok() };
         let read = self.persist_for(self.read_failures.attempts_max(key), || async {
             match self.read_now(&path, range.clone()).await {
                 Err(StoreError::NotFound { what })
                     if !self
                         .read_failures
-                        .is_really_missing(key, reads, async { self.store.head(MARKER).await.is_ok() })
+                        .is_really_missing(key, is_readable, async { self.store.head(MARKER).await.is_ok() })
                         .await =>
                 {
                     Err(StoreError::Unclear { what, reason: outage_error(key).message })
@@ -186,9 +188,10 @@ impl StoredObjects {
         };
         // Access to the marker does not imply access to other objects.
         let is_refused = error.kind == Kind::Denied;
-        let reads_marker = async { !is_refused && self.store.get(MARKER, limits::MARKER_BYTES_MAX).await.is_ok() };
+        let is_marker_readable =
+            async { !is_refused && self.store.get(MARKER, limits::MARKER_BYTES_MAX).await.is_ok() };
         if !(is_refused || error.kind == Kind::Retry)
-            || !self.read_failures.is_isolated_failure(key, reads, reads_marker).await
+            || !self.read_failures.is_isolated_failure(key, is_readable, is_marker_readable).await
         {
             return Err(error);
         }

@@ -61,6 +61,7 @@ struct Gathered {
 }
 
 impl Gathered {
+    /// Records a commit with its ring, which is `None` if it did not open. A ring from escrow has no commit.
     fn add(&mut self, commit: Option<ObjectName>, opened: Option<(KeyCertificate, Ring)>) {
         let Some((key_certificate, ring)) = opened else { return self.others.extend(commit) };
         self.newest = self.newest.max(key_certificate.number);
@@ -80,7 +81,8 @@ impl Gathered {
         newer.map(|(name, _)| *name).collect()
     }
 
-    /// None if no ring has opened.
+    /// Builds the keys for each group of commits from its own ring, completed by all others. Commits whose ring did not
+    /// open get the merged ring. Returns `None` if no ring has opened, or one yields no valid keys.
     fn keys(mut self, client: ClientId) -> Option<Opened> {
         let newer = self.newer();
         let mut all = self.rings.first()?.0.clone();
@@ -108,7 +110,7 @@ impl RingOpener {
         }
     }
 
-    /// The rings that come with it.
+    /// The decrypted rings from escrow. A recovery kit has none.
     fn opened(&self) -> impl Iterator<Item = (KeyCertificate, Ring)> {
         let rings = if let Self::Escrow(rings) = self { &rings[..] } else { &[] };
         rings.iter().filter_map(|open| open.ring.open(&open.key).ok())
@@ -195,6 +197,7 @@ impl RingOpener {
         self.key(&commit, &key_certificate).is_none().then_some(key_certificate.number)
     }
 
+    /// Decrypts the key ring in a commit. Returns `None` if the commit is invalid or this opener cannot decrypt it.
     fn open(&self, commit: &[u8], client: &ClientId) -> Option<(KeyCertificate, Ring)> {
         let (commit, key_certificate) = CommitBody::with_key_certificate(commit, client).ok()?;
         let ring = key_certificate.open_ring(&self.key(&commit, &key_certificate)?, &commit.ring.0).ok()?;

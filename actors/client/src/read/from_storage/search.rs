@@ -117,6 +117,7 @@ impl<'a> Search<'a> {
         }
     }
 
+    /// Reads the snapshots of the first of `clients` whose key rings open, and those of its former identities.
     async fn by_rings(&mut self, opener: &RingOpener, clients: &[ClientId]) -> Result<(), RepoError> {
         let mut failed = None;
         for client in clients {
@@ -170,6 +171,7 @@ impl<'a> Search<'a> {
         Ok((opener.keys(self.objects, client, &choice.read).await?, choice.skipped))
     }
 
+    /// Reads the snapshots of all of this machine's identities. It is no error if only some of them have commits.
     async fn by_own_keys(&mut self, keys: &OwnKeys) -> Result<(), RepoError> {
         let OwnKeys { profile, enrollment, welcome, memory } = keys;
         let mut not_found = None;
@@ -282,6 +284,7 @@ impl<'a> Search<'a> {
         Ok(found)
     }
 
+    /// Records a commit that cannot be read, and whether the skipped commits might have the key that it lacks.
     fn note_damaged(&mut self, client: ClientId, object: ObjectName, error: RepoError) {
         let key = ObjectPrefix::Snapshot(client).object(object);
         if self.found.newer.contains(&object) {
@@ -331,7 +334,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Builds an error that explains why no commits were found.
+/// Builds an error that explains why no commits were found. `lacks` completes the sentence "the location has ...".
 pub(super) async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> RepoError {
     let location = format!("{}/{}", storage.bucket, storage.prefix);
     let location = location.trim_end_matches('/');

@@ -98,7 +98,8 @@ impl Selection {
         self.wanted.extend(commits);
     }
 
-    /// Chooses among a client's commits. `newest` is the lease of the newest one that the reader's keys open.
+    /// Splits a client's commits into those to read and purged ones that can be skipped. `newest` is the lease of the
+    /// newest commit that the reader's keys open.
     pub async fn choose(
         &mut self,
         client: ClientId,
@@ -115,21 +116,21 @@ impl Selection {
             let has_keys = name.lease >= newest || commits.first() == Some(name);
             has_keys || !self.is_purged(&id(name)) || self.wanted.contains(name)
         };
-        let mut next: Vec<ObjectName> = commits.iter().copied().filter(is_needed).collect();
-        if next.len() == commits.len() {
+        let mut to_read: Vec<ObjectName> = commits.iter().copied().filter(is_needed).collect();
+        if to_read.len() == commits.len() {
             return Ok(Choice::all(commits));
         }
 
         let mut states: BTreeMap<_, _> = commits.iter().map(|name| (*name, CommitState::Skipped)).collect();
-        while !next.is_empty() {
-            let mut reads = stream::iter(next).map(|name| self.state(client, name)).buffered(COMMITS_IN_FLIGHT);
+        while !to_read.is_empty() {
+            let mut reads = stream::iter(to_read).map(|name| self.state(client, name)).buffered(COMMITS_IN_FLIGHT);
             while let Some((name, state)) = reads.next().await.transpose()? {
                 match state {
                     Some(state) => states.insert(name, state),
                     None => states.remove(&name),
                 };
             }
-            next = commits_to_read(&states);
+            to_read = commits_to_read(&states);
         }
         let (skipped, read) = commits.into_iter().partition(|name| states.get(name) == Some(&CommitState::Skipped));
         Ok(Choice { read, skipped })
@@ -155,6 +156,8 @@ impl Selection {
         }
     }
 
+    /// Reads a domain's prune records, and adds the client's listed commits that they name to `purged`. A record that
+    /// the storage refuses fails the call only after the others have been read.
     async fn read_records(&mut self, domain: DomainId, client: ClientId) -> Result<(), RepoError> {
         let listed: BTreeSet<SnapshotId> = self.listed.get(&client).into_iter().flatten().map(id).collect();
         let mut reading = RecordReading::new(self.objects.list(&pruned::directory(&domain)).await?);

@@ -112,6 +112,8 @@ impl KitReader {
         }
     }
 
+    /// Gets the reader admitted, leaves out snapshots under later keys, and looks for missing keys of former
+    /// identities.
     async fn prepare(&mut self) -> Result<(), RepoError> {
         self.admit().await?;
         if self.certificate.number < self.enrollment.certificate_number {
@@ -172,6 +174,7 @@ impl KitReader {
         Ok(configuration)
     }
 
+    /// The keys for a snapshot: those of the former identity that made it, or else those of the client's ring.
     fn keys(&self, configuration: &Configuration, snapshot: &SnapshotRecord) -> Result<Keys, RepoError> {
         let domain = Domain { repository: snapshot.repository, ..configuration.domain.clone() };
         // A thief's ring could name the client as its own former identity, to displace its secrets.

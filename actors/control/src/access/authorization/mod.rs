@@ -288,6 +288,8 @@ fn purpose(request: &Request) -> &'static str {
     }
 }
 
+/// Whether a role may list these snapshots. A client, a guest or a reader may list without naming a client. A client or
+/// an owner may name only that machine, and admins, operators and viewers any.
 fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {
     match (standing, list.client) {
         (Standing::Client(_) | Standing::Guest(_) | Standing::Reader(_), None) => true,

@@ -59,7 +59,8 @@ pub fn commits_to_read(commits: &BTreeMap<ObjectName, CommitState>) -> Vec<Objec
 }
 
 impl Chain {
-    /// Like [`Self::of`], for commits that [`commits_to_read`] has chosen. The `skipped` ones are in ascending order.
+    /// Classifies the commits that `commits_to_read` has chosen, and does not count as missing the sequence numbers
+    /// that the `skipped` ones explain. Those must be in ascending order.
     pub fn with_skipped(mut commits: Vec<SnapshotRecord>, skipped: &[ObjectName], dates: &Dates) -> Self {
         commits.sort_by_key(|commit| commit.commit.object);
         let explained = skipped_numbers(&commits, skipped);

@@ -69,7 +69,7 @@ pub struct Expected<'a> {
     pub claimed: &'a CommitFacts,
 }
 
-/// Whether claim and object agree.
+/// Checks that a commit object matches the caller and the claims in its request. The error names the first difference.
 pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
     let Expected { client, repository, claimed } = expected;
     let name = claimed.object;
@@ -82,7 +82,7 @@ pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
     if read.client != *client {
         return Err(Failure::denied(format!("the commit object {name} belongs to another client")));
     }
-    let differing = [
+    let comparisons = [
         ("repository", read.repository == *repository),
         ("lease", read.lease == claimed.lease && name.lease == claimed.lease),
         ("sequence number", read.sequence == claimed.sequence),
@@ -91,7 +91,7 @@ pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
         ("completeness", read.complete == claimed.complete),
         ("index segments", read.segments.as_ref().is_none_or(|segments| *segments == claimed.segments)),
     ];
-    match differing.into_iter().find(|(_, same)| !same) {
+    match comparisons.into_iter().find(|(_, same)| !same) {
         None => Ok(()),
         Some((what, _)) => {
             Err(Failure::invalid(format!("the commit object {name} does not match the request in its {what}")))

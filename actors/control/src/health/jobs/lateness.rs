@@ -25,6 +25,8 @@ impl JobCase<'_> {
         (!self.was_added_after((records, ledger), limit)).then_some(issue)
     }
 
+    /// The issue of a job whose newest snapshot is older than `overdue`. Without one, the age counts from the
+    /// enrollment.
     fn late(&self, protection: Protection, overdue: Duration) -> Option<HealthIssue> {
         let joined = self.machine.joined;
         // An import does not show that the machine backs up, so it can make it late but cannot end that.

@@ -119,6 +119,7 @@ impl Case<'_> {
 }
 
 impl<'a> JobCase<'a> {
+    /// Gathers the inputs of a job's health checks from the client's report and the ledger.
     fn new(machine: &'a Case<'a>, terms: &'a JobTerms, reports: &[JobReport], ledger: &Ledger) -> Self {
         let client = &machine.enrollment.client;
         let id = terms.name.id();
@@ -151,6 +152,8 @@ impl<'a> JobCase<'a> {
             let newest = ledger.newest_of_main(client);
             let has_later_snapshot = newest.map(|newest| newest.id) != known.newest;
             let has_agent = reported.is_some() && report.next_run.is_some();
+            // A later snapshot ends a failure only if it is in the scheduled series. If that is unknown, any snapshot
+            // does, unless an agent has reported the job and announced its next run.
             let is_own = match series {
                 Some(series) => newest.is_some_and(|newest| newest.commit.series == series),
                 None => !has_agent,
@@ -160,7 +163,8 @@ impl<'a> JobCase<'a> {
         job
     }
 
-    /// Whether a job that goes on trying has failed for something that a backup of named paths says nothing of.
+    /// Whether a job with a next run has failed for a cause in `OF_POLICY`, or has missed most of its files. A later
+    /// backup of named paths does not show that such a failure is over.
     fn has_failed_by_policy(&self) -> bool {
         let Some(run) = self.runs.backup.filter(|_| self.runs.next_run.is_some()) else { return false };
         run.failed.map_or_else(|| is_mostly_unread(&run, self.runs.torn_files), |cause| OF_POLICY.contains(&cause))

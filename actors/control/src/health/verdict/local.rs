@@ -305,7 +305,8 @@ fn remove_issues_that_a_backup_ends(health: &mut Health) {
     health.issues.retain(|issue| !describe(issue.kind.clone()).ends_with_backup);
 }
 
-/// A critical issue is urgent, unless a running backup is about to end it, as after a holiday.
+/// Whether the health deserves a desktop notification. A critical issue does, unless a running backup is about to end
+/// it, as after a holiday.
 fn is_urgent(health: &Health, status: &Status, now: UnixMillis) -> bool {
     if status.running.is_some_and(|backup| backup.waits.is_none()) {
         let mut afterwards = health.clone();

@@ -56,10 +56,10 @@ pub enum Chore {
 }
 
 /// The next piece of work in one repository and domain, if any. Deferred work comes last, longest waiting first.
-pub fn next(reuse: &Reuse, trust: Trust, aside: &Deferred, now: Duration) -> Option<Chore> {
+pub fn next(reuse: &Reuse, trust: Trust, deferred: &Deferred, now: Duration) -> Option<Chore> {
     let may_merge = |runs: &[Vec<ObjectName>]| {
         let first = runs.iter().flatten().next();
-        first.is_some_and(|first| aside.turn(Piece::Runs(*first), now) != Turn::Later)
+        first.is_some_and(|first| deferred.turn(Piece::Runs(*first), now) != Turn::Later)
     };
     if let Some(merge) = merge(reuse, RUNS_PRESSING, may_merge) {
         return Some(merge);
@@ -67,11 +67,11 @@ pub fn next(reuse: &Reuse, trust: Trust, aside: &Deferred, now: Duration) -> Opt
     let lost = reuse.lost().iter().map(|(client, lease)| Piece::Lost(*client, *lease));
     let own = reuse.own().iter().map(|(client, name)| Piece::Own(*client, *name));
     let mut due = Vec::new();
-    let mut last = Vec::new();
+    let mut retries = Vec::new();
     for piece in lost.chain(own) {
-        match aside.turn(piece, now) {
+        match deferred.turn(piece, now) {
             Turn::Now => due.push(piece),
-            Turn::Last(since) => last.push((since, piece)),
+            Turn::Last(since) => retries.push((since, piece)),
             Turn::Later => {}
         }
         // After the loss of a published segment, every segment that was ever committed waits here.
@@ -79,37 +79,38 @@ pub fn next(reuse: &Reuse, trust: Trust, aside: &Deferred, now: Duration) -> Opt
             break;
         }
     }
-    last.sort_unstable();
+    retries.sort_unstable();
     together(due, trust)
         .or_else(|| merge(reuse, limits::RUNS_PER_CLASS_MAX, may_merge))
-        .or_else(|| together(last.into_iter().map(|(_, piece)| piece).collect(), trust))
+        .or_else(|| together(retries.into_iter().map(|(_, piece)| piece).collect(), trust))
 }
 
-/// Due segments of other members than `client`. Among strangers, they can be validated together with its own.
+/// The due segments of members other than `client`. In an untrusting domain, they can be validated together with its
+/// own.
 pub fn of_other_members(
     reuse: &Reuse,
     client: &ClientId,
-    aside: &Deferred,
+    deferred: &Deferred,
     now: Duration,
 ) -> Vec<(ClientId, ObjectName)> {
     let others = reuse.own().iter().filter(|(holder, _)| holder != client);
-    let due = others.filter(|(holder, name)| aside.turn(Piece::Own(*holder, *name), now) == Turn::Now);
+    let due = others.filter(|(holder, name)| deferred.turn(Piece::Own(*holder, *name), now) == Turn::Now);
     due.take(limits::PUBLISH_OWN_MAX).copied().collect()
 }
 
-/// The first of these pieces, with those that may be published together with it.
+/// The chore for the first of these pieces, and for the others of the same kind and scope. `None` if there is none.
 fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
     let scope_of = |client: ClientId| match trust {
         Trust::Trusting => None,
         Trust::Untrusting => Some(client),
     };
-    let mut first = None;
+    let mut first_scope = None;
     let mut own = Vec::new();
     let mut lost = Vec::new();
     for piece in pieces {
         let (Piece::Own(client, _) | Piece::Lost(client, _)) = piece else { continue };
         let scope = scope_of(client);
-        if *first.get_or_insert(scope) != scope {
+        if *first_scope.get_or_insert(scope) != scope {
             continue;
         }
         match piece {
@@ -120,14 +121,14 @@ fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
     }
     own.truncate(limits::PUBLISH_OWN_MAX);
     lost.truncate(limits::PUBLISH_OWN_MAX);
-    first.map(|scope| if lost.is_empty() { Chore::Publish { scope, own } } else { Chore::Repair { scope, lost } })
+    first_scope.map(|scope| if lost.is_empty() { Chore::Publish { scope, own } } else { Chore::Repair { scope, lost } })
 }
 
 /// The only client that may use a segment, or `None` for all members of the domain.
 type Scope = Option<ClientId>;
 
-/// Plans a merge for a size class that has more than `most` runs.
-fn merge(reuse: &Reuse, most: usize, may: impl Fn(&[Vec<ObjectName>]) -> bool) -> Option<Chore> {
+/// Plans a merge for the first size class that has more than `runs_max` runs, and that `may_merge` accepts.
+fn merge(reuse: &Reuse, runs_max: usize, may_merge: impl Fn(&[Vec<ObjectName>]) -> bool) -> Option<Chore> {
     let mut runs: BTreeMap<(Scope, LeaseId), Vec<(ObjectName, Published)>> = BTreeMap::new();
     // Leave suspect segments published: readers may still find rows in them that exist nowhere else.
     for (name, segment) in reuse.published().iter().filter(|(name, _)| !reuse.is_segment_suspect(name)) {
@@ -141,7 +142,7 @@ fn merge(reuse: &Reuse, most: usize, may: impl Fn(&[Vec<ObjectName>]) -> bool) -
         let names = segments.into_iter().map(|(name, _)| name).collect();
         classes.entry((scope, class(rows))).or_default().push(names);
     }
-    let ((scope, _), runs) = classes.into_iter().find(|(_, runs)| runs.len() > most && may(runs))?;
+    let ((scope, _), runs) = classes.into_iter().find(|(_, runs)| runs.len() > runs_max && may_merge(runs))?;
     Some(Chore::Merge { scope, runs: fitting(runs) })
 }
 
