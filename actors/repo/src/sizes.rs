@@ -99,6 +99,7 @@ impl Sizes {
         }
     }
 
+    /// Adds up the files below a directory, reading its nodes in batches. `None` if the budget runs out first.
     async fn measure(&mut self, view: &View, directory: &[Branch]) -> Result<Option<Size>, RepoError> {
         let mut measurement = Measurement::default();
         let top = directory.iter().rev().map(|branch| Pending { parent: TOP, depth: 0, branch: branch.clone() });

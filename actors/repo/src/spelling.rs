@@ -73,7 +73,8 @@ impl<'a> Speller<'a> {
         spelled
     }
 
-    /// The name under which a directory lists the entry that `name` finds, if that is another one.
+    /// The name under which `parent` lists the entry that `name` refers to. `None` if that is `name` itself, or cannot
+    /// be determined.
     fn listed_name(&mut self, parent: &Path, name: &OsStr) -> Option<OsString> {
         if !self.listings.iter().any(|(directory, _)| directory.as_path() == parent) {
             let mut names = self.files.directory(parent).ok()?.names().ok()?;

@@ -4,6 +4,8 @@
 //! again later. The window halves when the storage makes requests fail, which is how providers throttle.
 //!
 //! Memory follows the window in both directions, except on a link so fast that the processor is the limit.
+//!
+//! The throughput is measured in rounds. A round ends when as many transfers have succeeded as the window holds.
 
 use std::{
     sync::{
@@ -118,7 +120,8 @@ impl Window {
         Started { round: self.round.number, at: now, busy_seconds: self.busy_seconds }
     }
 
-    /// Ends a transfer, which has moved `bytes` if it has succeeded.
+    /// Ends a transfer, which has moved `bytes` if it has succeeded. `retries` is the storage's count of retried
+    /// requests; an increase is taken as throttling.
     pub fn finish(&mut self, started: Started, now: Duration, bytes: Option<u64>, retries: u64) {
         self.advance(now);
         self.running -= 1;
@@ -142,6 +145,7 @@ impl Window {
         }
     }
 
+    /// Adds the time that the running transfers have spent since the last update to `busy_seconds`.
     fn advance(&mut self, now: Duration) {
         self.busy_seconds += now.saturating_sub(self.updated).as_secs_f64() * self.running as f64;
         self.updated = self.updated.max(now);
@@ -154,6 +158,8 @@ impl Window {
         self.round = Round { number: self.round.number + 1, is_recovering: true, ..Round::default() };
     }
 
+    /// Chooses the size for the next round. It undoes a growth that gained too little, waits out a rest, or else
+    /// doubles a window that is below its initial size or is well used.
     fn end_round(&mut self) {
         let next = Round { number: self.round.number + 1, ..Round::default() };
         let round = std::mem::replace(&mut self.round, next);

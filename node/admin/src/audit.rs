@@ -190,7 +190,8 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// `seen` holds the subjects of earlier entries.
+    /// Describes an entry, and verifies its signature if the record is kept. `seen` holds the subjects of earlier
+    /// entries, which distinguishes a creation from a change, and gains this entry's subject.
     fn of(
         entry: &'a AuditEntry,
         cluster: &ClusterId,
@@ -200,7 +201,7 @@ impl<'a> Entry<'a> {
         let blank = Self { entry, who: String::new(), act: "", about: String::new(), verified: None, wording: None };
         match &entry.act {
             Act::Signed { name, subject, record, .. } => {
-                // What the orchestrators say of a record counts for nothing beside its bytes.
+                // The description comes from the signed bytes, because an orchestrator's summary could be false.
                 let opened = record.clone().map(|signed| Record::open(signed, cluster));
                 let verified = opened.as_ref().map(Result::is_ok);
                 let is_first = seen.insert(*subject);
@@ -276,7 +277,8 @@ impl<'a> Entry<'a> {
         EntryJson { number, at_ms, who: &self.who, act: self.act, about: &self.about, action, details, signature }
     }
 
-    /// Scripts match on `act` and `about`, so only these words have local times and the plainer labels.
+    /// The entry in the plain words of the table, with local times and current names. `act` and `about` cannot be
+    /// reworded in this way, because scripts match on them.
     fn words(&self, labels: &BTreeMap<String, String>) -> Wording {
         if let Some(wording) = &self.wording {
             return wording.clone();
@@ -334,6 +336,7 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// Returns the `act` and `about` of a verified record. `is_first` says that no earlier entry has the same subject.
 fn describe_record(record: &Record, is_first: bool) -> (&'static str, String) {
     let because = |reason: &str| if reason.is_empty() { String::new() } else { format!(": {reason}") };
     match record.payload() {

@@ -56,6 +56,8 @@ impl History<'_> {
         }
     }
 
+    /// Describes a record by comparing it with the previous one of its subject. `None` if the entry's own words
+    /// suffice.
     fn of_payload(&self, payload: &Payload) -> Option<Wording> {
         let previous = self.previous(payload.subject());
         let is_repeated = previous.as_ref() == Some(payload);
@@ -107,7 +109,8 @@ impl History<'_> {
         Some(Wording::new("recovery token created", details))
     }
 
-    /// A token's key signs the admission of its reader.
+    /// Describes a read of a client's snapshots with a token. The token's key signs that entry, so this looks up the
+    /// admin who created the token. `None` if the log lacks that creation.
     fn of_reader(&self, client: &ClientId, author: &PublicKey) -> Option<Wording> {
         let token = TokenId(author.0);
         let admin = self.earlier.iter().find_map(|entry| match &entry.act {
@@ -118,10 +121,12 @@ impl History<'_> {
         Some(Wording { who: Some(format!("token {} from {admin}", token.short())), action: "snapshots read", details })
     }
 
-    /// The entry does not say which token was used, so this names the newest one that could have been.
+    /// Describes a replacement of a client's keys. The entry does not say which recovery token was used, so this names
+    /// the newest one that could have been, or returns `None` if there is none.
     fn of_replacement(&self, client: &ClientId) -> Option<Wording> {
-        let is_other = |act: &&Act| !matches!(act, Act::Succeeded { client: earlier, .. } if earlier == client);
-        let mut since_last = self.earlier.iter().rev().map(|entry| &entry.act).take_while(is_other);
+        let is_after_last_replacement =
+            |act: &&Act| !matches!(act, Act::Succeeded { client: earlier, .. } if earlier == client);
+        let mut since_last = self.earlier.iter().rev().map(|entry| &entry.act).take_while(is_after_last_replacement);
         let allowed = since_last.find_map(|act| {
             let Act::Signed { subject: Subject::Token(token), name, .. } = act else { return None };
             let Payload::Token(terms) = self.payload(act)? else { return None };
@@ -165,6 +170,7 @@ pub fn order_details(order: &Order, labels: &BTreeMap<String, String>) -> String
     }
 }
 
+/// Describes the change of a domain's escrow key or recovery key, or returns `None` if it is unchanged.
 fn escrow_change(before: &Domain, domain: &Domain) -> Option<Wording> {
     if before.signed_escrow() == domain.signed_escrow() {
         return None;
@@ -190,7 +196,8 @@ fn all_locations(storage: &Storage) -> Wording {
     Wording::new("storage saved", parts.join("; "))
 }
 
-/// The first change gives the action, and the details list all of them.
+/// Describes the differences between two records of a storage. The first one gives the action, and the details list all
+/// of them. `None` if there are none worth naming.
 fn storage_change(before: &Storage, storage: &Storage) -> Option<Wording> {
     let name = &storage.name;
     if storage.has(StorageFlag::Removed) && !before.has(StorageFlag::Removed) {

@@ -57,7 +57,7 @@ impl ThreadPool {
         Self::of(cores() * THREADS_PER_CORE)
     }
 
-    /// A pool of at most so many threads: for jobs that may hang for long, and hardly compute.
+    /// Creates a pool of at most `threads_max` threads, for jobs that may hang for long and hardly compute.
     pub fn of(threads_max: usize) -> io::Result<Self> {
         let pool =
             Self { shared: Shared::new(threads_max), prefetch: Shared::new(PREFETCH_THREADS_MAX), cores: cores() };
@@ -79,7 +79,7 @@ impl Shared {
     fn start(self: &Arc<Self>, job: Job) {
         let mut state = self.lock();
         state.jobs.push_back(job);
-        // A woken thread counts as idle until it runs: compare with what waits.
+        // A woken thread counts as idle until it runs, so the idle threads are compared with all waiting jobs.
         let grow = state.jobs.len() > state.idle && state.threads < self.threads_max;
         state.threads += usize::from(grow);
         drop(state);

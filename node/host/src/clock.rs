@@ -30,8 +30,7 @@ impl Default for SystemClock {
 impl Clock for SystemClock {
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     fn now(&self) -> UnixMillis {
-        // A clock before 1970 reads as 1970: whoever compares it with others then
-        // sees that it is wrong.
+        // A clock before 1970 reads as 1970, which a comparison with other clocks then shows to be wrong.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         UnixMillis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
@@ -53,8 +52,7 @@ pub struct OsRandom;
 impl Rng for OsRandom {
     fn fill(&self, bytes: &mut [u8]) {
         if let Err(error) = getrandom::fill(bytes) {
-            // Keys made of anything else would be worse than no process at all, and
-            // a panic could be caught.
+            // No key may be made without real randomness. The process aborts, because a panic could be caught.
             tracing::error!(%error, "cannot get random bytes from the kernel; stopping");
             std::process::abort();
         }

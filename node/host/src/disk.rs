@@ -88,6 +88,7 @@ impl DataDir {
             .ok_or_else(|| io::Error::other("it is not a regular file with a single link"))
     }
 
+    /// Replaces a file atomically. On a full disk, it gives up the reserve step by step until the write succeeds.
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let _one = self.replacing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut written = self.write_once(name, bytes);
@@ -108,7 +109,7 @@ impl DataDir {
     fn write_once(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let target = component(&self.path, name)?;
         let new = component(&self.path, &format!("{name}{NEW}"))?;
-        // One that a crash left behind may have wider permissions or be a link.
+        // A temporary file that a crash left behind may have wider permissions or be a link.
         remove_if_there(&new)?;
         if let Err(error) = os::replace(&target, &new, bytes) {
             // The error that matters is the first one.

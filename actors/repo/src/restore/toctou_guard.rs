@@ -78,6 +78,7 @@ impl SwapRisk {
     /// The risk inside the directory `held`, whose own risk is `self`. Call it before `close` restricts the directory.
     pub fn within(self, held: &dyn Directory, found: &Metadata) -> EntrySwapRisk {
         const STICKY: u32 = 0o1000;
+        // In a shared directory, others can swap every entry, unless the sticky bit restricts them to their own.
         match (found.is_shared(|| held.xattrs()), found.mode & STICKY != 0) {
             (true, false) => EntrySwapRisk::SEVERAL,
             (sticky, _) => EntrySwapRisk { all: self.and(found.uid), sticky },

@@ -156,6 +156,7 @@ impl WaveReader {
         }
     }
 
+    /// Finishes the last wave of the restore, with `step` as its final step.
     fn end(&self, mut filling: Filling, step: Option<Step>) -> Walked {
         if self.links.parted > 0 {
             let reason = format!(
@@ -204,6 +205,8 @@ impl WaveReader {
         }
     }
 
+    /// Pushes a directory on the stack, or skips it if it is not selected. A directory that may only lead to selected
+    /// entries is not emitted until one is found.
     fn enter(&mut self, filling: &mut Filling, path: PathBuf, mut entry: Entry) {
         self.owners.adapt(&mut entry);
         let is_parent_chosen = self.levels.last().is_some_and(|level| level.chosen);
@@ -265,6 +268,8 @@ impl WaveReader {
         true
     }
 
+    /// Adds a selected entry other than a directory to the wave, or reports why it cannot be restored. A regular file
+    /// becomes `unfinished`, and `part` then adds its content.
     async fn add_entry(&mut self, filling: &mut Filling, path: PathBuf, mut entry: Entry) {
         if !self.enter_pending(filling) {
             return;
@@ -337,6 +342,7 @@ impl WaveReader {
         found.is_ok_and(|found| self.overwrite.keeps_file(&found, attributes, len))
     }
 
+    /// Adds as many pieces of a file as fit into the wave. The rest stays in `unfinished` for the next wave.
     async fn part(
         &mut self,
         trees: &TreeReader,

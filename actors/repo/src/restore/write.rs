@@ -1,4 +1,6 @@
 //! The write stage of a restore: writes a wave's files on all cores, then runs the steps that depend on them.
+//!
+//! A wave is a batch of files, or a part of one file, that fits in memory at once.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -78,13 +80,13 @@ impl Target {
     fn rest(
         &mut self,
         mut writer: PartWriter,
-        mut crowded: Vec<(PlannedPart, Writing)>,
+        mut refused_files: Vec<(PlannedPart, Writing)>,
         after: Vec<After>,
         begins: Option<PlannedPart>,
     ) {
         // Retry the smallest first, so that as many as possible fit.
-        crowded.sort_by_key(|(placed, _)| placed.part.len);
-        for (placed, _) in crowded {
+        refused_files.sort_by_key(|(placed, _)| placed.part.len);
+        for (placed, _) in refused_files {
             writer.part(placed);
         }
         for step in after {
@@ -103,6 +105,8 @@ impl Target {
         self.open = writer.open.or_else(|| self.open.take());
     }
 
+    /// Runs a step that must follow the wave's files: it creates a hard link, or sets the attributes of a finished
+    /// directory. Flags such as immutable are postponed to the end of the restore.
     fn after(&mut self, step: After) {
         let (path, done) = match step {
             After::HardLink(destination, link) => {
@@ -185,7 +189,8 @@ impl Target {
     }
 }
 
-/// Writes a wave.
+/// Writes the files of a wave in parallel. A single writer then retries those that the target refused, and runs the
+/// remaining steps.
 pub async fn write(
     context: &Context,
     mut target: Target,
@@ -233,20 +238,20 @@ pub async fn write(
             })
         })
         .collect();
-    let mut crowded = Vec::new();
+    let mut refused_files = Vec::new();
     for (number, writer) in futures_util::future::join_all(jobs).await.into_iter().enumerate() {
         target.outcome.merge(writer.outcome);
         target.locks.extend(writer.locks);
-        crowded.extend(writer.retries);
+        refused_files.extend(writer.retries);
         if number + 1 == shares_count {
             target.open = writer.open;
         }
     }
-    let alone = new_writer(None, true);
-    if !crowded.is_empty() || begins.is_some() || !after.is_empty() {
+    let single_writer = new_writer(None, true);
+    if !refused_files.is_empty() || begins.is_some() || !after.is_empty() {
         target = context
             .run(move || {
-                target.rest(alone, crowded, after, begins);
+                target.rest(single_writer, refused_files, after, begins);
                 target
             })
             .await;

@@ -73,8 +73,9 @@ impl WriteFailures {
         Self { known: Mutex::default(), is_root }
     }
 
-    fn scope(&self, lack: WriteRefusal, directory: &Metadata) -> Scope {
-        let is_everywhere = match lack.reason {
+    /// Decides whether a refusal applies to the whole device or only to the directory in which it occurred.
+    fn scope(&self, refusal: WriteRefusal, directory: &Metadata) -> Scope {
+        let is_everywhere = match refusal.reason {
             io::ErrorKind::QuotaExceeded => !self.is_root,
             reason => reason == io::ErrorKind::StorageFull,
         };
@@ -86,13 +87,13 @@ impl WriteFailures {
     }
 
     /// Records a refused write.
-    pub fn record_refusal(&self, destination: &Destination, lack: WriteRefusal) {
+    pub fn record_refusal(&self, destination: &Destination, refusal: WriteRefusal) {
         // If stat fails, writes to the directory will report their own errors.
         let Ok(found) = destination.directory.metadata() else { return };
         let mut known = self.known();
-        let least = known.refusals.entry(self.scope(lack, &found)).or_insert(lack);
-        if lack.bytes < least.bytes {
-            *least = lack;
+        let least = known.refusals.entry(self.scope(refusal, &found)).or_insert(refusal);
+        if refusal.bytes < least.bytes {
+            *least = refusal;
         }
     }
 
@@ -146,10 +147,14 @@ impl WriteFailures {
     fn refuses(&self, destination: &Destination, needed: u64) -> Option<io::ErrorKind> {
         // If stat fails, writes to the directory will report their own errors.
         let found = destination.directory.metadata().ok()?;
-        let lacks = [None, Some(found.inode)].map(|within| self.known().refusals.get(&(found.device, within)).copied());
-        let mut lacks = lacks.into_iter().flatten().filter(|lack| needed >= lack.bytes);
-        let has_room = || destination.directory.free_space().is_ok_and(|room| needed <= room);
-        lacks.find(|lack| lack.reason != io::ErrorKind::StorageFull || !has_room()).map(|lack| lack.reason)
+        let refusals =
+            [None, Some(found.inode)].map(|within| self.known().refusals.get(&(found.device, within)).copied());
+        let mut refusals = refusals.into_iter().flatten().filter(|refusal| needed >= refusal.bytes);
+        let has_space = || destination.directory.free_space().is_ok_and(|free| needed <= free);
+        // A disk that was full may have free space again. The other refusals cannot be checked.
+        refusals
+            .find(|refusal| refusal.reason != io::ErrorKind::StorageFull || !has_space())
+            .map(|refusal| refusal.reason)
     }
 }
 

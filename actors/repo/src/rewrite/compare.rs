@@ -1,6 +1,6 @@
 //! Checks that a snapshot is the correct replacement of another.
 //!
-//! Invariant: every entry beside the way to a removed path must be identical, including its references. The check
+//! Invariant: every entry that does not lead to a removed path must be identical, including its references. The check
 //! therefore covers all contents without reading them, and trusts nothing that the replacement says about itself.
 
 use std::collections::BTreeSet;
@@ -20,6 +20,7 @@ use crate::{
     view::{snapshot::Snapshot, trees::TreeReader},
 };
 
+/// Whether `candidate` equals `original` without the paths of `removal`.
 pub(super) async fn is_replacement(
     trees: &TreeReader,
     original: &Snapshot,
@@ -69,7 +70,8 @@ fn has_same_facts(original: &Snapshot, removal: &Removal, candidate: &Snapshot) 
         && commit.coverage() == original.commit.coverage()
 }
 
-/// The contents of a directory on both sides, if its own entries differ only by the removed names.
+/// Returns the entries of two versions of a directory for comparison. `None` if either is not a directory, or if their
+/// metadata differs by more than the record of the removed names.
 fn contents(mut before: Entry, mut after: Entry, paths: &Paths) -> Option<Sides> {
     omit(&mut before, paths);
     let (What::Directory { content: one }, What::Directory { content: other }) = (&mut before.what, &mut after.what)

@@ -123,7 +123,7 @@ impl Removal {
         self.paths.iter().any(|removed| path.starts_with(removed))
     }
 
-    /// The same for a path whose bytes were replaced where they are not UTF-8.
+    /// Whether a path is removed or lies below a removed one. The path is text in which invalid UTF-8 was replaced.
     pub(super) fn covers_text(&self, path: &str) -> bool {
         self.paths.iter().any(|removed| Path::new(path).starts_with(Path::new(&*removed.to_string_lossy())))
     }
@@ -133,6 +133,8 @@ impl Removal {
         self.paths.iter().map(|path| paths::components(path)).collect()
     }
 
+    /// Subtracts the removed entries from a snapshot's statistics. The bytes of a file with hard links are subtracted
+    /// only if all its names are removed.
     pub(super) fn subtract_from(&self, stats: &mut Stats) {
         let contents = &self.contents;
         let unlinked = contents.linked.values().filter(|file| file.names >= file.links);
@@ -157,6 +159,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
+    /// Finds the `typed` paths in a snapshot, and adds up the entries at and below them.
     pub async fn examine(&mut self, view: &View, snapshot: &Snapshot, typed: &[PathBuf]) -> Result<Removal, RepoError> {
         let mut removal = Removal::default();
         let mut entries = BTreeMap::new();
@@ -185,6 +188,7 @@ impl Survey {
         Ok(removal)
     }
 
+    /// Adds up the entries below a directory. The last result for `path` is reused if the directory has not changed.
     async fn measure(&mut self, view: &View, path: &Path, directory: Directory) -> Result<Contents, RepoError> {
         if let Some((last, contents)) = self.measured.get(path)
             && *last == directory
@@ -205,6 +209,8 @@ impl Survey {
         Ok(contents)
     }
 
+    /// Finds the paths outside the removal that are hard links to a removed file. Directories that an earlier call has
+    /// searched for the same files are skipped.
     pub async fn other_links(
         &mut self,
         view: &View,
@@ -212,7 +218,8 @@ impl Survey {
         removal: &Removal,
     ) -> Result<Vec<PathBuf>, RepoError> {
         let linked = removal.contents.linked.iter();
-        let sought: BTreeSet<Inode> = linked.filter(|(_, file)| file.names < file.links).map(|it| *it.0).collect();
+        let sought: BTreeSet<Inode> =
+            linked.filter(|(_, file)| file.names < file.links).map(|(inode, _)| *inode).collect();
         if sought.is_empty() {
             return Ok(Vec::new());
         }

@@ -96,6 +96,7 @@ impl Rewriter {
         Ok(body.facts(name))
     }
 
+    /// Uploads the new nodes of the batch as packs, and then the index segments that list them.
     async fn upload_batch(&mut self, context: &Context, lease: &Lease, index: &Index) -> Result<Uploaded, RepoError> {
         let keys = &context.keys;
         let mut expected = Vec::new();

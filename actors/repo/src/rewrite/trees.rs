@@ -127,6 +127,7 @@ impl NewTrees {
         Ok(entry)
     }
 
+    /// Removes the paths from a list of branches. Only the nodes that a path leads through are rewritten.
     fn edit_branches<'a>(
         &'a mut self,
         trees: &'a TreeReader,
@@ -149,6 +150,7 @@ impl NewTrees {
         edit.boxed()
     }
 
+    /// Returns the branches that replace one node once the paths are removed from it.
     async fn edit_node(&mut self, trees: &TreeReader, branch: Branch, paths: Paths) -> Result<Vec<Branch>, RepoError> {
         let key = (branch.node.id, paths.clone());
         if let Some(known) = self.edited.get(&key) {
@@ -182,6 +184,7 @@ impl NewTrees {
         Ok(nodes.into_iter().map(|(first, node)| Branch { first, node: self.seal(node) }).collect())
     }
 
+    /// Encrypts a node and adds it to the batch.
     fn seal(&mut self, node: Node) -> ChunkRef {
         let key = self.keys.secrets.own.nodes.key(&node);
         let (reference, sealed) = self.encryptor.encrypt_node(&self.keys, key, &node);

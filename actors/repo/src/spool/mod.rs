@@ -119,7 +119,7 @@ impl<K: Copy + Ord> Spool<K> {
         Ok(join(pieces.into_iter().map(|(bytes, _)| bytes).collect()))
     }
 
-    /// Also returns whether the bytes have the full length of the part.
+    /// Loads a part from the spool, or else fetches and keeps it. Also returns whether the bytes have its full length.
     async fn read_part<E, F>(&self, object: K, part: Part, fetch: &impl Fn(Range<u64>) -> F) -> Result<(Bytes, bool), E>
     where
         F: Future<Output = Result<Bytes, E>>,
@@ -133,7 +133,8 @@ impl<K: Copy + Ord> Spool<K> {
         Ok((bytes, is_complete))
     }
 
-    /// Returns None if another reader is requesting some of the missing bytes.
+    /// Divides a range into parts, and claims the right to request the missing ones. Returns `None` if another reader
+    /// is already requesting some of those bytes.
     fn claim(&self, object: K, range: Range<u64>) -> Option<(Vec<Part>, Claim<'_, K>)> {
         let mut state = self.state();
         let parts = state.ranges.parts(object, range);
@@ -184,6 +185,8 @@ impl<K: Copy + Ord> Spool<K> {
         state.ranges.evict_from_memory(probe::limit(Limit::SpoolBytes, MEMORY_BYTES_WITHOUT_FILE));
     }
 
+    /// Appends pieces to the temporary file, and records their positions. If the file was full, all earlier ranges are
+    /// forgotten.
     async fn write(&self, object: K, pieces: &[(u64, Bytes)]) -> io::Result<()> {
         let spool_file = self.file.clone();
         let cache = self.cache.clone();

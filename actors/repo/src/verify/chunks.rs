@@ -1,4 +1,6 @@
 //! Verifies that each chunk is intact and is where the index says.
+//!
+//! A chunk's home is its location: a pack, and a range in it.
 
 use std::collections::BTreeMap;
 
@@ -265,6 +267,8 @@ impl Verifier {
         is_sampled || self.suspect_packs.contains(pack)
     }
 
+    /// Adds the result of reading a batch to the report. A damaged pack affects files only if a chunk had no intact
+    /// copy.
     fn record_read(&mut self, mut fetched: Fetched, batch: Vec<ChunkToRead>, files: &[String]) {
         self.progress.bytes_moved.add(fetched.bytes_fetched);
         for (pack, error) in std::mem::take(&mut fetched.damaged) {

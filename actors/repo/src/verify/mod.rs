@@ -260,6 +260,7 @@ impl Verifier {
         Ok(Some(snapshot))
     }
 
+    /// Walks a snapshot's tree, and checks its chunks in batches (waves).
     async fn verify_tree(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
         let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
         let mut wave = Wave::default();

@@ -150,6 +150,7 @@ impl PackSampler {
     }
 
     /// The position at which the next slice starts: that of the first damaged pack, or else after all that were read.
+    /// `None` if this verification does not read a slice.
     pub fn next_slice(&self) -> Option<u32> {
         let ReadData::Slice { from, percent: percent @ 1.., .. } = self.read else { return None };
         let after_fallback = self.fallback.map_or(0, |fallback| u64::from(distance(from, &fallback)) + 1);

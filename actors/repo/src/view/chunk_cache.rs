@@ -121,6 +121,7 @@ impl ChunkCache {
 }
 
 impl State {
+    /// Starts to fetch a batch in the background, after evicting the oldest batches to make space for it.
     fn start(&mut self, view: &View, chunks: Vec<ChunkRef>, bytes_max: u64) -> Fetch {
         let bytes = chunks.iter().map(charge).sum();
         while self.bytes + bytes > bytes_max
@@ -131,6 +132,7 @@ impl State {
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
         let fetcher = view.cache_fetcher.clone();
         let fetch = async move { fetcher.fetch(&chunks).await.map(Arc::new) }.boxed().shared();
+        // Finished tasks stay in the set until they are joined.
         while self.tasks.try_join_next().is_some() {}
         let task = self.tasks.spawn(fetch.clone().map(drop));
         self.chunks.extend(ids.iter().map(|id| (*id, fetch.clone())));
@@ -139,7 +141,7 @@ impl State {
         fetch
     }
 
-    /// A reader that already waits for the batch drives it to the end itself.
+    /// Drops a batch and aborts its task. A reader that already waits for the batch completes the download itself.
     fn evict(&mut self, batch: Batch) {
         batch.task.abort();
         self.bytes -= batch.bytes;

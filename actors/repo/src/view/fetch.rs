@@ -138,6 +138,8 @@ impl Fetcher {
         Ok(fetched)
     }
 
+    /// Downloads neighbouring chunks of one pack in one request, and decrypts them. A damaged chunk is retried at its
+    /// other locations. `is_scattered` allows reading ahead in the pack.
     async fn fetch_range(self, range: Range, is_scattered: bool) -> Result<Fetched, RepoError> {
         let mut reply = Fetched::default();
         let Some(((first, _), (last, _))) = range.first().zip(range.last()) else { return Ok(reply) };
@@ -195,15 +197,15 @@ impl Fetcher {
         Ok(reply)
     }
 
-    /// Retries a chunk that failed in a combined request, trying each of its locations. Also returns the pack that had
-    /// it.
+    /// Retries a chunk that failed in a combined request at each of its locations, and returns it with the pack that
+    /// had it, or `None` if no copy is intact. `read_error` is the error of that request, if it failed as a whole.
     async fn again(
         &self,
         reference: &ChunkRef,
         home: Home,
-        unread: Option<&RepoError>,
+        read_error: Option<&RepoError>,
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
-        if unread.is_none()
+        if read_error.is_none()
             && self.context.objects.find_intact(&self.context.keys.pack(home.pack.name)).await
             && let Some(plain) = self.read_chunk(reference, &home).await?
         {
@@ -212,7 +214,7 @@ impl Fetcher {
         let mut homes = self.index.homes(&reference.id).await?;
         // One index entry may have a false offset while another for the same pack is correct.
         homes.retain(|other| *other != home);
-        match unread {
+        match read_error {
             None => homes.insert(0, home),
             Some(error) if error.kind == Kind::NotFound || error.is_intended_archive() => {
                 homes.retain(|other| other.pack.name != home.pack.name)
@@ -295,6 +297,7 @@ impl BatchDecryptor {
     }
 }
 
+/// Groups chunks, sorted by pack and offset, into ranges that one request each can fetch.
 fn coalesce(homes: Vec<(Home, ChunkRef)>) -> Vec<Range> {
     let limits = RangeLimits { gap: GAP_MAX, len: RANGE_MAX, plain_len: RANGE_PLAIN_MAX };
     join_ranges(homes, limits, |(home, reference)| (home.pack.name, home.offset, home.len, reference.len))

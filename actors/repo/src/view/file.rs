@@ -102,6 +102,8 @@ impl FileReader {
         Ok(allocated)
     }
 
+    /// Returns the first offset from `offset` on that is in a hole if `wants_hole`, and in data otherwise. `None` if
+    /// the file ends first.
     async fn seek(&mut self, mut offset: u64, wants_hole: bool) -> Result<Option<u64>, RepoError> {
         while let Some((start, piece)) = self.extents.at(&self.view.trees, offset).await? {
             if matches!(piece, Piece::Hole(_)) == wants_hole {
@@ -118,6 +120,7 @@ impl FileReader {
         let skip = offset - start;
         let len = usize::try_from(piece.len() - skip).map_or(len, |left| left.min(len));
         let len = if matches!(piece, Piece::Hole(_)) { len.min(ZEROS_BYTES) } else { len };
+        // After a seek, the read-ahead starts again with a small window.
         if offset.abs_diff(self.position) > REORDER_BYTES_MAX {
             self.sequential_bytes = 0;
             self.requested = 0;

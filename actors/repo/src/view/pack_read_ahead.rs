@@ -41,7 +41,8 @@ impl PackReadAhead {
         Self { spool: context.spool(DISK_LIMITS), context, passed: Mutex::default() }
     }
 
-    /// Reads a range of a pack.
+    /// Reads a range of a pack. A short request that continues an earlier one is extended, and the spool keeps the
+    /// rest.
     pub async fn read(&self, pack: &PackRow, range: Range<u64>) -> Result<Bytes, RepoError> {
         let is_short = range.end - range.start < SHORT_BYTES;
         let passed_bytes = self.record(pack.name, &range);
@@ -65,13 +66,14 @@ impl PackReadAhead {
         fetch(range).await
     }
 
-    /// Records a request, and returns the bytes that it and its predecessors have passed, or 0 if it has none.
+    /// Records a request. Returns the distance from the start of the sequence of requests that it continues to its own
+    /// end, or 0 if it continues none.
     fn record(&self, pack: ObjectName, range: &Range<u64>) -> u64 {
         let mut passed = self.passed.lock().unwrap_or_else(PoisonError::into_inner);
         if passed.len() >= PACKS_MAX {
             passed.clear();
         }
-        let continued = passed.remove(&pack).filter(|it| (it.start..it.end + SHORT_BYTES).contains(&range.start));
+        let continued = passed.remove(&pack).filter(|span| (span.start..span.end + SHORT_BYTES).contains(&range.start));
         let Some(earlier) = continued else {
             passed.insert(pack, range.clone());
             return 0;

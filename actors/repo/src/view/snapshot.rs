@@ -78,6 +78,7 @@ pub async fn show(context: &Context, object: ObjectName) -> Result<Snapshot, Rep
     open(&context.keys, object, &bytes)
 }
 
+/// Checks a commit object's hash, signature and owner, and decrypts its manifest.
 fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoError> {
     let key = keys.commit(object);
     if Sha256::of(bytes) != object.hash {
@@ -106,12 +107,14 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
 /// Reads several snapshots concurrently. It uses cached commits, so success does not prove that the stored ones are
 /// intact. After the storage fails to answer once, no further requests are made.
 pub async fn show_all(context: &Context, objects: &[ObjectName]) -> Vec<Result<Snapshot, RepoError>> {
-    let silent = OnceLock::new();
-    let shown = stream::iter(objects.to_vec()).map(|object| show_kept(context, object, &silent));
+    let outage = OnceLock::new();
+    let shown = stream::iter(objects.to_vec()).map(|object| show_kept(context, object, &outage));
     shown.buffered(COMMITS_IN_FLIGHT).collect().await
 }
 
-async fn show_kept(context: &Context, object: ObjectName, silent: &OnceLock<RepoError>) -> Result<Snapshot, RepoError> {
+/// Reads a snapshot from the cached commit, or else from the storage. `outage` holds the error of a storage that did
+/// not answer, and prevents further requests.
+async fn show_kept(context: &Context, object: ObjectName, outage: &OnceLock<RepoError>) -> Result<Snapshot, RepoError> {
     let keys = &context.keys;
     if keys.excerpt.is_some() {
         return show(context, object).await;
@@ -122,12 +125,12 @@ async fn show_kept(context: &Context, object: ObjectName, silent: &OnceLock<Repo
     {
         return Ok(snapshot);
     }
-    if let Some(error) = silent.get() {
+    if let Some(error) = outage.get() {
         return Err(error.clone());
     }
     let bytes = context.objects.get(&keys.commit(object), None).await.inspect_err(|error| {
         if error.kind == Kind::Retry {
-            _ = silent.set(error.clone());
+            _ = outage.set(error.clone());
         }
     })?;
     let snapshot = open(keys, object, &bytes)?;

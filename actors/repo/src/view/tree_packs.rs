@@ -88,7 +88,8 @@ impl TreePacks {
         (chunk::id_of(&node) == *id).then_some(node)
     }
 
-    /// Fills the empty entries of `nodes`, which correspond to `ids`. Fails only if the storage does not answer.
+    /// Fills the empty entries of `nodes`, which correspond to `ids`. A reader is waiting for the node `awaited`, which
+    /// favours downloading its whole pack. Fails only if the storage does not answer.
     pub async fn fetch(
         &self,
         ids: &[ChunkId],
@@ -160,7 +161,7 @@ impl TreePacks {
 
         let table = if range == whole { pack::open(&self.context.keys.secrets.index, &bytes).ok() } else { None };
         let wanted: Vec<_> =
-            nodes.iter().map(|it| pack::Row { id: it.id, offset: it.home.offset, len: it.home.len }).collect();
+            nodes.iter().map(|node| pack::Row { id: node.id, offset: node.home.offset, len: node.home.len }).collect();
         let rows = table.as_ref().map_or(&wanted, |(rows, _)| rows);
         self.remember(pack.name, rows);
 

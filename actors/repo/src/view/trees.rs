@@ -105,7 +105,7 @@ impl TreeReader {
         }
     }
 
-    /// Downloads a node, and the ones that a walk will need next.
+    /// Downloads a node, and the ones that a walk will need next. `None` if the node did not arrive intact.
     async fn download(&self, id: &ChunkId, access: Access) -> Result<Option<Bytes>, RepoError> {
         let mut reach = if access == Access::Walk { self.frontier().reach() } else { 0 };
         let mut batch = vec![*id];
@@ -139,6 +139,8 @@ impl TreeReader {
         self.fetch(ids, None).boxed().await
     }
 
+    /// Returns the stored bytes of each node from the spool, the cache or the storage, or `None` where it is absent or
+    /// damaged.
     async fn fetch(&self, ids: &[ChunkId], awaited: Option<&ChunkId>) -> Result<Vec<Option<Bytes>>, RepoError> {
         let local = stream::iter(0..ids.len()).map(|at| self.local(&ids[at]));
         let mut nodes: Vec<Option<Bytes>> = local.buffered(CACHE_READS_IN_FLIGHT).collect().await;
@@ -207,6 +209,7 @@ impl TreeReader {
         self.frontier.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reads and decrypts a node. In a walk, its children become candidates for reading ahead.
     async fn open(&self, reference: &ChunkRef, access: Access) -> Result<Node, RepoError> {
         let mut opener = ChunkDecryptor::new()?;
         if let Some(read) = &self.read {
@@ -243,7 +246,7 @@ impl TreeReader {
         Ok(self.read_names(branch, Access::Walk).await?.names)
     }
 
-    /// The same without reading ahead.
+    /// Reads one node of a directory without reading ahead.
     pub(crate) async fn names_alone(&self, branch: &Branch) -> Result<Names, RepoError> {
         Ok(self.read_names(branch, Access::Lookup).await?.names)
     }

@@ -174,7 +174,8 @@ async fn preview_policies(
     consequences
 }
 
-/// The records that are not to be signed again.
+/// Resolves the id prefixes of `--except` to the subjects that are not to be signed again. Each prefix must match
+/// exactly one id.
 fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, CliError> {
     let mut chosen = BTreeSet::new();
     for wanted in except {

@@ -181,6 +181,7 @@ fn certificates(path: &Path, channel: &Channel) -> Result<Vec<Vec<u8>>, CliError
     Ok(certificates)
 }
 
+/// Builds the channel from the options. The argument parser has ensured that exactly one kind is given.
 fn channel(args: &Args) -> Result<Channel, CliError> {
     if let Some(server) = args.smtp.clone()
         && let Some(from) = args.from.clone()

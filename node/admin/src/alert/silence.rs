@@ -114,7 +114,7 @@ pub async fn begin(args: Args, output: Output) -> Result<(), CliError> {
 pub async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
     let client = OperatorSession::with(&args.home, async |session| {
         let client = clients::find(session, name_of(&args.client)).await?;
-        // Also if none is shown: this orchestrator may not have the record of a silence yet.
+        // End the silence even if none is shown, because this orchestrator may not have its record yet.
         session.operator.silence(client.enrollment.client, None, "").await?;
         Ok(client)
     })

@@ -118,7 +118,7 @@ struct RemoveReport {
     name: String,
 }
 
-/// Removes the target with this name.
+/// Removes the target with this name, by replacing its record with one that has no channel.
 pub async fn remove_named(session: &OperatorSession, name: &str) -> Result<(), CliError> {
     let all = fetch(session).await?;
     let target = choose::choose(&all, name, "target", "nuthatch alert targets", |it| &it.name, |_| String::new())?;
@@ -212,7 +212,8 @@ pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
     Ok(if report.failure.is_none() { Exit::Success } else { Exit::Failed })
 }
 
-/// Counts the alerts that a target is still owed. A short test message can arrive although they are refused.
+/// Counts the alerts that have not reached a target yet, or returns `None` if that is unknown. A target may accept a
+/// short test message and still refuse real alerts.
 async fn waiting(session: &OperatorSession, name: &str) -> Option<u64> {
     let target = session.operator.targets().await.ok()?.into_iter().find(|target| target.name == name)?;
     let alerts = session.operator.alerts().await.ok()?;

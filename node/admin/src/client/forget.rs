@@ -65,6 +65,7 @@ impl Choice {
         } else {
             session.operator.review_snapshots(client.client, None).await?
         };
+        // Only a review that applies the retention policy shows whether a named snapshot is held.
         if !request.expired && !request.snapshots.is_empty() {
             let evaluated = session.operator.review_snapshots(client.client, Some(Vec::new()));
             if let Ok(Ok(evaluated)) = tokio::time::timeout(HOLDS_TIMEOUT, evaluated).await {
@@ -134,6 +135,7 @@ impl Choice {
         warnings
     }
 
+    /// Whether some of a job's snapshots are chosen, and no complete one of it would remain.
     fn takes_last_complete_snapshot(&self, job: &JobName) -> bool {
         let all = &self.review.snapshots.items;
         let of_job: Vec<ReviewedSnapshot> =

@@ -1,4 +1,6 @@
 //! The release of a client's holds, with its preview.
+//!
+//! A hold keeps a snapshot from expiring because later backups have lost or changed much of its data.
 
 use control::retention::{HOLDS_FIELD, Reason};
 use node_host::human;
@@ -20,8 +22,8 @@ pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
     holds.iter().any(|it| it.keeps(snapshot))
 }
 
-/// The held snapshots of a review in words, if there are any. Those at risk count too, because a release ends their
-/// watch. Otherwise only a later backup would, which a full disk may never take.
+/// The number of holds in words, or `None` if there are none. Snapshots that are only watched for a loss count too,
+/// because a release ends the watch. Otherwise only a later backup would, which a full disk may prevent.
 pub fn counted(review: &SnapshotReview) -> Option<String> {
     let is_watched = |it: &ReviewedSnapshot| Reason::AtRisk.keeps(it) || Reason::BeforeExclusion.keeps(it);
     let count = review.snapshots.items.iter().filter(|it| is_held(it) || is_watched(it)).count();

@@ -172,6 +172,7 @@ fn warn_of_clones(all: &[ClientStatus], revoked: ClientId, output: Output) {
         client.enrollment.former.map(|former| former.client)
     };
     let is_clone = |other: &ClientStatus| {
+        // `take` ends the walk even if the records form a cycle.
         std::iter::successors(former(&other.enrollment.client), former).take(all.len()).any(|it| it == revoked)
     };
     for other in all.iter().filter(|other| !other.revoked && is_clone(other)) {

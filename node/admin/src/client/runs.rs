@@ -148,17 +148,17 @@ fn table(runs: &[ListedRun], names: &JobNames) -> String {
     if runs.is_empty() {
         return "No backup of this machine is known yet.".into();
     }
-    let known = |value: Option<String>| value.unwrap_or_else(|| "-".into());
+    let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".into());
     let mut rows = vec![["RUN", "STARTED", "DURATION", "SIZE", "ADDED", "OUTCOME"].map(String::from).to_vec()];
     for listed in runs {
         let record = &listed.record;
         let reason = explanation(listed).map(|reason| format!(": {reason}")).unwrap_or_default();
         rows.push(vec![
-            known(listed.number.map(|number| number.to_string())),
+            or_dash(listed.number.map(|number| number.to_string())),
             human::time(record.run.at),
-            known(record.duration_ms.map(human::span)),
-            known(record.bytes.map(human::bytes)),
-            known(record.bytes_stored.map(human::bytes)),
+            or_dash(record.duration_ms.map(human::span)),
+            or_dash(record.bytes.map(human::bytes)),
+            or_dash(record.bytes_stored.map(human::bytes)),
             format!("{}{reason}", outcome_name(listed)),
         ]);
     }

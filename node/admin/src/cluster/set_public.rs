@@ -81,6 +81,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Sets or removes the public addresses of an orchestrator and its storage. An address that fails its test is still
+/// saved, with a warning.
 async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError> {
     let _guard = session.home.lock()?;
     let operator = &session.operator;
@@ -118,11 +120,12 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
         return Ok(report);
     };
     let shared = args.address.as_ref().filter(|url| url.is_direct()).map(|url| url.authority.clone());
-    let kept = storage.public_address().filter(|_| !args.remove);
+    let current = storage.public_address().filter(|_| !args.remove);
     // The storage's address follows the orchestrator's only if the two shared one before.
     let previous = node.public_address().map(|url| url.authority);
-    let separate = kept.clone().filter(|kept| Some(kept) != previous.as_ref());
-    report.storage_address = args.storage_address.clone().or(separate).or(shared).or(kept);
+    let own_address = current.clone().filter(|current| Some(current) != previous.as_ref());
+    // The option wins, then an address of the storage's own, then the orchestrator's new one.
+    report.storage_address = args.storage_address.clone().or(own_address).or(shared).or(current);
     if report.storage_address != storage.public_address() {
         operator.set_public_storage_address(storage.clone(), report.storage_address.as_deref()).await.map_err(again)?;
     }
@@ -144,7 +147,7 @@ fn failed_test(kind: &str, reason: &str, setting: &str) -> String {
     )
 }
 
-/// Returns the keyset's entry, which has the first address.
+/// The named orchestrator, or else the only one. It is the keyset's entry, which has its original address.
 fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a Orchestrator, CliError> {
     let all = &roster.keyset.orchestrators[..];
     let chosen = match (name, all) {

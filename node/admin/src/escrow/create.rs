@@ -76,6 +76,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     }
 }
 
+/// Creates a recovery key. Its words go to a page if one is named, are confirmed on a terminal, or else are printed.
 fn in_words(args: &Args, output: Output) -> Result<(), CliError> {
     let page = args.page.as_deref();
     let key = RecoveryKey::generate();
@@ -107,6 +108,7 @@ fn in_words(args: &Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Creates an escrow key, and writes each part of its private half to a file in `directory`.
 fn in_parts(args: &Args, directory: &Path, output: Output) -> Result<(), CliError> {
     let count = args.parts;
     let needed = args.needed.unwrap_or(args.parts / 2 + 1);

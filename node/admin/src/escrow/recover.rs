@@ -152,14 +152,14 @@ struct Requested {
     rings: Vec<WrappedRing>,
 }
 
-/// Reads a request: in each line a ring, and its client's name.
+/// Reads a request file, in which each line has a key ring and its client's name, and groups the rings by client.
 fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
     let text = input::read_long(path)?;
     let mut all = Vec::<Requested>::new();
     for line in text.lines().filter(|line| line.starts_with(REQUEST.prefix)) {
         let (word, name) = line.split_once(' ').unwrap_or((line, ""));
         let ring: WrappedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
-        // What a client has left may be anything.
+        // A client may have deposited invalid data, which must not spoil the request for the others.
         let Ok(KeyCertificate { client, .. }) = KeyCertificate::open(&ring.key_certificate) else { continue };
         match all.last_mut().filter(|last| last.client == client) {
             Some(last) => last.rings.push(ring),
@@ -174,7 +174,7 @@ fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
     }
 }
 
-/// The private half of the key of which these files have parts.
+/// Combines the parts in these files into the private escrow key, and checks it against the public key that they name.
 fn join(paths: &[PathBuf]) -> Result<DecryptionKey, CliError> {
     let mut parts: Vec<KeyPart> = Vec::new();
     for path in paths {

@@ -188,7 +188,7 @@ fn print_result(change: &Change, report: &Report<'_>, copies: &[String], output:
     }
 }
 
-/// The key to set, and its binding key if it is to become a recovery key.
+/// Returns the key to set, or `None` to remove the domain's key, and its binding key if it is to become a recovery key.
 fn wanted_key(session: &OperatorSession, args: &Args) -> Result<(Option<EscrowKey>, Option<BindingKey>), CliError> {
     match (&args.kit_file, args.key) {
         (Some(file), _) => {

@@ -30,8 +30,9 @@ pub(super) async fn give(
     let selected: Vec<&ClientStatus> = clients.iter().filter(is_selected).collect();
 
     if !job.is_main() && !selected.is_empty() {
-        let has_job =
-            |client: &&ClientStatus| client.health().is_some_and(|it| it.jobs().iter().any(|it| it.name == *job));
+        let has_job = |client: &&ClientStatus| {
+            client.health().is_some_and(|health| health.jobs().iter().any(|own| own.name == *job))
+        };
         if !selected.iter().any(has_job) {
             return Err(CliError::not_found(format!("no machine in {:?} has a job {job}", args.who))
                 .hint(format!("{} lists the jobs of a machine.", command!("nuthatch client show NAME"))));

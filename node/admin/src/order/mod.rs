@@ -302,6 +302,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::TestRestore(args) => (args, Task::TestRestore, None),
         Command::Diagnose(args) => (&args.order, Task::Diagnose, None),
         Command::Verify(args) => (&args.order, Task::Verify(args.read), None),
+        // `Resume` is a placeholder. The end of a pause is computed below, with the session's clock.
         Command::Pause(args) => (&args.order, Task::Resume, Some(args.lasts)),
     };
     OperatorSession::with(&args.home, async |session| {
@@ -361,6 +362,7 @@ async fn await_results(
 async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Result<Exit, CliError> {
     let all = session.operator.orders(None).await?;
     let (order, status) =
+        // Orders have no names, so a line break stands in for one and only the id is matched.
         choose::choose(&all, &args.order, "order", "nuthatch order list", |_| "\n", |(order, _)| order.id.to_string())?;
     Ok(print_results(session, order, status, output).await)
 }

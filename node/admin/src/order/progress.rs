@@ -26,6 +26,7 @@ impl Display {
         Self { due: now + PAUSE_FIRST, pause: PAUSE_FIRST, shown: BTreeMap::new() }
     }
 
+    /// Prints the activities of unanswered machines that have changed since the last update, if an update is due.
     pub async fn update(&mut self, session: &OperatorSession, status: &OrderStatus, output: Output) {
         let now = session.env().clock.monotonic();
         if now < self.due {

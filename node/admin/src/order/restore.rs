@@ -102,7 +102,8 @@ pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
     .await
 }
 
-/// The answer to an order has no room for the cautions of the selected snapshot, but the orchestrators know the holds.
+/// Warns that the latest snapshot may lack files if the client has a hold. The client's answer to an order cannot carry
+/// that warning.
 fn warn_of_holds(client: &ClientStatus, output: Output) {
     let issues = client.health().into_iter().flat_map(|health| health.issues);
     for held in issues.filter(|issue| issue.kind == IssueKind::Held) {

@@ -15,7 +15,8 @@ use protocol::{
 pub struct Authors(BTreeMap<PublicKey, String>);
 
 impl Authors {
-    /// Looks the names up. If that fails, the keys stand for them, because the orders matter more.
+    /// Looks up the names of the orders' authors. If that fails, their keys are shown instead, so that the orders can
+    /// still be listed.
     pub async fn of(session: &OperatorSession, orders: &[&OrderStatus]) -> Self {
         let keys: BTreeSet<PublicKey> = orders.iter().map(|status| status.order.head.author).collect();
         if keys.is_empty() {

@@ -117,7 +117,7 @@ impl<'a> Amendment<'a> {
         Ok(Self { session, message, is_dry, names: Names::new(session), known: Known { records, targets } })
     }
 
-    /// Changes one policy.
+    /// Applies `change` to the policy of `who`, and prints the outcome.
     pub async fn of_one(
         &self,
         who: &Selector,
@@ -134,7 +134,7 @@ impl<'a> Amendment<'a> {
         .await
     }
 
-    /// Computes the new policies from the current ones.
+    /// Computes the new policies from the current ones with `change`, and prints the outcome.
     pub async fn of_all(
         &self,
         change: impl Fn(&Policies) -> Result<Policies, Failure> + Sync,
@@ -174,6 +174,7 @@ impl<'a> Amendment<'a> {
         self.consequences(Preview::new(before, after, fleet.as_ref())).await
     }
 
+    /// The facts about the machines that a preview needs, or `None` if the clients cannot be listed.
     async fn fleet(&self, before: &Policies, after: &Policies) -> Option<Fleet<'_>> {
         let clients = self.names.clients().await.ok()?;
         Some(Box::pin(self.session.operator.fleet_for((before, after), clients, &self.known.records)).await)
@@ -184,6 +185,7 @@ impl<'a> Amendment<'a> {
         Consequences { preview, expiring, is_dry: self.is_dry }
     }
 
+    /// Saves a revision, or in a dry run only predicts its outcome.
     async fn make(&self, mut revision: Revision<'_>) -> Result<Outcome, Failure> {
         if !self.is_dry {
             return self.save(revision).await;
@@ -195,6 +197,8 @@ impl<'a> Amendment<'a> {
         Ok(Outcome { number, changes: differences(&self.names, &before, &after).await, consequences })
     }
 
+    /// Commits a revision. The expiring snapshots are counted beforehand, and again only if the committed change alters
+    /// retention differently than predicted.
     async fn save(&self, mut revision: Revision<'_>) -> Result<Outcome, Failure> {
         let operator = &self.session.operator;
         // This orchestrator's policies may be outdated or lost, so only `amend` may refuse the change.
@@ -251,7 +255,8 @@ fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, F
     Ok(after)
 }
 
-/// Rejects settings that clients could not apply.
+/// Rejects changed policies with settings that clients could not apply, or that name an unknown storage or a new,
+/// unknown alert target.
 fn check(before: &Policies, after: &Policies, known: &Known, clients: &[ClientStatus]) -> Result<(), Failure> {
     for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;

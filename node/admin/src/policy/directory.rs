@@ -106,6 +106,7 @@ fn escape(character: char) -> String {
     format!("%{:02X}", u32::from(character))
 }
 
+/// Reverses the escaping of `file_of`. The percent sign comes last, so that nothing is unescaped twice.
 fn unescaped(name: &str) -> String {
     RESERVED.chars().rev().fold(name.to_owned(), |name, it| name.replace(&escape(it), &it.to_string()))
 }
@@ -127,15 +128,17 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
     }
     all.sort();
     for path in all {
-        let within = path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
-        let Some((name, _)) = within.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml")) else {
-            let is_among_policies = within.split_once('/').is_some_and(|(kind, _)| KINDS.contains(&kind));
-            if !is_hidden(&path) && (is_among_policies || within.to_lowercase().contains(".toml")) {
+        let relative =
+            path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
+        let Some((name, _)) = relative.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml"))
+        else {
+            let is_among_policies = relative.split_once('/').is_some_and(|(kind, _)| KINDS.contains(&kind));
+            if !is_hidden(&path) && (is_among_policies || relative.to_lowercase().contains(".toml")) {
                 skipped.push(format!("{} was skipped, because its name does not end in .toml.", path.display()));
             }
             continue;
         };
-        if within.starts_with('.') {
+        if relative.starts_with('.') {
             continue;
         }
         let who = match name.split_once('/') {
@@ -220,6 +223,7 @@ impl Unapplied {
     }
 }
 
+/// Applies the directory as one revision. Without `--yes` or `--dry-run`, it fails if that would remove a policy.
 async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output) -> Result<Exit, CliError> {
     let mut skipped = Vec::new();
     let files = files_in(&args.dir, &mut skipped)?;
@@ -258,6 +262,7 @@ pub async fn export(args: ExportArgs, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| export_files(session, &args, output).await).await
 }
 
+/// Writes one file for each policy. Replacing or removing an existing file needs `--yes`.
 async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Output) -> Result<(), CliError> {
     let (number, policies) = session.operator.policies().await?;
     let names = Names::new(session);
@@ -315,6 +320,7 @@ fn refuse_case_collisions(files: &[(PathBuf, &protocol::record::Layer)]) -> Resu
     Ok(())
 }
 
+/// Replaces a file atomically, creating its directory if needed.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)?;

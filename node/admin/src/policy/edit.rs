@@ -51,8 +51,9 @@ async fn edit(session: &OperatorSession, args: &Args, output: Output) -> Result<
             return Err(CliError::cancelled("the editor failed; nothing was changed"));
         }
         let written = policy_text::read(&input::read_list(&path)?).map_err(CliError::invalid)?;
+        // The policy may already equal the edited one, which is no conflict.
         let change = |layer: &mut Layer| match std::mem::replace(layer, written.clone()) {
-            now if now == shown || now == written => Ok(()),
+            current if current == shown || current == written => Ok(()),
             _ => Err(Failure::invalid("someone else changed this policy while you edited it; nothing was changed")),
         };
         amendment.of_one(&who, change, output).await

@@ -95,6 +95,7 @@ pub fn reports(preview: &Preview, is_dry: bool) -> Vec<EffectReport> {
     reports
 }
 
+/// The rest of a sentence about an effect that begins with the number of machines, such as "will stop backing up".
 fn predicate(finding: &Finding, is_dry: bool) -> String {
     let will = if is_dry { "would" } else { "will" };
     let job = finding.job.clone().unwrap_or_default();
@@ -216,6 +217,7 @@ pub fn paragraphs(reports: &[EffectReport]) -> Vec<Paragraph> {
     paragraphs
 }
 
+/// Combines effects into one paragraph. It has advice only if all of them give the same.
 fn paragraph(sentences: &str, reports: &[EffectReport]) -> Paragraph {
     let machines = reports.iter().flat_map(|report| &report.machines);
     let distinct: BTreeSet<_> = machines.map(|machine| (&machine.name, &machine.client)).collect();

@@ -121,11 +121,13 @@ impl ClientPolicies {
         path.as_ref().map_or_else(|| who.into(), |path| format!("{who} at {}", shown_value(path)))
     }
 
-    /// Names the source of an item of a job's field, or without an item, the layer that has emptied its list.
+    /// Names the policy that gave `item` to a field of a job. Without an item, it names the policy that emptied the
+    /// field's list.
     pub fn origin_in(&self, job: &JobName, field: &str, origin: &Origin, item: Option<&str>) -> String {
         if self.is_set_for(job, field, origin, item) && !job.is_main() {
             format!("{}, job {job}", self.origin(origin))
         } else if field == "sources" && !job.is_main() {
+            // A named job does not inherit the plain sources.
             self.origin(&Origin::Default)
         } else {
             self.origin(origin)

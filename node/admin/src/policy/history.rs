@@ -158,7 +158,7 @@ pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), C
     .await
 }
 
-/// Returns the policies of a revision, and the key that signed them.
+/// Returns the policies of a revision, and the key that signed them. Revision 0 has no policies and no key.
 pub async fn revision(session: &OperatorSession, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
     match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
         Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),

@@ -139,7 +139,8 @@ fn verdict_line(client: &ClientPolicies, path: &str, Verdict { job, rule }: &Ver
     text::safe(&line).into_owned()
 }
 
-/// None if the path is in no source.
+/// The setting that decides about a path: an excluding pattern, then the size limit, then a pattern that includes it
+/// again, and otherwise its source. `None` if the path is in no source.
 fn deciding_rule(layers: &Layers, path: &Path, is_dir: bool, size: Option<u64>) -> Result<Option<Rule>, CliError> {
     let resolved = layers.resolve_at(path);
     let sources = resolved.items("sources").iter().filter(|source| covers(source, path, layers.system));

@@ -128,6 +128,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Returns whether `--start-over` may go ahead. Without `--yes`, it prints a preview instead.
 fn confirm_start_over(storage: &Storage, yes: bool, output: Output) -> bool {
     let would = [
         format!("restart the storage {:?} as empty, at {}/{}", storage.name, storage.bucket, storage.prefix),
@@ -218,7 +219,8 @@ fn refill_text(storage: &Storage) -> String {
     text
 }
 
-/// Copies bring no ledger backup, and without one no cluster can be rebuilt from the new primary.
+/// Waits for the first ledger backup in a refilled primary, and warns if there is none. Copies do not bring one along,
+/// and without it no cluster can be rebuilt from that primary.
 async fn await_ledger_backup(session: &OperatorSession, output: Output) {
     output.status("Waiting for the first ledger backup in the new primary.");
     if let Err(failure) = session.operator.await_ledger_backup().await {

@@ -23,17 +23,19 @@ impl DamageWatch {
         Ok(Self { repository, before: count_suspects(session).await? })
     }
 
-    /// Returns an error that describes the damage which the run has added.
+    /// Returns an error that describes the damage which the run has added, or `None` if none remains unrepaired.
     pub async fn found(&self, session: &OperatorSession) -> Result<Option<CliError>, CliError> {
         self.await_repair(session, None).await
     }
 
-    /// The same for a run that has read every object of a location. It has also met the known damage that snapshots
-    /// suffer from.
+    /// Like `found`, for a run that has read every object of the location `read`. Damage that was known before counts
+    /// too, if snapshots are affected.
     pub async fn remaining(&self, session: &OperatorSession, read: &Location) -> Result<Option<CliError>, CliError> {
         self.await_repair(session, Some(read)).await
     }
 
+    /// Gives the leader time to repair suspect objects from a copy, and returns an error for those that remain. `read`
+    /// is the location whose objects the run has all read, if any.
     async fn await_repair(
         &self,
         session: &OperatorSession,
@@ -65,6 +67,8 @@ impl DamageWatch {
         Ok(Some(error.hint(format!("{rescue} {} names the affected machines.", command!("nuthatch status")))))
     }
 
+    /// The number of suspect objects that the run has added. With `counts_known`, the earlier ones count too if a
+    /// client of this repository is missing data.
     async fn count(&self, session: &OperatorSession, counts_known: bool) -> Result<u64, CliError> {
         let now = count_suspects(session).await?;
         if counts_known && now > 0 {
@@ -97,6 +101,7 @@ async fn status(session: &OperatorSession, repository: RepositoryId) -> Result<O
     Ok(session.operator.copies().await?.into_iter().find(|storage| storage.repository == repository))
 }
 
+/// The number of suspect objects, according to the orchestrator that has applied the most of the log.
 async fn count_suspects(session: &OperatorSession) -> Result<u64, CliError> {
     let roster = session.operator.roster().await?;
     let newest = roster.statuses().map(|(_, status)| status).max_by_key(|status| status.applied);

@@ -66,7 +66,7 @@ pub fn row(location: &LocationStatus, now: UnixMillis) -> Option<String> {
     })
 }
 
-/// The locks of a location, if it renews them. Without a slot, that is the primary.
+/// The state of a location's locks, or `None` if it renews none. Without a `slot`, the location is the primary.
 pub async fn status(
     session: &OperatorSession,
     repository: RepositoryId,

@@ -185,6 +185,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     .await
 }
 
+/// Runs one prune and reports it. The exit code says whether it has found damage that could not be repaired.
 async fn prune(
     session: &OperatorSession,
     before: &StoragePruning,
@@ -260,7 +261,7 @@ pub(super) fn work_between(before: &StoragePruning, after: &StoragePruning) -> P
     })
 }
 
-/// Fails if a run, which has freed so many bytes, has stopped early or keeps failing.
+/// Fails if a run has stopped early or keeps failing. The error mentions the bytes that were `freed` so far.
 pub(super) fn check_finished(after: &StoragePruning, freed: u64) -> Result<(), CliError> {
     let mut problems = Vec::new();
     for domain in &after.domains {
@@ -282,6 +283,7 @@ pub(super) fn check_finished(after: &StoragePruning, freed: u64) -> Result<(), C
     Err(if freed > 0 { error.hint(format!("It has freed {} so far.", human::bytes(freed))) } else { error })
 }
 
+/// Turns the weekly prune on or off, and with `--reindex` waits until the index is rebuilt.
 async fn schedule(
     session: &OperatorSession,
     args: &Args,

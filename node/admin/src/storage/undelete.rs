@@ -84,6 +84,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             );
             return undelete_in(&copy.storage, &credential, &args, &next, output).await;
         }
+        // After a promotion, the primary has another name than its storage, and `chosen` would not find it.
         Some((storage, primary)) if primary.storage.name != storage.name => storage,
         _ => chosen(&known, args.name.as_deref())?,
     };

@@ -233,6 +233,8 @@ impl Export {
         &self.summary
     }
 
+    /// Encodes until a slice of output is buffered, and returns it. After an error, the aborted output is returned
+    /// first, and the error with the next call.
     async fn next_slice(&mut self) -> Result<Option<Bytes>, RepoError> {
         while self.outcome.is_none() && self.archive.as_ref().is_some_and(|it| it.encoder.buffered() < SLICE_BYTES) {
             self.outcome = match self.advance().await {

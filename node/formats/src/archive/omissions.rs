@@ -12,13 +12,14 @@ use super::Summary;
 /// The name of the list of missing files in an archive that is downloaded.
 pub(super) const LIST_NAME: &str = "nuthatch-missing-files.txt";
 
-/// The errors of a backup at or below `paths`. Its manifest names some of its `total` errors; the rest may be anywhere.
+/// The errors of a backup at or below `paths`. The manifest names only some of its `total` errors. The unnamed ones may
+/// be anywhere, so all of them are counted.
 pub(super) fn backup_errors(named: &[Problem], total: u64, paths: &[&Path]) -> Problems {
     let unnamed = total.saturating_sub(named.len() as u64);
     let texts: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
-    let is_below = |it: &Path| {
+    let is_below = |file: &Path| {
         let mut paths = texts.iter().map(|text| Path::new(&**text));
-        paths.any(|path| it.starts_with(path) || is_windows(path) && starts_with_ignoring_case(it, path))
+        paths.any(|path| file.starts_with(path) || is_windows(path) && starts_with_ignoring_case(file, path))
     };
     let named: Vec<Problem> = named.iter().filter(|it| is_below(Path::new(&it.path))).cloned().collect();
     Problems { count: unnamed + named.len() as u64, named }

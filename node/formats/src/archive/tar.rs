@@ -46,6 +46,7 @@ impl Records {
         let key = key.as_ref();
         let value = value.as_ref();
         let digits = |number: usize| number.ilog10() as usize + 1;
+        // The three further bytes are the space, the equals sign and the newline.
         let rest = key.len() + value.len() + 3;
         let len = rest + digits(rest + digits(rest));
         self.0.extend_from_slice(&[format!("{len} ").as_bytes(), key, b"=", value, b"\n"].concat());
@@ -84,6 +85,7 @@ impl Records {
         }
     }
 
+    /// Adds the record of an extended attribute. A POSIX ACL gets a second record with its text form.
     fn xattr(&mut self, xattr: &Xattr) {
         let mut key = b"SCHILY.xattr.".to_vec();
         for byte in &xattr.name.0 {
@@ -235,6 +237,7 @@ pub(super) fn device_numbers(device: u64) -> (u32, u32) {
     (major as u32, minor as u32)
 }
 
+/// The number of zeros that fill `len` bytes up to a whole block.
 fn padding(len: u64) -> usize {
     (len.wrapping_neg() % BLOCK_BYTES as u64) as usize
 }

@@ -45,6 +45,7 @@ impl Entries {
         }
     }
 
+    /// Returns the next entry, and prepares a file's content for `read`. Later names of a file become hard links.
     async fn next(&mut self, chunks: &mut Chunks) -> Result<Option<ImportEntry>, RepoError> {
         self.file = None;
         self.chunk = io::Cursor::default();

@@ -142,6 +142,8 @@ impl Chunks {
     }
 }
 
+/// Reads and decrypts the table of a pack of `len` bytes. A second request is needed only if the table starts before
+/// the fetched tail. The caller sets `pack` in the rows.
 async fn read_table(storage: Storage, keys: Arc<Keys>, path: String, len: u64) -> Result<(Pack, Vec<Row>), RepoError> {
     if !((HEADER_LEN + TRAILER_LEN) as u64..=OBJECT_BYTES_MAX as u64).contains(&len) {
         return Err(damaged(&path, malformed(WHAT, "no pack has this length")));
@@ -171,6 +173,7 @@ fn decode_trailer(mut bytes: &[u8], pack_len: u64) -> Result<([u8; 32], Range<u6
     Ok((object_id, start..end))
 }
 
+/// Decodes a pack's table. It stores only ids and lengths, so the offsets are summed up, and must end at `chunks_end`.
 fn decode_table(mut bytes: &[u8], chunks_end: u64) -> Result<Vec<Row>, DecodeError> {
     let mut rows = Vec::new();
     let mut offset = HEADER_LEN as u32;

@@ -78,6 +78,8 @@ fn convert_cluster(export: &Export) -> Converted {
     Converted { host: None, layer: Layer { settings, paths: BTreeMap::new() }, findings }
 }
 
+/// Converts the policies of a host, its users and its paths to one layer. Settings that equal those of the `cluster`
+/// are left out.
 fn convert_host(export: &Export, host: &str, cluster: &Settings, mode: Sources) -> Converted {
     let machine = Target::host(host);
     let mut findings = ReviewNotes::default();
@@ -166,7 +168,8 @@ impl HostExclusions {
         Self { add, remove, in_force }
     }
 
-    /// Kopia backed up what Nuthatch excludes by default.
+    /// Removes Nuthatch's default exclusions, because Kopia backed those files up. `OWN_DATA` and the converted rules
+    /// stay.
     fn remove_defaults(&mut self) {
         for rule in Layers::default().resolve().texts("exclude") {
             if rule != OWN_DATA && !self.in_force.contains(&rule) {
@@ -176,8 +179,8 @@ impl HostExclusions {
     }
 }
 
-/// The export does not say whether a path inside another is backed up separately. It is taken to be if it has a
-/// schedule or retention of its own.
+/// Whether a path is a source of its own. The export does not say so for a path inside another, which is taken to be
+/// one if it has its own schedule or retention.
 fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut ReviewNotes) -> bool {
     let contains = |outer: &&&Target| outer.path != target.path && Path::new(&target.path).starts_with(&outer.path);
     let Some(outer) = all.iter().filter(|outer| outer.user == target.user).find(contains) else { return true };

@@ -43,6 +43,7 @@ pub(super) fn named(groups: Vec<Vec<&Target>>) -> Vec<(JobName, Vec<&Target>)> {
     jobs
 }
 
+/// Turns the last directory of a path into a job name of lower-case letters, digits and hyphens.
 fn stem(path: &str) -> String {
     let directory = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or("root").to_lowercase();
     let words = directory.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty());

@@ -41,6 +41,7 @@ pub fn convert(rules: &[String], base: Base<'_>, target: &Target, findings: &mut
     patterns
 }
 
+/// Converts one ignore rule to a pattern for `exclude`, or returns the reason why that is not possible.
 fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
     let rule = if rule.ends_with("\\ ") { rule.trim_start() } else { rule.trim() };
     let (sign, glob) = rule.strip_prefix('!').map_or(("", rule), |rest| ("!", rest));
@@ -70,6 +71,7 @@ fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
     Ok(pattern)
 }
 
+/// Escapes each brace, unless it is already escaped or is inside a character class.
 fn escape_braces(glob: &str) -> String {
     let mut escaped = String::new();
     let mut follows_backslash = false;

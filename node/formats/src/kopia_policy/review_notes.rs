@@ -44,7 +44,8 @@ impl ReviewNotes {
         }
     }
 
-    /// The JSON parser limits the depth of this recursion.
+    /// Reports a setting, or each setting nested in it, unless its value needs no attention. The JSON parser limits the
+    /// depth of this recursion.
     fn add_value(&mut self, target: &Target, setting: &str, value: &Value) {
         match value {
             // A script may hold a password, so an action's text is not repeated.

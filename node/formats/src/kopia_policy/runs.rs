@@ -48,6 +48,7 @@ impl HostPaths<'_> {
         self.combined(export, findings)
     }
 
+    /// The settings for one run that backs up all sources. Manual sources are left out unless all are manual.
     fn combined(&self, export: &Export, findings: &mut ReviewNotes) -> Settings {
         let mut settings = retention(&resolve(export, &[self.accounts, self.sources].concat()), findings);
         let mut scheduled = resolve(export, if self.sources.is_empty() { self.accounts } else { self.sources });
@@ -65,6 +66,7 @@ impl HostPaths<'_> {
         settings
     }
 
+    /// The settings with one job for each group of sources. The job main gets no sources.
     fn as_jobs(&self, export: &Export, groups: Vec<Vec<&Target>>, findings: &mut ReviewNotes) -> Settings {
         // Snapshots outside of the jobs, such as imported ones, can be of any source.
         let all = resolve(export, &[self.accounts, self.sources].concat());
@@ -103,6 +105,8 @@ fn resolve<'a>(export: &Export, targets: &[&'a Target]) -> Vec<(&'a Target, Effe
     targets.iter().map(|target| (*target, export.effective(target))).collect()
 }
 
+/// The `keep_` fields with the highest count of each rule among the targets. Reports the users and sources that had
+/// lower ones.
 pub(super) fn retention(targets: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
     let highest: [u64; 6] =
         std::array::from_fn(|rule| targets.iter().map(|(_, target)| target.keep[rule]).max().unwrap_or(u64::MAX));

@@ -85,7 +85,8 @@ fn remember(names: &mut BTreeMap<u32, Blob>, id: u32, name: &[u8]) {
     }
 }
 
-/// GNU tar and Go write `SCHILY.xattr` records. libarchive writes its own, and may repeat them in that form.
+/// Decodes the extended attributes. GNU tar and Go write `SCHILY.xattr` records. libarchive writes its own and may
+/// repeat them in that form, so its own take precedence.
 fn xattrs(records: &Records) -> io::Result<Vec<Xattr>> {
     let mut plain = Vec::new();
     let mut encoded = Vec::new();

@@ -93,6 +93,7 @@ fn time(text: &[u8]) -> Option<FileTime> {
     }
     let secs: i64 = whole.parse().ok()?;
     let nanos: u32 = format!("{fraction:0<9.9}").parse().ok()?;
+    // The fraction of a negative time counts backwards, but `nanos` always counts forwards.
     if whole.starts_with('-') && nanos > 0 {
         Some(FileTime { secs: secs.checked_sub(1)?, nanos: 1_000_000_000 - nanos })
     } else {

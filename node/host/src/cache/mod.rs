@@ -109,7 +109,7 @@ impl LazyNodes {
         Ok(Arc::new(Self { directory: directory.into(), bytes_max, cache: OnceLock::new(), thread }))
     }
 
-    /// Blocks.
+    /// Locks the cache, and opens it at the first call. `None` if it cannot be opened. Blocks.
     fn open(&self) -> Option<MutexGuard<'_, NodeCache>> {
         let cache = self.cache.get_or_init(|| {
             let opened = NodeCache::open(&self.directory, self.bytes_max);
@@ -131,7 +131,7 @@ impl PageCache {
         if let Some(directory) = &settings.directory {
             match Self::on_disk(settings, directory).await {
                 Ok(cache) => return Ok(cache),
-                // Another command of this client has it: both may run.
+                // Another command of this client holds the lock, which is normal.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => tracing::debug!(
                     directory = %directory.display(),
                     "the cache directory is in use by another process; index pages are kept in memory only"
@@ -147,6 +147,7 @@ impl PageCache {
         Ok(Self { pages, nodes: None, directory: settings.directory.clone(), _lock: None })
     }
 
+    /// Locks the directory and opens the cache in it. With `disk_bytes` of 0, only tree nodes are kept on disk.
     async fn on_disk(settings: &CacheSettings, directory: &PathBuf) -> io::Result<Self> {
         private_dir(directory)?;
         let lock = lock_file(&directory.join("lock"))?;
@@ -190,7 +191,7 @@ impl PageCache {
 fn memory(settings: &CacheSettings) -> foyer::HybridCacheBuilderPhaseMemory<PageKey, Bytes, foyer::DefaultHasher> {
     HybridCacheBuilder::new()
         .with_name("nuthatch-pages")
-        // On eviction, pages that are hot to the end would never reach the disk.
+        // If pages were written on eviction, those that stay in use until the end would never reach the disk.
         .with_policy(HybridCachePolicy::WriteOnInsertion)
         .memory(settings.memory_bytes)
         .with_shards((settings.memory_bytes / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX))

@@ -67,11 +67,12 @@ impl NodeCache {
             return Some(node);
         }
         let node = self.older.get(key(id))?;
-        // The older generation still has it.
+        // Move the node to the newer generation. If that fails, it is still returned.
         let _ = self.insert(id, &node);
         Some(node)
     }
 
+    /// Adds a node to the newer generation. If that is full, the older one is emptied first and takes its place.
     pub fn insert(&mut self, id: &[u8; 32], node: &[u8]) -> io::Result<()> {
         if self.newer.get(key(id)).is_some_and(|cached| cached == node) {
             return Ok(());
@@ -119,6 +120,7 @@ impl Generation {
         generation.table.written = HEADER_BYTES + (rows.len() * ROW_BYTES) as u64;
         generation.number = u64::from_le_bytes(*number);
         let rows = rows.iter().map(|row| u128::from_le_bytes(*row));
+        // From its lowest bits up, a row holds the key, the offset and the length.
         generation.locations = rows.map(|row| (row as u64, ((row >> 64) as u32, (row >> 96) as u32))).collect();
         Ok(generation)
     }

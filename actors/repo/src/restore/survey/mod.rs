@@ -4,6 +4,8 @@
 //!
 //! Invariant: no symbolic link is followed. A directory is opened before its entries are inspected or created; if that
 //! fails, its subtree is skipped.
+//!
+//! A wave is a batch of files, or a part of one file, that fits in memory at once.
 
 mod continuation;
 mod directories;
@@ -181,6 +183,8 @@ impl Survey {
         self.dry_run.is_some()
     }
 
+    /// Finds out whether `path`, in the directory that was entered last, is free, taken or blocked. `first` is given if
+    /// the entry is the first name of a file with hard links.
     fn inspect(&mut self, path: &Path, first: Option<&First>) -> io::Result<Inspection> {
         let destination =
             |directory: &Arc<dyn Directory>| Destination { directory: directory.clone(), path: path.into() };
@@ -237,6 +241,7 @@ impl Survey {
         None
     }
 
+    /// Records that the existing entry at `path` stays as it is, and counts `len` bytes as done.
     fn keep(&mut self, path: &Path, len: u64) {
         self.outcome.kept += 1;
         if self.outcome.kept_paths.len() < limits::PROBLEMS_NAMED_MAX {
@@ -246,7 +251,8 @@ impl Survey {
         self.progress.bytes.add(len);
     }
 
-    /// Makes a link, pipe, socket or device.
+    /// Creates a symbolic link, pipe, socket or device. An existing entry stays if the overwrite policy keeps it, and
+    /// only gets its attributes if it is already the same.
     fn create_special(
         &mut self,
         path: &Path,
@@ -273,6 +279,7 @@ impl Survey {
             }
         };
 
+        // A dry run counts the entry here, and a real run once it has created it.
         self.outcome.others += u64::from(self.dry_run.is_some());
         let action = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
         let Some(destination) = destination.filter(|_| !self.report_if_dry_run(action, path)) else { return Ok(()) };
@@ -328,6 +335,7 @@ impl Survey {
     }
 }
 
+/// Whether the existing entry is the wanted symbolic link, device, pipe or socket, so that it need not be replaced.
 fn is_same(destination: &Destination, found: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
     Ok(match (what, found.kind) {
         (What::Symlink { target }, Kind::Symlink) => {

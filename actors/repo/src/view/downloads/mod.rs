@@ -162,8 +162,9 @@ impl Downloads {
         let decrypted = self.context.run(move || decryptor.open_all(encrypted.collect())).await?;
         let mut intact: BTreeMap<_, _> = decrypted.into_iter().filter(|(_, plain)| plain.is_ok()).collect();
 
-        let others: Vec<ChunkRef> = chunks.iter().filter(|chunk| !intact.contains_key(&chunk.id)).copied().collect();
-        let mut fetched = self.fetcher.fetch(&others).await?;
+        let undelivered: Vec<ChunkRef> =
+            chunks.iter().filter(|chunk| !intact.contains_key(&chunk.id)).copied().collect();
+        let mut fetched = self.fetcher.fetch(&undelivered).await?;
         fetched.chunks.append(&mut intact);
         fetched.bytes_fetched += self.unreported_bytes.swap(0, Relaxed);
         Ok(fetched)

@@ -57,6 +57,7 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// Starts each request once the window has a free slot and there is memory (credit) for its response.
     pub async fn run(self) {
         let Self { context, mut window, credit, mut plans, unreported_bytes } = self;
         let mut waiting = VecDeque::<Queued>::new();
@@ -85,7 +86,8 @@ impl Queue {
 }
 
 impl Queued {
-    /// Whether a batch still waits for it, and most of it could be kept until then.
+    /// Whether the request should still be sent: a batch waits for it, and most of its bytes do not go to a spool that
+    /// is overflowing.
     fn is_useful(&self) -> bool {
         let is_awaited = !self.to_memory.is_closed() || !self.to_spool.is_closed();
         let spooled_bytes: u64 = self.request.spooled.iter().map(|range| range.end - range.start).sum();
@@ -93,7 +95,8 @@ impl Queued {
         is_awaited && !would_be_dropped
     }
 
-    /// Returns the length of the response, if there is one.
+    /// Sends the request, and delivers the response to memory and to the spool. Returns its length, or `None` if it
+    /// failed.
     async fn download(self, context: &Context, credit: OwnedSemaphorePermit, counter: &AtomicU64) -> Option<u64> {
         let Request { pack, range, spooled } = self.request;
         let bytes = match context.objects.get(&context.keys.pack(pack), Some(range.clone())).await {

@@ -58,10 +58,10 @@ struct Use<'a> {
 pub fn schedule(batches: &[usize], homes: &[Option<Home>]) -> (Vec<Request>, Vec<Option<Route>>) {
     let located = homes.iter().enumerate().filter_map(|(position, home)| Some((position, home.as_ref()?)));
     let mut uses: Vec<_> = located.map(|(position, home)| Use { position, batch: batches[position], home }).collect();
-    uses.sort_unstable_by_key(|it| (it.home.pack.name, it.home.offset));
+    uses.sort_unstable_by_key(|chunk| (chunk.home.pack.name, chunk.home.offset));
     let limits = RangeLimits { gap: GAP_BYTES_MAX, len: RANGE_BYTES_MAX as u32, plain_len: u64::MAX };
-    let mut groups = join_ranges(uses, limits, |it| (it.home.pack.name, it.home.offset, it.home.len, 0));
-    groups.sort_by_cached_key(|group| group.iter().map(|it| it.position).min());
+    let mut groups = join_ranges(uses, limits, |chunk| (chunk.home.pack.name, chunk.home.offset, chunk.home.len, 0));
+    groups.sort_by_cached_key(|group| group.iter().map(|chunk| chunk.position).min());
 
     // The bytes that have been requested once a batch has all of its chunks, for the batches that add to them.
     let mut requested_by_batch = BTreeMap::new();
@@ -69,10 +69,10 @@ pub fn schedule(batches: &[usize], homes: &[Option<Home>]) -> (Vec<Request>, Vec
     let mut total = 0;
     for group in &groups {
         let first = group[0].home;
-        let end = group.iter().map(|it| it.home.range().end).fold(0, u64::max);
+        let end = group.iter().map(|chunk| chunk.home.range().end).fold(0, u64::max);
         let request = Request { pack: first.pack.name, range: first.range().start..end, spooled: Vec::new() };
         total += request.len() as u64;
-        requested_by_batch.insert(group.iter().map(|it| it.batch).fold(usize::MAX, usize::min), total);
+        requested_by_batch.insert(group.iter().map(|chunk| chunk.batch).fold(usize::MAX, usize::min), total);
         requests.push(request);
     }
 

@@ -1,4 +1,6 @@
 //! The `cluster rebuild` command, and the steps that `setup` shares with it.
+//!
+//! The remains are the state that is read from the storage: the newest ledger backup and the snapshots made after it.
 
 mod advice;
 mod other_locations;
@@ -154,6 +156,8 @@ pub(super) async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     done
 }
 
+/// Checks that the cluster is lost, and reads its remains from the storage. It then rehearses, previews or carries out
+/// the rebuild.
 async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, CliError> {
     let env = real.env();
     let home = Home::of(real.env());

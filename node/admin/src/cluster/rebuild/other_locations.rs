@@ -47,7 +47,8 @@ fn describe(other: &OtherLocation) -> String {
     format!("{role} {:?} has {snapshots} that the given location lacks", other.location.storage.name)
 }
 
-/// The copies that could not be compared and may be newer. None is newer than a primary.
+/// The copies that could not be compared and may be newer. A rebuild from the primary has none, because no copy is
+/// newer than its primary.
 pub(super) fn unreachable(remains: &Remains) -> impl Iterator<Item = &OtherLocation> {
     let is_from_copy = remains.promoted.is_some();
     remains.others.iter().filter(move |other| is_from_copy && !other.was_primary && other.unreachable.is_some())

@@ -33,7 +33,8 @@ pub(super) fn explain_outages(issues: &mut ClusterIssues, storages: &[Storage], 
     }
 }
 
-/// Whether a storage's objects are missing, and no disk is mounted in their place. Such a disk has lost them instead.
+/// Whether a storage's objects are missing and no disk is mounted there. If one is mounted, the objects are lost
+/// instead.
 fn looks_unmounted(directory: &Path) -> bool {
     let is_missing = matches!(directory.join("buckets").try_exists(), Ok(false));
     is_missing && !directory.ancestors().find(|path| path.exists()).is_some_and(is_mount_point)

@@ -150,6 +150,7 @@ pub fn maintenance_advice(survey: &Survey, storages: &[Storage]) -> String {
     format!("Any one orchestrator can be stopped without losing the quorum, but {remaining}.")
 }
 
+/// Surveys the cluster, and adds the health of the clients and the state of pruning if there is a quorum.
 async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
     session.operator.try_for(RETRY_BUDGET);
     let (mut survey, mut storages) = check_cluster(session).await?;

@@ -70,6 +70,8 @@ pub(super) fn headline(name: &str, verdict: Verdict, coverage: Option<Coverage>)
     }
 }
 
+/// Lists the problems, warnings and notes. Unless `verbose` is set, it omits the problems that only follow from another
+/// one.
 pub(super) fn issues(
     cluster_issues: &ClusterIssues,
     of_clients: &[Issue],

@@ -265,6 +265,7 @@ impl NewCopy {
             return Err(CliError::invalid(format!("{:?} already uses this location", other.storage.name))
                 .hint("A copy needs another bucket, at best at another provider."));
         }
+        // An adopted copy at the same address keeps its CA, unless a new one is given.
         if let Some(earlier) = earlier.as_ref().filter(|it| it.storage.endpoint == copy.endpoint)
             && copy.ca_certificates.is_empty()
         {
@@ -313,6 +314,7 @@ impl NewCopy {
         Ok((storage, None))
     }
 
+    /// Tests a location with its credential, adds it to the cluster as a copy of `storage`, and prints its risks.
     pub(super) async fn test_and_submit(
         &self,
         session: &OperatorSession,
@@ -331,7 +333,8 @@ impl NewCopy {
         if let Some(broken) = findings.iter().find(|it| it.check == "read_after_write" && it.verdict == Verdict::Bad) {
             return Err(CliError::denied(format!("{} {} Nothing was added.", broken.found, broken.follows)));
         }
-        // A sheet whose locations are unknown gets those of today recorded, which must not include this one.
+        // If the locations on the printed sheet are unknown, this call records the current ones. It must come before
+        // the copy is added, which that sheet does not show.
         Sheet::is_missing(session).await?;
         let location = session.operator.add_copy(copy, &credential, self.settings.apply(settings)).await?;
         let mut risks: Vec<String> = dangers(&findings).collect();

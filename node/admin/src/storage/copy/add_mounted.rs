@@ -62,6 +62,7 @@ impl NewCopy {
             }
         };
         service.confirm(output).await;
+        // A storage that systemd does not run ends with this command, which must therefore wait for the first round.
         if !service.is_child() {
             return Ok(added);
         }
@@ -87,7 +88,7 @@ impl NewCopy {
     }
 }
 
-/// An adopted copy keeps its settings if it stays of the same kind.
+/// The settings of a copy on this disk or remote. An adopted copy keeps its own if it stays of the same kind.
 fn settings_for(disk: &Disk, earlier: Option<Location>) -> Result<LocationSettings, CliError> {
     let earlier = earlier.map(|earlier| earlier.settings);
     if let Some(remote) = &disk.remote {

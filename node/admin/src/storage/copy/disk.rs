@@ -45,6 +45,7 @@ impl Disk {
         if !path.is_dir() || path.to_str().is_none() {
             return Err(CliError::invalid(format!("{shown} is not a directory with a name in UTF-8")));
         }
+        // The mount point is the highest ancestor on the same device.
         let mount_point = path.ancestors().take_while(|above| device(above) == device(&path)).last().unwrap_or(&path);
         if !options.any_dir && (mount_point != path || path.parent().is_none()) {
             return Err(CliError::invalid(format!("no disk is mounted at {shown}"))

@@ -52,7 +52,7 @@ pub(super) fn check(directory: &Path, copy: &Location, known: &[Storage]) -> Res
     })
 }
 
-/// The same for a copy on a remote, which is mounted.
+/// Fails if the mounted `directory` of a remote has been emptied, or holds another copy than this one.
 pub(super) fn check_remote(directory: &Path, copy: &Location, address: &str) -> Result<(), CliError> {
     let name = &copy.storage.name;
     let ca_file = Access::of(directory).ca_file();

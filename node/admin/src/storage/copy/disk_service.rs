@@ -99,6 +99,7 @@ impl DiskService {
         }
         create_directory(disk)?;
         earlier.enable(disk).await?;
+        // Without its disk id, the storage accepts another disk. `roll_back` restores the id.
         let id = earlier.data_dir.join(DISK_ID);
         match fs::rename(&id, earlier.data_dir.join(FORMER_DISK_ID)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CliError::file("rename", &id, &error)),
@@ -312,6 +313,7 @@ impl DiskService {
         }
     }
 
+    /// Stops the storage, and removes its units and configuration, but not its login. Failures are only printed.
     async fn remove_service(mut self, output: Output) {
         self.stop().await;
         // The data directory remembers the disk, and would make the next copy on this port refuse another.
@@ -373,7 +375,9 @@ fn choose_port(disk: &Disk, host: &str, configs: &Path, used: &[String]) -> Resu
     };
     let usable = |port: u16| match DiskService::load(config_path(configs, port)) {
         _ if used.contains(&endpoint(host, port)) => None,
-        Ok(left) => (left.role.dir == disk.directory && !used.contains(&left.endpoint())).then(|| (ip, port).into()),
+        Ok(existing) => {
+            (existing.role.dir == disk.directory && !used.contains(&existing.endpoint())).then(|| (ip, port).into())
+        }
         Err(_) => node_host::sockets::tcp_listener((ip, port).into()).and_then(|listener| listener.local_addr()).ok(),
     };
     let chosen = match disk.options.port {

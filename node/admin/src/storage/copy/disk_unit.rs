@@ -45,7 +45,8 @@ impl Units {
 
     pub async fn stop(&self) -> Result<(), CliError> {
         self.systemctl(&["stop"]).await?;
-        // A unit that has refused another disk may have used up its starts. The command fails if it has not.
+        // A unit that has refused another disk may have reached systemd's start limit. This resets the limit, and may
+        // fail harmlessly if there is nothing to reset.
         let _ = self.systemctl(&["reset-failed"]).await;
         Ok(())
     }
@@ -75,7 +76,7 @@ impl Units {
         }
         text += &format!("[Service]\nUser={uid}\nGroup={gid}\nBindPaths=\"{path}\"\n");
         if self.mount.is_some() {
-            // With this pause it never uses up its starts, so it outlasts any outage of the remote.
+            // With this pause the unit never reaches systemd's start limit, so it outlasts any outage of the remote.
             text += "RestartSec=1min\n";
         }
         text + &format!("\n[Install]\nWantedBy={}\n", mount.as_deref().unwrap_or("multi-user.target"))

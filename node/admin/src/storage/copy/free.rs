@@ -1,4 +1,7 @@
 //! `storage copy free`, which brings a full copy back to what the primary keeps.
+//!
+//! A round sends the copy what it lacks, and a sweep deletes pruned data from it. A waiver lets a sweep do that before
+//! the copy's delay has passed.
 
 use std::path::PathBuf;
 
@@ -183,7 +186,8 @@ struct Freeing<'a> {
 }
 
 impl Freeing<'_> {
-    /// Returns the state of the complete copy, or None if it is still full.
+    /// Empties the trash and sweeps, first with the copy's delay and then, if necessary and allowed, without it.
+    /// Returns the state of the complete copy, or `None` if it is still full.
     async fn take_steps(&mut self, may_waive_delay: bool) -> Result<Option<LocationState>, CliError> {
         if let Some(trash) = self.trash {
             self.freed += trash.empty().await?;
@@ -203,7 +207,8 @@ impl Freeing<'_> {
         Ok(state)
     }
 
-    /// Sweeps and empties the trash in turn. Each round brings repacked data, after which more old packs can go.
+    /// Sweeps and empties the trash in turn, because each round brings repacked data, after which more old packs can
+    /// go. Returns the state of the complete copy, or `None` if it stays full.
     async fn sweep_until_complete(&mut self, delay: Delay) -> Result<Option<LocationState>, CliError> {
         for _ in 0..RUNS_MAX {
             if delay == Delay::Waived {

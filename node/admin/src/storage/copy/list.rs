@@ -158,7 +158,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let now = session.env().clock.now();
         let sheet = if args.sheet { Some(Sheet::of(session).await?.text()) } else { None };
         let done = save_or_confirm(session, args.page.as_deref(), args.confirm.as_deref()).await?;
-        let instead = sheet.clone().or(done);
+        let sheet_output = sheet.clone().or(done);
         let sheet_missing = Sheet::is_missing(session).await?;
         let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet, sheet_missing };
         let mut sections = Vec::new();
@@ -173,7 +173,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                 command!("nuthatch storage copy add --help").as_written()
             ));
         }
-        output.result(report, || instead.unwrap_or_else(|| sections.join("\n\n")));
+        output.result(report, || sheet_output.unwrap_or_else(|| sections.join("\n\n")));
         Ok(())
     })
     .await
@@ -278,7 +278,8 @@ pub(super) fn omission_text(state: &LocationState) -> String {
     }
 }
 
-/// The leader tests only the storage's own interface, and cannot see the login of the remote behind it.
+/// The protection of a location against deletion. A remote has none, whatever the leader reports: the leader tests only
+/// the storage's own interface, and cannot see the login of the remote behind it.
 fn protection(state: &LocationState, settings: &LocationSettings) -> Option<DeleteProtection> {
     if settings.remote().is_some() {
         Some(DeleteProtection::Immediate(REMOTE_DELETION.into()))

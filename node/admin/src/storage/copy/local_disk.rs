@@ -33,7 +33,7 @@ impl LocalDisk {
         self.location.settings.has_write_cache()
     }
 
-    /// The line that releases a disk after a round. Any other copy gets none.
+    /// The line that tells the user to unmount a disk after a round. `None` for other copies, and with a write cache.
     pub fn parting_line(&self) -> Option<&'static str> {
         (self.location.settings.is_disk() && !self.has_write_cache()).then_some("You can unmount the disk.")
     }
@@ -48,12 +48,13 @@ impl LocalDisk {
 
 #[cfg(target_os = "linux")]
 impl LocalDisk {
-    /// Mounts a remote. Fails if another disk, or none, is in place of a copy's. `home` is the operator's directory.
+    /// Finds this machine's service for a location, and mounts its remote if it has one. Fails if a copy's disk is not
+    /// mounted, or another one is. `home` is the operator's directory.
     pub async fn find(session: &OperatorSession, home: &Path, location: &Location) -> Result<Self, CliError> {
         let mut disk = Self { service: DiskService::find(home, location), location: location.clone() };
         let Some(service) = &mut disk.service else { return Ok(disk) };
         if let Some(address) = service.remote().map(|remote| remote.address.to_string()) {
-            // A running storage has checked its directory, and a look at a hung mount would block.
+            // A running storage has checked its directory, and accessing a hung mount would block.
             if !service.is_listening() {
                 let mounted = service.mount_remote().await;
                 if let Err(error) =
@@ -95,7 +96,7 @@ impl LocalDisk {
         Some(disk_identity::adopt_command(name, service.directory().parent()?))
     }
 
-    /// Does some work while its storage runs.
+    /// Runs `work` while the disk's storage is running. An outage of the remote ends the work with its cause.
     pub async fn serve<T>(
         &mut self,
         session: &OperatorSession,
@@ -119,7 +120,8 @@ impl LocalDisk {
         }
     }
 
-    /// A mount reports every trouble of its remote as an I/O error, so a login of our own finds the cause.
+    /// Replaces an error with its cause on the remote, or adds advice. A mount reports every problem of its remote as
+    /// an I/O error, so this logs in directly to find the cause.
     async fn explain(&self, error: CliError) -> CliError {
         let Some(service) = &self.service else { return error };
         let Some(remote) = service.remote() else { return error };

@@ -1,4 +1,7 @@
 //! `nuthatch storage copy`: further locations of a storage, which the leader keeps complete.
+//!
+//! In a round, the leader sends a copy the objects that it lacks. A sweep checks the copy's snapshots, and deletes
+//! pruned data whose delay has passed.
 
 mod add;
 #[cfg(target_os = "linux")]
@@ -79,7 +82,7 @@ pub(super) fn among(storages: &[Storage], name: &str) -> Option<(Storage, Locati
     })
 }
 
-/// The same among the cluster's storages.
+/// Fetches the cluster's storages, and returns the copy or the primary with this name, with its storage.
 async fn named(session: &OperatorSession, name: &str) -> Result<(Storage, Location), CliError> {
     among(&storages(session).await?, name).ok_or_else(|| unknown(name))
 }

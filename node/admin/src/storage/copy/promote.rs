@@ -202,6 +202,7 @@ fn check(storage: &Storage, copy: &Location, will_be_complete: bool) -> Result<(
         .hint("To promote it all the same, add --force."))
 }
 
+/// The snapshots in this storage that the copy with this state cannot restore.
 async fn not_copied(
     session: &OperatorSession,
     storage: &Storage,

@@ -88,7 +88,7 @@ async fn adopt(
     Ok(())
 }
 
-/// Each disk has a CA of its own, which the storage's record lists.
+/// Whether the disk at `mount_point` is this copy. Each disk has a CA of its own, which the storage's record lists.
 fn holds(mount_point: &Path, copy: &Location) -> bool {
     let ca_file = Access::of(&mount_point.join(SUBDIRECTORY)).ca_file();
     read_ca_certificates(&ca_file).is_ok_and(|found| found == copy.storage.ca_certificates)

@@ -53,7 +53,7 @@ impl NewRemote {
             let home = home.canonicalize().map_err(|error| CliError::file("find", home, &error))?;
             (home.join("remotes"), home.join("mounts"))
         } else {
-            // Created along with the private directory below it, it would be closed to the storage.
+            // If it were created along with the private directory below it, the storage could not enter it.
             fs::create_dir_all(SYSTEM_CONFIGS)
                 .map_err(|error| CliError::file("create", SYSTEM_CONFIGS.as_ref(), &error))?;
             (Path::new(SYSTEM_CONFIGS).join("remotes"), PathBuf::from(SYSTEM_MOUNTS))
@@ -66,7 +66,7 @@ impl NewRemote {
         }
         let remote = Box::pin(Login::set_up(&address, &logins, &login, output)).await?;
 
-        // Its mount would end under this command, and may have the old login.
+        // Stop the earlier service first. Its mount may use the old login, and would end while this command needs it.
         if let Some(earlier) = earlier {
             earlier.require_stopped().await?;
         }
@@ -98,7 +98,7 @@ pub(super) fn forget_login(remote: &Remote, configs: &Path, output: Output) {
     }
 }
 
-/// Whether a configuration in `configs` names this login. It may, if they cannot be listed.
+/// Whether a configuration in `configs` names this login. If they cannot be listed, it is assumed to be in use.
 fn is_login_used(login_dir: &Path, configs: &Path) -> bool {
     let Ok(entries) = fs::read_dir(configs) else { return true };
     let files =

@@ -1,4 +1,6 @@
 //! `storage copy run`, which asks the leader for a round and follows its progress.
+//!
+//! In a round, the leader sends a copy the objects that it lacks, and returns those that the primary lacks.
 
 use std::time::Duration;
 

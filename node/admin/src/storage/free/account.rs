@@ -28,6 +28,8 @@ pub struct Account {
 }
 
 impl Account {
+    /// Divides the used space into shares. The overhead is the unexplained rest of the stored bytes, and `other` is the
+    /// unexplained rest of the disk.
     pub fn new(measured: &StoragePruning, trash: &Contents, state: Option<&StorageHealth>) -> Self {
         let stored = total(measured, |usage| usage.stored);
         let disk = state.and_then(|state| state.space).filter(|space| !space.is_stated);

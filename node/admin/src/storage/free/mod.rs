@@ -102,6 +102,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     OperatorSession::with(&args.home, async |session| Box::pin(free(session, &args, output)).await).await
 }
 
+/// Measures the storage, plans the steps, takes them with `--yes`, and reports what uses the space afterwards.
 async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<Exit, CliError> {
     let storage = choose(&storage::storages(session).await?, args.name.as_deref())?;
     let trash = Trash::find(&storage.primary(), args.config.as_deref(), &args.home.path()?)?;
@@ -210,7 +211,8 @@ pub(super) async fn measure_safely(
     Ok(measured)
 }
 
-/// The trash is the only way to undo a wrongful deletion, so it must stay while an orchestrator reports one.
+/// Fails while an orchestrator reports a wrongful deletion, which only the trash can undo. With `stops_at_damage`, it
+/// also fails if any object is suspect.
 async fn check_trash_is_unneeded(session: &OperatorSession, stops_at_damage: bool) -> Result<(), CliError> {
     let roster = session.operator.roster().await?;
     let mut issues = roster.statuses().flat_map(|(_, status)| status.health_issues());
