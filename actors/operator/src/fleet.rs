@@ -37,8 +37,8 @@ impl Operator {
         self.give(self.new_order(Selector::Client(client), Task::Diagnose, waits).with_run(run)).await
     }
 
-    /// A client's recent backups, newest first, and whether the cluster keeps failures. One that has an older
-    /// orchestrator knows only the snapshots.
+    /// Returns a client's recent backups, newest first, and whether the list includes failed ones. A cluster with an
+    /// older orchestrator keeps no history of runs, so the list is then made from the snapshots.
     pub async fn runs(&self, client: ClientId) -> Result<(Vec<wire::ListedRun>, bool), Failure> {
         match self.link.call(wire::ListRuns { client }).await {
             Ok(history) => Ok((history.runs, true)),
@@ -140,13 +140,15 @@ impl Operator {
         Ok(join_all(nodes).await)
     }
 
-    /// Everyone who is enrolled; `connected` to any orchestrator that answers, and not only to the one in use.
+    /// Lists all enrolled clients. A client counts as `connected` if it is connected to any orchestrator that answers.
     pub async fn clients_anywhere(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
         let mut all = self.clients().await?;
-        let asked = self.link.report().connected.map(|node| node.key);
-        let others = self.located(&self.keyset_record().await?).await?;
-        let probes =
-            others.iter().filter(|node| Some(node.key) != asked).map(|node| self.connected_to(node, all.len()));
+        let already_asked = self.link.report().connected.map(|node| node.key);
+        let orchestrators = self.located(&self.keyset_record().await?).await?;
+        let probes = orchestrators
+            .iter()
+            .filter(|node| Some(node.key) != already_asked)
+            .map(|node| self.connected_to(node, all.len()));
         let connected: BTreeSet<ClientId> = join_all(probes).await.into_iter().flatten().collect();
         for client in all.iter_mut() {
             client.connected |= connected.contains(&client.enrollment.client);
@@ -192,7 +194,7 @@ impl Operator {
         connected
     }
 
-    /// Those who have a role, also if it has expired.
+    /// Lists the people who have a role, including an expired one.
     pub async fn people(&self) -> Result<Vec<Person>, Failure> {
         let records = self.verified(self.records(Vec::new()).await?).await?;
         let people = records.winners().filter_map(|record| match record.payload() {

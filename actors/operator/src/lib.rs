@@ -91,7 +91,7 @@ impl Operator {
         self.link.call(call).await
     }
 
-    /// Everyone who is enrolled.
+    /// Lists all enrolled clients.
     pub async fn clients(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
         let page =
             |last: Option<&wire::ClientStatus>| wire::ListClients { after: last.map(|last| last.enrollment.client) };
@@ -107,12 +107,12 @@ impl Operator {
         self.link.list(page).await
     }
 
-    /// The clients of which a snapshot cannot be restored whole.
+    /// Lists the clients that have a snapshot which cannot be restored completely.
     pub async fn clients_missing_data(&self) -> Result<Vec<ClientAttest>, Failure> {
         actors_net::listings::attests(&self.link, true).await
     }
 
-    /// Every token that was made, and what became of it.
+    /// Lists all tokens, with their redemptions and revocations.
     pub async fn tokens(&self) -> Result<Vec<wire::TokenStatus>, Failure> {
         let page = |last: Option<&wire::TokenStatus>| wire::ListTokens { after: last.map(|last| last.token) };
         self.link.list(page).await

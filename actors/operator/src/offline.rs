@@ -81,7 +81,8 @@ impl Operator {
         }
     }
 
-    /// Asks the connected orchestrator first, so that a dial that is merely slow causes no further dials.
+    /// Whether a majority of the roster reports that `node` is offline. It asks the connected orchestrator first, so
+    /// that a dial that is merely slow causes no further dials.
     async fn is_confirmed_offline(&self, node: NodeId) -> bool {
         let Some(connected) = self.link.peer().filter(|peer| NodeId::of_key(peer.key()) != node) else { return false };
         if !reports_offline(&connected, node).await {
@@ -94,6 +95,7 @@ impl Operator {
                 reports.push(self.confirms_offline(other, node));
             }
         }
+        // The connected orchestrator has already confirmed it.
         let mut confirmations = 1;
         while let Some(confirms) = reports.next().await {
             confirmations += usize::from(confirms);
@@ -116,7 +118,8 @@ async fn reports_offline(witness: &Peer, node: NodeId) -> bool {
     witness.call(wire::Status {}, DIAL_TIMEOUT).await.is_ok_and(|status| is_offline_in(&status, node))
 }
 
-/// An orchestrator that is cut off itself, or has just started, knows nothing about the others.
+/// Whether a status shows `node` as offline. It counts only if its sender reaches a majority, because an orchestrator
+/// that is cut off, or has just started, knows nothing about the others.
 fn is_offline_in(status: &NodeStatus, node: NodeId) -> bool {
     let reaches_majority = 2 * status.peers.iter().filter(|peer| peer.alive).count() > status.peers.len();
     reaches_majority && status.peers.iter().any(|peer| peer.node == node && !peer.alive)

@@ -1,5 +1,7 @@
 //! Reads and changes the policies.
 //!
+//! The index is the numbered, signed record that maps each selector to the hash of its policy.
+//!
 //! Invariant: a change builds on the newest admin-signed index found on a majority. Its policies are stored on a
 //! majority before the index is proposed. Without a quorum, nothing is signed. The result has the preview of exactly
 //! the change that was signed, also if another admin's change came first.
@@ -79,7 +81,8 @@ impl Operator {
         Ok(all)
     }
 
-    /// Changes the policies. `Unavailable` says that no majority answers, and that nothing was changed.
+    /// Changes the policies, and starts again if another admin's change comes first. Fails with `Unavailable`, having
+    /// changed nothing, if the cluster has no quorum.
     pub async fn amend(
         &self,
         message: &str,
@@ -113,7 +116,8 @@ impl Operator {
         self.link.require_cluster_version(&*self.env.clock, cluster_version::JOBS, "a policy with jobs").await
     }
 
-    /// None if another change has come first.
+    /// Makes one attempt to apply a revision: stores the changed policies on a majority, and then proposes the next
+    /// index. Returns `None` if another admin's change has come first.
     async fn amend_once(
         &self,
         message: &str,
@@ -123,22 +127,22 @@ impl Operator {
         let base = self.policy_base().await?;
         let roster = self.roster().await?;
         let mut records = self.trust().records();
-        let shown = base.index.map(|signed| Record::open(signed, &self.cluster)).transpose()?;
+        let base_index = base.index.map(|signed| Record::open(signed, &self.cluster)).transpose()?;
         records.insert_all(
             self.known_to_most(&roster, vec![Subject::Policies])
                 .await?
                 .into_iter()
-                .chain(shown)
+                .chain(base_index)
                 .chain([roster.record.clone()]),
         );
-        let last = records.policy_index()?.cloned().unwrap_or_default();
-        if !last.policies.is_empty() {
-            records.insert_all(self.records(subjects(&last)).await?);
+        let current_index = records.policy_index()?.cloned().unwrap_or_default();
+        if !current_index.policies.is_empty() {
+            records.insert_all(self.records(subjects(&current_index)).await?);
         }
-        if all_of(&last, &records).is_err() {
-            records.insert_all(self.known_to_most(&roster, subjects(&last)).await?);
+        if all_of(&current_index, &records).is_err() {
+            records.insert_all(self.known_to_most(&roster, subjects(&current_index)).await?);
         }
-        let (before, mut after) = match (revision, all_of(&last, &records)) {
+        let (before, mut after) = match (revision, all_of(&current_index, &records)) {
             (Revision::All(all), before) => (before.ok(), all.clone()),
             (Revision::Derived(change), before) => {
                 let before = before?;
@@ -151,24 +155,28 @@ impl Operator {
         let before = before.unwrap_or_default();
         let preview = Preview::new(&before, &after, fleet);
         if is_unchanged {
-            return Ok(Some(Amended { number: last.number, before, after, preview }));
+            return Ok(Some(Amended { number: current_index.number, before, after, preview }));
         }
 
         self.require_jobs_for(&before, &after).await?;
 
         let keyset = roster.record.version().keyset;
-        let mut index = PolicyIndex { number: last.number.saturating_add(1), message: message.into(), ..last.clone() };
-        let mut fresh = Vec::new();
+        let mut index = PolicyIndex {
+            number: current_index.number.saturating_add(1),
+            message: message.into(),
+            ..current_index.clone()
+        };
+        let mut changed_policies = Vec::new();
         index.policies.retain(|selector, _| after.contains_key(selector));
         for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
             control::policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
             let policy = Policy { salt: self.env.rng.array(), layer: layer.clone(), more: Default::default() };
             check_len(&policy, "a policy is too large: split it across several tags")?;
             index.policies.insert(selector.clone(), policy.hash());
-            fresh.push(self.sign(Version::first(keyset), Payload::Policy(policy)));
+            changed_policies.push(self.sign(Version::first(keyset), Payload::Policy(policy)));
         }
         check_len(&index, "there are too many policies: use tags instead of a policy for each machine")?;
-        for batch in batches(fresh.into_iter()) {
+        for batch in batches(changed_policies.into_iter()) {
             self.submit_to_most(&roster, batch).await?;
         }
         let version =
@@ -183,7 +191,7 @@ impl Operator {
         }
     }
 
-    /// Those of these records that the newest keyset admits.
+    /// Builds a record set from these records and the newest keyset, which drops those whose author is not authorized.
     pub(super) async fn verified(&self, found: Vec<Record>) -> Result<RecordSet, Failure> {
         let keyset = self.keyset_record().await?;
         let mut records = self.trust().records();
@@ -196,6 +204,7 @@ fn subjects(index: &PolicyIndex) -> Vec<Subject> {
     index.policies.values().map(|hash| Subject::Policy(*hash)).collect()
 }
 
+/// Looks up every policy that an index names. Fails if one is missing from `records`.
 pub(super) fn all_of(index: &PolicyIndex, records: &RecordSet) -> Result<Policies, Failure> {
     index.policies.iter().map(|(selector, hash)| Ok((selector.clone(), records.policy(hash)?.1.clone()))).collect()
 }

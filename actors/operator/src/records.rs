@@ -48,8 +48,8 @@ pub(super) fn next_version(present: Version, keyset: u64) -> Result<Version, Fai
 }
 
 impl Operator {
-    /// The winning records about these subjects; of all if there are none. Each is
-    /// checked to be signed for this cluster.
+    /// Fetches the winning record of each subject, or the general listing if `subjects` is empty. Signatures are
+    /// checked, but not whether their authors are authorized.
     pub async fn records(&self, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
         self.list_records(None, wire::GetRecords::about(subjects)).await
     }
@@ -96,6 +96,8 @@ impl Operator {
         }
     }
 
+    /// Fetches and checks the newest keyset's record. It retries for `LAG_TIMEOUT` while the orchestrator has none, or
+    /// only one that fails the check.
     pub(super) async fn keyset_record(&self) -> Result<Record, Failure> {
         let give_up = self.env.clock.monotonic() + LAG_TIMEOUT;
         loop {
@@ -111,8 +113,8 @@ impl Operator {
         }
     }
 
-    /// The root signs its next keyset on top of this one: it must be the root's own, and
-    /// no older than any that was seen.
+    /// Accepts a keyset only if the root key signed it and it is no older than any seen before, because the next keyset
+    /// is built on it. A keyset of a rotated root key also updates the operator's trust.
     pub(super) fn check_keyset(&self, record: Record) -> Result<Record, Failure> {
         let trust = self.trust();
         if record.keyset_under(&trust.newest_root()).is_none() {
@@ -131,25 +133,25 @@ impl Operator {
         Ok(record)
     }
 
-    /// Signs payloads, each a version above what is there, and submits them together.
+    /// Signs each payload with the next version of its record, and submits them together.
     pub async fn submit(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
         self.call(self.submission(payloads).await?).await
     }
 
-    /// Signs payloads, each a version above what is there.
+    /// Signs each payload with the next version of its record, and returns the call that submits them.
     pub(super) async fn submission(&self, payloads: Vec<Payload>) -> Result<wire::Submit, Failure> {
-        let (number, present) = self.versions(payloads.iter().map(Payload::subject).collect()).await?;
+        let (keyset_number, current_versions) = self.versions(payloads.iter().map(Payload::subject).collect()).await?;
         // Use the time as the version, so that a secret and the record that commits to it win together, even against a
         // concurrent renewal. The later pair wins if the clocks are right.
-        let least = if payloads.iter().any(|payload| matches!(payload, Payload::Secret(_))) {
+        let counter_min = if payloads.iter().any(|payload| matches!(payload, Payload::Secret(_))) {
             self.env.clock.now().0
         } else {
             0
         };
         let records = payloads.into_iter().map(|payload| {
-            let version = present.get(&payload.subject()).copied().unwrap_or_default();
-            let next = next_version(version, number)?;
-            Ok(self.sign(Version { counter: next.counter.max(least), ..next }, payload))
+            let version = current_versions.get(&payload.subject()).copied().unwrap_or_default();
+            let next = next_version(version, keyset_number)?;
+            Ok(self.sign(Version { counter: next.counter.max(counter_min), ..next }, payload))
         });
         Ok(wire::Submit { records: records.collect::<Result<_, Failure>>()? })
     }

@@ -65,7 +65,8 @@ impl Operator {
         self.call(wire::GetPruning {}).await
     }
 
-    /// Starts, schedules or stops the pruning of a storage.
+    /// Starts, schedules or stops the pruning of a storage. The signed statements are numbered, so it retries if
+    /// another admin has just used the next number.
     pub async fn order_prune(&self, repository: RepositoryId, action: PruneAction) -> Result<(), Failure> {
         let mut attempts = 0;
         loop {

@@ -63,8 +63,8 @@ impl Operator {
             return Err(Failure::invalid("not all orchestrators support root key rotation: upgrade nuthatch on them"));
         }
         let mut records = self.trust().records();
-        let known = self.known_to_most(roster, Vec::new()).await?;
-        records.insert_all(known.into_iter().chain([roster.record.clone()]));
+        let majority_records = self.known_to_most(roster, Vec::new()).await?;
+        records.insert_all(majority_records.into_iter().chain([roster.record.clone()]));
 
         // Clients accept only an escrow key that the newest root has signed.
         let mut renewed = Vec::new();
@@ -95,7 +95,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Makes this operator an admin, who need not be one to do so.
+    /// Makes this operator an admin by the root key alone, for a cluster in which no admin's key is left.
     pub async fn regain(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let (newest, reached) = self.keyset_of_most().await?;
         self.check_root(root)?;

@@ -1,5 +1,7 @@
 //! Adds and removes orchestrators.
 //!
+//! The roster is the list of orchestrators in the keyset, the numbered record that the root key signs.
+//!
 //! Invariant: a change can be interrupted and repeated; finished steps are skipped. It builds on the newest keyset that
 //! a majority knows, and requires that the remaining nodes can commit it.
 
@@ -55,7 +57,7 @@ impl Roster {
         ClusterView::new(&self.record, &self.keyset, &self.nodes, self.voters())
     }
 
-    /// Those that answered.
+    /// The ids of the nodes that answered.
     pub fn answering(&self) -> BTreeSet<NodeId> {
         self.nodes.iter().filter(|(_, status)| status.is_ok()).map(|(node, _)| node.id()).collect()
     }
@@ -68,15 +70,14 @@ impl Roster {
     /// The Raft voters that most nodes report. A tie goes to the node with the highest applied index.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         let voters = |status: &NodeStatus| status.voters.iter().copied().collect::<BTreeSet<_>>();
-        let seen = |(_, one): &(&Orchestrator, &NodeStatus)| {
-            let alike = self.statuses().filter(|(_, other)| voters(other) == voters(one)).count();
-            (!one.voters.is_empty(), alike, one.term, one.applied)
+        let rank = |(_, one): &(&Orchestrator, &NodeStatus)| {
+            let agreeing = self.statuses().filter(|(_, other)| voters(other) == voters(one)).count();
+            (!one.voters.is_empty(), agreeing, one.term, one.applied)
         };
-        self.statuses().max_by_key(seen).map(|(_, status)| voters(status)).unwrap_or_default()
+        self.statuses().max_by_key(rank).map(|(_, status)| voters(status)).unwrap_or_default()
     }
 
-    /// The orchestrator that a person means by a name, an address, or the first digits
-    /// of an id.
+    /// Finds an orchestrator by its name, its address, or an unambiguous prefix of its id of at least four digits.
     pub fn find(&self, text: &str) -> Option<&Orchestrator> {
         let all = || self.nodes.iter().map(|(node, _)| node);
         // The keyset may have another address for a node than the one that it has announced.
@@ -97,9 +98,9 @@ impl Roster {
         let voters = self.voters();
         let answering = self.answering();
         // A newcomer, which answers, makes up for the one that leaves.
-        let after = if joins { &voters } else { &staying };
+        let voters_after = if joins { &voters } else { &staying };
         let there = answering.intersection(&voters).filter(|node| !gone.contains(node)).count();
-        if voters::may_leave(&gone, &voters, after, &answering) {
+        if voters::may_leave(&gone, &voters, voters_after, &answering) {
             return Ok(());
         }
         let silent: Vec<&str> = self
@@ -152,7 +153,7 @@ impl Operator {
         }
     }
 
-    /// The keyset of one orchestrator that has claimed a newer one than this.
+    /// Fetches the keyset of an orchestrator that reports a newer one than `known`. Fails if it is not newer after all.
     async fn shown_keyset(&self, node: &Orchestrator, known: &Record) -> Result<Record, Failure> {
         let page = self.ask(node, wire::GetRecords::about(vec![Subject::Keyset])).await?;
         let shown = page
@@ -168,13 +169,13 @@ impl Operator {
         }
     }
 
-    /// Asks a node who it is, as a keyset would name it. It has to know its code.
+    /// Asks a waiting node for its keyset entry. The node must prove that it has the candidate's adoption code.
     pub async fn identify(&self, candidate: &Candidate) -> Result<Orchestrator, Failure> {
         meet(&self.endpoint, candidate, &self.trust().root).await.map(|(node, _)| node)
     }
 
-    /// Makes a waiting node an orchestrator, in the place of another if `replaces` names
-    /// one. Returns once the newcomer is admitted; `settled` says when it votes.
+    /// Makes a waiting node an orchestrator, replacing the one that `replaces` names, if any. It returns once the node
+    /// is adopted; `settled` waits until it votes.
     pub async fn add_orchestrator(
         &self,
         candidate: &Candidate,
@@ -260,8 +261,9 @@ impl Operator {
         if voters != wanted {
             return Ok(Some("a removed orchestrator is still a voter".into()));
         }
-        let known = roster.statuses().filter(|(_, status)| status.keyset == roster.record.version().keyset).count();
-        if known <= wanted.len() / 2 {
+        let with_newest_keyset =
+            roster.statuses().filter(|(_, status)| status.keyset == roster.record.version().keyset).count();
+        if with_newest_keyset <= wanted.len() / 2 {
             return Ok(Some("the new keyset has not reached a majority of the orchestrators".into()));
         }
         let applied = roster.statuses().map(|(_, status)| status.applied).max().unwrap_or(0);
@@ -277,7 +279,8 @@ impl Operator {
         self.unsealed(&roster.keyset).await
     }
 
-    /// Finds a shared secret that is not yet encrypted to every orchestrator.
+    /// Describes the first orchestrator to which some shared secret is not yet encrypted. Returns `None` if there is
+    /// none.
     async fn unsealed(&self, keyset: &Keyset) -> Result<Option<String>, Failure> {
         let records = self.records(Vec::new()).await?;
         let secrets = records.iter().flat_map(|record| match record.payload() {
@@ -308,7 +311,7 @@ impl Operator {
         Ok(late.map(|node| format!("{} has not received all shared secrets", node.name)))
     }
 
-    /// Signs the next keyset, and has the orchestrators keep it, together with records that count from then on.
+    /// Signs `keyset` under the next number, and submits it together with the records in `with`.
     pub(super) async fn sign_keyset(
         &self,
         roster: &Roster,
@@ -324,7 +327,7 @@ impl Operator {
         let record = Record::sign(root, self.cluster, Version::first(number), payload);
         let records = [record.signed().clone()].into_iter().chain(with).collect();
         self.call(wire::Submit { records }).await?;
-        // A majority has it: from now on an older one is no base for the next.
+        // A majority has stored it, so this operator refuses older keysets from now on.
         self.link.learn_keyset(record.signed().clone())?;
         Ok(record)
     }
@@ -337,7 +340,7 @@ impl Operator {
         }
     }
 
-    /// Asks orchestrators how they see the cluster.
+    /// Asks each orchestrator for its status. One that answers is returned with the address at which it did.
     async fn ask_all(&self, nodes: Vec<Orchestrator>) -> Vec<(Orchestrator, Result<NodeStatus, Failure>)> {
         let ask = |node: Orchestrator| async {
             match self.ask_where(&node, wire::Status {}, TIMEOUT).await {
@@ -348,7 +351,7 @@ impl Operator {
         futures_util::future::join_all(nodes.into_iter().map(ask)).await
     }
 
-    /// Asks every orchestrator of a roster the same; the answers are in the roster's order.
+    /// Sends the same call to every orchestrator. The answers are in the roster's order.
     pub async fn ask_each<C: wire::Call + Clone>(&self, roster: &Roster, call: C) -> Vec<Result<C::Reply, Failure>> {
         let asked = roster.nodes.iter().map(|(node, _)| self.ask(node, call.clone()));
         futures_util::future::join_all(asked).await
@@ -417,11 +420,11 @@ fn named<'a>(roster: &'a Roster, name: &str) -> Result<&'a Orchestrator, Failure
 /// Checks that the roster has room, and that the new node is distinct from the remaining ones.
 fn check_newcomer(roster: &Roster, newcomer: &Orchestrator, replaced: Option<&Orchestrator>) -> Result<(), Failure> {
     let stays = |node: &&Orchestrator| replaced.is_none_or(|leaving| leaving.key != node.key);
-    let others: Vec<&Orchestrator> = roster.keyset.orchestrators.iter().filter(stays).collect();
-    if others.len() >= limits::ROSTER_MAX {
+    let remaining: Vec<&Orchestrator> = roster.keyset.orchestrators.iter().filter(stays).collect();
+    if remaining.len() >= limits::ROSTER_MAX {
         return Err(Failure::invalid(format!("a cluster can have at most {} orchestrators", limits::ROSTER_MAX)));
     }
-    if let Some(same) = others.iter().find(|node| node.name == newcomer.name || node.address == newcomer.address) {
+    if let Some(same) = remaining.iter().find(|node| node.name == newcomer.name || node.address == newcomer.address) {
         let what = if same.name == newcomer.name { "name" } else { "address" };
         let value = if same.name == newcomer.name { &newcomer.name } else { &newcomer.address };
         return Err(Failure::invalid(format!(

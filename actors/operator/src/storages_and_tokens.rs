@@ -105,15 +105,15 @@ impl Operator {
         // This comes first, because it updates the addresses that the token carries.
         let roster = self.roster().await?;
         let token = self.trust().token(self.env.rng.array());
-        let release: [u8; 32] = self.env.rng.array();
+        let enrollment_secret: [u8; 32] = self.env.rng.array();
         let shown = match self.known_to_most(&roster, vec![Subject::Policies]).await {
             Ok(shown) => shown,
             // A token can be made where no majority answers.
             Err(_) => self.records(vec![Subject::Policies]).await?,
         };
         let index = self.verified(shown).await?;
-        let floor = index.winner(&Subject::Policies).map(Record::version);
-        let secrets = secrets.with_terms(&PolicyTerms { tags: new.tags.clone(), floor });
+        let policy_floor = index.winner(&Subject::Policies).map(Record::version);
+        let secrets = secrets.with_terms(&PolicyTerms { tags: new.tags.clone(), floor: policy_floor });
         let terms = TokenTerms {
             token: token.id(),
             name: new.name,
@@ -121,10 +121,11 @@ impl Operator {
             expires: new.expires,
             domain: new.domain,
             tags: new.tags,
-            welcome: token.encrypt_welcome(&release, &new.domain, &secrets),
+            welcome: token.encrypt_welcome(&enrollment_secret, &new.domain, &secrets),
             more: Default::default(),
         };
-        self.call(wire::PutEnrollmentSecret { token: token.id(), value: release, expires: new.expires }).await?;
+        self.call(wire::PutEnrollmentSecret { token: token.id(), value: enrollment_secret, expires: new.expires })
+            .await?;
         self.submit(vec![Payload::Token(terms)]).await?;
         Ok(token)
     }
@@ -212,6 +213,8 @@ pub(super) async fn refuse_parent(store: &dyn ObjectStore, storage: &Storage) ->
     }
 }
 
+/// Writes the marker if it is absent and `expect` allows that, then reads it back and checks it against `expect`.
+/// Returns the repository that it names.
 async fn write_marker_once(
     store: &dyn ObjectStore,
     cluster: &ClusterId,
@@ -238,7 +241,7 @@ async fn write_marker_once(
         Err(StoreError::NotFound { .. }) => {
             refuse_parent(store, storage).await?;
             let written = store.put_new(MARKER, marker::encode(repository).into()).await;
-            // Someone else may have been quicker: what is there now counts.
+            // Another process may have written a marker meanwhile, in which case that one is checked.
             is_refused = matches!(written, Err(StoreError::Exists { .. }));
             if !is_refused {
                 written.map_err(unusable)?;

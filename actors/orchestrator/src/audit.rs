@@ -90,13 +90,13 @@ impl Acts {
 }
 
 async fn enter(log: &Log, records: &Shared<RecordSet>, record: &SignedRecord) -> Result<(), Failure> {
-    let witness = || log.propose(Command::AppendAudit { record: record.clone() });
-    match witness().await {
+    let append = || log.propose(Command::AppendAudit { record: record.clone() });
+    match append().await {
         // The author may be an admin only in a keyset that the ledger has not admitted yet. Admit it only after a
         // denial, because it may instead remove an author who was still an admin when acting.
         Err(failure) if failure.code == Code::Denied => {
             log.admit_newest(records).await?;
-            witness().await.map(drop)
+            append().await.map(drop)
         }
         done => done.map(drop),
     }

@@ -108,24 +108,24 @@ impl EnrollmentSecrets {
 
     /// Erases the secrets of finished tokens and, if the time is known, of tokens that expired `EXPIRED_FOR` ago.
     pub async fn sweep(&self, now: Option<UnixMillis>, is_done: impl Fn(&TokenId) -> bool) -> Result<(), Failure> {
-        let over = self.read(|releases| {
-            let mut over = Vec::new();
+        let to_erase = self.read(|releases| {
+            let mut to_erase = Vec::new();
             for entry in releases.iter()? {
                 let (token, bytes) = entry?;
                 let id = TokenId(*token.value());
                 let expires = parse(bytes.value())?.expires;
                 if self.is_expired(id, now.is_some_and(|now| expires < now)) || is_done(&id) {
-                    over.push(id.0);
+                    to_erase.push(id.0);
                 }
             }
-            Ok(over)
+            Ok(to_erase)
         })?;
-        if over.is_empty() {
+        if to_erase.is_empty() {
             return Ok(());
         }
-        self.expired(|expired| expired.retain(|token, _| !over.contains(&token.0)));
+        self.expired(|expired| expired.retain(|token, _| !to_erase.contains(&token.0)));
         self.change(move |table| {
-            for token in &over {
+            for token in &to_erase {
                 table.remove(token)?;
             }
             Ok(())
@@ -133,15 +133,16 @@ impl EnrollmentSecrets {
         .await
     }
 
-    /// Whether a token has been expired for `EXPIRED_FOR`. `now` says whether it is currently expired.
-    fn is_expired(&self, token: TokenId, now: bool) -> bool {
-        let at = self.clock.monotonic();
+    /// Whether a token has been expired for `EXPIRED_FOR` without a break. Each call starts or resets the token's
+    /// timer, according to `is_past_expiry`.
+    fn is_expired(&self, token: TokenId, is_past_expiry: bool) -> bool {
+        let now = self.clock.monotonic();
         self.expired(|expired| {
-            if !now {
+            if !is_past_expiry {
                 expired.remove(&token);
                 return false;
             }
-            at.saturating_sub(*expired.entry(token).or_insert(at)) >= EXPIRED_FOR
+            now.saturating_sub(*expired.entry(token).or_insert(now)) >= EXPIRED_FOR
         })
     }
 

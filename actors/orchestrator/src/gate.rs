@@ -131,6 +131,7 @@ impl Gate {
         wire::SupportedVersions { levels: self.versions, active, statement }
     }
 
+    /// Checks an adoption request, and passes it to the actor with whether the caller has proved the adoption code.
     async fn adopt(&self, incoming: &Incoming, adopt: wire::Adopt) -> Result<(), Failure> {
         // Verify outside the actor, so that unauthenticated peers cannot keep it busy.
         check_adoption(&adopt, &self.identity)?;
@@ -145,6 +146,7 @@ impl Gate {
         }
     }
 
+    /// Passes a call to the request handlers. Fails with `Retry` if the gate is closed, or closes during the call.
     async fn forward(&self, incoming: Incoming) -> Answer {
         let not_ready =
             || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.state.readiness().1));
@@ -152,7 +154,7 @@ impl Gate {
             return Err(not_ready());
         };
         let Ok(_visit) = visits.acquire().await else { return Err(not_ready()) };
-        // Dropped before the permit is.
+        // Rebinding makes `requests` drop before the permit, so that `close` returns only after it is released.
         let requests = requests;
         let mut ended = ended.subscribe();
         let timer = measured.start(incoming.request.name());

@@ -301,6 +301,8 @@ impl Actor for Orchestrator {
 }
 
 impl State {
+    /// Joins the cluster and starts the components. `is_proved` says that the caller has the adoption code, which only
+    /// the first adoption needs. It succeeds without a change if the node already runs in this cluster.
     async fn adopt(&mut self, myself: &ActorRef<Message>, adopt: wire::Adopt, is_proved: bool) -> Result<(), Failure> {
         match &self.membership {
             Some(known) if known.root != adopt.root => {
@@ -345,7 +347,7 @@ impl State {
         Ok(())
     }
 
-    /// Closes the parts, since the cluster goes on without this node.
+    /// Stops the components, because the newest keyset no longer lists this node.
     async fn leave(&mut self, myself: &ActorRef<Message>) {
         tracing::error!(
             data_dir = self.env.disk.location(),

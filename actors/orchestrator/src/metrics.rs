@@ -162,7 +162,8 @@ fn client_issues(who: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page
     }
 }
 
-/// The label is not `job`, because Prometheus gives every series a label of that name.
+/// Adds the metrics of one backup job. The label is not `job`, because Prometheus gives every series a label of that
+/// name.
 fn client_job(who: [(&str, &str); 2], job: &JobHealth, page: &mut Page) {
     let labels = [who[0], who[1], ("backup_job", job.name.as_str())];
     let verdict = MachineVerdict::of_job(job);
@@ -258,7 +259,8 @@ fn client_schedule(who: [(&str, &str); 2], health: &Health, page: &mut Page) {
     page.time("client_next_run_timestamp_seconds", help, &who, NextRun::of_health(health).at);
 }
 
-/// A client whose snapshots may have been lost from every copy gets the time 0, so that a rule on the age keeps firing.
+/// Adds the time of a client's newest copied snapshot. A client whose snapshots may have been lost from every copy gets
+/// the time 0, so that a rule on the age keeps firing.
 fn client_copied(who: [(&str, &str); 2], health: &Health, predates_incomplete_round: bool, page: &mut Page) {
     let copied = match health.newest_copied() {
         Some(None) if health.newest.is_some() && predates_incomplete_round => Some(UnixMillis(0)),
@@ -279,7 +281,8 @@ fn client_check(who: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut P
     page.gauge("client_last_check_snapshot_bytes", help, &labels, Some(scope.bytes_total));
 }
 
-/// `incomplete_round` is the start of the last round that has left a copy incomplete.
+/// Adds the metrics of every client, releasing the locks after every `AT_ONCE` of them. `incomplete_round` is the start
+/// of the last round that has left a copy incomplete.
 fn clients(context: &Context, incomplete_round: Option<UnixMillis>, page: &mut Page) {
     let mut judge = health::judge(context);
     let now = context.now();

@@ -1,5 +1,7 @@
 //! Lowers the floors of a ledger's backup, so that they hide no snapshot that a storage still has.
 //!
+//! A floor is the highest lease among the snapshot records of a client that the ledger has dropped.
+//!
 //! Invariant: a floor covers a commit without a record only if a prune record in the same location names it (I23). Any
 //! other commit may be all that is left, or the newest backup, and must stop a prune as an unknown one. Two kinds exist.
 //! A disk that was removed before a purge still has the snapshot, and a rolled-back log has granted old leases again.
@@ -30,6 +32,7 @@ pub async fn adjust(
         }
     }
 
+    // Keep only the commit with the lowest lease of each client.
     covered.sort_unstable_by_key(|(client, name)| (*client, name.lease));
     covered.dedup_by_key(|(client, _)| *client);
     for item in items {

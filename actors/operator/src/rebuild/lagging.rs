@@ -91,7 +91,7 @@ fn change_dispositions(
 ) -> Vec<SnapshotRecord> {
     let position = |snapshot: &SnapshotRecord| (snapshot.client, snapshot.commit.sequence);
     let mut absent = Vec::new();
-    let mut whole = BTreeSet::new();
+    let mut restorable = BTreeSet::new();
     let mut forgotten = BTreeSet::new();
     let mut purged = BTreeSet::new();
     for item in items.iter() {
@@ -100,7 +100,7 @@ fn change_dispositions(
                 if !commits.contains(&snapshot.commit.object) {
                     absent.push(snapshot.clone());
                 } else if !recorded.contains(&snapshot.id) {
-                    whole.insert(position(snapshot));
+                    restorable.insert(position(snapshot));
                 }
             }
             Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
@@ -113,13 +113,15 @@ fn change_dispositions(
         }
     }
     absent.retain(|snapshot| !purged.contains(&position(snapshot)));
-    let lost: BTreeSet<(ClientId, u64)> = absent.iter().map(position).collect();
-    let behind: BTreeSet<ClientId> = lost.difference(&forgotten).map(|(client, _)| *client).collect();
+    let absent_positions: BTreeSet<(ClientId, u64)> = absent.iter().map(position).collect();
+    let lagging_clients: BTreeSet<ClientId> =
+        absent_positions.difference(&forgotten).map(|(client, _)| *client).collect();
     items.retain(|item| match item {
         Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
             let is_expired = disposition.forgotten().is_some_and(|it| matches!(it.by, ForgottenBy::Policy(_)));
-            let returns = is_expired && behind.contains(client) && whole.contains(&(*client, *sequence));
-            !returns && !lost.contains(&(*client, *sequence))
+            let is_listed_again =
+                is_expired && lagging_clients.contains(client) && restorable.contains(&(*client, *sequence));
+            !is_listed_again && !absent_positions.contains(&(*client, *sequence))
         }
         _ => true,
     });

@@ -92,7 +92,7 @@ pub fn is_directory(storage: &Storage) -> bool {
     storage.endpoint.starts_with("file://")
 }
 
-/// Whether two storages are at the same place.
+/// Whether two storages have the same endpoint, bucket and prefix.
 pub fn is_same(one: &Storage, other: &Storage) -> bool {
     one.endpoint.trim_end_matches('/') == other.endpoint.trim_end_matches('/') && is_alike(one, other)
 }
@@ -107,7 +107,7 @@ pub fn is_local(endpoint: &str) -> bool {
     let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or(rest);
     let host = match authority.strip_prefix('[') {
-        Some(six) => six.split(']').next().unwrap_or(six),
+        Some(ipv6) => ipv6.split(']').next().unwrap_or(ipv6),
         None => authority.split(':').next().unwrap_or(authority),
     };
     host == "localhost" || host.ends_with(".localhost") || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

@@ -1,5 +1,7 @@
 //! Rebuilds a lost cluster on new orchestrators from its ledger backup.
 //!
+//! An incarnation is one life of the ledger: each rebuild starts a higher one, and object names include its number.
+//!
 //! Invariant: a rebuild can be interrupted at any step and repeated. It trusts only data signed by the root or by an
 //! orchestrator in a root-signed keyset. Commits outside the backup need their client's signature.
 
@@ -301,7 +303,7 @@ impl Remains {
         (self.keyset.0, self.at)
     }
 
-    /// Another storage, with the credential that the lost orchestrators had.
+    /// Opens another storage with the credential that the lost orchestrators had.
     fn store(&self, env: &Env, other: &Storage) -> Result<Arc<dyn ObjectStore>, Failure> {
         let name = &other.name;
         let sealed = self.secrets.get(&other.secret()).ok_or_else(|| {
@@ -313,7 +315,9 @@ impl Remains {
         env.storages.store(other, &credential).map_err(unusable)
     }
 
-    /// Locates the `named` storage. Returns Some if its recorded location differs and still works.
+    /// Compares the location that the operator gave, `named`, with the recorded one, `known`, and notes a new address,
+    /// CA or credential in `self`. Returns the recorded location's store if it is elsewhere and still works, and `None`
+    /// if the given location is to be read.
     async fn find(
         &mut self,
         env: &Env,
@@ -321,16 +325,17 @@ impl Remains {
         (named, credential): (&Storage, &StorageCredential),
     ) -> Option<Arc<dyn ObjectStore>> {
         let secret = known.secret();
-        let lost = self.secrets.get(&secret).cloned();
-        self.same_credential = lost.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
-        let lost = lost.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
+        let lost_secret = self.secrets.get(&secret).cloned();
+        self.same_credential = lost_secret.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
+        let lost_credential =
+            lost_secret.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
         let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
         if !location::is_directory(named) {
             self.new_ca = location::with_new_ca(env, known, named, credential).await;
         }
         let known = &self.new_ca.clone().unwrap_or_else(|| known.clone());
         if !location::is_same(known, named) {
-            let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost).collect();
+            let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost_credential).collect();
             match location::probe(env, known, named, &credentials, !self.is_unmarked).await {
                 Found::There(store, credential) => {
                     self.secrets.insert(secret, committed(&credential));
@@ -347,7 +352,7 @@ impl Remains {
                 }
             }
         }
-        // The credential that was given takes the place of the one that is lost.
+        // The operator's credential replaces that of the lost orchestrators.
         self.secrets.insert(secret, committed(credential));
         None
     }

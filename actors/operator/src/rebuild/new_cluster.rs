@@ -221,7 +221,7 @@ impl Remains {
         Ok(())
     }
 
-    /// Whether an earlier attempt has handed over everything, and was interrupted after that.
+    /// Whether the import is already complete, because an earlier attempt was interrupted only after it.
     async fn is_done(operator: &Operator) -> Result<bool, Failure> {
         let seen = operator.call(wire::Inspect {}).await?;
         Ok(seen.readiness == wire::Readiness::Open && !seen.importing)
@@ -253,6 +253,7 @@ impl Remains {
         Err(Failure::retry("another rebuild of this cluster is in progress: make sure that only one runs"))
     }
 
+    /// Sends the ledger's items in batches, from the position that the new cluster has reached.
     async fn import(&self, operator: &Operator, root: &Signer) -> Result<(), Failure> {
         let mut imported = self.begin(operator, root).await?;
         while let Some(rest) = self.items.get(usize::try_from(imported).unwrap_or(usize::MAX)..)

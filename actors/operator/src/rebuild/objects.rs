@@ -50,7 +50,8 @@ pub async fn read(store: &dyn ObjectStore, path: &str, clock: &dyn Clock) -> Res
     Err(Failure::corrupt("its content does not match its hash: it was damaged in the storage"))
 }
 
-/// Whether the storage answers for its marker, or gives one of the newest backups' heads.
+/// Whether the storage gives a clear answer for its marker, or can read the head of a recent ledger backup. If so, the
+/// failure to read `path` is not an outage.
 async fn gives_another(store: &dyn ObjectStore, path: &str) -> bool {
     if !matches!(store.get(MARKER, limits::MARKER_BYTES_MAX).await, Err(StoreError::Unclear { .. })) {
         return true;
@@ -64,7 +65,7 @@ async fn gives_another(store: &dyn ObjectStore, path: &str) -> bool {
     false
 }
 
-/// The name that an object of a listing has.
+/// Parses the last component of a path as an object name.
 pub fn named(path: &str) -> Option<ObjectName> {
     path.rsplit_once('/')?.1.parse().ok()
 }

@@ -80,7 +80,7 @@ impl<'a> Survey<'a> {
         known: &Trust,
     ) -> Result<(), Failure> {
         let primary = self.primary(remains);
-        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        let incarnation_max = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
         for (location, opened) in self.open_others(remains).await? {
             if Some(location.slot) == primary {
                 continue;
@@ -95,8 +95,10 @@ impl<'a> Survey<'a> {
                 }
             };
             // The new cluster would not write to a copy that has a backup of a later incarnation.
-            let seen = search.heads.iter().filter_map(|(path, _)| named(path)).map(|name| name.lease.incarnation);
-            remains.incarnation = seen.filter(|seen| *seen <= last).fold(remains.incarnation, u32::max);
+            let incarnations =
+                search.heads.iter().filter_map(|(path, _)| named(path)).map(|name| name.lease.incarnation);
+            remains.incarnation =
+                incarnations.filter(|incarnation| *incarnation <= incarnation_max).fold(remains.incarnation, u32::max);
             if let Some(newer) = search.found.filter(|found| found.continues(remains)) {
                 remains.replace_backup(newer);
             }
@@ -138,9 +140,11 @@ impl<'a> Survey<'a> {
         Ok(others)
     }
 
+    /// Counts the snapshots that `store` has and the rebuilt cluster would lack. Each client that only this location
+    /// knows counts as one snapshot.
     async fn count_newer(&self, remains: &Remains, store: &dyn ObjectStore) -> Result<usize, Failure> {
-        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
-        let later = roots::find(store, self.repository, &remains.items, &*self.env.clock, last).await?;
+        let incarnation_max = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        let later = roots::find(store, self.repository, &remains.items, &*self.env.clock, incarnation_max).await?;
         let new_clients = later.unknown.iter().filter(|client| !remains.unknown.contains(&client.to_string()));
 
         let commits = lagging::names(store, "client").await?;
@@ -154,10 +158,10 @@ impl<'a> Survey<'a> {
         let mut others = self.locations(remains);
         others.retain(|location| Some(location.slot) != source && !self.is_left_out(location));
 
-        let mut fresh = others.clone();
-        fresh.retain(|location| self.opened.iter().all(|(known, _)| known != location));
-        let stores = join_all(fresh.iter().map(|location| self.open(remains, location))).await;
-        self.opened.extend(fresh.into_iter().zip(stores));
+        let mut unopened = others.clone();
+        unopened.retain(|location| self.opened.iter().all(|(known, _)| known != location));
+        let stores = join_all(unopened.iter().map(|location| self.open(remains, location))).await;
+        self.opened.extend(unopened.into_iter().zip(stores));
         Ok(self.opened.iter().filter(|(location, _)| others.contains(location)).cloned().collect())
     }
 

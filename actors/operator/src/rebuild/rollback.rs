@@ -1,5 +1,7 @@
 //! Finds the current history's ledger backup after the orchestrators were rolled back to an image.
 //!
+//! A floor is the highest lease among the snapshot records of a client that the ledger has dropped.
+//!
 //! Backups are named after their position in the log. A rolled-back log repeats positions, so the backup with the last
 //! name may belong to the abandoned history.
 //!
@@ -53,7 +55,8 @@ enum Recovered {
 }
 
 impl Backups<'_> {
-    /// The newest backup of a history that has replaced the one of `last`, which has the last name.
+    /// Looks for the backup of a history that replaced the history of `last`, the backup whose name sorts last. Returns
+    /// `None` if there is no evidence of a rollback.
     pub async fn after_rollback(
         &self,
         env: &Env,
@@ -61,11 +64,13 @@ impl Backups<'_> {
         (cluster, root): (&ClusterId, &Signer),
         without: &Without,
     ) -> Result<Option<Remains>, Failure> {
-        let nobody = BTreeSet::new();
+        let no_authors = BTreeSet::new();
         let mut unreadable = BTreeSet::new();
         for path in self.dated_later(env, last, cluster, without).await.into_iter().take(BACKUPS_READ_MAX) {
             let floor = last.keyset.0;
-            match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &nobody, &mut unreadable).await {
+            match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &no_authors, &mut unreadable)
+                .await
+            {
                 Ok(Some((_, later))) => {
                     let only_later = &self.recovered(env, &later).await? - &self.recovered(env, last).await?;
                     let is_fork = !self.has_dropped(last, &only_later).await?;
@@ -78,8 +83,8 @@ impl Backups<'_> {
         Ok(None)
     }
 
-    /// Whether a backup has dropped all of these. A rolled-back log grants leases below the floor again, so in this
-    /// storage a prune record must name them too.
+    /// Whether the ledger in `remains` lacks all of `absent` only because it dropped their records. A rolled-back log
+    /// grants leases below the floor again, so for snapshots in this storage a prune record must name them too.
     async fn has_dropped(&self, remains: &Remains, absent: &BTreeSet<Recovered>) -> Result<bool, Failure> {
         let Some(mut unconfirmed) = below_floors(&remains.items, self.repository, absent) else { return Ok(false) };
         let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
@@ -143,7 +148,8 @@ impl Backups<'_> {
     }
 }
 
-/// The snapshots among these that are in one repository. None unless the floors in `items` cover all of `absent`.
+/// Returns the ids of the `absent` snapshots in the repository `wanted`. Returns `None` if `absent` has a client, or a
+/// snapshot that no floor in `items` covers.
 fn below_floors(items: &[Item], wanted: RepositoryId, absent: &BTreeSet<Recovered>) -> Option<Vec<SnapshotId>> {
     let mut floors = BTreeMap::new();
     for item in items {

@@ -65,8 +65,8 @@ impl Search {
                         found = found.into_iter().chain([remains]).max_by_key(Remains::age);
                     }
                     Ok(None) => {}
-                    // A storage that does not answer now is no reason to begin from an older one, and neither is a
-                    // program that is too old for the newest.
+                    // Do not fall back to an older backup if the storage does not answer now, or if this
+                    // program or this root key cannot use the newest one.
                     Err(failure) if matches!(failure.code, Code::Retry | Code::Denied) => return Err(failure),
                     Err(failure) => {
                         let why = format!("{path}: {failure}");

@@ -139,6 +139,7 @@ fn newest(domain: &DomainId, records: &RecordSet) -> Newest {
     Some(Configuration { hash: Watch::edition(&records), records: Arc::new(records) })
 }
 
+/// Rebuilds a domain's configuration, and wakes its watchers only if the hash has changed.
 fn replace(sender: &watch::Sender<Newest>, domain: &DomainId, records: &RecordSet) {
     let newest = newest(domain, records);
     let hash = |edition: &Newest| edition.as_ref().map(|edition| edition.hash);

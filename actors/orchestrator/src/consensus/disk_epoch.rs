@@ -50,6 +50,7 @@ pub(super) fn is_current(disk: &dyn Disk) -> bool {
     recorded.is_some() && recorded == record(disk)
 }
 
+/// Replaces `FILE`, and records its new inode and birth time. It does nothing on a file system without birth times.
 fn replace(disk: &dyn Disk) -> Result<(), Failure> {
     if identity(disk, actors_net::identity::FILE).is_none() {
         return Ok(());

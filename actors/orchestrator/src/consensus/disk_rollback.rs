@@ -66,7 +66,7 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
     }
     let now = marker(env)?;
     let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARKER_FILE)? } else { None };
-    let touched = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
+    let has_ctime_changed = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
     match kept.and_then(|kept| kept.differs_from(&now)) {
         Some(what) => Ok(Verdict::Old(format!(
             "the data directory {directory} was moved or restored ({what}). The node may have lost votes or log entries \
@@ -74,7 +74,7 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
              copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that with \
              `nuthatch node vouch`"
         ))),
-        None if touched && !disk_epoch::is_current(&*env.disk) => Ok(Verdict::Uncertain),
+        None if has_ctime_changed && !disk_epoch::is_current(&*env.disk) => Ok(Verdict::Uncertain),
         None => note(env, now).map(|()| Verdict::Newest),
     }
 }
@@ -111,6 +111,7 @@ fn marker(env: &Env) -> Result<Kept, Failure> {
     Ok(Kept::of(marker))
 }
 
+/// Saves the identity file's current mark, unless it is unchanged.
 fn note(env: &Env, mut now: Kept) -> Result<(), Failure> {
     let kept = small_file::read::<Kept>(&*env.disk, MARKER_FILE)?;
     // Keep the old generation id if it cannot be read this time.

@@ -69,6 +69,8 @@ impl Log {
         tokio::time::timeout(TIMEOUT, transfer).await.map_err(timed_out)?
     }
 
+    /// Waits until one of these voters has replicated the last entry, and returns its node. Fails if this node stops
+    /// leading.
     async fn first_with_whole_log(&self, successors: &[(u64, NodeId)]) -> Result<NodeId, Failure> {
         let mut found = None;
         let mut metrics = self.core.raft.metrics();

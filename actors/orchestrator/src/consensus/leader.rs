@@ -52,11 +52,11 @@ impl Core {
     /// Rejects commands above the cluster version, which some voter might be unable to decode.
     fn check_versions(&self, commands: &[Command]) -> Result<(), Failure> {
         let level = self.ledger.read().cluster_version();
-        let early = |command: &&Command| match command {
+        let is_unsupported = |command: &&Command| match command {
             Command::RaiseVersion { level, .. } => !self.versions.speaks(*level),
             command => command.level() > level,
         };
-        match commands.iter().find(early) {
+        match commands.iter().find(is_unsupported) {
             None => Ok(()),
             Some(command) => Err(Failure::retry(format!(
                 "this needs cluster version {}, but this orchestrator is at {level}: try again after all \
@@ -112,6 +112,7 @@ impl Core {
         }
     }
 
+    /// Asks the leader for its read index, and waits until this node has applied it.
     pub(super) async fn sync(&self) -> Result<(), Failure> {
         let index = self
             .at_leader(|| self.read_index(), |node| self.peers.call(node, wire::ReadIndex {}, ATTEMPT_TIMEOUT))
@@ -119,6 +120,7 @@ impl Core {
         self.applied(index).await
     }
 
+    /// Has the leader commit these commands as one entry.
     pub(super) async fn replicate(&self, commands: Vec<Command>) -> Result<wire::ProposalResult, Failure> {
         self.at_leader(
             || self.write(commands.clone()),

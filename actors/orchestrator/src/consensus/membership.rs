@@ -33,9 +33,8 @@ impl Log {
         }
     }
 
-    /// Takes the next step from the present voters to a roster (voter ids and their
-    /// nodes), if this node leads and a step can be taken. `alive` are the nodes that
-    /// answer. Returns what was done.
+    /// Takes one step that brings the Raft membership closer to `roster`, which maps voter ids to nodes. `alive` are
+    /// the nodes that answer. Returns the step, or `None` if this node does not lead or no step is possible.
     pub async fn follow_roster(
         &self,
         roster: &BTreeMap<u64, NodeId>,
@@ -82,12 +81,12 @@ impl Core {
         if metrics.current_leader != Some(self.voter) {
             return None;
         }
-        let enough = metrics.last_log_index.unwrap_or(0).saturating_sub(LAG_ENTRIES_MAX);
+        let index_min = metrics.last_log_index.unwrap_or(0).saturating_sub(LAG_ENTRIES_MAX);
         let replication = metrics.replication.as_ref()?;
-        let has_enough = |index: Option<u64>| index.is_some_and(|index| index >= enough);
+        let is_caught_up = |index: Option<u64>| index.is_some_and(|index| index >= index_min);
         let mut caught_up: BTreeSet<u64> = replication
             .iter()
-            .filter(|(_, matched)| has_enough(matched.map(|matched| matched.index)))
+            .filter(|(_, matched)| is_caught_up(matched.map(|matched| matched.index)))
             .map(|(voter, _)| *voter)
             .collect();
         caught_up.insert(self.voter);

@@ -211,8 +211,8 @@ impl Log {
         self.core.raft.is_initialized().await.unwrap_or(false)
     }
 
-    /// Makes these nodes the first voters. All of them may call it, with the same
-    /// members; a log that has begun is left alone.
+    /// Initializes the log with these voters, unless it is initialized already. Every one of them may call this, with
+    /// the same members.
     pub async fn begin(&self, members: BTreeMap<u64, NodeId>) -> Result<(), Failure> {
         let members: BTreeMap<u64, Member> =
             members.into_iter().map(|(voter, node)| (voter, Member { node })).collect();
@@ -242,6 +242,8 @@ impl Log {
         self.replicate(client, command).await
     }
 
+    /// Queues a command for the proposer, and waits until it is committed and applied here. If it grants a lease, the
+    /// lease's view for `client` is filled in from the local ledger.
     async fn replicate(&self, client: Option<ClientId>, command: Command) -> Result<Applied, Failure> {
         check_size(std::slice::from_ref(&command))?;
         let permit = self.credit.clone().try_acquire_owned().map_err(|_| {

@@ -100,6 +100,8 @@ impl Memory {
         self.ask(peers, node).await
     }
 
+    /// Compares this disk with the promise that a peer remembers of it, once per run. Fails if the peer does not
+    /// answer, or if any peer has revealed a rollback.
     async fn ask(&self, peers: &Peers, node: NodeId) -> Result<(), Failure> {
         if let Some(why) = &*self.0.verdict.borrow() {
             return Err(Failure::retry(why));

@@ -73,6 +73,8 @@ impl Acknowledgements {
         self.state.read().received.get(&voter).is_some_and(|(accepted, at)| accepted == vote && now < *at + RECENT)
     }
 
+    /// The voters that the leader with this vote last reported as acknowledging it. `None` if there is no recent
+    /// report.
     fn reported(&self, vote: &Vote) -> Option<BTreeSet<u64>> {
         let now = self.clock.monotonic();
         let state = self.state.read();
@@ -123,6 +125,7 @@ impl Core {
         quorum
     }
 
+    /// Whether a voter is this node, or a peer that has not gone silent.
     fn hears(&self, voter: u64, node: NodeId) -> bool {
         voter == self.voter || !self.peers.is_silent(node)
     }

@@ -207,12 +207,12 @@ impl Store {
     pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
         let last = kept.last();
         let level = kept.snapshot.0.cluster_version();
-        let counts = self.snapshots.keep(kept).await.map_err(|error| {
+        let is_saved = self.snapshots.keep(kept).await.map_err(|error| {
             let failure = self.snapshots.failure(&error);
             tracing::error!("{failure}");
             StorageError::from(openraft::StorageIOError::write_snapshot(None, &failure))
         })?;
-        if counts {
+        if is_saved {
             self.marker.raise(level);
             // A newer snapshot may have been saved meanwhile.
             self.covered.send_modify(|covered| covered.index = covered.index.max(last.map(|last| last.index)));
@@ -236,7 +236,8 @@ fn last_entry(transaction: &ReadTransaction) -> Io<Option<RaftEntry>> {
     codec::decode("log entry", bytes.value()).map(Some).map_err(|error| undecodable(&error))
 }
 
-/// The latest promise that the saved vote, the log and the snapshot's position back up.
+/// This node's latest promise according to its disk: the saved vote, and the highest index in the log or in the Raft
+/// snapshot, whose position is `image`.
 fn kept(transaction: &ReadTransaction, image: Option<LogId>) -> Io<Promise> {
     let vote: Option<Vote<u64>> = meta(transaction, VOTE)?;
     let purged: Option<LogId> = meta(transaction, PURGED)?;

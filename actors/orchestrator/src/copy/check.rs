@@ -1,5 +1,7 @@
 //! The check of a copy's damage: finds the objects that are missing or corrupt there, and the snapshots that need them.
 //!
+//! A mark is the walk through all snapshots that finds the chunks they need.
+//!
 //! Invariant: the answer comes from the copy's own objects, so it stays true whatever happens to the primary (I25). It
 //! takes a mark, and so runs only while some damage is known.
 
@@ -73,7 +75,8 @@ impl Task {
         if is_incomplete { (damage.keys().count() as u64 + damage.unlisted_objects).max(1) } else { 0 }
     }
 
-    /// The primary would have sent what the copy lacks, so it has probably lost that data without knowing.
+    /// Compares the primary's index with its listing, and waits for attestation. The primary would have sent what the
+    /// copy lacks, so it has probably lost that data without knowing.
     async fn look_for_losses_in_primary(&self) {
         for domain in self.domains() {
             if let Err(failure) = Box::pin(inventory::check_all(&self.context, self.repository(), domain)).await {
@@ -84,17 +87,20 @@ impl Task {
         self.await_attestation(&mut budget).await;
     }
 
+    /// Makes one pass: finds which of the previously recorded, suspect or skipped objects are corrupt or missing in the
+    /// copy, and which snapshots lack data there. It takes no mark if nothing suggests damage.
     async fn find_damage(
         &self,
         began: UnixMillis,
         recorded: &CopyDamage,
         leads: &Leads,
     ) -> Result<CopyDamage, Failure> {
-        let known = self.known_damage();
-        let lost: BTreeSet<ObjectKey> = known.suspects.iter().chain(&leads.skipped).copied().collect();
-        let candidates: BTreeSet<ObjectKey> = lost.iter().copied().chain(recorded.keys()).collect();
+        let primary_damage = self.known_damage();
+        let lost_in_primary: BTreeSet<ObjectKey> =
+            primary_damage.suspects.iter().chain(&leads.skipped).copied().collect();
+        let candidates: BTreeSet<ObjectKey> = lost_in_primary.iter().copied().chain(recorded.keys()).collect();
         let has_lacked = !recorded.snapshots.is_empty() || recorded.has_unlisted_snapshots;
-        let may_lack = has_lacked || leads.lacks_data || !known.incomplete.is_empty();
+        let may_lack = has_lacked || leads.lacks_data || !primary_damage.incomplete.is_empty();
         if candidates.is_empty() && !may_lack {
             return Ok(CopyDamage::default());
         }
@@ -111,7 +117,9 @@ impl Task {
         let mut objects = Vec::new();
         objects
             .extend(corrupt.iter().filter_map(|(object, _)| Some(Suspect { key: object.key()?, is_missing: false })));
-        objects.extend(lost.iter().filter(|key| !is_listed(**key)).map(|key| Suspect { key: *key, is_missing: true }));
+        objects.extend(
+            lost_in_primary.iter().filter(|key| !is_listed(**key)).map(|key| Suspect { key: *key, is_missing: true }),
+        );
         if objects.is_empty() && !may_lack {
             return Ok(CopyDamage::default());
         }
@@ -125,6 +133,8 @@ impl Task {
         Ok(record_damage(&ledger, &self.repository(), objects, lacks_data))
     }
 
+    /// Reads those of these objects that the copy lists, and returns the ones that are not intact. An archive is not
+    /// read.
     async fn corrupt_among(&self, keys: &BTreeSet<ObjectKey>, listing: &Listing) -> Result<Listing, Failure> {
         if self.is_archive() {
             return Ok(Listing::default());

@@ -34,7 +34,8 @@ impl Task {
         Ok(deletions)
     }
 
-    /// Returns None if the record is lost on both sides. Its objects then go back to the primary, and are pruned again.
+    /// Reads a deletion record from the primary, or else from the copy. Returns `None` if it is lost on both sides or
+    /// cannot be decoded. Its objects then go back to the primary, and are pruned again.
     async fn read_deletion_record(&self, record: Object) -> Result<Option<DeletionRecord>, Failure> {
         let mut outcome = Ok(None);
         for side in [&self.primary, &self.own] {

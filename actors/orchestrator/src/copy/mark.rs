@@ -1,5 +1,8 @@
 //! Marks the snapshots in a copy, from the copy's objects alone.
 //!
+//! A mark is the walk through all snapshots that finds the chunks they need. A home is one location of a chunk in a
+//! pack.
+//!
 //! Invariant: a pack is unneeded only if each of its needed chunks was just read and hashed in a pack that stays, and
 //! whose index key is no newer.
 
@@ -204,6 +207,8 @@ impl<'a> CopiedDomain<'a> {
         Ok(self.visited.write(Option::take).filter(|_| !is_complete).unwrap_or_default())
     }
 
+    /// Adds the results of one member's snapshots to `marked`. If an unpurged one is broken, the packs that its walk
+    /// `visited` are queued for `repair`.
     fn record_member(
         &self,
         member: &MemberRoots,
@@ -224,7 +229,8 @@ impl<'a> CopiedDomain<'a> {
         }
     }
 
-    /// Returns None if the commit is damaged.
+    /// Reads the top nodes of a snapshot from its commit in the copy. Returns `None` if the commit is missing or
+    /// damaged.
     async fn tree(&self, member: &MemberRoots, root: Root) -> Result<Option<Tree>, Failure> {
         let commit = Object { directory: Directory::Snapshot(member.client), name: root.object };
         let Content::Intact(bytes) = self.task.own.read(commit).await? else {

@@ -1,5 +1,8 @@
 //! The leader's work on one location of a storage: rounds, repairs, scrubs and sweeps.
 //!
+//! A round compares a copy with the primary, and sends each side what it lacks. A scrub reads and verifies objects. A
+//! sweep checks a copy's snapshots, and deletes pruned data. A claim is one leader's exclusive right to this work.
+//!
 //! Invariant: each side receives the objects that it lacks, and a copy deletes only what a prune has recorded as deleted
 //! (I21, I22). Only known damage is remembered, and in the ledger, so another leader can repeat any interrupted step.
 //! `docs/design/copies.md` gives the reasons.
@@ -144,6 +147,8 @@ impl Task {
         }
     }
 
+    /// Runs the round, the scrub and the sweep, as far as they are due. A failed scrub is reported only after the
+    /// sweep.
     async fn work(&self, due: Due, request: CopyRequest, memory: &mut Memory) -> Result<(), Failure> {
         if due.round {
             let mut round = Box::pin(self.round(memory)).await;
@@ -190,7 +195,7 @@ impl Task {
         }
     }
 
-    /// The same, and fails if a rebuilt cluster has taken over the copy.
+    /// Fails if `check_claim` does, or if a rebuilt cluster has taken over the copy.
     async fn check_current(&self) -> Result<(), Failure> {
         if !self.own.is_primary {
             self.own.check_owner().await?;

@@ -59,7 +59,8 @@ impl Progress {
 }
 
 impl Task {
-    /// Reports the progress until the run must stop, and returns the reason.
+    /// Reports the progress until another leader, a changed storage record or a rebuilt cluster ends the run, and
+    /// returns that reason. Other failures are ignored.
     pub(super) async fn report_progress(&self) -> Failure {
         let clock = &self.context.env.clock;
         let began = clock.monotonic();

@@ -38,7 +38,8 @@ impl Task {
         Ok(())
     }
 
-    /// The suspect packs of a pruned domain, if it is certain that no snapshot or running backup needs them.
+    /// The suspect packs of a pruned domain. The result is empty unless it is certain that no snapshot or running
+    /// backup needs them.
     fn unneeded_suspects(&self, domain: DomainId) -> Listing {
         let damage = self.known_damage();
         let repository = self.repository();

@@ -1,5 +1,8 @@
 //! Replaces missing and damaged objects with intact ones from another location.
 //!
+//! A suspect object is possibly damaged, and is excluded from deduplication. A round is one comparison of a copy with
+//! the primary, which sends each side the objects that it lacks.
+//!
 //! Invariant: an object is deleted only after it was found damaged, and while verified bytes of it are at hand. Only
 //! damage in the primary makes an object suspect.
 
@@ -71,7 +74,8 @@ impl Task {
         concurrent::select(&suspects, self.primary.bytes_in_flight(), repair).await.map(drop)
     }
 
-    /// Returns whether the object is in use again.
+    /// Repairs one suspect object in the primary from the first copy that has it intact, and then scrubs it. Returns
+    /// whether the object is no longer suspect.
     async fn repair_suspect(&self, copies: &[LocationStore], object: Object) -> Result<bool, Failure> {
         let Some((key, domain)) = object.key().zip(self.primary.domain_of(object)) else { return Ok(false) };
         let store = DomainStore::open(&self.context, self.repository(), domain)?;
@@ -127,6 +131,8 @@ impl Task {
         Ok(self.verify(&self.primary, object).await? || self.verify(&self.own, object).await?)
     }
 
+    /// Replaces an object in `target` from the first source that has it intact. If none has, it records the damage and
+    /// returns false.
     async fn repair_from(
         &self,
         sources: &[LocationStore],
@@ -186,6 +192,7 @@ impl Task {
         self.record_repairs(target, 1).await
     }
 
+    /// Adds repaired objects to the location's count in the ledger. Objects that refill a primary do not count.
     pub(super) async fn record_repairs(&self, target: &LocationStore, objects: u64) -> Result<(), Failure> {
         let now = self.context.now();
         let is_refill = target.is_primary
@@ -215,6 +222,7 @@ impl Task {
         self.context.log.sync().await.map(drop)
     }
 
+    /// Marks objects of the primary as suspect, each in its domain. Objects without a known domain are skipped.
     pub(super) async fn mark_suspect(&self, objects: &[Object], is_missing: bool) -> Result<(), Failure> {
         let mut domains: BTreeMap<DomainId, Vec<Suspect>> = BTreeMap::new();
         for (key, domain) in objects.iter().filter_map(|object| object.key().zip(self.primary.domain_of(*object))) {
@@ -248,13 +256,16 @@ impl Task {
         Ok(Unlisted { present: unlisted.count() - missing.count(), missing: missing.count() })
     }
 
-    /// Marks what a promoted location lacks as suspect. No round does so while the former primary is offline.
+    /// Marks the objects that a copy lacks after its promotion to primary as suspect: packs, index segments and
+    /// commits. A round would find them too, but none can run against the former primary while that is offline.
     pub async fn check_promoted(&self) -> Result<(), Failure> {
         let required = self.context.log.ledger().read().required_objects(&self.repository());
+        // This checks the published segments and their packs. The listing below also covers the commits.
         for domain in self.domains() {
             Box::pin(inventory::check_all(&self.context, self.repository(), domain)).await?;
         }
-        let listed = self.primary.list_all(|object| object.key().is_none_or(|key| !required.contains(&key))).await?;
+        let is_omitted = |object: Object| object.key().is_none_or(|key| !required.contains(&key));
+        let listed = self.primary.list_all(is_omitted).await?;
         self.check_required(&required, &[&listed.objects]).await.map(drop)
     }
 }

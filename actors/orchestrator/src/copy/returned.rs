@@ -17,7 +17,7 @@ use super::Task;
 use crate::{index::store::DomainStore, prune::records::unrecorded};
 
 impl Task {
-    /// The commits among these objects that may be of such backups.
+    /// The commits among these objects that may belong to backups which the ledger does not list.
     pub(super) fn unlisted_commits(&self, objects: &Listing) -> Vec<ObjectKey> {
         let repository = self.repository();
         let domains = self.domains();

@@ -159,6 +159,7 @@ impl Task {
         self.context.env.clock.sleep(ATTEMPT_PAUSE * *interruptions).await;
     }
 
+    /// Confirms the claim, and captures the state of the ledger against which the next listing is judged.
     async fn start(&self) -> Result<Start, Failure> {
         // This entry advances the cluster time past that of every earlier commit.
         self.progress.begin_listing();
@@ -181,7 +182,7 @@ impl Task {
     ///
     /// For a disk it reads all published segments, because the disk may be gone when the daily comparison finds a loss.
     async fn required_packs(&self, start: &Start, copy: &Listing) -> Result<Vec<ObjectKey>, Failure> {
-        let is_read = |key: ObjectKey| {
+        let must_read = |key: ObjectKey| {
             let is_usable = start.required.contains(&key) && !start.damage.suspects.contains(&key);
             is_usable && (self.own.location.settings.is_removable || !copy.contains(&key.into()))
         };
@@ -189,7 +190,7 @@ impl Task {
         for domain in self.domains() {
             let store = DomainStore::open(&self.context, self.repository(), domain)?;
             let published = store.published(|_| true).into_iter().map(|(name, _)| name);
-            let segments = published.filter(|name| is_read(store.segment(*name))).collect();
+            let segments = published.filter(|name| must_read(store.segment(*name))).collect();
             let packs = unindexed::named_packs(&store, segments).await?;
             required.extend(packs.into_iter().map(|name| store.pack(name)));
         }
@@ -209,8 +210,8 @@ impl Task {
         self.send_back(start, only_copy, returned).await?;
         // The return of one of these segments rebuilds the index from the packs, so they come last.
         let waiting = self.segments_awaiting_round();
-        let others = repairable.iter().copied().filter(|key| !waiting.contains(key)).collect();
-        for keys in [others, waiting.iter().copied().collect()] {
+        let repairable_now = repairable.iter().copied().filter(|key| !waiting.contains(key)).collect();
+        for keys in [repairable_now, waiting.iter().copied().collect()] {
             self.repair_suspects_from(std::slice::from_ref(&self.own), keys).await?;
         }
 
@@ -272,6 +273,7 @@ impl Task {
         self.check_damage(start.at, &Leads { skipped, lacks_data: false }).await
     }
 
+    /// Lists the copy without its old commits. The commits are listed before the data only just after a promotion.
     async fn list_copy(&self, start: &Start) -> Result<Listed, Failure> {
         let is_omitted = |object| start.is_old_commit(object);
         // Clients may still be writing to a former primary.

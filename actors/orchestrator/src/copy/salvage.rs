@@ -152,13 +152,13 @@ impl Task {
             let _publishing = self.context.publishing.lock().await;
             Publisher::open(&self.context, self.repository(), domain).await?.claim
         };
-        let store = |pack: Object, len| async move {
+        let store_renamed = |pack: Object, len| async move {
             let Content::Intact(bytes) = self.own.read(pack).await? else { return Ok(false) };
             let renamed = Object { name: ObjectName { lease, ..pack.name }, ..pack };
             self.primary.write(renamed, &bytes).await?;
             self.primary.confirm(renamed, len).await.map(|()| true)
         };
-        let stored = concurrent::select(&needed, self.own.bytes_in_flight(), store).await?;
+        let stored = concurrent::select(&needed, self.own.bytes_in_flight(), store_renamed).await?;
         tracing::warn!(copy = self.own.name(), packs = stored.count(), "fetched pruned packs that snapshots need");
         returned.objects += stored.count();
         returned.bytes += stored.bytes();

@@ -1,4 +1,6 @@
 //! The scrub: reads and verifies the objects of a location, in the order of the first byte of their hashes.
+//!
+//! A prefix is one value of that byte. The position in the ledger wraps around after the last prefix.
 
 use std::ops::Range;
 
@@ -15,7 +17,7 @@ use super::{Task, concurrent, round::ATTESTATION_TIMEOUT, store::COMMITS};
 const PREFIXES_PER_STEP: u16 = 16;
 
 impl Task {
-    /// Reads the next `count` prefixes.
+    /// Verifies the objects of the next `count` prefixes, repairs the damaged ones, and records the new position.
     pub(super) async fn scrub(&self, count: u16) -> Result<(), Failure> {
         if count == 0 {
             return Ok(());
@@ -52,6 +54,7 @@ impl Task {
         Ok(())
     }
 
+    /// Verifies one object within the bandwidth limit. Returns whether it was replaced.
     async fn scrub_object(&self, object: Object, len: u64) -> Result<bool, Failure> {
         self.own.admit(len).await;
         let is_replaced = self.verify(&self.own, object).await?;

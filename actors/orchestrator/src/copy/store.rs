@@ -166,7 +166,7 @@ impl LocationStore {
         Ok(self.list_except(directories, |_| false).await?.objects)
     }
 
-    /// The same, with only digests of the objects for which `is_omitted` is true.
+    /// Lists these directories concurrently. Objects for which `is_omitted` is true enter only a digest.
     pub async fn list_except(
         &self,
         directories: &[String],
@@ -265,8 +265,9 @@ impl LocationStore {
         }
     }
 
-    /// Returns the failure of a read, unless the fault is the object's. No snapshot depends on a record or on the commit
-    /// of an unknown client, so for those it is enough that the location works.
+    /// Decides whether a failed read means that the object is damaged: it succeeds if so, and otherwise returns an
+    /// error. No snapshot depends on a record or on the commit of an unknown client, so for those it is enough that the
+    /// location works.
     async fn require_damage(&self, object: Object, failure: Failure) -> Result<(), Failure> {
         self.check_marker().await?;
         let Some((key, domain)) = object.key().zip(self.domain_of(object)) else { return Ok(()) };

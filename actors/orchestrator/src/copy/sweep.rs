@@ -95,6 +95,8 @@ impl Task {
         )
     }
 
+    /// Checks one domain's snapshots in the copy and, if deleting is allowed, deletes the pruned objects that are due
+    /// and that no snapshot there needs. The results are added to `sweep` and `leads`.
     async fn sweep_domain(
         &self,
         domain: DomainId,
@@ -150,6 +152,8 @@ impl Task {
         due.remove(|object| in_use.contains(&object.name) || object.key().is_some_and(|key| reuse.is_suspect(&key)));
     }
 
+    /// Deletes objects in batches, and counts them in `sweep`. It stops without an error once deleting is no longer
+    /// allowed.
     async fn delete_all(&self, objects: &Listing, request: CopyRequest, sweep: &mut CopySweep) -> Result<(), Failure> {
         let mut rest = objects.iter();
         loop {
@@ -169,7 +173,8 @@ impl Task {
         }
     }
 
-    /// Returns false if the primary has the object after all: the prune may have been undone during the mark.
+    /// Deletes an object from the copy, and returns whether it did. The object stays if the primary has it after all,
+    /// because the prune may have been undone during the mark.
     async fn delete_pruned(&self, object: Object, len: u64) -> Result<bool, Failure> {
         let is_pruned = self.primary.head(object).await?.is_none();
         if is_pruned {

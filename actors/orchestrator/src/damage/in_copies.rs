@@ -27,6 +27,8 @@ pub async fn request_repairs(context: &Context, primary: &DomainStore, client: &
     }
 }
 
+/// Scrubs these objects in one copy, and asks the leader for a run if any is corrupt, or is missing although it should
+/// have been copied. It does nothing if a full read of the copy is already requested.
 async fn request_repair(
     context: &Context,
     primary: &DomainStore,
@@ -42,7 +44,7 @@ async fn request_repair(
     }
     let store = context.secrets.location_store(&repository, Some(slot))?;
     let holdings = Holdings::of(&state);
-    let copied = last_copied_lease(context, copy, &holdings, client);
+    let last_copied = last_copied_lease(context, copy, &holdings, client);
 
     let mut is_missing = false;
     let mut corrupt = Vec::new();
@@ -51,7 +53,7 @@ async fn request_repair(
         // The shared scrubber would take these failures for the primary's.
         match Scrubber::default().scrub(&context.env, &*store, key, &primary.index, &[]).await {
             // A newer object is only waiting for its round.
-            Verdict::Bad { suspect, .. } if suspect.is_missing => is_missing |= Some(key.name.lease) <= copied,
+            Verdict::Bad { suspect, .. } if suspect.is_missing => is_missing |= Some(key.name.lease) <= last_copied,
             Verdict::Bad { .. } => corrupt.push(*key),
             // On a disk this is a bad sector. A provider's passing errors must raise no alarm.
             Verdict::Unknown { again: Some(_), .. } if copy.settings.is_disk() => corrupt.push(*key),
@@ -71,9 +73,10 @@ async fn request_repair(
     let mut read = !corrupt.is_empty();
     let records_damage = context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE;
     if let Some(claim) = state.claim.filter(|_| read && records_damage) {
-        let is_all = corrupt.len() + holdings.damage().unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX;
+        let all_fit_in_ledger = corrupt.len() + holdings.damage().unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX;
         let step = CopyStep::Corrupt { slot, objects: corrupt };
-        read = context.log.propose(Command::Copy { repository, slot, claim, step }).await.is_err() || !is_all;
+        read =
+            context.log.propose(Command::Copy { repository, slot, claim, step }).await.is_err() || !all_fit_in_ledger;
     }
     let request = CopyRequest { read, prune: false };
     context.log.propose(Command::RequestCopy { repository, slot, request }).await.map(drop)

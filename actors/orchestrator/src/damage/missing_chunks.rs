@@ -1,5 +1,8 @@
 //! Finds the chunks that snapshots need and the storage is missing, without a client's key.
 //!
+//! A keeper key decrypts a tree node's references, but no names or contents. The base is an earlier, complete snapshot
+//! whose subtrees need no second check. A home is one location of a chunk in a pack.
+//!
 //! Invariant: a chunk is present only if a published segment locates it in a pack that is not suspect. Memory use is
 //! bounded, whatever a client has committed.
 
@@ -139,38 +142,39 @@ impl<'a> MissingChunkFinder<'a> {
         let mut missing = Missing::default();
         let mut seen = BTreeSet::new();
         let mut chunks = BTreeSet::new();
-        let mut fresh: BTreeSet<ChunkId> = roots.iter().copied().collect();
-        let mut known: BTreeSet<ChunkId> = base.iter().copied().collect();
+        let mut level_nodes: BTreeSet<ChunkId> = roots.iter().copied().collect();
+        let mut base_nodes: BTreeSet<ChunkId> = base.iter().copied().collect();
         loop {
-            let both: BTreeSet<ChunkId> = fresh.intersection(&known).copied().collect();
-            fresh.retain(|id| !both.contains(id) && seen.insert(*id));
-            known.retain(|id| !both.contains(id));
-            if fresh.is_empty() {
+            let shared: BTreeSet<ChunkId> = level_nodes.intersection(&base_nodes).copied().collect();
+            level_nodes.retain(|id| !shared.contains(id) && seen.insert(*id));
+            base_nodes.retain(|id| !shared.contains(id));
+            if level_nodes.is_empty() {
                 break;
             }
-            let level: Vec<ChunkId> = fresh.into_iter().collect();
+            let level: Vec<ChunkId> = level_nodes.into_iter().collect();
             let (first, rest) = level.split_at(level.len().min(probe::limit(Limit::AttestBatchIds, NODES_WITH_BASE)));
-            let (of_base, of_first) = try_join(self.base_level(known), self.references(first, &mut missing)).await?;
+            let (of_base, of_first) =
+                try_join(self.base_level(base_nodes), self.references(first, &mut missing)).await?;
 
             let mut below = BTreeSet::new();
             below.extend(of_first.nodes);
             chunks.extend(of_first.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
-            let held = seen.len() + of_base.chunks.len();
-            check(held + below.len() + chunks.len())?;
+            let ids_held = seen.len() + of_base.chunks.len();
+            check(ids_held + below.len() + chunks.len())?;
             self.count_if_many(&mut chunks, &mut missing).await?;
             for some in node_batches::lookups(rest) {
                 for batch in self.locate(some, reach, &mut missing).await? {
                     self.needs(batch, &mut missing, &mut |_, needs| {
                         below.extend(needs.nodes);
                         chunks.extend(needs.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
-                        check(held + below.len() + chunks.len())
+                        check(ids_held + below.len() + chunks.len())
                     })
                     .await?;
                     self.count_if_many(&mut chunks, &mut missing).await?;
                 }
             }
-            fresh = below;
-            known = of_base.nodes;
+            level_nodes = below;
+            base_nodes = of_base.nodes;
         }
         self.count(chunks, &mut missing).await?;
         missing.never_stored &= self.all_read.load(Relaxed);
@@ -256,12 +260,12 @@ impl<'a> MissingChunkFinder<'a> {
         let suspect_keys = self.store.suspect_keys();
         let (mut found, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
         self.all_read.fetch_and(all_read, Relaxed);
-        let heard_of: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
+        let indexed: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
         found.retain(|home| !suspect_keys.contains(&self.store.pack(home.pack.name)));
-        let there: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
-        for id in ids.iter().filter(|id| !there.contains(id)) {
+        let usable: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
+        for id in ids.iter().filter(|id| !usable.contains(id)) {
             missing.chunks += 1;
-            missing.never_stored |= !heard_of.contains(id);
+            missing.never_stored |= !indexed.contains(id);
         }
         Ok(found)
     }
@@ -375,18 +379,18 @@ impl<'a> MissingChunkFinder<'a> {
             let at = (home.offset - start) as usize;
             let sealed = bytes.and_then(|bytes| bytes.get(at..at + home.len as usize));
             let Some(sealed) = sealed.filter(|sealed| chunk::id_of(sealed) == home.id) else { return Ok(Read::Other) };
-            let mut ours = None;
+            let mut unsupported = None;
             for keeper in &self.keepers {
                 match node::needs(keeper, sealed) {
                     Ok(needs) => {
                         self.reads.keep_node(&home.id, sealed);
                         return Ok(Read::Needs(needs));
                     }
-                    Err(error) => ours = ours.or(error.is_ours().then_some(error)),
+                    Err(error) => unsupported = unsupported.or(error.is_ours().then_some(error)),
                 }
             }
-            // A newer program wrote it: nothing is lost.
-            ours.map_or(Ok(Read::Closed), |error| Err(Failure::invalid(error.to_string())))
+            // A node that a newer program wrote causes an error, so that it does not count as missing.
+            unsupported.map_or(Ok(Read::Closed), |error| Err(Failure::invalid(error.to_string())))
         };
         homes.iter().map(|home| Ok((*home, open(home)?))).collect()
     }
@@ -397,6 +401,7 @@ fn extent(homes: &[Location]) -> Range<u32> {
     homes.first().zip(homes.last()).map_or(0..0, |(first, last)| first.offset..last.offset.saturating_add(last.len))
 }
 
+/// Fails if a walk holds more ids in memory than `IDS_MAX`.
 pub fn check(ids: usize) -> Result<(), Failure> {
     if ids <= IDS_MAX {
         Ok(())

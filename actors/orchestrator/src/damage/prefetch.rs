@@ -106,6 +106,8 @@ impl Prefetcher {
         tokio::time::timeout(TIMEOUT, self.fetch(&store, commits, segments)).await.unwrap_or_default()
     }
 
+    /// Reads these segments, and asks for the lengths of these commits and of the segments' newest packs. Suspect
+    /// objects are skipped.
     async fn fetch(&self, store: &DomainStore, commits: Vec<ObjectKey>, segments: Vec<ObjectName>) -> Prefetched {
         let began = store.env.clock.monotonic();
         let suspects = store.suspect_keys();
@@ -116,11 +118,11 @@ impl Prefetcher {
         let mut predicted: BTreeSet<ObjectKey> = commits.into_iter().collect();
         let mut reads = Vec::new();
         for name in segments {
-            let known = self.segments().get(&name).cloned();
-            if let Some(known) = &known {
-                predicted.extend(known.packs.iter().map(|pack| store.pack(pack.name)));
+            let cached = self.segments().get(&name).cloned();
+            if let Some(cached) = &cached {
+                predicted.extend(cached.packs.iter().map(|pack| store.pack(pack.name)));
             }
-            reads.push(self.read_segment(store, name, known));
+            reads.push(self.read_segment(store, name, cached));
         }
         let check_at_once: Vec<ObjectKey> = predicted.difference(&suspects).copied().collect();
 

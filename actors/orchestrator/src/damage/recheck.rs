@@ -73,6 +73,7 @@ async fn present_objects(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Ve
     Ok(found.into_iter().flatten().collect())
 }
 
+/// Whether a missing object is back: a pack must have an intact table, and any other object must not be empty.
 async fn is_present(store: &DomainStore, key: ObjectKey) -> Result<bool, Failure> {
     let len = match store.objects.head(&key.to_string()).await {
         Ok(len) => len,
@@ -90,7 +91,7 @@ async fn is_present(store: &DomainStore, key: ObjectKey) -> Result<bool, Failure
     }
 }
 
-/// Reads a pack's table, and records it if the pack has come back damaged.
+/// Whether a pack's table can be read. A pack that has come back damaged is marked as suspect for that reason.
 async fn has_intact_table(store: &DomainStore, key: ObjectKey, len: u32) -> Result<bool, Failure> {
     match repair::locations(store, key, len).await {
         // Reading it may have shown that it came back damaged.

@@ -114,6 +114,8 @@ enum ReadFailure {
     Unclear(String),
 }
 
+/// Reads a whole object, with retries. It fails with `OnlyThisObject` if every attempt failed although the marker, or
+/// after a refusal one of the `others`, was readable.
 async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[ObjectKey]) -> Result<Bytes, ReadFailure> {
     let path = key.to_string();
     for attempt in 1.. {
@@ -155,6 +157,7 @@ async fn check_any_readable(store: &dyn ObjectStore, others: &[ObjectKey]) -> Re
     result
 }
 
+/// Checks an object's bytes against the hash in its name, and a pack's chunks against its table of contents.
 fn verify_content(key: &ObjectKey, bytes: &[u8], index: &IndexKeys) -> Verdict {
     let bad = |reason| Verdict::Bad { suspect: Suspect { key: *key, is_missing: false }, reason };
     if Sha256::of(bytes) != key.name.hash {

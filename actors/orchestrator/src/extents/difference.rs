@@ -136,6 +136,7 @@ impl Balance {
         Self { identity, capacity, chunks: BTreeMap::new(), sample_bits: 0 }
     }
 
+    /// Adds gained (positive) or lost (negative) references to a chunk. It halves the sample while that is too large.
     fn add(&mut self, id: &ChunkId, length: u32, references: i32) {
         let hash = match self.identity {
             Identity::Id => hash_of(id),
@@ -155,6 +156,7 @@ impl Balance {
         }
     }
 
+    /// The chunks and bytes that lost references, scaled up from the sample.
     fn lost(&self) -> TreeSize {
         let scale = 2_u64.saturating_pow(self.sample_bits);
         let mut lost = TreeSize::default();
@@ -166,6 +168,7 @@ impl Balance {
         lost
     }
 
+    /// The number of references that chunks gained, scaled up from the sample.
     fn gained(&self) -> u64 {
         let references = self.chunks.values().filter_map(|(references, _)| u64::try_from(*references).ok());
         references.sum::<u64>().saturating_mul(2_u64.saturating_pow(self.sample_bits))
@@ -173,9 +176,9 @@ impl Balance {
 
     /// Whether all chunks of a node's sample are lost. It is false where chunks are matched by their lengths.
     fn is_wiped(&self, node: &ReplacedNode) -> bool {
-        let mut known = node.sample.iter().filter(|hash| hash.leading_zeros() >= self.sample_bits).peekable();
+        let mut sampled = node.sample.iter().filter(|hash| hash.leading_zeros() >= self.sample_bits).peekable();
         let is_lost = |hash: &u64| self.chunks.get(hash).is_some_and(|(references, _)| *references < 0);
-        known.peek().is_some() && known.all(is_lost)
+        sampled.peek().is_some() && sampled.all(is_lost)
     }
 }
 

@@ -1,4 +1,7 @@
 //! Measures snapshots for the holds of retention: their size, and the data of earlier snapshots that they lack.
+//!
+//! A hold keeps older snapshots from expiring after a suspicious change. An extent is the ledger's record of a
+//! snapshot's size and coverage.
 
 mod difference;
 #[cfg(test)]
@@ -182,7 +185,8 @@ async fn record(
     Ok(Some(size))
 }
 
-/// A snapshot that can never be measured must not keep the client's others from expiring.
+/// Turns a permanent failure (`Invalid`) into `None`, because a snapshot that can never be measured must not keep the
+/// client's others from expiring.
 fn skip_if_permanent<T>(failure: Failure) -> Result<Option<T>, Failure> {
     if failure.code != Code::Invalid {
         return Err(failure);
@@ -202,7 +206,7 @@ async fn measure(
 ) -> Result<Option<Measurement>, Failure> {
     let identity = |base| if changes.is_rotated_since(base, generation) { Identity::Length } else { Identity::Id };
     let roots = &tree.roots;
-    let mut first = None;
+    let mut against_predecessor = None;
     let mut excluded = None;
     if let Some(Predecessor { sequence, size }) = predecessor
         && let Some(base) = trees.tree(sequence).await?
@@ -222,9 +226,9 @@ async fn measure(
             wiped: compared.wiped,
             gained: compared.gained,
         };
-        first = Some((compared.size, Loss { base: sequence, size: compared.lost }, change));
+        against_predecessor = Some((compared.size, Loss { base: sequence, size: compared.lost }, change));
     }
-    let Some((size, loss, change)) = first else {
+    let Some((size, loss, change)) = against_predecessor else {
         let whole = compare(trees, roots, &[], TreeSize::default(), Identity::Id).await?;
         let comparison = Comparison { generation, losses: Vec::new() };
         return Ok(whole.map(|whole| Measurement { size: whole.size, comparison, excluded: None }));

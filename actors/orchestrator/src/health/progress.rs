@@ -114,6 +114,7 @@ pub async fn pass_on(context: &Context) {
     }
 }
 
+/// Drops the expired entries, and returns the reports that the other orchestrators still need, marking them as sent.
 fn take_unsent<T, R>(
     entries: &mut BTreeMap<ClientId, Entry<T>>,
     now: Duration,

@@ -106,7 +106,7 @@ async fn find_unreachable(context: &Context, timeout: Duration) -> Vec<wire::Unr
     found.into_iter().flatten().collect()
 }
 
-/// Without an answer in time, the last one stands.
+/// Asks the online locations for their free space. The previous reading stays for one that does not answer in time.
 async fn refresh_space(context: &Context) {
     let _ = tokio::time::timeout(STORAGE_TIMEOUT, storages::refresh(context, Scope::Online)).await;
 }

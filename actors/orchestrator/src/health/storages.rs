@@ -83,6 +83,8 @@ impl Watched {
         }
     }
 
+    /// Whether to ask this location again. A bucket that answers is asked rarely. A built-in or unreachable location is
+    /// asked every time if it is the primary, and after `COPY_INTERVAL` if it is a copy.
     fn is_due(&self, now: Duration) -> bool {
         let reading = self.probe.findings.reading;
         let is_built_in = reading.disk.is_some() || reading.is_full;
@@ -132,6 +134,8 @@ pub async fn refresh(context: &Context, scope: Scope) {
     stream::iter(due).for_each_concurrent(AT_ONCE, |location| update(context, location)).await;
 }
 
+/// Asks one location for its space, and records the reading or the outage. For a copy that has been emptied, it also
+/// records that its last round no longer counts.
 async fn update(context: &Context, location: Watched) {
     // The state is read first, so that a round that ends during the request is not taken for lost.
     let state = context.log.ledger().read().location_state(&location.repository, location.slot);

@@ -86,7 +86,7 @@ impl Heads {
         kept.bytes = kept.segments.values().map(Opened::bytes).sum();
     }
 
-    /// None if the segment cannot be read.
+    /// Returns a segment's head from this set, the read cache or the storage. Returns `None` if it cannot be read.
     pub(super) async fn get(&self, store: &DomainStore, name: ObjectName) -> Result<Option<Opened>, Failure> {
         let key = store.segment(name);
         let kept = self.kept().segments.get(&(store.repository, key)).cloned();

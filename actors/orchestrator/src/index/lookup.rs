@@ -48,7 +48,8 @@ pub async fn seek(
     Ok((locations, all_read))
 }
 
-/// Returns None if a needed part of the segment is unreadable.
+/// Finds the locations of the sorted `ids` in one segment. Returns `None` if its head or a needed block of chunk rows
+/// is unreadable.
 async fn seek_in(
     store: &DomainStore,
     name: ObjectName,
@@ -103,7 +104,8 @@ pub async fn packs(store: &DomainStore, name: ObjectName) -> Result<Option<Vec<P
     Ok(Some(packs))
 }
 
-/// Some packs that a segment names, of the newest leases; none if it cannot be read.
+/// The packs in the last block of a segment's pack table, which have the newest leases. The list is empty if the
+/// segment cannot be read.
 pub async fn newest_packs(store: &DomainStore, name: ObjectName) -> Result<Vec<PackRow>, Failure> {
     let Some(segment) = open(store, name).await? else { return Ok(Vec::new()) };
     let blocks = segment.head.blocks::<PackRow>();

@@ -16,12 +16,13 @@ use super::{
 /// The number of rows to merge before yielding.
 const ROWS_PER_TURN: usize = 4096;
 
-/// Merges these runs, and publishes what comes out in their place.
+/// Merges these runs into one, and publishes it as their replacement.
 pub async fn merge(publisher: &Publisher, scope: Option<ClientId>, runs: Vec<Vec<ObjectName>>) -> Result<(), Failure> {
     merge_without(publisher, scope, runs, &BTreeSet::new()).await
 }
 
-/// The same, without the rows of these packs.
+/// Merges these runs into one without the rows of `packs`, and publishes it as their replacement. If a segment is
+/// missing or damaged, it marks that as suspect and publishes nothing.
 pub async fn merge_without(
     publisher: &Publisher,
     scope: Option<ClientId>,
@@ -49,7 +50,7 @@ pub async fn merge_without(
         }
     }
     if !lost.is_empty() {
-        // What was written is garbage. The clients' own segments are published again.
+        // The segments written so far stay unpublished. The rows of a suspect segment are indexed again.
         return publisher.mark_suspect(&lost).await;
     }
     let mut publication = publisher.publication(scope);

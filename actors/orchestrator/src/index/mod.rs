@@ -109,6 +109,7 @@ impl Work {
         access(&mut self.memory.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Gives a turn to each domain that is not backing off after a failure.
     async fn round(&self) {
         for domain_key in self.context.stored_domains() {
             let now = || self.context.env.clock.monotonic();
@@ -133,6 +134,7 @@ impl Work {
         }
     }
 
+    /// Runs one domain's due checks of suspect and missing objects, and then rebuilds, publishes and merges its index.
     async fn turn(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
         let domain_key = (repository, domain);
         let now = self.context.env.clock.monotonic();
@@ -168,6 +170,7 @@ impl Work {
         reindex::reindex(&self.context, &Publisher::open(&self.context, repository, domain).await?).await
     }
 
+    /// Publishes, merges or repairs segments until nothing is left to do, at most `CHORES_PER_TURN` times.
     async fn chores(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
         let waiting = {
             let ledger = self.context.log.ledger().read();
@@ -207,8 +210,9 @@ impl Work {
         done
     }
 
-    /// Segments that were not `waiting` when the turn began are left to the next one. A steady stream of backups then
-    /// makes one publication in each round, and leaves time for merges.
+    /// Chooses the next chore, or `None` if there is none. Segments that were not `waiting` when the turn began are
+    /// left to the next one. A steady stream of backups then makes one publication in each round, and leaves time for
+    /// merges.
     fn next(&self, repository: &RepositoryId, domain: &DomainId, waiting: Option<&Waiting>) -> Option<Chore> {
         let trust = self.context.records.set().read().domain(domain)?.trust;
         let ledger = self.context.log.ledger().read();

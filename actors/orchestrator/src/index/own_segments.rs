@@ -1,4 +1,6 @@
 //! Validates and publishes clients' own index segments.
+//!
+//! A client's own segment is one that it wrote during a backup, and that no orchestrator has validated yet.
 
 use std::collections::BTreeMap;
 
@@ -52,18 +54,18 @@ pub async fn publish(
     let mut by_scope: BTreeMap<Option<ClientId>, Validated> = BTreeMap::new();
     let mut rows_total = 0;
     let mut lost = BTreeMap::new();
-    let mut lossy = Vec::new();
+    let mut pieces_with_losses = Vec::new();
     let reads = own.into_iter().map(|(client, name)| async move { (client, name, read_ahead(publisher, name).await) });
     let mut reads = stream::iter(reads).buffered(READS_IN_FLIGHT);
     while let Some((client, name, early)) = reads.next().await {
         round.begin();
         let piece = Piece::Own(client, name);
-        let mut fresh = BTreeMap::new();
-        let read = read(publisher, &client, name, early, &mut fresh).await;
+        let mut newly_lost = BTreeMap::new();
+        let read = read(publisher, &client, name, early, &mut newly_lost).await;
         if let Ok(Own::Bad(suspect)) = read {
-            fresh.insert(name, suspect);
+            newly_lost.insert(name, suspect);
         }
-        if !charged.charge(&publisher.original_client(&client), &fresh.keys().copied().collect::<Vec<_>>()) {
+        if !charged.charge(&publisher.original_client(&client), &newly_lost.keys().copied().collect::<Vec<_>>()) {
             let key = publisher.segment(name);
             tracing::error!(
                 %key,
@@ -73,10 +75,10 @@ pub async fn publish(
             round.aside.never(piece);
             continue;
         }
-        if !fresh.is_empty() {
-            lossy.push(piece);
+        if !newly_lost.is_empty() {
+            pieces_with_losses.push(piece);
         }
-        lost.extend(fresh);
+        lost.extend(newly_lost);
         let rows = match read {
             Ok(Own::Rows(rows)) => rows,
             Ok(Own::Bad(_)) => continue,
@@ -105,8 +107,8 @@ pub async fn publish(
     // Mark lost packs as suspect first, so that no view has their rows without the mark.
     match publisher.mark_suspect(&lost.into_values().collect::<Vec<_>>()).await {
         // The suspect set is full. Segments without lost packs are published in the next round.
-        Err(failure) if failure.code == Code::Invalid && !lossy.is_empty() => {
-            for piece in lossy {
+        Err(failure) if failure.code == Code::Invalid && !pieces_with_losses.is_empty() => {
+            for piece in pieces_with_losses {
                 round.failed(piece, failure.clone()).await?;
             }
             return Ok(());
@@ -202,12 +204,12 @@ async fn compare(
     let suspect_keys = store.suspect_keys();
     let mut tables = stream::iter(by_pack)
         .map(|(pack, rows)| {
-            let known = suspect_keys.contains(&store.pack(pack.name));
+            let is_suspect = suspect_keys.contains(&store.pack(pack.name));
             let early = early.remove(&pack);
             async move {
                 // Keep a suspect pack's rows: readers still try it, and it may return.
                 let table = match early {
-                    _ if known => Table::Suspect,
+                    _ if is_suspect => Table::Suspect,
                     Some(table) => Table::Rows(table),
                     None => table(store, &pack).await?,
                 };
@@ -262,6 +264,7 @@ async fn compare(
     attempts.end().map(|()| Some(agreed))
 }
 
+/// Whether a pack's table, sorted by offset, has this chunk at the row's offset and with its length.
 fn agrees(row: &Location, table: &[pack::Row]) -> bool {
     let wanted = pack::Row { id: row.id, offset: row.offset, len: row.len };
     table.binary_search_by_key(&row.offset, |row| row.offset).is_ok_and(|at| table[at] == wanted)

@@ -63,7 +63,7 @@ fn sorted(mut rows: Vec<Location>) -> Vec<Location> {
     rows
 }
 
-/// A publication that fails does not cancel the others.
+/// Writes and publishes these publications concurrently. One that fails does not cancel the others.
 async fn write_all(publisher: &Publisher, all: Vec<(Scope, Validated)>) -> Result<(), Failure> {
     let writes = all.into_iter().map(|(scope, validated)| write(publisher, scope, validated));
     join_all(writes).await.into_iter().collect()

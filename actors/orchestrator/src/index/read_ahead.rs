@@ -36,7 +36,8 @@ pub struct OwnSegment {
     pub tables: Tables,
 }
 
-/// None says nothing about the segment.
+/// Reads a small segment and some of its packs' tables. `None` means that the caller must read it itself, and does not
+/// imply damage.
 pub async fn read_ahead(store: &DomainStore, name: ObjectName) -> Option<OwnSegment> {
     tokio::time::timeout(TIMEOUT, read(store, name)).await.ok()?
 }

@@ -42,7 +42,7 @@ impl<'a> Attempts<'a> {
         Ok(None)
     }
 
-    /// Fails if anything did.
+    /// Returns the last tolerated failure as an error, if there was one.
     pub fn end(mut self) -> Result<(), Failure> {
         self.failures.pop().map_or(Ok(()), Err)
     }

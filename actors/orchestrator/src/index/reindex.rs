@@ -104,6 +104,8 @@ pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)
     }
 }
 
+/// Reads a pack's rows, or returns it as a suspect if it is damaged. In an untrusting domain, every chunk is also
+/// hashed.
 async fn locations(
     publisher: &Publisher,
     trust: Trust,

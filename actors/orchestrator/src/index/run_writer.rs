@@ -60,9 +60,9 @@ impl<'a> RunWriter<'a> {
         }
         // Cap the locations per chunk against flooding. Count suspect ones separately, so they displace no sound one.
         let is_suspect = self.suspects.contains(&self.publisher.pack(location.pack.name));
-        let suspect_set = if is_suspect { &mut self.homes_suspect } else { &mut self.homes_sound };
-        if *suspect_set < 4 * limits::CHUNK_HOMES_MAX {
-            *suspect_set += 1;
+        let homes_count = if is_suspect { &mut self.homes_suspect } else { &mut self.homes_sound };
+        if *homes_count < 4 * limits::CHUNK_HOMES_MAX {
+            *homes_count += 1;
             self.homes.push(location);
         }
         Ok(())
@@ -77,6 +77,8 @@ impl<'a> RunWriter<'a> {
         Ok(self.segments)
     }
 
+    /// Moves the current chunk's locations into the rows: one for each pack, and at most `CHUNK_HOMES_MAX`. Packs that
+    /// are not suspect come first.
     fn close_chunk(&mut self) {
         let suspect_set = &self.suspects;
         let store = &self.publisher.store;
@@ -88,6 +90,7 @@ impl<'a> RunWriter<'a> {
         self.homes_sound = 0;
     }
 
+    /// Encodes the collected rows as one segment, and stores it.
     async fn write(&mut self) -> Result<(), Failure> {
         let rows = std::mem::take(&mut self.rows);
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(()) };

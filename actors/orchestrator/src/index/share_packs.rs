@@ -37,8 +37,8 @@ pub async fn share_packs(
 ) -> Result<(), Failure> {
     let mut ids: Vec<ChunkId> = rows.iter().map(|row| row.id).collect();
     ids.dedup();
-    let met = match in_common(publisher, client, ids, heads).await {
-        Ok(met) => met,
+    let common = match in_common(publisher, client, ids, heads).await {
+        Ok(common) => common,
         Err(failure) => {
             tracing::warn!(%failure, "cannot search for chunks that members have in common");
             return Ok(());
@@ -46,7 +46,7 @@ pub async fn share_packs(
     };
     let suspect_keys = publisher.suspect_keys();
     let mut packs: BTreeMap<ObjectName, PackRow> =
-        met.into_iter().map(|location| (location.pack.name, location.pack)).collect();
+        common.into_iter().map(|location| (location.pack.name, location.pack)).collect();
     packs.retain(|name, _| !suspect_keys.contains(&publisher.pack(*name)));
     let packs: Vec<PackRow> = packs.into_values().collect();
     let mut attempts = Attempts::new(&publisher.env);
@@ -122,7 +122,8 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
     Ok(goes_on)
 }
 
-/// The chunks of a pack, if all of them are in it; or why it is bad.
+/// Reads a whole pack, and hashes each chunk. Returns their locations, or the suspect and the reason if the pack is
+/// missing, damaged or contradicts its table.
 pub async fn locations(
     store: &DomainStore,
     name: ObjectName,

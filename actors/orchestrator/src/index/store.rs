@@ -206,7 +206,8 @@ impl DomainStore {
         published.chain(self.own_segments(client)).collect()
     }
 
-    /// Published segments for members that `wanted` names.
+    /// The published segments whose scope `wanted` accepts. A scope is the only client that may use a segment, or
+    /// `None` for all members.
     pub fn published(&self, wanted: impl Fn(&Option<ClientId>) -> bool) -> Vec<(ObjectName, Published)> {
         let ledger = self.log().ledger().read();
         let reuse = ledger.reuse(&self.repository, &self.domain);
@@ -259,14 +260,14 @@ impl DomainStore {
         Key::of(&self.log().ledger().read(), (self.repository, self.domain), object, part)
     }
 
-    /// Reads a range without side effects. None says nothing about the object.
+    /// Reads a range without side effects. Any failure gives `None`, which therefore does not imply damage.
     pub async fn peek(&self, key: ObjectKey, range: Range<u64>) -> Option<Bytes> {
         self.objects.get_range(&key.to_string(), range).await.ok()
     }
 
     /// Reads a range. Returns None if the object is missing or unreadable; an unreadable one becomes suspect.
     pub async fn part(&self, key: ObjectKey, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
-        // That one part can be read says nothing of the others.
+        // A readable range does not prove the object intact, so the scrubber's record of failures is not cleared.
         let path = key.to_string();
         let began = self.env.clock.monotonic();
         match self.objects.get_range(&path, range.clone()).await {
@@ -275,6 +276,7 @@ impl DomainStore {
             Err(_) => {}
         }
         let hangs = self.env.clock.monotonic().saturating_sub(began) > HANGS;
+        // `None` means already known as damaged, `Some(None)` intact, and `Some(Some(_))` newly found bad.
         let judged = if self.is_damaged(&key) { None } else { Some(self.judge(key).await?) };
         if let Some(Some((suspect, reason))) = &judged {
             tracing::warn!(%key, reason, "an object is suspect");
@@ -332,7 +334,7 @@ impl DomainStore {
         Ok(())
     }
 
-    /// Takes objects into use again.
+    /// Removes objects from the suspect set, so that backups can reuse them.
     pub async fn clear_suspect(&self, objects: &[ObjectKey]) -> Result<(), Failure> {
         for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =

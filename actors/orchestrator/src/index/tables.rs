@@ -24,7 +24,8 @@ pub enum Table {
     Other,
 }
 
-/// Reads a pack's table, using the lengths that a segment gives.
+/// Reads a pack's table at the position that a segment gives. If that fails, the pack is scrubbed, to distinguish a
+/// damaged pack from a segment that describes it incorrectly.
 pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure> {
     let len = u64::from(pack.len);
     let tail = match store.objects.get_range(&store.pack(pack.name).to_string(), pack.tail_range()).await {

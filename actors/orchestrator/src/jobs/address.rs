@@ -54,6 +54,8 @@ struct Work {
 }
 
 impl Work {
+    /// Announces and stores this node's address. While no peer is reachable, it also looks for the peers' new
+    /// addresses.
     async fn round(&mut self) -> Result<(), Failure> {
         self.alone = if self.context.peers.is_alone() { self.alone.saturating_add(1) } else { 0 };
         let should_search = self.alone >= ROUNDS_ALONE

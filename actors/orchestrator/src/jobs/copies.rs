@@ -1,5 +1,7 @@
 //! The leader's job of keeping copies complete, and of scrubbing and repairing every location.
 //!
+//! A round is one comparison of a copy with the primary, which sends each side the objects that it lacks.
+//!
 //! Invariant: each location has a task of its own, so a slow or offline copy delays no other work. A task ends when this
 //! node stops leading, or when the storage's record changes.
 
@@ -112,6 +114,8 @@ async fn maintain(context: Context, storage: Storage, slot: Slot) {
     context.env.clock.sleep(PAUSE_MIN).await;
 }
 
+/// Runs a location's work whenever it is due or requested, backs off after failures, and records the outcome in the
+/// ledger. Returns only with an error, such as the loss of its claim.
 async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
     let clock = &task.context.env.clock;
     let mut memory = Memory::default();
@@ -172,6 +176,7 @@ async fn run_if_online(
     Err((failure, PAUSE_MAX))
 }
 
+/// Gathers the facts from which `Due::of` decides whether a round, a scrub or a sweep is due.
 fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
     let last_commit = task.context.log.ledger().read().last_commit(&task.repository());
     let began = state.round.map(|round| round.began);
@@ -200,14 +205,14 @@ fn has_damage_changed(task: &Task, round: &LastRound) -> bool {
 /// and after each round, which shows that a copy is online.
 async fn repair_suspects(task: &Task) -> Infallible {
     let clock = &*task.context.env.clock;
-    let mut tried = BTreeMap::<ObjectKey, u64>::new();
+    let mut tried_epochs = BTreeMap::<ObjectKey, u64>::new();
     let mut backoff = Retry::default();
     let mut last_round = None;
-    let mut promotion = is_just_promoted(&task.own.location, task.context.now()).then(Retry::default);
+    let mut promotion_check = is_just_promoted(&task.own.location, task.context.now()).then(Retry::default);
     loop {
-        if let Some(retry) = promotion.as_mut().filter(|retry| retry.until <= clock.monotonic()) {
+        if let Some(retry) = promotion_check.as_mut().filter(|retry| retry.until <= clock.monotonic()) {
             match Box::pin(task.check_promoted()).await {
-                Ok(()) => promotion = None,
+                Ok(()) => promotion_check = None,
                 Err(failure) => {
                     tracing::warn!(%failure, "cannot check the promoted location for missing objects");
                     retry.fail(clock.monotonic(), PAUSE_MAX);
@@ -217,14 +222,14 @@ async fn repair_suspects(task: &Task) -> Infallible {
         let suspects = task.suspects();
         let round = task.newest_round_end();
         let mut keys: Vec<ObjectKey> =
-            suspects.keys().filter(|key| tried.get(*key) != suspects.get(key)).copied().collect();
+            suspects.keys().filter(|key| tried_epochs.get(*key) != suspects.get(key)).copied().collect();
         if !keys.is_empty() {
             backoff = Retry::default();
         } else if backoff.until <= clock.monotonic() || round != last_round {
             keys.extend(suspects.keys());
             last_round = round;
         }
-        tried = suspects;
+        tried_epochs = suspects;
         if !keys.is_empty() {
             if let Err(failure) = task.repair_suspects(keys).await {
                 tracing::warn!(%failure, location = task.own.name(), "cannot repair suspect objects yet");

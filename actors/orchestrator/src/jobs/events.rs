@@ -111,6 +111,7 @@ impl Logged {
         }
     }
 
+    /// Logs a client's enrollment when it is first seen, and each backup that is newer than the last one logged.
     fn log_client(&mut self, records: &RecordSet, ledger: &Ledger, enrollment: &Enrollment) {
         let client = &enrollment.client;
         let last = self.clients.entry(*client).or_insert_with(|| {

@@ -51,6 +51,8 @@ async fn check_regularly(context: &Context) {
         rounds::wait(&*context.env.clock, INTERVAL).await;
         storages::refresh(context, Scope::Primaries).await;
         let log = &context.log;
+        // A leader has no cluster time without a quorum either, so the quorum is confirmed before the clocks are
+        // blamed.
         let clocks_disagree = log.leads() && log.time().is_none() && log.sync().await.is_ok() && log.time().is_none();
         context.health.clocks_disagree.write(|known| *known = clocks_disagree);
         health::update_backlog(context);
@@ -58,6 +60,7 @@ async fn check_regularly(context: &Context) {
     }
 }
 
+/// Asks all orchestrators for their state, runs the cluster's health checks, and updates this node's list of issues.
 async fn check(context: &Context) {
     let (record, roster) = {
         let records = context.records.set().read();

@@ -45,18 +45,22 @@ struct Check {
 }
 
 impl Check {
-    fn note(&mut self, found: Result<Option<String>, Failure>, now: Duration, interval: Duration) {
-        let backoff = std::mem::take(&mut self.backoff);
-        match found {
+    /// Records the result of one check, and schedules the next. `Ok(None)` means that all is well, `Ok(Some(_))`
+    /// describes a problem, and an error means that the check could not run.
+    fn note(&mut self, outcome: Result<Option<String>, Failure>, now: Duration, interval: Duration) {
+        let previous_backoff = std::mem::take(&mut self.backoff);
+        match outcome {
             Ok(None) => *self = Self { next: now + interval, ..Self::default() },
             Ok(Some(problem)) if self.is_suspected => {
                 tracing::error!(finding = problem, "the audit of retention and pruning found a problem");
                 self.problem = Some(problem);
+                // A confirmed problem is checked again daily, whatever the usual interval is.
                 self.next = now + EXPIRIES_INTERVAL;
             }
+            // A first finding leaves `next` in the past, so that the check is repeated after one pause to confirm it.
             Ok(Some(_)) => self.is_suspected = true,
             Err(failure) => {
-                self.backoff = Backoff::new(2 * pause(), interval / 2).after(backoff);
+                self.backoff = Backoff::new(2 * pause(), interval / 2).after(previous_backoff);
                 self.next = now + self.backoff;
                 tracing::warn!(%failure, retry_in = ?self.backoff, "cannot run the audit of retention and pruning");
             }
@@ -91,7 +95,8 @@ pub async fn run(context: Context) {
     }
 }
 
-/// Looks for a snapshot that expired although its signed policy keeps it.
+/// Looks for a snapshot that expired although its signed policy keeps it, and describes the first one. A client that
+/// cannot be checked causes an error only if no problem was found in the others.
 async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
     let clients: Vec<(ClientId, String)> = {
         let records = context.records.set().read();

@@ -101,6 +101,8 @@ impl Logged {
     }
 }
 
+/// After storage trouble on the leader, hands the leadership to a voter that reaches a storage which this node does
+/// not.
 async fn follow_storages(context: &Context) {
     loop {
         rounds::wait(&*context.env.clock, STORAGE_INTERVAL).await;

@@ -163,6 +163,8 @@ impl<'a> Watch<'a> {
         }
     }
 
+    /// Stores a reading for the health checks. After a failed reading the last status stays, and an outage is reported
+    /// as an obstacle only once it has lasted for `UNREADABLE_MAX`.
     fn publish(&mut self, reading: Result<LockStatus, LockError>) {
         if reading.is_ok() {
             self.read_at = self.now();

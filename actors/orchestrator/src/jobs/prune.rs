@@ -93,6 +93,8 @@ pub async fn run(context: Context) {
     }
 }
 
+/// The next prune task of a domain, if this node leads and one is due. Without one, `may_measure` allows a measurement
+/// if the last one is missing or old.
 fn due(context: &Context, (repository, domain): DomainKey, may_measure: bool) -> Option<PruneTask> {
     let now = context.log.time().filter(|_| context.log.leads())?;
     let ledger = context.log.ledger().read();
@@ -142,6 +144,7 @@ fn blocking_leases(context: &Context, (repository, domain): DomainKey) -> Vec<Co
     leases.map(|lease| Command::CloseLease { client: lease.client, lease: lease.id }).collect()
 }
 
+/// Runs one task. A measurement also schedules the next one. A phase of a prune run reports its progress meanwhile.
 async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory) -> Result<(), Failure> {
     if let PruneTask::Measure(request, options) = task {
         let measured = measure(context, key, request, options).await;
@@ -152,7 +155,9 @@ async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mu
         return measured;
     }
     let activity = Activity::default();
-    let run = Run::open(context, key, memory.claim.filter(|_| !matches!(task, PruneTask::Start(_))), &activity).await?;
+    // A new run takes a new claim, and its later phases continue under it.
+    let continued_claim = memory.claim.filter(|_| !matches!(task, PruneTask::Start(_)));
+    let run = Run::open(context, key, continued_claim, &activity).await?;
     memory.claim = Some(run.claim);
     let work = async {
         match task {

@@ -115,6 +115,7 @@ pub async fn run(context: Context, cache: ReadCache) {
             let is_ready = ledger.cluster_version() >= cluster_version::RETENTION && !ledger.is_importing();
             is_ready.then(|| (ledger.applied(), began.as_secs() / RETRY.as_secs()))
         };
+        // Look for due clients only after the ledger has changed, or once in each `RETRY` period.
         if state.is_some() && state != last && context.log.leads() {
             last = state;
             for (client, storage) in memory.due(&context).await {
@@ -174,7 +175,8 @@ impl Memory {
                     let inputs = Inputs::of((&records, &ledger), &client, counts);
                     let last = self.evaluated.get(&client);
                     let is_current = last.is_some_and(|last| last.inputs == inputs && now < last.next);
-                    if !is_current && (has_rules && counts.visible > 1 || counts.expired > 0) {
+                    let has_work = has_rules && counts.visible > 1 || counts.expired > 0;
+                    if !is_current && has_work {
                         due.push((client, ledger.snapshot_newest(&client).map(|snapshot| snapshot.repository)));
                     }
                 }

@@ -80,6 +80,8 @@ pub async fn raise_cluster_version(context: &Context) -> Result<(), Failure> {
     outcome
 }
 
+/// Raises the cluster version by one if every orchestrator of the roster has signed a statement that it supports it.
+/// Otherwise it does nothing.
 async fn raise_once(context: &Context) -> Result<(), Failure> {
     let (level, roster) = {
         let ledger = context.log.ledger().read();
@@ -171,8 +173,8 @@ fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId)
     Some(Record::sign(&context.identity.signer(), cluster, before.next(before.keyset)?, Payload::Secret(sealed)))
 }
 
-/// The first live orchestrator that holds a secret acts at once. In case it cannot, the others act after a random
-/// number of rounds.
+/// Whether this node should re-encrypt a secret now. The first live orchestrator that holds it acts at once. In case it
+/// cannot, the others act after a random number of rounds.
 fn has_turn_to_rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId) -> bool {
     let alive = context.gossip.alive();
     let is_alive = |member: &Orchestrator| member.id() == context.me || alive.contains(&member.id());

@@ -50,6 +50,7 @@ enum Attempt {
 }
 
 impl Job {
+    /// Sends last week's report to each target that is owed one and is not backing off, and commits the deliveries.
     async fn round(&mut self) -> Result<(), Failure> {
         let context = self.context.clone();
         let Some(week) = context.log.time().filter(|_| context.log.leads()).map(weekly::last_week) else {

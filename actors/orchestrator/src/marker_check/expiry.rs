@@ -39,6 +39,8 @@ impl VerifiedStore {
         tokio::join!(self.check_rule(now), self.check_certificate());
     }
 
+    /// Asks for a lifecycle rule that deletes live objects. After an answer, it schedules the next check, which comes
+    /// sooner if there is such a rule.
     async fn check_rule(&self, now: Duration) {
         if let Ok(Ok(rule)) = tokio::time::timeout(TIMEOUT, self.store.expiry()).await {
             let mut state = self.expiry_state();

@@ -181,6 +181,8 @@ impl VerifiedStore {
         self.read_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Reads the marker once. One that exists but cannot be read or decoded counts as ours, unless the last reading
+    /// named another repository.
     async fn read_marker(&self) -> Result<Marker, StoreError> {
         let read = match self.store.get(MARKER, limits::MARKER_BYTES_MAX).await {
             Ok(bytes) => Ok(marker::decode(&bytes).ok()),
@@ -209,7 +211,8 @@ impl VerifiedStore {
         objection.map_or(Ok(()), |reason| Err(StoreError::Unclear { what: MARKER.into(), reason }))
     }
 
-    /// Asks once more if something was not found, in case the storage came back in between.
+    /// Runs a request. After `NotFound`, it checks the marker and asks once more, because the disk may have been
+    /// unmounted during the first attempt.
     async fn sure<T, A>(&self, ask: impl Fn() -> A) -> Result<T, StoreError>
     where
         A: Future<Output = Result<T, StoreError>>,

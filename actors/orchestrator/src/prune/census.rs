@@ -1,5 +1,7 @@
 //! A census of one domain: the mark, run on the ledger's snapshots and the storage's listing.
 //!
+//! The mark is the walk through all snapshots that finds the needed chunks. Its roots are the snapshots to walk.
+//!
 //! Invariant: the roots are read linearizably, and the packs are listed after that. A stale listing therefore only
 //! hides candidates or makes a snapshot look broken.
 
@@ -94,7 +96,7 @@ pub fn abandonable(context: &Context, store: &DomainStore, options: PruneOptions
     ledger.abandonable((&store.repository, &store.domain), now, |client| options.now || records.client_revoked(client))
 }
 
-/// Some snapshots in words.
+/// Lists snapshots for a message, at most `NAMED_MAX` by name.
 pub fn named(snapshots: &[NamedSnapshot]) -> String {
     let some = snapshots.iter().take(NAMED_MAX).map(|(client, id)| format!("{} of {client:?}", id.short()));
     let more = snapshots.len().saturating_sub(NAMED_MAX);
@@ -123,6 +125,8 @@ pub async fn second(context: &Context, store: &DomainStore, activity: &Activity)
     take_from(context, store, None, NodeSource::Cache, activity).await
 }
 
+/// Takes a census: lists the packs, loads their tables, and walks every member's snapshots. A snapshot whose tree
+/// cannot be read does not fail it, but sets `usage.blocked`.
 async fn take_from(
     context: &Context,
     store: &DomainStore,
@@ -232,6 +236,8 @@ pub async fn is_bucket(store: &DomainStore) -> bool {
     !store.objects.space().await.is_ok_and(|space| space.disk.is_some())
 }
 
+/// Reads the snapshots to mark from the ledger, and begins the usage figures. A `preview` leaves out those that a run
+/// would purge or give up first.
 fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) -> Result<(MarkInput, Usage), Failure> {
     let abandoned = preview.map(|options| abandonable(context, store, options)).unwrap_or_default();
     let now = context.now();
@@ -327,7 +333,8 @@ async fn walk_member(
     walk.client(source, &member.keepers, &trees).await.map(drop)
 }
 
-/// None if the commit is lost or damaged.
+/// Reads the top nodes of a snapshot from its commit. Returns `None` if the commit is lost or damaged, and then marks
+/// it as suspect unless the snapshot is forgotten.
 async fn tree(store: &DomainStore, member: &MemberRoots, root: Root) -> Result<Option<Tree>, Failure> {
     let key = ObjectPrefix::Snapshot(member.client).object(root.object);
     let bytes = match with_retries(&store.env, || store.read(key)).await? {

@@ -1,5 +1,8 @@
 //! The second half of a run: mark again, verify the copies, condemn and delete.
 //!
+//! A mark finds the chunks that snapshots need. A retired pack has been chosen for deletion and leaves the index. After
+//! the second mark it is either spared, which returns it to the index, or condemned and deleted.
+//!
 //! Invariant: a pack with a needed chunk is condemned only if that chunk was just read and hashed in another pack that
 //! the index names for the whole domain. Segments are deleted before packs, so that no segment left in the storage
 //! names a deleted pack. The mark may have used cached tables, so those of both packs are read again.
@@ -202,6 +205,8 @@ impl Run<'_> {
         Ok(unread)
     }
 
+    /// Deletes objects in batches, and counts them in `ending`. Before each batch it checks that this run is still
+    /// current.
     async fn delete_all(&self, objects: Vec<(ObjectKey, u64)>, ending: &mut Ending) -> Result<(), Failure> {
         let store = &self.store;
         for batch in objects.chunks(DELETES_PER_CHECK).map(<[_]>::to_vec) {

@@ -1,5 +1,7 @@
 //! Drops the records of old purged snapshots from the ledger.
 //!
+//! A floor is the highest lease among a client's dropped records.
+//!
 //! Invariant: a floor rises only after this run has found no unknown commit, and has stored prune records that name
 //! every purged snapshot. Nothing else remembers the commits below a floor (I23).
 

@@ -140,10 +140,8 @@ impl Run<'_> {
         Ok(Some((filled, unread)))
     }
 
-    /// Reads a source's needed chunks. None if it is damaged or false, and must be left as it is.
-    ///
-    /// The table is authenticated and each chunk is checked against its id. The whole pack is read only if that
-    /// fails, to tell a damaged pack from a false one.
+    /// Reads a source's needed chunks, and checks each against its id. Only if that fails is the whole pack read, to
+    /// find out whether it is damaged. Returns `None` if the pack is too large, damaged or contradicts its table.
     async fn read_needed(&self, source: MarkedPack, gap: u32) -> Result<Option<ReadChunks>, Failure> {
         let store = &self.store;
         let PackRow { name, len, .. } = source.row;
@@ -230,8 +228,8 @@ fn is_on_site(endpoint: &str) -> bool {
     }
 }
 
-/// Sources share a new pack only if they agree in this. A copy keeps its index key, so that the same recovery kits open it,
-/// and tree nodes stay apart from file data.
+/// A source's index key, and whether it holds tree nodes. Sources share a new pack only if they agree in both, so that
+/// the same recovery kits open the copy, and tree nodes stay apart from file data.
 fn group_of(source: &MarkedPack) -> (u32, bool) {
     (source.state.key, source.has_nodes)
 }

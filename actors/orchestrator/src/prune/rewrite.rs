@@ -1,4 +1,7 @@
 //! Takes retired packs out of the index, and puts spared ones back.
+//!
+//! A retired pack has been chosen for deletion, and a spared one has turned out to be needed after all. The fence is
+//! the point in the log after which no new backup can reuse a retired pack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,7 +79,8 @@ impl Run<'_> {
         Ok(named)
     }
 
-    /// Takes packs out of the batch, and publishes the rows of all that have left it.
+    /// Takes packs out of the batch, and returns all spared packs to the index. Their rows come from the segments that
+    /// the fence replaced, or else from the packs' own tables.
     pub(super) async fn spare(&self, packs: &[ObjectName]) -> Result<(), Failure> {
         for batch in packs.chunks(limits::MARKS_AT_ONCE) {
             let _publishing = self.context.publishing.lock().await;

@@ -54,7 +54,8 @@ async fn list_unmatched(context: &Context, store: &DomainStore) -> Result<Vec<Ob
     Ok(unmatched.into_iter().collect())
 }
 
-/// Judges a commit whose lease ended without it. One that cannot be read at present may be complete.
+/// Whether a commit whose lease ended without it may be a snapshot that the ledger has lost, and not just an
+/// interrupted backup. A commit that is missing or damaged at present counts as one.
 async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: ObjectKey) -> Result<bool, Failure> {
     let read = with_retries(&store.env, || store.read(key)).await?;
     let Read::Sound(bytes) = read else { return Ok(true) };

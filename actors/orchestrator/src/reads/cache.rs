@@ -98,6 +98,7 @@ struct Entries {
 }
 
 impl Entries {
+    /// The serial number and the cell of a key's entry. A new entry has an empty cell, which its first reader fills.
     fn find_or_insert(&mut self, key: Key, now: Duration) -> (u64, Cell) {
         let serial = *self.serials.entry(key).or_insert_with(|| {
             self.last_serial += 1;

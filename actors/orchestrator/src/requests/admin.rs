@@ -19,21 +19,22 @@ use crate::{
     requests::{Caller, client_status, not_here_yet},
 };
 
-/// Takes records from an admin, and passes them on.
+/// Stores an admin's records, pushes them to the other orchestrators, and queues them for the audit trail. If they
+/// include a keyset, it fails with `Retry` unless a majority has stored them.
 pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wire::Submit) -> Result<(), Failure> {
     let records = context.records.open(call.records)?;
-    let is_act = |record: &&Record| {
+    let is_audited = |record: &&Record| {
         !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_) | Payload::Policy(_))
     };
-    let acts = records.iter().filter(is_act).map(|record| record.signed().clone()).collect();
+    let acts = records.iter().filter(is_audited).map(|record| record.signed().clone()).collect();
     check_authors(context, &records)?;
     let push = wire::Push { records: records.iter().map(|record| record.signed().clone()).collect() };
-    let keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
-    let turn = naming.lock().await;
+    let has_keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
+    let naming_guard = naming.lock().await;
     check_names(context, &records)?;
     super::copies::check_records(context, &records).await?;
     context.records.insert(records).await?;
-    drop(turn);
+    drop(naming_guard);
     context.acts.note(acts);
     // The next request may go to any orchestrator, so push to all reachable ones first. The others pull later.
     let (response, ()) =
@@ -41,7 +42,7 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
     let kept = response.len() + 1;
     // The next keyset is made from this one, so it must not be lost with one disk.
     let voters = context.log.status().voters.len();
-    if keyset && kept <= voters / 2 {
+    if has_keyset && kept <= voters / 2 {
         return Err(Failure::retry(format!(
             "only {kept} of {voters} orchestrators stored the new keyset: try again when the cluster has a quorum"
         )));
@@ -49,7 +50,8 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
     Ok(())
 }
 
-/// Refuses a new domain or storage whose name is in use. A rebuild hands over what there was, duplicates included.
+/// Refuses a new domain or storage whose name is in use. During a rebuild, duplicate names are accepted, because the
+/// lost cluster may have had them.
 fn check_names(context: &Context, records: &[Record]) -> Result<(), Failure> {
     let set = context.records.set().read();
     let ledger = context.log.ledger().read();
@@ -82,32 +84,35 @@ fn check_authors(context: &Context, records: &[Record]) -> Result<(), Failure> {
     })
 }
 
+/// Returns one page of clients with their health and activity. A machine, or a person who owns one, sees only that
+/// machine. A machine gets its health without the texts, which may be about other machines.
 pub async fn list_clients(
     context: &Context,
     caller: &Caller<'_>,
     call: &wire::ListClients,
 ) -> Result<wire::Page<wire::ClientStatus>, Failure> {
     context.log.sync().await?;
-    let machine = if let Standing::Client(client) = caller.standing { Some(client) } else { None };
+    let calling_machine = if let Standing::Client(client) = caller.standing { Some(client) } else { None };
     let mut judge = health::judge(context);
     let now = context.now();
-    let connected: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
+    let connected_keys: BTreeSet<PublicKey> = context.connections.open().into_iter().map(|(key, _)| key).collect();
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let status = |enrollment: &Enrollment| {
         let summaries = &context.health.summaries;
-        let is_connected = connected.contains(&enrollment.keys.tls);
+        let is_connected = connected_keys.contains(&enrollment.keys.tls);
         let mut status = client_status(summaries, &records, &ledger, enrollment, is_connected);
         if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
             let health = health::progress::add_to(health, context, &enrollment.client);
-            let health = if machine.is_some() { without_texts(health) } else { health };
+            let health = if calling_machine.is_some() { without_texts(health) } else { health };
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
         status.more.set(wire::ClientStatus::ACTIVITY, &summaries.activity(&ledger, &enrollment.client, now));
         status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
         status
     };
-    Ok(match machine.or(caller.owns()) {
+    let only_visible_client = calling_machine.or(caller.owns());
+    Ok(match only_visible_client {
         Some(own) => wire::Page::of(ledger.enrollment(&own).filter(|_| call.after < Some(own)).map(status)),
         None => wire::Page::of(ledger.enrollments_after(call.after).map(status)),
     })
@@ -136,6 +141,8 @@ pub async fn list_tokens(context: &Context, call: &wire::ListTokens) -> Result<w
     Ok(wire::Page::of(records.tokens_after(&after).map(status)))
 }
 
+/// Returns one page of the records that the caller may see. With `call.all`, it includes those that lost against
+/// another record of their subject. Storage credentials are returned only if the call names their subjects.
 pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecords) -> wire::Page<SignedRecord> {
     let records = context.records.set().read();
     let is_after_cursor = |record: &&Record| match call.after {

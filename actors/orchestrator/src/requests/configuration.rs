@@ -20,6 +20,8 @@ use crate::{
 /// The part of the caller's timeout that is reserved for delivering the reply.
 const MARGIN: Duration = Duration::from_secs(5);
 
+/// The records that a client needs. A caller that is not a member, or whose own records cannot be assembled, gets only
+/// those for restores.
 pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRecord>, Failure> {
     let client = caller.reads_as()?;
     let domain = domain_of(context, &client)?;
@@ -41,7 +43,8 @@ pub fn configure(context: &Context, caller: &Caller<'_>) -> Result<Vec<SignedRec
     Ok(to_send)
 }
 
-/// Waits for another configuration than the caller has.
+/// Waits until the client's configuration differs from the one that it has seen, and returns it. Returns `None` if
+/// nothing changes before the wait ends.
 pub async fn watch(
     context: &Context,
     caller: &Caller<'_>,

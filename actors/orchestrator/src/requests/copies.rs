@@ -20,6 +20,7 @@ pub async fn status(context: &Context) -> Result<Vec<wire::StorageCopies>, Failu
     Ok(storages)
 }
 
+/// Commits a request for the leader to work on one location, and returns the request's number.
 pub async fn run(context: &Context, call: wire::RunCopy) -> Result<u64, Failure> {
     let wire::RunCopy { repository, slot, request } = call;
     // No task would ever answer for a location that cannot be opened.

@@ -62,14 +62,9 @@ pub async fn record_runs(context: &Context, caller: &Caller<'_>, call: wire::Rec
     let client = caller.client()?;
     check_report(&call.report)?;
     await_cluster_version(context, cluster_version::FLEET).await?;
-    let known = context
-        .log
-        .ledger()
-        .read()
-        .reported(&client)
-        .filter(|known| known.report == *call.report)
-        .map(|known| known.at);
-    if known.is_some_and(|at| context.now() < at.plus_secs(REPORT_SECS)) {
+    let same_report_at =
+        context.log.ledger().read().reported(&client).filter(|last| last.report == *call.report).map(|last| last.at);
+    if same_report_at.is_some_and(|at| context.now() < at.plus_secs(REPORT_SECS)) {
         return Ok(());
     }
     caller.propose(context, Command::RecordRuns { client, report: call.report }).await.map(drop)
@@ -132,7 +127,8 @@ pub async fn list_orders(
     Ok(wire::Page::of(ledger.orders().filter(is_asked).filter_map(status)))
 }
 
-/// Counts the answers to an order. The owner of one client sees only its answer, and only the orders that concern it.
+/// Counts the answers to an order. `owned` restricts the result to the client that the caller owns, and gives `None` if
+/// the order does not concern that client.
 fn order_status(
     records: &RecordSet,
     ledger: &Ledger,

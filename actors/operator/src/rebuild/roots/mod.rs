@@ -57,7 +57,7 @@ impl Roots {
         &self.items
     }
 
-    /// Adds what was found to what the backup holds.
+    /// Appends the recovered items to those of the ledger backup.
     pub fn add_to(self, items: &mut Vec<Item>) {
         // A commit adopts the uncommitted leases before it, but only those of its own repository.
         items.retain(|item| match item {
@@ -265,7 +265,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// The commits that come after the last snapshot in the backup, in their order. Some between may be lost.
+/// Selects the commits that continue a client's chain after `tip`, its last snapshot in the backup, oldest first. The
+/// result may have gaps where commits were lost.
 fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: UnixMillis) -> Vec<SnapshotRecord> {
     let tip_id = tip.map(|tip| tip.id);
     let tip_sequence = tip.map_or(0, |tip| tip.commit.sequence);
@@ -280,17 +281,17 @@ fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: Un
         let commit = &found.commit;
         // A client's leases do not overlap. If a later commit builds on an earlier snapshot, the commits in between
         // were never accepted, or only by a ledger that was lost.
-        let is_before = chain.last().is_none_or(|next| match next.commit.sequence.checked_sub(commit.sequence) {
+        let precedes_next = chain.last().is_none_or(|next| match next.commit.sequence.checked_sub(commit.sequence) {
             None | Some(0) => false,
             Some(1) => next.commit.previous == Some(found.id),
             Some(_) => true,
         });
-        let is_after = match commit.sequence.checked_sub(tip_sequence) {
+        let follows_tip = match commit.sequence.checked_sub(tip_sequence) {
             None | Some(0) => false,
             Some(1) => commit.previous == tip_id,
             Some(gap) => gap <= GAP_MAX,
         };
-        if is_before && is_after {
+        if precedes_next && follows_tip {
             chain.push(found);
         }
     }
@@ -298,7 +299,7 @@ fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: Un
     chain
 }
 
-/// Whether the storage gives one of the newest of these commits.
+/// Whether the storage can read at least one of the newest of these commits.
 async fn gives_any(store: &dyn ObjectStore, known: &BTreeSet<ObjectKey>) -> bool {
     let mut newest: Vec<&ObjectKey> = known.iter().collect();
     newest.sort_unstable_by_key(|key| std::cmp::Reverse(key.name));

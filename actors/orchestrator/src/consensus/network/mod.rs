@@ -175,23 +175,24 @@ impl RaftNetwork<TypeConfig> for Voter {
         if request.entries.is_empty() {
             return self.route.append(request, timeout).await;
         }
-        let under_way = self.transfer.take().filter(|transfer| transfer.begins(&request));
+        let running_transfer = self.transfer.take().filter(|transfer| transfer.begins(&request));
         let vote = request.vote;
         let prev_log_id = request.prev_log_id;
         let last = last_of(&request);
-        let heartbeat = under_way.is_some().then(|| {
+        let heartbeat = running_transfer.is_some().then(|| {
             probe::sometimes("entries travel for longer than a heartbeat interval");
             AppendEntriesRequest { vote, prev_log_id, leader_commit: request.leader_commit, entries: Vec::new() }
         });
-        let transfer = self.transfer.insert(under_way.unwrap_or_else(|| self.route.transfer(request)));
+        let transfer = self.transfer.insert(running_transfer.unwrap_or_else(|| self.route.transfer(request)));
         let slow = || unreachable(&Failure::retry(format!("no reply to log entries within {timeout:?}")));
-        let lives = async {
-            let late = tokio::time::timeout(timeout, std::future::pending::<()>());
+        // This ends only at the deadline, so that the transfer has the whole timeout to finish first.
+        let heartbeat_reply = async {
+            let deadline = tokio::time::timeout(timeout, std::future::pending::<()>());
             let Some(heartbeat) = heartbeat else {
-                let _ = late.await;
+                let _ = deadline.await;
                 return Err(slow());
             };
-            tokio::join!(self.route.append(heartbeat, timeout), late).0
+            tokio::join!(self.route.append(heartbeat, timeout), deadline).0
         };
         let answer = tokio::select! {
             biased;
@@ -202,7 +203,7 @@ impl RaftNetwork<TypeConfig> for Voter {
                 }
                 answer => answer,
             },
-            lives = lives => match lives {
+            heartbeat_reply = heartbeat_reply => match heartbeat_reply {
                 Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
                     // openraft does not accept a partial success without a log id.
                     let nothing_new = AppendEntriesResponse::PartialSuccess(prev_log_id);
@@ -310,7 +311,7 @@ pub async fn take(
         }
     }
     network.memory.consult(&network.peers, from).await?;
-    // `meet` may have opened the first connection to that node, which may lead to a different process.
+    // `consult` may have opened the first connection to that node, which may lead to a different process.
     network.peers.admit(from, process).await?;
     // A message is also a promise by its sender: a candidate has voted for itself, and a leader has its own entries.
     let (vote, last) = match &message {

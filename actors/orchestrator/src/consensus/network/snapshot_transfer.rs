@@ -164,6 +164,7 @@ impl Route {
         })
     }
 
+    /// Sends one step, and retries while the voter is unreachable, up to `PIECE_TRIES` attempts.
     async fn ask(&self, message: Message) -> Asked {
         for _ in 1..PIECE_TRIES {
             match self.send(&message, PIECE_TIMEOUT).await {
@@ -257,18 +258,18 @@ impl Arrivals {
                 Err(error) => return Ok(Err(error)),
             }
         }
-        let is_this = |begun: &&mut Arriving| (begun.vote, begun.last) == (vote, last);
+        let is_same_transfer = |begun: &&mut Arriving| (begun.vote, begun.last) == (vote, last);
         if matches!(ask, Ask::List(0)) {
             if raft.metrics().borrow().snapshot >= last {
                 *arriving = None;
                 return Ok(Ok(Answer::Over(vote)));
             }
             // A new listing after the first piece restarts the transfer.
-            if arriving.as_mut().filter(is_this).is_none_or(|begun| begun.pieces > 0) {
+            if arriving.as_mut().filter(is_same_transfer).is_none_or(|begun| begun.pieces > 0) {
                 *arriving = Some(self.begin(vote, last));
             }
         }
-        let Some(begun) = arriving.as_mut().filter(is_this) else { return Ok(Ok(Answer::Lost)) };
+        let Some(begun) = arriving.as_mut().filter(is_same_transfer) else { return Ok(Ok(Answer::Lost)) };
         let answer = match ask {
             Ask::List(from) => Ok(begun.list(from)),
             Ask::Take(number, Blob(bytes)) => Ok(begun.read(number, bytes)),
@@ -327,11 +328,12 @@ impl Arrivals {
                 let marker = self.marker.clone();
                 let mut ends = JoinSet::new();
                 ends.spawn(async move {
-                    let make = move || base.0.changed_by(changes, Ledger::clone(&empty.0));
-                    let made = run_blocking(&*blocking, make).await;
-                    let made = made.map_err(|error| TransferError::Unreadable(Failure::invalid(error.to_string())))?;
-                    marker.check(made.cluster_version()).map_err(TransferError::Unreadable)?;
-                    let snapshot = Snapshot { meta, snapshot: Box::new(RaftSnapshot(Arc::new(made))) };
+                    let apply_changes = move || base.0.changed_by(changes, Ledger::clone(&empty.0));
+                    let ledger = run_blocking(&*blocking, apply_changes).await;
+                    let ledger =
+                        ledger.map_err(|error| TransferError::Unreadable(Failure::invalid(error.to_string())))?;
+                    marker.check(ledger.cluster_version()).map_err(TransferError::Unreadable)?;
+                    let snapshot = Snapshot { meta, snapshot: Box::new(RaftSnapshot(Arc::new(ledger))) };
                     raft.install_full_snapshot(vote, snapshot).await.map_err(TransferError::Raft)
                 });
                 begun.work = Work::Ends(ends);
@@ -342,16 +344,17 @@ impl Arrivals {
 }
 
 impl Arriving {
+    /// Returns a page of the base's part hashes from the offset `from`, or `Taken` while they are still being computed.
     fn list(&mut self, from: u64) -> Answer {
         if let Work::Lists(lists) = &mut self.work {
             match lists.try_join_next() {
-                Some(Ok(there)) => self.work = Work::Takes(there),
+                Some(Ok(hashes)) => self.work = Work::Takes(hashes),
                 Some(Err(_)) => return Answer::Lost,
                 None => return Answer::Taken,
             }
         }
-        let Work::Takes(there) = &self.work else { return Answer::Lost };
-        let rest = there.iter().skip(usize::try_from(from).unwrap_or(usize::MAX));
+        let Work::Takes(hashes) = &self.work else { return Answer::Lost };
+        let rest = hashes.iter().skip(usize::try_from(from).unwrap_or(usize::MAX));
         Answer::Listed(rest.take(LISTED_MAX).copied().collect())
     }
 

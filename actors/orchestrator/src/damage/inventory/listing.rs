@@ -115,6 +115,8 @@ impl<'a> Unlisted<'a> {
         Self { listing, suspect_keys, by_name: BTreeMap::new(), claimed: 0 }
     }
 
+    /// Adds an object unless it is listed with a plausible length or is already suspect. Verified evidence replaces a
+    /// claim.
     fn check(&mut self, expected: ExpectedObject, evidence: Evidence) {
         let is_listed = self.listing.get(&expected.key.name).is_some_and(|len| expected.is_plausible_len(*len));
         if is_listed || self.suspect_keys.contains(&expected.key) {

@@ -188,7 +188,7 @@ fn newest_own(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<
     (commits.collect(), segments.collect())
 }
 
-/// Returns the segments that were published last for these members.
+/// The newest segments that were published for the client `scope` alone, or with `None` for all members.
 fn newest_published(store: &DomainStore, scope: Option<ClientId>) -> Vec<ObjectName> {
     let mut published = store.published(|published_for| *published_for == scope);
     published.sort_by_key(|(_, segment)| std::cmp::Reverse(segment.run));
@@ -196,6 +196,7 @@ fn newest_published(store: &DomainStore, scope: Option<ClientId>) -> Vec<ObjectN
     names(published)
 }
 
+/// The objects to check for these segments: each segment itself, and the newest packs that it names.
 async fn segments_and_packs(
     store: &DomainStore,
     segments: Vec<ObjectName>,
@@ -212,6 +213,7 @@ async fn segments_and_packs(
     Ok(expected)
 }
 
+/// The newest packs that a segment names. The list is empty if the segment is unreadable while the storage responds.
 async fn packs_of(
     store: &DomainStore,
     segment: ObjectName,

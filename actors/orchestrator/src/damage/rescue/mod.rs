@@ -118,7 +118,8 @@ async fn indexed_rows(store: &DomainStore, packs: &[ObjectName]) -> Result<BTree
     Ok(rows)
 }
 
-/// Returns whether the storage answered every read, so that another attempt would find nothing more.
+/// Copies the intact chunks that have no other usable location into a new pack, and publishes it. Returns whether the
+/// storage answered every read, so that another attempt would find nothing more.
 async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> Result<bool, Failure> {
     let Source { name, len, key, mut rows } = source;
     let usable = usable_elsewhere(store, &rows).await?;

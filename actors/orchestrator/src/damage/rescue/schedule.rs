@@ -78,7 +78,8 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// The time for which new damage has awaited a pass.
+    /// The time for which new damage has awaited a pass; the first call that sees it starts the timer. Returns `None`
+    /// if the last pass began with this damage, or if no pack is damaged, which also resets the schedule.
     fn waited(&mut self, damage: &Damage, now: Duration) -> Option<Duration> {
         if damage.packs().next().is_none() {
             *self = Self::default();
@@ -95,6 +96,8 @@ impl Schedule {
         self.waited(damage, now).is_some_and(|waited| waited < RESCUE_TIMEOUT)
     }
 
+    /// Whether a pass should start. New damage first waits for a repair from the copies, for at most `REPAIR_TIMEOUT`.
+    /// Unchanged damage is due only for the retry of an incomplete pass.
     fn is_due(&mut self, damage: &Damage, has_copies: bool, now: Duration) -> bool {
         let Some(waited) = self.waited(damage, now) else {
             return self.retry.is_some_and(|(_, until)| until <= now);
@@ -102,6 +105,7 @@ impl Schedule {
         !has_copies || waited >= REPAIR_TIMEOUT || damage.packs().all(|pack| self.repair_tried.contains(&pack))
     }
 
+    /// Records a pass, and schedules a retry unless it was complete. The pause grows only while the damage is the same.
     fn finish(&mut self, damage: Damage, pass: Pass, now: Duration) {
         let previous = self.retry.filter(|_| damage == self.handled).map_or(Duration::ZERO, |(pause, _)| pause);
         let pause = match pass {
@@ -153,7 +157,7 @@ impl Rescues {
         self.with(key, |schedule| schedule.is_awaited(&damage, context.env.clock.monotonic()))
     }
 
-    /// Waits for that pass.
+    /// Waits until new damage has had its rescue pass, `RESCUE_TIMEOUT` has passed, or this node stops leading.
     pub async fn wait(&self, context: &Context, key: DomainKey) {
         while context.log.leads() && self.is_awaited(context, key) {
             rounds::wait(&*context.env.clock, Duration::from_secs(1)).await;

@@ -34,7 +34,8 @@ impl Backlog {
         matches!(self.target.channel, Some(Channel::Heartbeat { .. }))
     }
 
-    /// Whether this message may be sent now.
+    /// Whether this message may be sent now. After a refusal, a message that begins with another alert skips the
+    /// backoff.
     pub(super) fn is_due(&self, message: &[Alert], now: Duration) -> bool {
         let is_new = message.first().is_some_and(|alert| !self.refusals.has(alert));
         self.due <= now || (self.was_refused && is_new)

@@ -165,7 +165,8 @@ impl Watch {
         alerts::changes(&ledger, &records, by_key, &unknown, self.context.now())
     }
 
-    /// Judges all clients.
+    /// Calls `judged` with the health of each client, without the issues of storages. It releases the locks after every
+    /// `AT_ONCE` clients.
     async fn each_client(&mut self, now: UnixMillis, mut judged: impl FnMut(&RecordSet, Case<'_>, Health)) {
         let mut after = None;
         self.judge.tidy();
@@ -289,6 +290,7 @@ impl Watch {
         }
     }
 
+    /// Selects the alerts for a target's next message, among those that it is owed and that are not held back.
     fn next_message(&self, Backlog { target, refusals, .. }: &mut Backlog) -> Vec<Alert> {
         let now = self.context.now();
         let records = self.context.records.set().read();
@@ -297,6 +299,8 @@ impl Watch {
         refusals.next_message(owed.filter(|alert| !records.holds_back(alert, now)), NOTICE_MAX)
     }
 
+    /// Sends alerts to a target, and then commits their delivery. The message id depends only on the changes and their
+    /// severities, so a repeated message has the same id.
     async fn notify(&self, target: &Target, owed: &[Alert]) -> Result<(), SendError> {
         let changes: Vec<AlertChange> = owed.iter().map(|alert| alerts::notified_change(alert, target)).collect();
         let severities: Vec<Severity> = owed.iter().map(|alert| alert.condition.issue.severity).collect();

@@ -193,12 +193,13 @@ impl Watch {
         self.send_reminders(&mut state.integrity, |_| true).await;
     }
 
-    /// None for a node that is no orchestrator any more.
+    /// Makes an issue into a condition about this orchestrator. Returns `None` if it is no longer in the roster.
     fn of_itself(&self, issue: HealthIssue) -> Option<Condition> {
         let me = self.context.records.set().read().roster().into_iter().find(|it| it.id() == self.context.me)?;
         Some(unowned(me.name, issue))
     }
 
+    /// Sends each target the reminders that it is owed and that `should_send` accepts.
     async fn send_reminders(&self, reminders: &mut Reminders, should_send: impl Fn(&Alert) -> bool + Sync) {
         let now = self.context.env.clock.monotonic();
         for (target, _) in self.targets() {

@@ -1,5 +1,7 @@
 //! Removes the oldest ledger backups from a storage that lets orchestrators delete.
 //!
+//! A backup consists of a head, which is signed, and the encrypted volumes that the head lists.
+//!
 //! Invariant: no volume is deleted that a remaining backup references.
 
 use std::{

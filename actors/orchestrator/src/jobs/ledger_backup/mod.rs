@@ -246,7 +246,8 @@ impl BackupJob {
         if due.iter().any(is_healthy) { due_or_behind } else { due }
     }
 
-    /// A changed record may name a new disk, which has no backup and must not wait for the failures of the old one.
+    /// Clears the retry delay and the failure of each storage whose record has changed. The record may name a new disk,
+    /// which has no backup and must not wait for the failures of the old one.
     fn retry_changed_storages(&mut self) {
         let records = self.context.records.set().read();
         for (storage, target) in &mut self.targets {
@@ -268,7 +269,8 @@ impl BackupJob {
         self.busy.insert(task.id(), storage);
     }
 
-    /// Handles the result of a storage's task.
+    /// Handles the result of a storage's task. After a written backup, the storage stays busy while old backups are
+    /// deleted.
     fn handle_result(&mut self, storage: RepositoryId, mut target: BackupTarget, result: TaskResult) {
         let now = self.context.env.clock.monotonic();
         match result {

@@ -1,5 +1,7 @@
 //! Writes a ledger backup to one storage, uploading only the parts that it does not have yet.
 //!
+//! A backup consists of a head, which is signed, and the encrypted volumes that the head lists.
+//!
 //! Invariant: a head is written after its volumes, so every head describes a complete backup. Earlier volumes are
 //! checked periodically, and a missing one causes a full backup.
 

@@ -158,7 +158,8 @@ impl Mark {
         Ok(packs.into_values().collect())
     }
 
-    /// The same by names. Packs whose tables were not read are left out.
+    /// Returns the packs with these names, each with the chunks that `selection` chooses. Packs whose tables were not
+    /// read are left out.
     pub async fn select_named(
         &self,
         names: Vec<ObjectName>,

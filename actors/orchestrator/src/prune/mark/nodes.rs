@@ -54,7 +54,8 @@ impl<'a> NodeReader<'a> {
         Self { source, spool, costs: RangeCosts::default(), cache: env.cache.clone(), node_source }
     }
 
-    /// Visits each node that one of its homes has.
+    /// Calls `visit` for each wanted node that can be read intact from the cache or from one of its locations. The
+    /// others are skipped without an error.
     pub async fn read(&mut self, wanted: BTreeMap<ChunkId, Vec<Home>>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
         let wanted = self.read_cached(wanted, visit).await?;
         let cache = (self.node_source == NodeSource::StorageIntoCache).then(|| self.cache.clone());
@@ -111,7 +112,8 @@ impl<'a> NodeReader<'a> {
         justified.map(|homes| homes[0].pack).collect()
     }
 
-    /// A failure is ignored, because the damage may lie outside the nodes that are needed.
+    /// Downloads a whole pack into the spool. A failure is ignored, because the damage may lie outside the needed
+    /// nodes.
     async fn download(&self, pack: PackRow) {
         if let Ok(Some(bytes)) = self.source.read_range(pack.name, 0..pack.len.into()).await {
             self.spool.insert(pack.name, vec![(0, bytes)]).await;

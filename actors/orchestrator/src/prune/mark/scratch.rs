@@ -51,6 +51,8 @@ impl Scratch {
         BLOCK_BYTES_MIN.max(self.budget_bytes / BLOCKS_IN_MEMORY)
     }
 
+    /// Stores a block in memory, or on disk once the budget is used up. If the disk fails, memory is used up to
+    /// `FALLBACK_BYTES_MAX`.
     pub fn store(&mut self, bytes: &[u8]) -> Result<Block, Failure> {
         if self.memory_bytes + bytes.len() > self.budget_bytes {
             match self.write(bytes) {
@@ -69,6 +71,7 @@ impl Scratch {
         Ok(Block::Memory(bytes.into()))
     }
 
+    /// Writes a block into a released slot of the temporary file, or at its end, and returns the offset.
     fn write(&mut self, bytes: &[u8]) -> io::Result<u64> {
         if self.free.is_empty() && !has_spare_space(&*self.env.disk) {
             return Err(io::ErrorKind::StorageFull.into());

@@ -1,5 +1,7 @@
 //! The second half of a mark: walks the snapshots of one client after the other.
 //!
+//! A keeper key is a client's key that decrypts the references in its tree nodes, but no names or contents.
+//!
 //! Invariant: a tree node counts only if its bytes hash to its id. A node that cannot be read makes its snapshots broken,
 //! because everything below it would otherwise look unneeded.
 
@@ -74,6 +76,7 @@ impl Graph {
     /// graph has no cycle.
     fn sum_up(mut self, found: &mut [Found]) -> Vec<Found> {
         if self.is_truncated {
+            // Some edges were dropped, so damage in any node must count for all of them.
             let mut worst = Found::default();
             for node in found.iter() {
                 worst.add(Found { bytes: 0, ..*node });
@@ -143,6 +146,7 @@ impl Nodes {
         Ok(number)
     }
 
+    /// Queues a child for reading, and records the edge to it unless the graph has reached `EDGES_MAX`.
     fn link(&mut self, parent: u32, child: ChunkId) -> Result<(), Failure> {
         let child = self.meet(child)?;
         self.graph.is_truncated |= self.graph.edges.len() >= EDGES_MAX;
@@ -172,7 +176,7 @@ impl<'a> Walk<'a> {
         Self::reading(mark, NodeSource::Storage)
     }
 
-    /// The same, with a choice of the nodes' source.
+    /// Begins a walk that takes its tree nodes from `node_source`.
     pub fn reading(mark: &'a Mark, node_source: NodeSource) -> Self {
         Self { mark, results: Vec::new(), waiting: Vec::new(), waiting_bytes: 0, found: Vec::new(), node_source }
     }
