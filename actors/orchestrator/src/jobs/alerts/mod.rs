@@ -160,8 +160,9 @@ impl Watch {
         }
 
         let by_key = conditions.into_iter().map(|condition| (condition.key(), condition)).collect();
-        let ledger = self.context.log.ledger().read();
+        // The records are locked before the ledger everywhere, so that no two readers wait for each other.
         let records = self.context.records.set().read();
+        let ledger = self.context.log.ledger().read();
         alerts::changes(&ledger, &records, by_key, &unknown, self.context.now())
     }
 
