@@ -11,7 +11,8 @@ const BUFFERS_KEPT: usize = 1;
 /// The part of the budget that is set aside for what holds no credit: the free buffers, and the scratch space of the
 /// encrypting actors.
 const REUSED_BYTES: usize = 8 * limits::BATCH_BYTES;
-/// A machine with at most this much memory makes packs of half the size, at the cost of twice as many uploads.
+/// A machine with at most this much memory makes packs of half the size, at the cost of twice as many uploads. Smaller
+/// ones would be taken for packs of trees.
 const SMALL_MACHINE_BYTES: u64 = 512 << 20;
 /// The credit beside three data packs. It covers a batch of the largest chunks with its ciphertext.
 const BATCH_CREDIT_BYTES: usize = 2 * limits::CHUNK_BYTES_MAX;

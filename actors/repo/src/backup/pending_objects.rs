@@ -5,9 +5,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use protocol::format::{
-    keys::IndexKeys,
-    pack::{PackWriter, Row, Tail},
+use protocol::{
+    format::{
+        keys::IndexKeys,
+        pack::{PackWriter, Row, Tail},
+    },
+    limits,
 };
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -117,7 +120,8 @@ impl OpenPack {
     pub(super) fn reserve(&mut self) {
         if self.writer.is_empty() {
             // The last chunk and the table reach beyond the target, and a buffer that grows is copied.
-            self.writer = PackWriter::reusing(self.spare.take(), self.target + self.target / 4 + (1 << 20));
+            let last_chunk_bytes = (self.target / 2).min(limits::BATCH_BYTES);
+            self.writer = PackWriter::reusing(self.spare.take(), self.target + last_chunk_bytes + (1 << 20));
         }
     }
 
