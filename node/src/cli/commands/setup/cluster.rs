@@ -204,7 +204,7 @@ async fn add_storage(
         (None, Some(directory)) => built_in(state, directory).await?,
         (None, None) => {
             return Err(CliError::invalid("the cluster has no storage")
-                .hint(format!("Add one: {}", command!("nuthatch storage add").line())));
+                .hint(format!("Add one with {}.", command!("nuthatch storage add"))));
         }
     };
     storage.repository = state.repository.parse().map_err(|error| CliError::invalid(format!("setup.json: {error}")))?;

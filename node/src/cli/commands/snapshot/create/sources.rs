@@ -18,6 +18,7 @@ use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValuePa
 use env::Clock;
 use node_host::{os, text::safe_path};
 use node_session::{
+    advice::Word,
     command,
     error::CliError,
     options::{paths, patterns},
@@ -232,7 +233,8 @@ impl Source {
             )),
             Ok(found) if !found.is_file() && !found.is_dir() => Some(format!(
                 "{shown} is a pipe, a socket or a device, and a backup does not read it. To back up its content: \
-                 nuthatch snapshot create --stdin < {shown}"
+                 {}",
+                command!("nuthatch snapshot create --stdin < {}", Word::path(&path)).as_written().line()
             )),
             // The backup reports a path that cannot be read.
             _ => None,
