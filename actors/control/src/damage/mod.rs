@@ -144,6 +144,8 @@ impl SuspectSet {
     }
 
     /// The suspects to list in a client's view. `uses` says whether the client may use a published segment.
+    ///
+    /// The flag `is_segment` tells the client that the extent of its loss is unknown, so it does not just give the kind.
     pub fn view(&self, client: &ClientId, uses: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
         let object = |entry: &SuspectEntry, is_segment| SuspectObject {
             name: entry.suspect.key.name,

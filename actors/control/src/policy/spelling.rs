@@ -78,15 +78,15 @@ pub fn percent(text: &str) -> Result<String, String> {
     keyword(&text.strip_suffix('%').map_or_else(|| text.into(), |number| format!("{}%", number.trim_end())))
 }
 
-/// Converts `v1.2.0` or `1.2`.
+/// Drops a leading `v`, and completes `1.2` to `1.2.0`. Other text is left for the parser to refuse.
 pub fn version(text: &str) -> Result<String, String> {
+    if is_none(text) {
+        return Ok("none".into());
+    }
     let number = text.trim_start_matches(['v', 'V']);
-    let whole = format!("{number}.0");
-    Ok(match values::version(&whole) {
-        _ if is_none(text) => "none".into(),
-        Ok(_) if values::version(number).is_err() => whole,
-        _ => number.into(),
-    })
+    let with_patch = format!("{number}.0");
+    let lacks_patch = values::version(number).is_err() && values::version(&with_patch).is_ok();
+    Ok(if lacks_patch { with_patch } else { number.into() })
 }
 
 /// Converts `VERSION [PERCENT]`.

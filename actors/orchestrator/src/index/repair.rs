@@ -129,7 +129,7 @@ async fn index(
 }
 
 /// Handles an undecodable pack table. A sound pack gives `Invalid`: the reply was wrong, or a newer program wrote it.
-async fn unsaid(
+async fn judge_unreadable_table(
     store: &DomainStore,
     key: ObjectKey,
     error: &DecodeError,
@@ -171,7 +171,7 @@ pub async fn locations(
     let Table { pack, rows, .. } =
         match read_table(&store.index, (key.name, len.into()), TRAILER_LEN as u64, read).await {
             Ok(Ok(table)) => table,
-            Ok(Err(error)) => return unsaid(store, key, &error).await,
+            Ok(Err(error)) => return judge_unreadable_table(store, key, &error).await,
             Err(None) => return Ok(Ok(Vec::new())),
             Err(Some(failure)) => return Err(failure),
         };

@@ -104,8 +104,9 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
         let current = ForgottenBy::Policy(ledger.policy_entry());
         let mut clients = Vec::new();
         for enrollment in ledger.enrollments() {
-            let mut forgotten = ledger.forgotten(&enrollment.client);
-            if forgotten.any(|forgotten| retention::is_expired(forgotten) || forgotten.by == current) {
+            // An expiry can be checked while it can be undone, or while the policy that caused it is in force.
+            let mut marks = ledger.forgotten(&enrollment.client);
+            if marks.any(|mark| retention::is_expired(mark) || mark.by == current) {
                 clients.push((enrollment.client, records.client_name(enrollment).into()));
             }
         }

@@ -60,6 +60,7 @@ async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: Objec
     let read = with_retries(&store.env, || store.read(key)).await?;
     let Read::Sound(bytes) = read else { return Ok(true) };
     let ObjectPrefix::Snapshot(client) = key.prefix else { return Ok(true) };
+    // The bytes match their hash, so a failure here is not damage: the client has uploaded an invalid commit.
     let Ok(body) = CommitObject::open(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
     let now = context.now();
     let created_at = body.at;

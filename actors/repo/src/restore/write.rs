@@ -141,7 +141,8 @@ impl Target {
         }
     }
 
-    /// Creates a hard link, or a copy if the file system refuses the link.
+    /// Links `destination` to the first entry of its group, unless the overwrite rule keeps the file that is there. It
+    /// makes a copy if the file system refuses the link.
     fn link(&mut self, destination: &Destination, link: &HardLink) -> io::Result<()> {
         let found = destination.stat()?;
         if found.is_some()
@@ -160,6 +161,7 @@ impl Target {
 
         let (first, identity) = link.first.there().ok_or_else(|| io::Error::other("that file was not restored"))?;
         match found {
+            // It is linked already.
             Some(found) if Identity::of(&found) == identity => {}
             Some(found) if found.kind == Kind::Directory && !destination.is_empty_directory()? => {
                 return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));

@@ -29,7 +29,7 @@ impl StoredJob {
         &self.0.used
     }
 
-    /// Stores the job before it reads these layers.
+    /// Stores the job before it reads these layers, so that a run after an interruption knows whose files may be on disk.
     pub async fn save(&mut self, client: &Client, layers: &[Layer]) {
         for layer in layers {
             if !self.0.used.contains(&layer.record.id) {

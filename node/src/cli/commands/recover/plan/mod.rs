@@ -289,6 +289,7 @@ impl Plan {
 
     /// The older snapshots that may have files which `layer` excludes, each with the new rule.
     fn new_exclusions_of(&self, layer: &Layer) -> Vec<(&SnapshotRecord, &str)> {
+        // The records are newest first, so those after the layer are older.
         let all = self.records.iter().zip(&self.snapshots);
         let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
         let Some((_, own)) = from_layer.next() else { return Vec::new() };
@@ -306,7 +307,7 @@ impl Plan {
             let shares_paths = repo::sources(older).any(|source| layer.region.overlaps(&source));
             if shares_paths
                 && let Some(rule) = new_exclusion(&own.manifest.excludes, &older.manifest.excludes)
-                // The preview of a policy advises excluding the sources of another job.
+                // A path that is excluded because another job backs it up is restored from that job's layer.
                 && !self.is_in_other_job(layer, Path::new(rule))
             {
                 found.push((record, rule));

@@ -75,12 +75,12 @@ pub fn commands(plan: &RewritePlan, expired: &[SnapshotRecord]) -> Vec<String> {
     let mut commands = Vec::new();
     let short = |ids: &[SnapshotId]| ids.iter().map(|id| id.short()).collect::<Vec<_>>();
     if !pin.is_empty() {
-        commands.push(command!("nuthatch snapshot pin --client {}", client.short()).args(&short(&pin)));
+        commands.push(command!("nuthatch snapshot pin --client {}", client.short()).args(short(&pin)));
     }
     if !unpin.is_empty() {
-        commands.push(command!("nuthatch snapshot unpin --client {}", client.short()).args(&short(&unpin)));
+        commands.push(command!("nuthatch snapshot unpin --client {}", client.short()).args(short(&unpin)));
     }
-    let forget = command!("nuthatch snapshot forget --client {}", client.short()).args(&short(&forget));
+    let forget = command!("nuthatch snapshot forget --client {}", client.short()).args(short(&forget));
     commands.push(forget.words("--yes"));
 
     let mut commands: Vec<String> = commands.into_iter().map(|command| command.as_written().line()).collect();
