@@ -6,7 +6,10 @@
 # URL is the directory of one release, which has the programs and SHA256SUMS. DIRECTORY is /usr/local/bin for root, and
 # ~/.local/bin for other users.
 set -eu
-fail() { echo "$1" >&2 && exit "${2:-1}"; }
+fail() {
+    echo "$1" >&2
+    exit "${2:-1}"
+}
 [ $# = 1 ] || [ $# = 2 ] || fail "usage: sh install.sh URL [DIRECTORY]" 2
 url=${1%/}
 if [ "$(id -u)" = 0 ]; then directory=${2:-/usr/local/bin}; else directory=${2:-$HOME/.local/bin}; fi
@@ -28,7 +31,9 @@ armv7l | armv8l) machine=armv7 ;;
 *) machine=$(uname -m) ;;
 esac
 
-mkdir -p "$directory" && [ -w "$directory" ] || fail "$directory is not writable. Name another directory after the URL."
+if ! mkdir -p "$directory" || [ ! -w "$directory" ]; then
+    fail "$directory is not writable. Name another directory after the URL."
+fi
 # The last step is a rename within this directory, so an interruption leaves the old program in place.
 work=$(mktemp -d "$directory/.nuthatch.XXXXXX")
 trap 'rm -rf "$work"' EXIT
