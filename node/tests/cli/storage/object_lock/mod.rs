@@ -48,6 +48,19 @@ enum Addition {
     Second,
 }
 
+/// Makes the two changes that the manual asks for on Ceph.
+fn adapted_to_ceph(mut policy: serde_json::Value, bucket: &str) -> serde_json::Value {
+    let statements = policy["Statement"].as_array_mut().unwrap();
+    statements.retain(|statement| statement["Sid"] != "NoCopyByTicket");
+    statements.push(json!({
+        "Effect": "Allow",
+        "Principal": { "AWS": ["arn:aws:iam:::user/owner"] },
+        "Action": ["s3:*"],
+        "Resource": [format!("arn:aws:s3:::{bucket}/*")],
+    }));
+    policy
+}
+
 /// Adds the storage `vault` with a restricted key. On MinIO, that may renew locks if the bucket has a default retention.
 async fn add_vault(fleet: &Fleet, owner: &Owner, gate: &Gate, addition: Addition) {
     let address = format!("{}/{}/fleet", gate.endpoint, owner.bucket);
@@ -59,7 +72,8 @@ async fn add_vault(fleet: &Fleet, owner: &Owner, gate: &Gate, addition: Addition
         if addition == Addition::Second {
             print.extend(["--lock-days", "21"]);
         }
-        owner.set_policy(&fleet.operator(&print).well()["policy"].to_string()).await;
+        let policy = fleet.operator(&print).well()["policy"].clone();
+        owner.set_policy(&adapted_to_ceph(policy, &owner.bucket).to_string()).await;
         write_credential(fleet, "user", ["S3_MINTER_ACCESS_KEY", "S3_MINTER_SECRET_KEY"]);
         add.extend(["--credentials-file", &user_file]);
     } else {
