@@ -60,9 +60,9 @@ fn advice_cures_a_disk_that_one_waiting_backup_has_filled() {
     let advice = full.advice("full").command("storage free").run();
     assert!(!advice.text.contains("nuthatch forget"), "{}", advice.text);
     advice.says("The unfinished backup of \"c\" is waiting for space").command("order pause").run();
-    advice.command("policy set").filling("exclude+=PATTERN", "exclude+=videos").run();
-    // The backup may start again for the exclusion before the pause stops it, and holds nothing between its two leases.
+    // A backup that the pause has not stopped yet would start again for the exclusion, under a new lease.
     eventually(|| fleet.client("c", &["schedule", "status"]).well(), |status| status["running"].is_null());
+    advice.command("policy set").filling("exclude+=PATTERN", "exclude+=videos").run();
     eventually(|| fleet.operator(&["storage", "free"]).well(), |it| number(&it["bytes_used"], "unfinished") == 0);
     advice.command("storage free").run();
     advice.command("order resume").run();
