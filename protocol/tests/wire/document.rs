@@ -70,7 +70,7 @@ const SOURCES: &[(&str, &str)] = &[
     ("release.rs", include_str!("../../src/release.rs")),
     ("reader.rs", include_str!("../../src/reader.rs")),
     ("share.rs", include_str!("../../src/share.rs")),
-    ("control/ledger/parts/mod.rs", include_str!("../../../actors/control/src/ledger/parts/mod.rs")),
+    ("control/ledger/parts/key.rs", include_str!("../../../actors/control/src/ledger/parts/key.rs")),
 ];
 
 /// Normalizes white space.
