@@ -56,7 +56,12 @@ impl Backup<'_> {
 
     async fn request_lease(&self, last: Option<LeaseId>) -> Result<Lease, RepoError> {
         let lease_request = self.client.lease_request(&self.configuration, self.requested_series(), last);
-        let lease: Lease = self.call_with_retries(lease_request).await?;
+        let timeout = self.request.retry_policy.timeout;
+        let never_cancelled = CancellationToken::new();
+        let call = || self.client.link.call(lease_request.clone());
+        let granted = Box::pin(self.client.retry(timeout, &self.progress, &never_cancelled, call));
+        // The request may already have been granted, and only its answer names the lease that must then be closed.
+        let lease: Lease = finish_despite_cancel(&self.cancel, granted).await.ok_or_else(RepoError::cancelled)??;
 
         match lease.view.more.understood("lease", &[]) {
             Ok(()) => Ok(lease),
@@ -95,5 +100,35 @@ impl Backup<'_> {
     pub(super) async fn close_lease(&self, lease: &Lease) {
         let close = self.client.link.call(wire::Close { lease: lease.id });
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
+    }
+}
+
+/// Runs a call, which has `CLOSE_TIMEOUT` to finish once it is cancelled. Returns `None` if it does not finish, or was
+/// cancelled before it began.
+async fn finish_despite_cancel<T>(cancel: &CancellationToken, mut call: impl Future<Output = T> + Unpin) -> Option<T> {
+    if cancel.is_cancelled() {
+        return None;
+    }
+    if let Some(answer) = cancel.run_until_cancelled(&mut call).await {
+        return Some(answer);
+    }
+    tokio::time::timeout(CLOSE_TIMEOUT, call).await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn request_in_flight_is_answered_after_a_cancellation_and_no_other_begins() {
+        let cancel = CancellationToken::new();
+        let in_flight = Box::pin(async {
+            cancel.cancel();
+            tokio::task::yield_now().await;
+            tokio::task::yield_now().await;
+            "granted"
+        });
+        assert_eq!(finish_despite_cancel(&cancel, in_flight).await, Some("granted"));
+        assert_eq!(finish_despite_cancel(&cancel, std::future::ready("granted")).await, None);
     }
 }
