@@ -25,7 +25,7 @@ const BLOCKS_AT_ONCE: usize = 64;
 /// The same for work with a share of memory.
 const BLOCKS_WITH_SHARE: usize = 4;
 
-/// Finds the locations of the sorted `ids`, and returns whether all segments were readable. Unreadable segments are
+/// Finds the locations of the sorted `ids`, and returns whether all segments were readable. Unreadable parts are
 /// skipped; a later merge detects them.
 pub async fn seek(
     store: &DomainStore,
@@ -41,23 +41,23 @@ pub async fn seek(
     let mut found = stream::iter(segments).map(|(name, _)| seek_in(store, name, ids, heads)).buffered(READS_IN_FLIGHT);
     let mut locations = Vec::new();
     let mut all_read = true;
-    while let Some(more) = found.next().await.transpose()? {
-        all_read &= more.is_some();
-        locations.extend(more.into_iter().flatten());
+    while let Some((more, is_read)) = found.next().await.transpose()? {
+        all_read &= is_read;
+        locations.extend(more);
     }
     Ok((locations, all_read))
 }
 
-/// Finds the locations of the sorted `ids` in one segment. Returns `None` if its head or a needed block of chunk rows
-/// is unreadable.
+/// Finds the locations of the sorted `ids` in one segment, and returns whether its head and all needed blocks were
+/// readable.
 async fn seek_in(
     store: &DomainStore,
     name: ObjectName,
     ids: &[ChunkId],
     heads: &Heads,
-) -> Result<Option<Vec<Location>>, Failure> {
+) -> Result<(Vec<Location>, bool), Failure> {
     let mut locations = Vec::new();
-    let Some(segment) = heads.get(store, name).await? else { return Ok(None) };
+    let Some(segment) = heads.get(store, name).await? else { return Ok((Vec::new(), false)) };
     let mut blocks: Vec<usize> = ids.iter().flat_map(|id| segment.head.blocks_of_chunk(id)).collect();
     blocks.sort_unstable();
     blocks.dedup();
@@ -69,10 +69,11 @@ async fn seek_in(
     let batches: Vec<&[usize]> = adjacent.flat_map(|run| run.chunks(at_once)).collect();
 
     let mut packs = BTreeMap::new();
+    let mut all_read = true;
     for batch in batches {
         let Some((first, last)) = batch.first().zip(batch.last()) else { continue };
         let found = spooled_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
-        let Some(found) = found else { return Ok(None) };
+        let Some(found) = found else { return Ok((Vec::new(), false)) };
         for row in found.iter() {
             if ids.binary_search(&row.id).is_err() {
                 continue;
@@ -80,6 +81,7 @@ async fn seek_in(
             let Some((table, at)) = segment.head.block_at::<PackRow>(row.pack) else { continue };
             if let Entry::Vacant(entry) = packs.entry(table) {
                 let rows = spooled_rows::<PackRow>(store, name, &segment, table..table + 1, reads).await?;
+                all_read &= rows.is_some();
                 entry.insert(rows.unwrap_or_default());
             }
             if let Some(pack) = packs[&table].get(at) {
@@ -87,7 +89,7 @@ async fn seek_in(
             }
         }
     }
-    Ok(Some(locations))
+    Ok((locations, all_read))
 }
 
 /// The packs that a segment names; None if it cannot be read.
