@@ -273,9 +273,9 @@ impl Ledger {
         let former_owner = candidates().find(|client| client.tenures.iter().any(|tenure| tenure.kit.signing == *kit));
         Err(match former_owner {
             Some(client) => Failure::denied(format!(
-                "{:?} has a newer recovery kit: use that one. With --from-storage, this kit still decrypts the backups \
-                 made before it was replaced",
-                client.enrollment.name
+                "client {} has a newer recovery kit: use that one. With --from-storage, this kit still decrypts the \
+                 backups made before it was replaced",
+                client.enrollment.client.short()
             )),
             None if candidates().next().is_some() => Failure::not_found(format!(
                 "this recovery kit almost matches that of a client of this cluster: compare each word with your \

@@ -270,15 +270,16 @@ impl TokenUse {
 
 /// Answers a repeated redemption by a key that is already enrolled.
 fn repeated_redemption(enrollment: &Enrollment, token: &TokenId, keys: &ClientKeys) -> Result<Enrollment, Failure> {
-    let name = &enrollment.name;
+    // The ledger does not know a name that the client was given later.
+    let client = enrollment.client.short();
     if enrollment.keys != *keys {
         return Err(Failure::denied(format!(
-            "this TLS key is already enrolled as {name:?} with other keys: enroll with keys that are all new"
+            "this TLS key is already enrolled as client {client} with other keys: enroll with keys that are all new"
         )));
     }
     if enrollment.token != *token {
         return Err(Failure::denied(format!(
-            "these keys are already enrolled as {name:?} with token {}: to enroll again, create new keys",
+            "these keys are already enrolled as client {client} with token {}: to enroll again, create new keys",
             enrollment.token.short()
         )));
     }

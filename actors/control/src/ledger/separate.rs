@@ -95,9 +95,9 @@ impl Ledger {
         let old = self.clients.get_mut(&from).map(Arc::make_mut).ok_or_else(|| not_enrolled(client))?;
         if separated >= limits::SEPARATED_MAX {
             return Err(Failure::denied(format!(
-                "{separated} machines have already separated from {:?}, which is the limit: ask an admin for a \
+                "{separated} machines have already separated from client {}, which is the limit: ask an admin for a \
                  token",
-                old.enrollment.name
+                from.short()
             )));
         }
 

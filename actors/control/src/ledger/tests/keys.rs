@@ -166,7 +166,7 @@ fn replaced_kit_is_refused_with_an_explanation() {
     assert!(!ledger.custody(&client(0)).unwrap().kit_kept, "the new one was not read back yet");
     let proof = KitProof { client: *client(0).0.first_chunk().unwrap(), exporter: [0; 32] };
     let [old, new] = KITS.map(|kit| ledger.client_of_kit(&kit.keys().signing, &proof).map(|found| found.client));
-    assert!(old.unwrap_err().message.contains("newer recovery kit"));
+    assert!(old.unwrap_err().message.contains(&format!("client {} has a newer recovery kit", client(0).short())));
     assert_eq!(new, Ok(client(0)));
     assert_eq!(code(decide(&mut ledger, succeed(&KITS[0], 2, keys(8), &KITS[0]))), Code::Denied);
 }

@@ -255,7 +255,8 @@ fn a_key_enrolls_once_and_as_one_thing() {
     let terms = terms_record(ADMINS[0], 1, terms(1, 5, 100));
     let other_token = apply(&mut ledger, 1, redeem(terms.clone(), redemption(1, keys(0), "again"))).unwrap_err();
     assert_eq!(other_token.code, Code::Denied);
-    assert!(other_token.message.contains("already enrolled"), "{other_token}");
+    let enrolled_as = format!("already enrolled as client {}", client(0).short());
+    assert!(other_token.message.contains(&enrolled_as), "{other_token}");
     let mut mixed = keys(0);
     mixed.commit = keys(3).commit;
     assert_eq!(code(apply(&mut ledger, 1, redeem(terms.clone(), redemption(1, mixed, "mixed")))), Code::Denied);
