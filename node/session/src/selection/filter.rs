@@ -42,17 +42,17 @@ impl FilterArgs {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         let now = UnixMillis(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
         let zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
-        let bounds = |period: Period| {
-            period.bounds(now, &zone).ok_or_else(|| CliError::usage("the time of --at or --since is out of range"))
+        let bounds = |period: Period, option: &str| {
+            period.bounds(now, &zone).ok_or_else(|| CliError::usage(format!("the time of {option} is out of range")))
         };
         let mut since = None;
         if let Some(period) = self.taken_since {
-            let (start, _) = bounds(period)?;
+            let (start, _) = bounds(period, "--since")?;
             since = Some(start);
         }
         let mut until = None;
         if let Some(period) = self.taken_until {
-            let (_, end) = bounds(period)?;
+            let (_, end) = bounds(period, "--at")?;
             until = Some(end);
         }
         if let (Some(since), Some(until)) = (since, until)
@@ -65,4 +65,17 @@ impl FilterArgs {
         let sources = self.with_sources.iter().map(|path| paths::in_snapshot(path)).collect::<Result<_, _>>()?;
         Ok(SnapshotFilter { since, until, job: self.of_job.clone(), tags: self.with_tags.clone(), sources })
     }
+}
+
+/// The names of the options that have made this filter.
+pub(super) fn given_options(filter: &SnapshotFilter) -> String {
+    let options = [
+        ("--at", filter.until.is_some()),
+        ("--since", filter.since.is_some()),
+        ("--job", filter.job.is_some()),
+        ("--tag", !filter.tags.is_empty()),
+        ("--source", !filter.sources.is_empty()),
+    ];
+    let given: Vec<&str> = options.into_iter().filter(|(_, is_given)| *is_given).map(|(name, _)| name).collect();
+    given.join(" and ")
 }

@@ -17,6 +17,7 @@ use node_host::{human, text::safe_path};
 use protocol::{ids::SnapshotId, job::JobName, path::PathBuf, time::UnixMillis};
 use repo::{Kind, RepoError};
 
+use self::filter::given_options;
 pub use self::{
     filter::FilterArgs,
     reporter::{NextStep, Reporter},
@@ -57,8 +58,17 @@ pub async fn explain(error: SelectError, reader: &mut dyn Reader, filter: &Snaps
             safe_path(&path)
         ))
         .hint(format!("{} shows the snapshots that contain a path.", command!("nuthatch versions PATH"))),
+        SelectError::NoMatch(NoMatch::FilteredOut) if !filter.is_empty() => filtered_out(&given_options(filter)),
         error => error.into(),
     }
+}
+
+/// The error for `options` that no snapshot matches.
+fn filtered_out(options: &str) -> CliError {
+    CliError::not_found(format!("no complete snapshot matches {options}")).hint(format!(
+        "{} shows the time, job, tags and source paths of each snapshot.",
+        command!("nuthatch snapshot list")
+    ))
 }
 
 /// Refuses a job that has no snapshot, so that a typing error does not look like a lack of backups.
@@ -147,12 +157,7 @@ impl From<NoMatch> for CliError {
                 Self::invalid(format!("`latest` cannot be used: {}", wording::obstacle_text(count, &obstacle)))
                     .hint(hint)
             }
-            NoMatch::FilteredOut => {
-                Self::not_found("no complete snapshot matches --at, --since, --job, --tag and --source").hint(format!(
-                    "{} shows the time, job, tags and source paths of each snapshot.",
-                    command!("nuthatch snapshot list")
-                ))
-            }
+            NoMatch::FilteredOut => filtered_out("the options"),
             NoMatch::TooFewSnapshots { available, older } => too_few(available, older),
             NoMatch::PathNotFound(path) => {
                 Self::not_found(format!("{} is not in any complete snapshot", safe_path(&path))).hint(format!(

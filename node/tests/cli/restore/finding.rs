@@ -46,7 +46,9 @@ fn snapshots_are_chosen_by_position_time_tag_and_source() {
     assert_eq!(show(&["latest", "--tag", "daily"]).well()["id"], all[1]);
     assert_eq!(show(&["latest", "--tag", "daily,weekly"]).well()["id"], all[0]);
     show(&["latest~3"]).fails(1, "not_found", &["latest~2"]);
-    show(&["latest", "--at", "2001-01-01"]).fails(1, "not_found", &["--at"]);
+    let too_early = show(&["latest", "--at", "2001-01-01"]);
+    too_early.fails(1, "not_found", &["matches --at"]);
+    assert!(!too_early.stdout.contains("--since"), "{too_early:?}");
     show(&["latest", "--at", "soon"]).fails(2, "usage", &["yesterday"]);
 
     // A time to the second includes every snapshot of that second.
