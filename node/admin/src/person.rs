@@ -177,10 +177,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     all.sort_by(|one, other| one.name.cmp(&other.name));
     output.result(Listing { people: all.iter().map(Listed::of).collect() }, || {
         if all.is_empty() {
-            return format!(
-                "Nobody has a role. To see the admins, run {}.",
-                command!("nuthatch admin list").as_written()
-            );
+            return format!("Nobody has a role. To see the admins, run {}.", command!("nuthatch admin list"));
         }
         let mut rows = vec![["NAME", "KEY", "ROLE", "EXPIRES"].map(String::from).to_vec()];
         rows.extend(all.iter().map(|it| vec![it.name.clone(), it.key.short(), role(it), human::time(it.expires)]));

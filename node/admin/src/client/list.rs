@@ -65,10 +65,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 /// The table and summary that `client list` prints.
 pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
     if clients.is_empty() {
-        return format!(
-            "No machine is enrolled yet. To enroll one, start with {}.",
-            command!("nuthatch token create").as_written()
-        );
+        return format!("No machine is enrolled yet. To enroll one, start with {}.", command!("nuthatch token create"));
     }
     let head = ["NAME", "CLIENT", "HEALTH", "NEWEST", "CHECKED", "NEXT", "STATE", "SNAPSHOTS", "RECOVERY", "TAGS"];
     let mut rows = vec![head.map(String::from).to_vec()];

@@ -59,7 +59,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
              If all of them moved at once, run this on each client: {}",
             lines.join("\n"),
             command!("nuthatch cluster status").line(),
-            command!("nuthatch reconnect").words(args.addresses.first().map_or("HOST:PORT", String::as_str)).line()
+            command!("nuthatch reconnect").arg(args.addresses.first().map_or("HOST:PORT", String::as_str)).line()
         )
     });
     Ok(())

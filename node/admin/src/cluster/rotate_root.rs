@@ -63,10 +63,7 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
         "lock out machines whose version is too old for root key rotation, until they are upgraded".into(),
     ];
     would.extend(release_key.map(|key| {
-        format!(
-            "drop the release key; if it is yours, run {} again",
-            command!("nuthatch release trust {}", key).as_written()
-        )
+        format!("drop the release key; if it is yours, run {} again", command!("nuthatch release trust {}", key))
     }));
     let plan = Plan { was: trust.newest_root().to_string() };
     if !choose::decided(output, args.change.yes, &would, &plan) {

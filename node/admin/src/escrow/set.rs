@@ -168,7 +168,7 @@ fn print_result(change: &Change, report: &Report<'_>, copies: &[String], output:
         Some(_) => format!(
             "Set the {} of {name}. {} shows which machines use it.",
             noun(change.is_recovery_key()),
-            command!("nuthatch domain explain {}", report.domain).as_written()
+            command!("nuthatch domain explain {}", report.domain)
         ),
         None => format!("The domain {name} now has no {}.", noun(change.was_recovery_key)),
     });

@@ -81,7 +81,7 @@ impl Expiring {
             (_, false) => format!(
                 "\n{} will expire now; see {}. To undo that, change the policy back within seven days.",
                 self.counted(),
-                command!("nuthatch snapshot retention CLIENT").as_written()
+                command!("nuthatch snapshot retention CLIENT").for_fleet()
             ),
         };
         if self.unchecked > 0 {

@@ -111,7 +111,7 @@ fn domain_name(token: &TokenStatus, domains: &[Domain]) -> String {
 
 fn table(tokens: &[TokenStatus], domains: &[Domain], now: UnixMillis) -> String {
     if tokens.is_empty() {
-        return format!("There are no tokens yet. Create one with {}.", command!("nuthatch token create").as_written());
+        return format!("There are no tokens yet. Create one with {}.", command!("nuthatch token create"));
     }
     let head = ["NAME", "TOKEN", "DOMAIN", "USED", "LEFT", "EXPIRES", "STATE", "REFUSED"];
     let mut rows = vec![head.map(String::from).to_vec()];

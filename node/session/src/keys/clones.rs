@@ -28,7 +28,7 @@ fn warning(clones: &Clones) -> Option<String> {
         (_, false) => Some(format!(
             "this machine's keys were copied, or restored to an earlier state: {others} has used them since. If that \
              was this machine, no action is needed. If it is another machine that is still in use, run this here: {}",
-            command!("nuthatch separate").as_written().line()
+            command!("nuthatch separate").line()
         )),
     }
 }

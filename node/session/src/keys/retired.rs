@@ -71,6 +71,6 @@ pub fn lagging_copies(names: &[String]) -> String {
     format!(
         "the {noun} {} until the next round ({storage_copy_run}), and in {OTHER_COPIES}",
         safe(&names.join(", ")),
-        storage_copy_run = command!("nuthatch storage copy run NAME").as_written()
+        storage_copy_run = command!("nuthatch storage copy run NAME")
     )
 }

@@ -116,7 +116,7 @@ pub(super) async fn status(agent: &LocalLink) -> Result<MachineStatus<StatusRepo
 pub async fn back_up(agent: &LocalLink, output: Output) -> Result<(), CliError> {
     ask::<()>(agent, &Request::BackUp).await.map_err(explain)?;
     output.result(StartReport { started: true }, || {
-        format!("A backup is starting. {} shows its progress.", command!("nuthatch status").as_written())
+        format!("A backup is starting. {} shows its progress.", command!("nuthatch status"))
     });
     Ok(())
 }

@@ -198,10 +198,7 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     let shares = session.close(shares).await?;
     output.result(Listing { shares: shares.iter().map(ShareInfo::new).collect() }, || {
         if shares.is_empty() {
-            return format!(
-                "Nothing is shared. Create a share with {}.",
-                command!("nuthatch share create").as_written()
-            );
+            return format!("Nothing is shared. Create a share with {}.", command!("nuthatch share create"));
         }
         let mut rows = vec![["SHARE", "PATH", "SNAPSHOT", "EXPIRES"].map(String::from).to_vec()];
         rows.extend(shares.iter().map(|own| {

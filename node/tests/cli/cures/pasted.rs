@@ -36,6 +36,8 @@ pub fn advice_works_when_it_is_pasted_after_a_command_with_other_directories() {
     // An error advises the first command, and its result advises the next.
     let refused = shell(&fleet, "nuthatch snapshot list --data-dir 'my $data'");
     let enrolled = paste(&format!("{} --name laptop < token", advised(&refused, "nuthatch enroll")));
+    let empty = shell(&fleet, "nuthatch snapshot list --data-dir 'my $data'");
+    assert_eq!(advised(&empty, "nuthatch snapshot create"), "nuthatch snapshot create PATH --data-dir 'my $data'");
     paste(&advised(&enrolled, "nuthatch snapshot create").replace("PATH", "source"));
 
     // This advice comes from the orchestrator.

@@ -76,7 +76,7 @@ pub(super) fn of_other_services(keyset: &Keyset, person: &str) -> Vec<String> {
 
 /// The command that withdraws a service's admin key.
 pub(super) fn removal(name: &str) -> Command {
-    command!("nuthatch admin remove {} --yes", name).as_written()
+    command!("nuthatch admin remove {} --yes", name)
 }
 
 /// The admin key that the cluster lists for the service whose other key is named `person`.

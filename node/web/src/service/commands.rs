@@ -242,7 +242,7 @@ async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
             let count = human::counted(revoked as u64, "browser");
             return format!(
                 "Signed out {count}. If the password may be known, run {}.",
-                command!("nuthatch web password").as_written()
+                command!("nuthatch web password")
             );
         }
         if sessions.is_empty() {

@@ -237,10 +237,9 @@ impl Prepared {
                  To withdraw that key, run {}.\n",
                 admin_key::removal(admin)
             ),
-            None => format!(
-                "It has the role {role}, under the name {name:?} in {}.\n",
-                command!("nuthatch person list").as_written()
-            ),
+            None => {
+                format!("It has the role {role}, under the name {name:?} in {}.\n", command!("nuthatch person list"))
+            }
         };
         for other in &self.other_admins {
             let removal = admin_key::removal(other);

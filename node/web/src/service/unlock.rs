@@ -15,6 +15,7 @@ use axum::{
 use env::run_blocking;
 use node_host::passphrase::Passphrase;
 use node_session::{
+    command,
     error::CliError,
     home::{EncryptedKeyFile, KeyKind},
 };
@@ -138,7 +139,8 @@ impl Gate {
         let file = self.fleet.session.home.service_key()?;
         let is_admin = self.fleet.check_admin_key().await?;
         let Some(file) = file.filter(|_| is_admin) else {
-            let hint = format!("To give it one, run `nuthatch web init {} --role admin`.", self.settings.url);
+            let init = command!("nuthatch web init {} --role admin", self.settings.url);
+            let hint = format!("To give it one, run {init}.");
             return Err(CliError::denied("this service has no admin key").hint(hint).into());
         };
         self.settings.check_for_unlocking()?;

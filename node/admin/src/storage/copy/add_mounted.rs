@@ -67,7 +67,7 @@ impl NewCopy {
             return Ok(added);
         }
 
-        let again = command!("nuthatch storage copy run {}", self.name).as_written();
+        let again = command!("nuthatch storage copy run {}", self.name);
         let verb = if self.adopt { "Updated" } else { "Added" };
         output.status(&format!("{verb} the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
         let state = follow(session, &added.location, CopyRequest::default(), output).await;

@@ -109,7 +109,7 @@ fn write_cache_warning(name: &str) -> String {
     format!(
         "The copy {name:?} is on a mount with a write cache, so backups that it has confirmed may not have reached \
          the remote. Mount it with `rclone mount --vfs-cache-mode off`, and run {}.",
-        command!("nuthatch storage copy run {}", name).as_written()
+        command!("nuthatch storage copy run {}", name)
     )
 }
 

@@ -79,7 +79,7 @@ impl Sheet {
         format!(
             "{}\nFor a page that also covers a lost server: {key_export}\n",
             self.essentials(),
-            key_export = command!("nuthatch key export --page kit.html").as_written().line()
+            key_export = command!("nuthatch key export --page kit.html").line()
         )
     }
 

@@ -139,10 +139,10 @@ pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, r
     let id = found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default();
     let path = Word::path(path);
     let options = read.options();
-    let restore = command!("nuthatch restore {}:{} ./restored", id, path).words(&options).as_written();
+    let restore = command!("nuthatch restore {}:{} ./restored", id, path).words(&options);
     let mut text = format!("  {}", restore.line());
     if matches!(version.entry.what, What::File { .. }) {
-        let dump = command!("nuthatch dump {}:{}", id, path).words(&options).as_written();
+        let dump = command!("nuthatch dump {}:{}", id, path).words(&options);
         text += &format!("\n  {} | {PAGER}", dump.line());
     }
     text

@@ -7,6 +7,7 @@ use node_host::{
     text::{safe, safe_path},
 };
 use node_session::{
+    advice::Word,
     command,
     selection::{Level, Wording},
 };
@@ -138,12 +139,23 @@ pub fn edits_kept(count: u64, examples: &[PathBuf]) -> Wording {
     warning("edits_kept", text)
 }
 
-pub fn device_image(record: &SnapshotRecord, path: &Path) -> Wording {
-    let path = safe_path(path);
+pub fn device_image(snapshot: SnapshotId, path: &Path) -> Wording {
     let text = format!(
-        "{path} is the image of a block device, and is not restored. To write it to a device: nuthatch restore \
-         {}:{path} DEVICE",
-        record.id.short()
+        "{} is the image of a block device, and is not restored. To write it to a device: {}",
+        safe_path(path),
+        command!("nuthatch restore {}:{} DEVICE", snapshot.short(), Word::path(path)).line()
     );
     warning("device_image", text)
+}
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_of_a_device_image_is_quoted_in_its_command() {
+        let text = device_image(SnapshotId([0; 32]), Path::new("/dev/disk/by-label/my disk")).text;
+        assert!(text.ends_with(":'/dev/disk/by-label/my disk' DEVICE"), "{text}");
+    }
 }

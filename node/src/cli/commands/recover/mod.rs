@@ -192,8 +192,8 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
             output.result(Report::Recovered(keys), || {
                 format!(
                     "{news}\nNext: {snapshot_list}, then {restore}",
-                    snapshot_list = command!("nuthatch snapshot list").as_written().line(),
-                    restore = command!("nuthatch restore").as_written().line()
+                    snapshot_list = command!("nuthatch snapshot list").line(),
+                    restore = command!("nuthatch restore").line()
                 )
             });
             return Ok(Some(Exit::Success));
@@ -345,7 +345,7 @@ fn leave_out_images(plan: &Plan, args: &Args, target: &Path, reporter: &Reporter
     let mut images = Vec::new();
     for (record, path) in plan.device_images().filter(|_| is_system) {
         if !args.exclude.iter().any(|pattern| path.starts_with(pattern.as_str())) {
-            reporter.show_worded(cautions::device_image(record, &path));
+            reporter.show_worded(cautions::device_image(record.id, &path));
             images.push(path);
         }
     }

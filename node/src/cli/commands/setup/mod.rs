@@ -299,7 +299,7 @@ async fn protect_this_machine(home: &Path, state: &mut State, server: &Server, o
         match Box::pin(this_machine::start_agent(state.is_service)).await {
             Ok(started) => {
                 agent = started;
-                let status = command!("nuthatch schedule status").as_written();
+                let status = command!("nuthatch schedule status");
                 line(&format!("Later backups follow by themselves: {}", status.line()));
             }
             Err(error) => exit = failed(error),

@@ -106,14 +106,12 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
         let url = format!("https://{}", state.socket(port));
         output.note(&format!(
             "Note: The fleet page is still only on this machine. To open it, run {}.",
-            command!("nuthatch web init").words(&url)
+            command!("nuthatch web init {}", url)
         ));
     }
     if state.is_on_loopback() {
-        output.note(&format!(
-            "Note: Each client on this machine needs {}.",
-            command!("nuthatch reconnect").words(&address)
-        ));
+        output
+            .note(&format!("Note: Each client on this machine needs {}.", command!("nuthatch reconnect {}", address)));
     }
     Ok(())
 }

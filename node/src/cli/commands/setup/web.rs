@@ -80,7 +80,7 @@ pub async fn ask(
             if may_order {
                 output.status(&format!(
                     "If it could be unlocked, run {} afterwards.",
-                    command!("nuthatch setup --web admin").as_written()
+                    command!("nuthatch setup --web admin")
                 ));
             }
             may_order
@@ -192,9 +192,7 @@ pub fn text(prepared: Option<&Prepared>, state: &State) -> String {
         Some(prepared) => prepared.text(),
         None => format!(
             "To manage the backups in a browser, run {}.",
-            command!("nuthatch web init")
-                .words(&format!("https://{} --role admin", state.socket(DEFAULT_PORT)))
-                .as_written()
+            command!("nuthatch web init {} --role admin", format!("https://{}", state.socket(DEFAULT_PORT)))
         ),
     }
 }

@@ -171,17 +171,14 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
         return format!(
             "No snapshot matches the options. --source must be exactly a path that was backed up; {} shows the \
              snapshots that contain any other path.",
-            command!("nuthatch versions PATH").as_written()
+            command!("nuthatch versions PATH")
         );
     }
     if args.is_through_agent() {
         return own_text(listed);
     }
     if listed.is_empty() {
-        return format!(
-            "There are no snapshots yet. Create one with {}.",
-            command!("nuthatch snapshot create PATH").as_written()
-        );
+        return format!("There are no snapshots yet. Create one with {}.", command!("nuthatch snapshot create PATH"));
     }
     let table = table(listed);
     // Only orchestrators check for missing data, and a finding gets a note of its own.
@@ -232,7 +229,7 @@ fn own_text(listed: &[ListedSnapshot]) -> String {
     if listed.is_empty() {
         return format!(
             "No snapshot has files of yours. {} shows which folders are backed up.",
-            command!("nuthatch status").as_written()
+            command!("nuthatch status")
         );
     }
     let mut rows = vec![["ID", "TIME", "PATHS"].map(String::from).to_vec()];

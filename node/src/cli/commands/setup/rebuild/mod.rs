@@ -268,7 +268,7 @@ async fn carry_out(
         {
             output.status(&format!(
                 "Filling the new storage. If you interrupt this, {} continues it.",
-                command!("nuthatch setup").as_written()
+                command!("nuthatch setup")
             ));
             let to = env.storages.store(&primary, &credential)?;
             let fill = Fill { from: &*plan.source.store, to: &*to, clock: &*env.clock };
@@ -308,8 +308,7 @@ async fn carry_out(
         person_list = command!("nuthatch person list")
     ));
     if is_moved {
-        output
-            .note(&format!("Note: On each remaining machine, run {}.", command!("nuthatch reconnect").words(&address)));
+        output.note(&format!("Note: On each remaining machine, run {}.", command!("nuthatch reconnect {}", address)));
     }
     Ok(exit)
 }
