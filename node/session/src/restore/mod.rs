@@ -2,5 +2,6 @@
 
 pub mod delete;
 pub mod device;
+pub mod other_jobs;
 pub mod summary;
 pub mod target;

@@ -21,7 +21,7 @@ use node_session::{
     restore::{
         delete::{Deletion, DeletionReport},
         device::{self, DeviceRequest},
-        summary,
+        other_jobs, summary,
         summary::RestoreStats,
         target,
         target::OverwriteMode,
@@ -57,7 +57,8 @@ const OTHERS_LISTED_MAX: usize = 5;
 /// that of the job `main`. A relative PATH starts at the current directory, and `~` is your home directory.
 ///
 /// If an earlier snapshot has much data that this one lacks, a warning names that snapshot. The exit code is 3 if
-/// `latest` had to pass over a snapshot that cannot be read, or if files of other accounts were left out.
+/// `latest` had to pass over a snapshot that cannot be read, if another job holds a part of PATH, or if files of other
+/// accounts were left out.
 ///
 /// DEST takes the owner and permissions of the restored directory if it was empty, or if its own path ends with PATH,
 /// as /mnt/home/ann does for /home/ann. DEST may contain other files, and may be a symbolic link to a directory.
@@ -237,14 +238,17 @@ fn check_options(args: &Args, is_device: bool) -> Result<(), CliError> {
 
 /// Resolves the snapshot with the help of the `--path` values, and prints its id and time.
 async fn select(session: &ReaderSession, args: &Args, output: Output) -> Result<SnapshotRecord, CliError> {
-    let start = args.source.path.as_deref().unwrap_or(Path::new("/"));
-    let paths: Vec<PathBuf> =
-        args.paths.iter().map(|path| start.join(below_start(path)).components().collect()).collect();
-    let snapshot = session.resolve(&args.source, &paths).await?;
+    let snapshot = session.resolve(&args.source, &absolute_paths(args)).await?;
 
     let names = read_job_names(&mut **session.catalog.reader().await?, std::slice::from_ref(&snapshot)).await;
     output.status(&format!("Snapshot {}", described(&snapshot, &names)));
     Ok(snapshot)
+}
+
+/// The values of --path as absolute paths in the snapshot.
+fn absolute_paths(args: &Args) -> Vec<PathBuf> {
+    let start = args.source.path.as_deref().unwrap_or(Path::new("/"));
+    args.paths.iter().map(|path| start.join(below_start(path)).components().collect()).collect()
 }
 
 /// A value of --path, relative to the snapshot's root or to the path after the colon.
@@ -289,7 +293,8 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     };
     other_series.truncate(OTHERS_LISTED_MAX);
 
-    let reader = &mut **session.catalog.reader().await?;
+    let mut locked_reader = session.catalog.reader().await?;
+    let reader = &mut **locked_reader;
     let job_names = read_job_names(reader, &other_series).await;
     warn_of_running_system(reader, args, &snapshot, target, output).await;
     // With --delete, the parent must not become the target, because the user has not named its other files.
@@ -310,6 +315,7 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
 
     let deletion = if args.delete { Some(Deletion::plan(reader, &request, output).await?) } else { None };
     let (mut outcome, seconds, progress) = run_job(session.env(), reader, args, request, output).await?;
+    drop(locked_reader);
     let deletion = match deletion {
         Some(deletion) if args.dry_run => Some(deletion.preview(&mut outcome, output)),
         Some(deletion) => Some(deletion.execute(&mut outcome, output).await?),
@@ -334,6 +340,7 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     }
     summary::left(&outcome, output);
     note_absent_files(&outcome, &other_series, &job_names, output);
+    let lacks_part = Box::pin(warn_of_other_jobs(session, args, &snapshot, target)).await;
     let exit = summary::finish(&outcome, output);
     if outcome.no_room > 0 {
         note_full_disk(outcome.no_room, id, args, output);
@@ -346,9 +353,37 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     }
     Ok(match exit {
         _ if has_failed => Exit::Failed,
+        Exit::Success if lacks_part && deletion_exit == Exit::Success => Exit::FileErrors,
         Exit::Success => deletion_exit,
         exit => exit,
     })
+}
+
+/// Warns of the parts of a restore of `latest` that other jobs hold. Returns whether the user has asked for any.
+async fn warn_of_other_jobs(session: &ReaderSession, args: &Args, snapshot: &SnapshotRecord, target: &Path) -> bool {
+    if matches!(args.source.snapshot, SnapshotRef::IdPrefix(_)) {
+        return false;
+    }
+    let mut folders = absolute_paths(args);
+    if folders.is_empty() {
+        folders.extend(args.source.path.clone());
+    }
+    let parts = match other_jobs::find(&session.catalog, snapshot, &folders).await {
+        Ok(parts) => parts,
+        Err(error) => {
+            tracing::warn!(error = error.full_message(), "cannot check whether another job holds a part of the files");
+            return false;
+        }
+    };
+    for part in &parts {
+        session.cautions.show_worded(part.warning(args.source.path.as_deref(), target, args.overwrite));
+    }
+
+    // Without a path `latest` means one job, and patterns may have ruled the part out.
+    let filter = session.catalog.filter();
+    let is_one_job = folders.is_empty() || filter.job.is_some() || filter.needs_manifest();
+    let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();
+    !(parts.is_empty() || is_one_job || has_patterns)
 }
 
 fn verdict(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {

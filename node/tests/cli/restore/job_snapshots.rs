@@ -54,7 +54,7 @@ fn values(items: &Value, key: &str) -> Value {
 
 #[test]
 fn snapshots_are_chosen_listed_and_forgotten_by_job() {
-    let (fleet, [main, old, _, wiki, _]) = machine_with_jobs();
+    let (fleet, [main, old, usb, wiki, _]) = machine_with_jobs();
     keep(&fleet, "a", "kit");
     let out = fleet.file("out");
     let chosen = |done: Done| (done.well()["snapshot"].clone(), done.well()["cautions"].clone());
@@ -62,7 +62,23 @@ fn snapshots_are_chosen_listed_and_forgotten_by_job() {
         |more: &[&str]| chosen(fleet.client("a", &[&["restore", "latest", &out, "--dry-run"], more].concat()));
     assert_eq!(planned(&[]), (json!(main), json!([])));
     assert_eq!(planned(&["--path", &fleet.file("source/note")]), (json!(main), json!([])));
-    assert_eq!(planned(&["--path", &fleet.file("")]), (json!(main), json!([])));
+
+    // `main` has only a part of this folder. It has the letters of `old` too, so they are not missing.
+    let folder = format!("latest:{}", fleet.file(""));
+    let partly = fleet.client("a", &["restore", &folder, &fleet.file("parts")]);
+    assert_eq!((partly.code, &partly.json()["snapshot"]), (3, &json!(main)), "{partly:?}");
+    let cautions = partly.json()["cautions"].clone();
+    assert_eq!(values(&cautions, "kind"), json!(["part_in_other_job", "part_in_other_job"]));
+    for (position, (id, name)) in [(&usb, "usb"), (&old, "attic")].into_iter().enumerate() {
+        let message = cautions[position]["message"].as_str().unwrap();
+        assert!(message.contains(&id[..8]) && !message.contains("letters"), "{message}");
+        let advised: Vec<&str> = message.split('`').nth(1).unwrap().split(' ').collect();
+        let arguments: Vec<&str> = advised.into_iter().skip_while(|word| *word != "restore").take(5).collect();
+        fleet.client("a", &arguments).well();
+        assert_eq!(fs::read_to_string(fleet.path("parts").join(name).join("file")).unwrap(), name);
+    }
+    fleet.client("a", &["restore", &folder, &out, "--job", "main", "--dry-run"]).well();
+
     assert_eq!(chosen(by_kit(&fleet, &["restore", "latest", &out, "--job", "wiki"])), (json!(wiki), json!([])));
     assert_eq!(fs::read_to_string(fleet.path("out/stdin")).unwrap(), "pages");
     by_kit(&fleet, &["find", "x", "--job", "wikki"]).fails(1, "not_found", &["wikki", "main, old, shop, usb, wiki"]);
