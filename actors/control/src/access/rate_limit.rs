@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use protocol::ids::ClientId;
 
-/// The burst size, in commands.
-const BURST_MAX: u32 = 300;
+/// The burst size, in commands. A backup by hand takes five, and a script may back up 100 databases in a row.
+pub const BURST_MAX: u32 = 1000;
 /// The time to earn one command. It allows twice the three commands that each of `limits::SNAPSHOTS_A_DAY_MAX` daily
 /// snapshots needs.
 const REFILL_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,12 +52,21 @@ mod tests {
     fn request_loop_limits_only_its_own_client() {
         let mut budgets = Budgets::default();
         let now = Duration::from_secs(5);
-        let taken = (0..1000).take_while(|_| budgets.take(&ONE, now).is_ok()).count();
+        let taken = (0..2 * BURST_MAX).take_while(|_| budgets.take(&ONE, now).is_ok()).count();
         assert_eq!(taken, BURST_MAX as usize);
         assert_eq!(budgets.take(&ONE, now), Err(REFILL_INTERVAL));
         assert_eq!(budgets.take(&ClientId([2; 16]), now), Ok(()));
         assert_eq!(budgets.take(&ONE, now + REFILL_INTERVAL), Ok(()));
         assert_eq!(budgets.take(&ONE, now + REFILL_INTERVAL), Err(REFILL_INTERVAL));
+    }
+
+    /// Eight commands leave a margin for reports and retries.
+    #[test]
+    fn script_of_a_hundred_backups_is_not_limited() {
+        let mut budgets = Budgets::default();
+        for _ in 0..100 * 8 {
+            assert_eq!(budgets.take(&ONE, Duration::ZERO), Ok(()));
+        }
     }
 
     /// Each backup takes a lease and a commit, and retries both once.

@@ -24,7 +24,7 @@ use crate::{
     report::{Report, Step},
 };
 
-/// Backups per client, a little below the burst limit in `control::access::rate_limit`.
+/// Backups per client, below the burst limit in `control::access::rate_limit`.
 const BACKUPS_EACH: u64 = 70;
 /// Time for background work to finish and unused memory to be released.
 const SETTLE: Duration = Duration::from_secs(15);

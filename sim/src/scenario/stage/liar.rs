@@ -32,7 +32,7 @@ use crate::points::sometimes;
 const PAUSE: Duration = Duration::from_secs(2);
 /// One in `LOOPS_OF` dishonest members also sends a burst of up to `LOOP_MAX` requests.
 const LOOPS_OF: u32 = 3;
-const LOOP_MAX: usize = 400;
+const LOOP_MAX: u32 = control::access::rate_limit::BURST_MAX + 100;
 /// The pause between rounds of invalid requests.
 const BREATH: Duration = Duration::from_millis(1500);
 

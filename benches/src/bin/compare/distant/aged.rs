@@ -21,7 +21,7 @@ use crate::{
 const FILES: u64 = 20_000;
 /// A backup trusts the timestamps of a file that is two seconds old.
 const EDIT_AGE_SECS: u64 = 3;
-/// A client reaches its rate limit after about 70 backups in a row. A restart of the orchestrator resets the limit.
+/// A client reaches its rate limit after about 200 backups in a row. A restart of the orchestrator resets the limit.
 const BACKUPS_PER_RESTART: u64 = 50;
 
 pub fn run(lab: &Lab<'_>) -> Result<Vec<Target>, BenchError> {
