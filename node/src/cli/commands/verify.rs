@@ -288,7 +288,11 @@ fn verdict(findings: &VerifyReport) -> String {
 }
 
 fn summary(findings: &VerifyReport, read_data: bool, seconds: f64) -> String {
-    let read = if read_data {
+    // Small files are stored inline, and `bytes_read` counts only chunks.
+    let is_all_inline = findings.entries > 0 && findings.chunks == 0 && findings.is_sound();
+    let read = if read_data && is_all_inline {
+        "; the files are stored inside their directories, and were read and decrypted with them".to_owned()
+    } else if read_data {
         format!(
             "; {} read and decrypted from {}",
             human::bytes(findings.bytes_read),
@@ -311,6 +315,17 @@ fn summary(findings: &VerifyReport, read_data: bool, seconds: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_does_not_call_inline_files_unread() {
+        let inline = VerifyReport { snapshots: 1, entries: 5, packs: 1, ..VerifyReport::default() };
+        let text = summary(&inline, true, 1.0);
+        assert!(text.contains("were read and decrypted") && !text.contains("0 B"), "{text}");
+
+        // A damaged directory hides the chunks of its files.
+        let damaged = VerifyReport { damages_count: 1, ..inline };
+        assert!(summary(&damaged, true, 1.0).contains("0 B read"));
+    }
 
     #[test]
     fn sample_is_a_percentage_or_a_fraction() {
