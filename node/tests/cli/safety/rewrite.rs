@@ -144,6 +144,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
     let forgotten = admin(fleet, &format!("{rewrite} {with_kit} --forget --yes")).well();
     assert_eq!((&forgotten["forgotten"], &forgotten["commands"]), (&3.into(), &Value::Array(Vec::new())));
     assert!(forgotten["remains"].to_string().contains(r#"copy \"far\""#), "{forgotten}");
+    assert!(forgotten["remains"].to_string().contains("docs/erasing.md"), "{forgotten}");
     assert_eq!(states(&client(fleet, &format!("{rewrite} --yes")).well()), [""; 0]);
 
     let replacements = listed(fleet);
