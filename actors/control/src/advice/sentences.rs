@@ -134,6 +134,13 @@ pub fn is_copy_full(copy: &str, error: &str) -> bool {
     error.starts_with(&format!("{copy} is full. "))
 }
 
+/// Whether the failures of a ledger backup all come from secrets that the leader lacks.
+pub fn lacks_only_secrets(trouble: &str) -> bool {
+    let lacks_secret =
+        |error: &str| error.contains("the secret ") && error.contains("has not reached this orchestrator");
+    trouble.split("; ").all(lacks_secret)
+}
+
 /// Whether an older orchestrator has answered that it does not know a call.
 pub fn is_unknown_call(failure: &Failure) -> bool {
     let Failure { code, message } = failure;

@@ -305,6 +305,15 @@ fn self_reported_issues_become_cluster_issues() {
     for words in ["could not be backed up to every storage", "s3: no answer", "was at 2023-11-14", "--adopt"] {
         assert!(problem.contains(words), "{problem}");
     }
+    let secret = "the secret DomainIndex(3fa9) has not reached this orchestrator yet";
+    for (error, headline) in [
+        (secret.to_owned(), "The leader lacks a secret"),
+        (format!("{secret}; s3: no answer"), "could not be backed up to every storage"),
+    ] {
+        let trouble = |seen: &mut Inspection| seen.backup.as_mut().unwrap().trouble = Some(error.clone());
+        let problem = problems(&inspect(&[], trouble)).remove(0);
+        assert!(problem.contains(headline), "{problem}");
+    }
     warns(&inspect(&[], |seen| seen.agent = "nuthatch/0".into()), &["nuthatch/0 and nuthatch/1", "Upgrade o1,"]);
     let importing = inspect(&[], |seen| seen.importing = true);
     assert!(problems(&importing)[0].contains("being rebuilt") && importing.is_transient(), "{importing:?}");

@@ -194,6 +194,16 @@ pub fn ledger_backup(error: &str, last: Option<&str>, full: Option<&str>) -> Hea
         Some(at) => format!("The last ledger backup was at {at}."),
         None => "The leader knows of no earlier ledger backup.".to_owned(),
     };
+    if sentences::lacks_only_secrets(error) {
+        return Problem::new("The leader lacks a secret that the ledger's backup needs.")
+            .explain(format!("Reason: {error}. {last}"))
+            .step("Start the other orchestrators, because any that has the secret passes it on.")
+            .otherwise(format!(
+                "If none has it and it is a storage's credential, run {}.",
+                Cure::AdoptStorage("NAME", None)
+            ))
+            .issue(IssueKind::LedgerBackup);
+    }
     Problem::new("The ledger could not be backed up to every storage.")
         .error(error)
         .explain(last)

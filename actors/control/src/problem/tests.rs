@@ -225,6 +225,7 @@ fn of_cluster() -> Vec<HealthIssue> {
         cluster::time_ahead(&AT.utc(), "3 days ahead of", "31 snapshots, 2 clients"),
         cluster::rebuilding(),
         cluster::ledger_backup(DOWN, Some(&AT.utc()), None),
+        cluster::ledger_backup("the secret DomainIndex(3fa9) has not reached this orchestrator yet", None, None),
         cluster::tokens_overused("1 token"),
         cluster::clients_cloned("A client is"),
         cluster::leases_overdue("2 leases"),
