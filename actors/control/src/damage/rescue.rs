@@ -106,7 +106,8 @@ impl fmt::Display for Rescue {
                 write!(
                     f,
                     "The primary may still have the data: leave out --from-copy to read it there. {} \
-                     repairs the copy {copy:?}. ",
+                     repairs the copy {copy:?}. If the primary is lost, an older snapshot may be whole in the copy: \
+                     give latest~1 or its id. ",
                     Cure::ReadCopy(copy)
                 )?;
             }

@@ -51,6 +51,7 @@ pub fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
     rot(&pack);
     let verified = fleet.client("laptop", &["verify", "--read-data", "--from-copy", "far"]);
     assert!(verified.code == 1 && verified.stdout.contains("The primary may still have"), "{verified:?}");
+    assert!(verified.stdout.contains("latest~1"), "{verified:?}");
     eventually(|| fs::read(&pack).is_ok_and(|bytes| bytes == intact), |is_repaired| *is_repaired);
 }
 
