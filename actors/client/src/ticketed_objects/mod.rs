@@ -54,6 +54,8 @@ pub struct TicketedObjects {
     copy: Option<Slot>,
     /// That copy's name, for messages.
     copy_name: Option<String>,
+    /// The advice to start that copy's node, if it is a disk or a remote.
+    serving_advice: Option<String>,
     /// Whether that copy only stands in for the primary, so that the user has not named it.
     is_fallback: bool,
     upload_settings: Option<UploadSettings>,
@@ -84,6 +86,7 @@ impl TicketedObjects {
             repository,
             copy: None,
             copy_name: None,
+            serving_advice: None,
             is_fallback: false,
             upload_settings,
             is_wait_logged: AtomicBool::new(false),
@@ -107,7 +110,9 @@ impl TicketedObjects {
     pub fn of_copy(env: &Env, link: Link, copy: &Location) -> Result<Self, RepoError> {
         let ticketed = env.storages.ticketed(&copy.storage)?;
         let copy_name = Some(copy.storage.name.clone());
-        Ok(Self { copy: Some(copy.slot), copy_name, ..Self::new(env, link, ticketed, copy.storage.repository, None) })
+        let serving_advice = control::advice::serve_copy(copy);
+        let objects = Self::new(env, link, ticketed, copy.storage.repository, None);
+        Ok(Self { copy: Some(copy.slot), copy_name, serving_advice, ..objects })
     }
 
     /// The objects in a copy that is read because this primary fails. Both share one limit on concurrent downloads.

@@ -2,6 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
+use control::advice::sentences;
 use env::{Env, store::StoreError};
 use protocol::{
     backoff::Backoff,
@@ -119,6 +120,10 @@ impl TicketedObjects {
     }
 
     fn log_wait(&self, what: &str) {
+        let what = match &self.serving_advice {
+            Some(advice) if sentences::is_unconnected(what) => format!("{what}. {advice}"),
+            _ => what.to_owned(),
+        };
         match &self.copy_name {
             Some(name) if self.is_fallback => tracing::warn!("the copy {name:?} does not answer: {what}"),
             Some(name) => tracing::warn!(

@@ -5,7 +5,10 @@
 mod cure;
 pub mod sentences;
 
-use protocol::{ids::ClientId, record::Storage};
+use protocol::{
+    ids::ClientId,
+    record::{Location, Storage},
+};
 
 pub use self::cure::Cure;
 use self::sentences::fold;
@@ -71,6 +74,19 @@ pub fn check_storage(storage: &str, record: Option<&Storage>) -> String {
         "Check the storage: it must be running, and its disk must be mounted and working.",
         &format!("If its credential has changed, run {}.", Cure::AdoptStorage(storage, record)),
     )
+}
+
+/// The sentence, without its full stop, that says how to serve a disk or a remote. Other copies need no node.
+pub fn serve_copy(copy: &Location) -> Option<String> {
+    if !copy.settings.is_removable {
+        return None;
+    }
+    let (_, port) = copy.storage.endpoint.rsplit_once(':')?;
+    let port: u16 = port.parse().ok()?;
+    Some(format!(
+        "Without systemd, the copy is served only while its node runs: on the server, start `nuthatch node run \
+         --config FILE` with the file copy-{port}.toml, which is normally in ~/.config/nuthatch"
+    ))
 }
 
 #[cfg(test)]

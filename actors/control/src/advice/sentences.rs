@@ -90,6 +90,11 @@ pub fn outage(error: &str) -> Outage {
     known.into_iter().find(|(words, _)| error.contains(words)).map_or(Outage::Other, |(_, outage)| outage)
 }
 
+/// Whether an error says that no connection to a location could be opened.
+pub fn is_unconnected(error: &str) -> bool {
+    error.contains("cannot connect to ")
+}
+
 /// A way to bring back an orchestrator that does not take part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Remedy {

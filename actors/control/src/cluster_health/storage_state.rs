@@ -7,7 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use protocol::{
     ids::RepositoryId,
     limits::REPAIRS_RECENT_SECS,
-    record::{Slot, Storage},
+    record::{LocationSettings, Slot, Storage},
     replicated::{CopyShortfall, HealthIssue, IssueKind, Severity},
     time::UnixMillis,
     wire::{LocationStatus, StorageCopies, StorageHealth},
@@ -19,7 +19,9 @@ use super::{
     space,
 };
 use crate::{
-    Ledger, RecordSet, copies,
+    Ledger, RecordSet,
+    advice::sentences,
+    copies,
     health::issues,
     problem::{self, Problem, copies::Gap},
 };
@@ -167,11 +169,24 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
         && !copy.settings.is_disk()
     {
         let is_remote = copy.settings.remote().is_some();
-        let grace = if is_remote { REMOTE_FAILURE_GRACE_SECS } else { COPY_FAILURE_GRACE_SECS };
+        let is_unserved = is_remote && sentences::is_unconnected(&error.message);
+        // An age limit above the default means that rounds are rarer, and so is a node that runs only for them.
+        let is_rarely_run = copy.settings.max_age_secs > LocationSettings::default().max_age_secs;
+        let grace = if is_unserved && is_rarely_run {
+            copy.settings.max_age_secs
+        } else if is_remote {
+            REMOTE_FAILURE_GRACE_SECS
+        } else {
+            COPY_FAILURE_GRACE_SECS
+        };
         let is_lasting = error.since.plus_secs(grace) <= now;
         let severity = if is_lasting { Severity::Warning } else { Severity::Info };
         let location = record.and_then(|record| record.location(copy.slot));
-        issues.push(problem::copies::failing(&copy.name, location.as_ref(), error.since, &error.message, severity));
+        let message = &error.message;
+        issues.push(match &location {
+            Some(location) if is_unserved => problem::copies::unserved(location, error.since, message, severity),
+            _ => problem::copies::failing(&copy.name, location.as_ref(), error.since, message, severity),
+        });
     }
     if let Some(error) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {
         issues.push(problem::copies::failed_check(&copy.name, error));
@@ -207,10 +222,7 @@ fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
 
 #[cfg(test)]
 mod tests {
-    use protocol::{
-        record::LocationSettings,
-        replicated::{CopyError, LocationState},
-    };
+    use protocol::replicated::{CopyError, LocationState};
 
     use super::*;
 
@@ -233,5 +245,19 @@ mod tests {
         let remote = LocationSettings::removable().with_remote(Some("sftp://box/backups".into()));
         assert_eq!(issues(remote.clone(), 86_400), [(IssueKind::CopyFailing, Severity::Info)]);
         assert_eq!(issues(remote, 26 * 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
+    }
+
+    #[test]
+    fn a_remote_with_weekly_rounds_raises_no_alert_while_it_is_idle() {
+        let weekly = LocationSettings { max_age_secs: 10 * 86_400, ..LocationSettings::removable() };
+        let settings = weekly.with_remote(Some("sftp://box/backups".into()));
+        let (name, url, since) = Default::default();
+        let mut copy = LocationStatus { slot: 1, name, url, settings, since, state: LocationState::default() };
+        for (message, severity) in [("cannot connect to nas:9301", Severity::Info), ("box is full", Severity::Warning)]
+        {
+            copy.state.error = Some(CopyError { since, message: message.into() });
+            let issues = issues_of_copy(&copy, None, since.plus_secs(7 * 86_400));
+            assert!(issues.len() == 1 && issues[0].severity == severity, "{issues:?}");
+        }
     }
 }

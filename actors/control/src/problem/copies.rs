@@ -60,6 +60,22 @@ pub fn write_cache(copy: &str) -> HealthIssue {
     .issue(IssueKind::CopyFailing)
 }
 
+/// The issue of a remote whose node does not answer. Without systemd, that node may run only during `storage copy run`.
+/// With systemd, it stops when the remote cannot be mounted. The leader cannot tell these cases apart.
+pub fn unserved(copy: &Location, since: UnixMillis, error: &str, severity: Severity) -> HealthIssue {
+    let name = &copy.storage.name;
+    let is_expected = severity == Severity::Info;
+    let serve = advice::serve_copy(copy).map(|serve| format!("{serve}."));
+    let adopt = adoption(copy).map(|adopt| format!("If its login or its host key has changed, run {adopt}."));
+    Problem::new(format!("The node that serves the copy {name} has not answered since {}.", since.utc()))
+        .cause(if is_expected { "Without systemd, that is normal between rounds." } else { "" })
+        .explain(format!("Reason: {}.", error.trim_end_matches('.')))
+        .step(format!("{} on the server updates the copy or names the cause.", Cure::RunCopy(name)))
+        .otherwise(serve.unwrap_or_default())
+        .otherwise(adopt.unwrap_or_default())
+        .issue_as(IssueKind::CopyFailing, severity)
+}
+
 /// The issue of a copy that should always be connected, and whose rounds fail. `record` is `None` if the copy's
 /// settings are unknown.
 pub fn failing(

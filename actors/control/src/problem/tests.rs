@@ -182,6 +182,7 @@ fn of_copies() -> Vec<HealthIssue> {
         copies::failing("far", Some(&bucket), AT, DOWN, Warning),
         copies::failing("far", Some(&bucket), AT, REFUSED, Warning),
         copies::failing("far", Some(&remote()), AT, DOWN, Warning),
+        copies::unserved(&remote(), AT, DOWN, Warning),
         copies::emptied(&bucket, false),
         copies::emptied(&disk, true),
         copies::emptied(&remote(), true),
@@ -323,6 +324,18 @@ fn a_long_error_is_folded_whole_and_a_name_cannot_cut_a_command() {
 
     let full = Problem::from(&copies::full("a. Details: b"));
     assert!(full.next_step.contains("free 'a. Details: b'` shows"), "{full:?}");
+}
+
+#[test]
+fn an_idle_remote_is_not_called_failing_and_its_advice_names_its_node() {
+    let mut copy = remote();
+    copy.storage.endpoint = "https://nas.lan:9301".into();
+    let issue = copies::unserved(&copy, AT, DOWN, Severity::Info);
+    assert!(issue.text.contains("normal between rounds") && !issue.text.contains("failing"), "{issue:?}");
+    assert!(issue.advice.contains("node run") && issue.advice.contains("copy-9301.toml"), "{issue:?}");
+
+    copy.settings = LocationSettings::default();
+    assert_eq!(crate::advice::serve_copy(&copy), None);
 }
 
 #[test]

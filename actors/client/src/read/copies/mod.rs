@@ -14,6 +14,7 @@ use std::{
 
 use actors_net::{Link, shared::Shared};
 use control::{
+    advice::{self, sentences},
     damage::Rescue,
     snapshots::{Obstacle, Unlisted},
 };
@@ -182,7 +183,13 @@ impl Locations {
     async fn retain_in(&self, copy: &Location, snapshots: &mut Vec<SnapshotRecord>) -> Result<(), Failure> {
         let name = &copy.storage.name;
         let unreadable = |error: RepoError| {
-            Failure::new(Code::Unavailable, format!("the copy {name:?} cannot be read: {}", error.full_message()))
+            let mut message = format!("the copy {name:?} cannot be read: {}", error.full_message());
+            if sentences::is_unconnected(&message)
+                && let Some(serve) = advice::serve_copy(copy)
+            {
+                message = format!("{message}. {serve}");
+            }
+            Failure::new(Code::Unavailable, message)
         };
         snapshots.retain(|snapshot| snapshot.repository == copy.storage.repository);
         let commits: Vec<_> = snapshots.iter().map(|it| ExpectedObject { key: commit_key(it), len: None }).collect();

@@ -8,17 +8,19 @@ use std::{
 
 use env::Clock as _;
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
-use node_host::{SystemClock, human};
+use node_host::{SystemClock, human, remote_fs};
 use node_s3::server::{
     trash,
     trash::{RestoreStats, TrashStats},
 };
 use node_session::{
+    command,
     error::CliError,
     lookup::choose,
     options::since::SinceArgs,
     render::trash::{amount, reindex_advice},
     settings::Settings,
+    systemd::STORAGE_CONFIG,
     terminal::{json_help, output::Output},
 };
 use schemars::JsonSchema;
@@ -150,6 +152,9 @@ fn enter_storage(config: &Path) -> Result<PathBuf, CliError> {
         return Err(CliError::usage(format!("{} does not configure the storage role", config.display()))
             .hint("Give the configuration of the node that runs the built-in storage."));
     };
+    if storage.remote.is_some() && !storage.dir.parent().is_some_and(remote_fs::is_mounted) {
+        return Err(unmounted_remote(config, storage.listen.port()));
+    }
     let enter = || {
         std::env::set_current_dir(&storage.dir)?;
         let owner = fs::metadata(".")?;
@@ -166,6 +171,17 @@ fn enter_storage(config: &Path) -> Result<PathBuf, CliError> {
         _ => Err(CliError::not_found(format!("{} holds no storage", storage.dir.display()))
             .hint("Run this on the storage's machine, and check that its disk is mounted.")),
     }
+}
+
+/// The error for a copy on a remote, which is mounted only while its node or its service runs.
+fn unmounted_remote(config: &Path, port: u16) -> CliError {
+    let is_service = config.canonicalize().is_ok_and(|config| config.parent() == Path::new(STORAGE_CONFIG).parent());
+    let start = if is_service {
+        format!("Run `systemctl start nuthatch-remote@{port}`")
+    } else {
+        format!("Start {} in another terminal", command!("nuthatch node run --config {}", config.display()))
+    };
+    CliError::not_found("the copy's remote is not mounted").hint(format!("{start}, and run this command again."))
 }
 
 fn failed(verb: &str, directory: &Path, error: &io::Error) -> CliError {

@@ -120,3 +120,16 @@ fn bad_addresses_and_missing_programs_are_named_before_anything_is_contacted() {
     add(&["--endpoint", "sftp://127.0.0.1/backups"]).fails(2, "usage", &["--remote"]);
     assert_eq!(dir.path().read_dir().unwrap().count(), 0);
 }
+
+#[test]
+fn empty_trash_names_the_node_that_mounts_the_remote() {
+    let dir = tempfile::tempdir().unwrap();
+    let [config, data, copy, login] =
+        ["copy-9301.toml", "data", "mount/nuthatch-copy", "login"].map(|name| dir.path().join(name));
+    let storage = format!("dir = {copy:?}\nremote = \"rclone:dav:backups\"\nremote_login_dir = {login:?}\n");
+    let text = format!("data_dir = {data:?}\nroles = [\"storage\"]\n[storage]\nlisten = \"127.0.0.1:9301\"\n{storage}");
+    fs::write(&config, text).unwrap();
+
+    let refused = run(nuthatch().args(["node", "empty-trash", "--json", "--config"]).arg(&config));
+    refused.fails(1, "not_found", &["is not mounted", "node run --config", "copy-9301.toml"]);
+}
