@@ -18,9 +18,14 @@ use node_session::{
     },
     systemd::STORAGE_CONFIG,
 };
-use protocol::{format::marker, limits, names::MARKER, record::Storage};
+use protocol::{
+    format::marker,
+    limits,
+    names::MARKER,
+    record::{Location, Storage},
+};
 
-use super::{DiskArgs, disk_identity::adopt_command};
+use super::{DiskArgs, add::nothing_to_adopt, disk_identity::adopt_command, disk_service::DiskService};
 
 /// The copy's directory on the disk.
 pub const SUBDIRECTORY: &str = COPY_SUBDIRECTORY;
@@ -67,13 +72,33 @@ impl Disk {
             .hint("One failure would take both. Choose another disk, or add --any-dir."))
     }
 
+    /// Fails if the `earlier` copy would move to an empty directory. It may be filled again where it was, or on a disk
+    /// that replaces its own. `home` is the operator's directory.
+    pub(super) fn require_adoptable(&self, earlier: Option<&Location>, home: &Path) -> Result<(), CliError> {
+        let Some(earlier) = earlier else { return Ok(()) };
+        let address = self.remote.as_ref().map(|remote| remote.address.to_string());
+        let may_be_empty = if address.is_some() {
+            address == earlier.settings.remote()
+        } else {
+            let is_same = DiskService::find(home, earlier).is_some_and(|service| service.directory() == self.directory);
+            is_same || self.directory.parent().is_some_and(is_mount_point)
+        };
+        if may_be_empty || !matches!(self.marker_file().try_exists(), Ok(false)) {
+            return Ok(());
+        }
+        Err(nothing_to_adopt(&address.unwrap_or_else(|| self.directory.display().to_string()), earlier))
+    }
+
+    fn marker_file(&self) -> PathBuf {
+        self.directory.join(format!("buckets/{BUILT_IN_BUCKET}/{BUILT_IN_PREFIX}/{MARKER}="))
+    }
+
     /// Fails if the disk holds another repository, or is a location of this storage with another name than `name`.
     pub(super) fn check_contents(&self, storage: &Storage, name: &str) -> Result<(), CliError> {
         let address = self.remote.as_ref().map(|remote| remote.address.to_string());
         let shown = address.clone().unwrap_or_else(|| self.directory.display().to_string());
         let place = if address.is_some() { "directory" } else { "disk" };
-        let file = self.directory.join(format!("buckets/{BUILT_IN_BUCKET}/{BUILT_IN_PREFIX}/{MARKER}="));
-        let found = text_file::read_bytes(&file, limits::MARKER_BYTES_MAX as u64).ok();
+        let found = text_file::read_bytes(&self.marker_file(), limits::MARKER_BYTES_MAX as u64).ok();
         if found.is_some_and(|bytes| marker::decode(&bytes).is_ok_and(|found| found != storage.repository)) {
             return Err(CliError::invalid(format!("{shown} holds another repository")).hint(format!(
                 "Choose another {place}, or delete that directory if you no longer need those backups."

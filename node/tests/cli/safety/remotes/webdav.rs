@@ -92,8 +92,11 @@ fn copy_survives_a_cut_and_restores_through_rclone() {
     assert!(added["remote"] == ADDRESS && added["write_cache"] == false, "{added}");
     household.assert_remote_is_current();
 
-    // This login works, but the copy cannot move there. The rounds below need the earlier login.
     let fleet = &household.fleet;
+    let mistyped = ["--adopt", "--remote", "rclone:dav:bakups", "--rclone-config", &fleet.file("rclone.conf")];
+    household.add(&mistyped).fails(1, "not_found", &["no copy to adopt", ADDRESS]);
+
+    // This login works, but the copy cannot move there. The rounds below need the earlier login.
     put(&fleet.path("other/backups/nuthatch-copy"), "not a directory");
     put(&fleet.path("other.conf"), &format!("[dav]\ntype = alias\nremote = {}", fleet.file("other")));
     let adopted = household.add(&["--adopt", "--remote", ADDRESS, "--rclone-config", &fleet.file("other.conf")]);
