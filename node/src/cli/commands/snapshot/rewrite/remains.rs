@@ -95,8 +95,8 @@ fn in_copy(copy: &Location) -> String {
     };
     let connected = if copy.settings.is_disk() { ", once the disk is plugged in" } else { "" };
     format!(
-        "In the copy {name:?}, until {} or its weekly sweep {when}{connected}, and then among its deleted objects.\n    \
-         To erase it sooner, see \"Delete it from each copy\" in docs/erasing.md.",
+        "In the copy {name:?}, until {} or its weekly sweep {when}{connected}, and then among its deleted \
+         objects.\n    To erase it sooner, see \"Delete it from each copy\" in docs/erasing.md.",
         command!("nuthatch storage copy run {} --prune", name).as_written()
     )
 }
