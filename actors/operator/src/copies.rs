@@ -50,11 +50,6 @@ impl Operator {
         self.plan_copy(copy.clone(), credential, LocationSettings::default()).await.map(drop)
     }
 
-    /// Whether a location has the marker of `copy.repository`. Fails if it holds something else.
-    pub async fn holds_repository(&self, copy: &Storage, credential: &StorageCredential) -> Result<bool, Failure> {
-        copy_checks::check_contents(&self.env, copy, credential, false).await
-    }
-
     /// Adds a copy of the storage of `copy.repository`, or updates the copy with that name.
     pub async fn add_copy(
         &self,

@@ -78,9 +78,6 @@ fn advice_cures_the_wrong_disk_no_disk_and_a_lost_disk() {
     let adopt = ["storage", "copy", "add", "odd", "--dir", &fleet.file("usb"), "--any-dir", "--adopt"];
     fleet.operator(&adopt).fails(1, "invalid", &["already in use as \"even\""]);
     unplug("even");
-    fs::create_dir(fleet.path("ubs")).unwrap();
-    let mistyped = ["storage", "copy", "add", "odd", "--dir", &fleet.file("ubs"), "--any-dir", "--adopt"];
-    fleet.operator(&mistyped).fails(1, "not_found", &["no copy to adopt"]);
 
     // A directory stands in for the empty disk, which only --any-dir accepts.
     let listed = || {

@@ -207,24 +207,6 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The error for `--adopt` with an empty location that the copy has never had. Its path is probably mistyped, and the
-/// cluster would give up a complete copy for an empty one.
-pub(super) fn nothing_to_adopt(location: &str, earlier: &Location) -> CliError {
-    let name = &earlier.storage.name;
-    let check = if earlier.settings.is_disk() {
-        "Check the path.".to_owned()
-    } else {
-        format!(
-            "Check the address: the copy is at {}.",
-            earlier.settings.remote().unwrap_or_else(|| earlier.storage.url())
-        )
-    };
-    CliError::not_found(format!("{location} holds no copy to adopt")).hint(format!(
-        "{check} To start an empty copy instead, run {}, and repeat this command without --adopt.",
-        command!("nuthatch storage copy remove {} --yes", name)
-    ))
-}
-
 impl NewCopy {
     /// A copy of the only storage, with the default settings.
     pub fn new(name: &str) -> Self {
@@ -259,7 +241,6 @@ impl NewCopy {
             Target::Bucket(bucket) => *bucket,
             #[cfg(target_os = "linux")]
             Target::Disk(disk) => {
-                disk.require_adoptable(earlier.as_ref(), home)?;
                 let around = Surroundings { storage: &storage, known: &known, earlier, home };
                 return Box::pin(self.add_mounted(session, around, disk, None, output)).await;
             }
@@ -270,7 +251,7 @@ impl NewCopy {
                 let around = Surroundings { storage: &storage, known: &known, earlier, home };
                 let added = async {
                     let (disk, mount) = Box::pin(remote.mount(home, old_service.as_ref(), output)).await?;
-                    disk.require_adoptable(around.earlier.as_ref(), home)?;
+                    disk.require_adoptable(around.earlier.as_ref())?;
                     Box::pin(self.add_mounted(session, around, disk, mount, output)).await
                 };
                 let added = added.await;
@@ -292,14 +273,6 @@ impl NewCopy {
             copy.ca_certificates.clone_from(&earlier.storage.ca_certificates);
         }
         let credential = keys.prepare(&mut copy, &options, output).await?;
-        if let Some(earlier) = &earlier
-            && (&earlier.storage.bucket, &earlier.storage.prefix) != (&copy.bucket, &copy.prefix)
-        {
-            copy.repository = storage.repository;
-            if !Box::pin(session.operator.holds_repository(&copy, &credential)).await? {
-                return Err(nothing_to_adopt(&copy.url(), earlier));
-            }
-        }
         let settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote().is_none());
         let settings = settings.unwrap_or_default().with_write_cache(false);
         Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await

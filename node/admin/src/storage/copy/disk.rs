@@ -8,6 +8,7 @@ use std::{
 use node_host::text_file;
 use node_s3::server::Access;
 use node_session::{
+    command,
     error::CliError,
     remote::{self, Remote},
     settings::Settings,
@@ -25,7 +26,7 @@ use protocol::{
     record::{Location, Storage},
 };
 
-use super::{DiskArgs, add::nothing_to_adopt, disk_identity::adopt_command, disk_service::DiskService};
+use super::{DiskArgs, disk_identity::adopt_command};
 
 /// The copy's directory on the disk.
 pub const SUBDIRECTORY: &str = COPY_SUBDIRECTORY;
@@ -72,21 +73,21 @@ impl Disk {
             .hint("One failure would take both. Choose another disk, or add --any-dir."))
     }
 
-    /// Fails if the `earlier` copy would move to an empty directory. It may be filled again where it was, or on a disk
-    /// that replaces its own. `home` is the operator's directory.
-    pub(super) fn require_adoptable(&self, earlier: Option<&Location>, home: &Path) -> Result<(), CliError> {
-        let Some(earlier) = earlier else { return Ok(()) };
-        let address = self.remote.as_ref().map(|remote| remote.address.to_string());
-        let may_be_empty = if address.is_some() {
-            address == earlier.settings.remote()
-        } else {
-            let is_same = DiskService::find(home, earlier).is_some_and(|service| service.directory() == self.directory);
-            is_same || self.directory.parent().is_some_and(is_mount_point)
-        };
-        if may_be_empty || !matches!(self.marker_file().try_exists(), Ok(false)) {
+    /// Fails if the `earlier` copy would move to a remote that is empty. Its path is then probably mistyped, and the
+    /// cluster would give up a complete copy.
+    pub(super) fn require_adoptable(&self, earlier: Option<&Location>) -> Result<(), CliError> {
+        let (Some(earlier), Some(remote)) = (earlier, &self.remote) else { return Ok(()) };
+        let address = remote.address.to_string();
+        let current = earlier.settings.remote().unwrap_or_else(|| earlier.storage.url());
+        let is_empty = matches!(self.marker_file().try_exists(), Ok(false));
+        if address == current || !is_empty {
             return Ok(());
         }
-        Err(nothing_to_adopt(&address.unwrap_or_else(|| self.directory.display().to_string()), earlier))
+        Err(CliError::not_found(format!("{address} holds no copy to adopt")).hint(format!(
+            "Check the address: the copy is at {current}. To start an empty copy instead, run {}, and repeat this \
+             command without --adopt.",
+            command!("nuthatch storage copy remove {} --yes", &earlier.storage.name)
+        )))
     }
 
     fn marker_file(&self) -> PathBuf {

@@ -51,8 +51,6 @@ fn a_move_keeps_every_snapshot() {
     let mut sites = Sites::copied();
     sites.copy("set far --bandwidth 50MB --delay 30d").well();
     sites.fleet.add_storage("main", &["--adopt"]).well();
-    let mistyped = sites.far_location().replacen("/nuthatch/copy ", "/nuthatch/cpoy ", 1);
-    sites.copy(&format!("add far --adopt --endpoint {mistyped}")).fails(1, "not_found", &["no copy to adopt"]);
     sites.copy(&format!("add far --adopt --endpoint {}", sites.far_location())).well();
     let listed = sites.copy("list --sheet").well();
     assert_eq!(listed["copies"][0]["bandwidth"], 50_000_000, "new credentials keep the copy and its settings");
