@@ -3,10 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use control::snapshots::{
-    Caution, Contents, Loss, LossKind, ShrinkageSearch, Totals, last_before_replacement, series_up_to,
+    Caution, Contents, Loss, LossKind, ShrinkageSearch, Totals, last_before_replacement, rewrites_to_compare,
+    series_up_to,
 };
 use protocol::{format::tree::What, path::Path, replicated::SnapshotRecord};
-use repo::{Kind, RepoError, Snapshot, View};
+use repo::{Change, Kind, RepoError, Snapshot, View};
 
 use super::Scope;
 use crate::Reader;
@@ -23,11 +24,14 @@ struct Figures {
 impl Figures {
     fn of(shown: &Result<Snapshot, RepoError>) -> Option<Self> {
         let Snapshot { manifest, commit, .. } = shown.as_ref().ok()?;
-        let counts = commit.file_counts().unwrap_or_default();
-        Some(Self {
-            contents: Contents::of(manifest),
-            totals: Totals { stats: manifest.stats, counts, excluded: manifest.excluded_files() },
-        })
+        let totals = Totals {
+            stats: manifest.stats,
+            counts: commit.file_counts().unwrap_or_default(),
+            excluded: manifest.excluded_files(),
+            is_rewritten: manifest.original().is_some(),
+            bytes_added: None,
+        };
+        Some(Self { contents: Contents::of(manifest), totals })
     }
 }
 
@@ -124,7 +128,10 @@ async fn replacement(
     let records = series_up_to(earlier.to_vec(), selected);
     let figures = read_figures(reader, scope, &records, selected).await?;
     let readable = records.into_iter().zip(figures).filter_map(|(record, figures)| Some((record, figures?.totals)));
-    let series: Vec<_> = readable.collect();
+    let mut series: Vec<_> = readable.collect();
+    if let Err(error) = within_timeout(compare_rewrites(reader, &mut series)).await {
+        tracing::debug!(%error, "cannot compare the rewritten snapshots, so their statistics decide");
+    }
 
     let earlier = last_before_replacement(&series).cloned();
     Ok(earlier.map(|earlier| Loss {
@@ -135,6 +142,17 @@ async fn replacement(
         after: None,
         follows_loss: false,
     }))
+}
+
+/// Measures the new data of the rewritten snapshots whose statistics may overstate it.
+async fn compare_rewrites(reader: &mut dyn Reader, series: &mut [(&SnapshotRecord, Totals)]) -> Result<(), RepoError> {
+    let mut visit = |_: &Change<'_>| true;
+    for (before, position) in rewrites_to_compare(series) {
+        let after = series[position].0;
+        let summary = reader.diff(before, after, "/".into(), &mut visit).await?;
+        series[position].1.bytes_added = Some(summary.bytes_added);
+    }
+    Ok(())
 }
 
 /// The figures of each wanted snapshot, or `None` for one that is damaged. An outage is an error.

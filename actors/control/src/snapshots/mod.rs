@@ -24,7 +24,7 @@ pub use self::{
     forget::{ForgetSelection, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,
     jobs::{JobNames, has_named_job, is_of_job, is_same_job, newest_of_each_job},
-    replacement::{Totals, last_before_replacement, series_up_to},
+    replacement::{Totals, last_before_replacement, rewrites_to_compare, series_up_to},
     select::{
         NoMatch, STRICT_PREFIX_DIGITS_MIN, find_by_prefix, find_forgotten, find_reviewed, latest_candidates,
         newest_of_other_series, partition_current,

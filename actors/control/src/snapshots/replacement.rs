@@ -2,6 +2,9 @@
 //!
 //! Orchestrators compare trees. This rule uses only the statistics in the commits, so it needs no further request,
 //! but it misses data that is replaced in slices.
+//!
+//! A rewritten snapshot has its original's count of new bytes, which includes the removed files. Only a comparison of the
+//! trees may lower that count, because malware can rewrite snapshots too.
 
 use protocol::{
     format::manifest::{ExcludedFiles, Stats},
@@ -17,6 +20,8 @@ const RECENT_SECS: u64 = 30 * 24 * 3600;
 const UNUSUAL_MAX: usize = 2;
 /// The most snapshots whose manifests are decrypted.
 const SERIES_MAX: usize = 256;
+/// The most rewritten snapshots whose trees are compared. It covers the daily backups of `RECENT_SECS`.
+const COMPARED_MAX: usize = 32;
 
 /// The newest snapshots of a series up to `chosen`, oldest first. Partial ones count, because they store new data too.
 pub fn series_up_to<'a>(
@@ -39,34 +44,57 @@ pub struct Totals {
     pub counts: FileCounts,
     /// The files that changes of the policy have taken out of its series so far.
     pub excluded: ExcludedFiles,
+    /// Whether it claims to be the result of a rewrite.
+    pub is_rewritten: bool,
+    /// The file bytes that the complete snapshot before it lacks, if their trees were compared.
+    pub bytes_added: Option<u64>,
 }
 
 /// The backup that followed a complete snapshot.
 struct Step<'a> {
     from: &'a SnapshotRecord,
+    /// The position of the resulting snapshot in the series.
+    to: usize,
     is_replacement: bool,
     is_recent: bool,
 }
 
-/// The last snapshot before a recent and unusual replacement, given the statistics of [`series_up_to`].
-pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Option<&'a SnapshotRecord> {
-    let now = series.last()?.0.taken_at();
+/// The steps between the complete snapshots of a series, oldest first.
+fn steps_of<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Vec<Step<'a>> {
+    let Some((newest, _)) = series.last() else { return Vec::new() };
+    let now = newest.taken_at();
     let mut steps = Vec::new();
     let mut previous = None;
     let mut bytes_new = 0_u64;
-    for (snapshot, totals) in series {
+    for (to, (snapshot, totals)) in series.iter().enumerate() {
         bytes_new = bytes_new.saturating_add(totals.stats.bytes_new);
         if !snapshot.commit.complete {
             continue;
         }
+        if let Some(bytes_added) = totals.bytes_added {
+            bytes_new = bytes_new.min(bytes_added);
+        }
         if let Some((from, before)) = previous {
             let is_recent = now < snapshot.taken_at().plus_secs(RECENT_SECS);
-            steps.push(Step { from, is_replacement: is_replaced(before, totals, bytes_new), is_recent });
+            steps.push(Step { from, to, is_replacement: is_replaced(before, totals, bytes_new), is_recent });
         }
         previous = Some((*snapshot, totals));
         bytes_new = 0;
     }
+    steps
+}
 
+/// The rewritten snapshots that need [`Totals::bytes_added`], because their statistics look like a recent replacement.
+/// Each is given as the snapshot to compare it with and its own position in the series, newest first.
+pub fn rewrites_to_compare<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Vec<(&'a SnapshotRecord, usize)> {
+    let mut steps = steps_of(series);
+    steps.retain(|step| step.is_recent && step.is_replacement && series[step.to].1.is_rewritten);
+    steps.iter().rev().take(COMPARED_MAX).map(|step| (step.from, step.to)).collect()
+}
+
+/// The last snapshot before a recent and unusual replacement, given the statistics of [`series_up_to`].
+pub fn last_before_replacement<'a>(series: &[(&'a SnapshotRecord, Totals)]) -> Option<&'a SnapshotRecord> {
+    let steps = steps_of(series);
     let replacements = steps.iter().filter(|step| step.is_recent && step.is_replacement).count();
     if replacements > UNUSUAL_MAX {
         return None;

@@ -287,6 +287,30 @@ fn unusual_replacement_names_the_last_snapshot_before_it() {
 }
 
 #[test]
+fn only_a_comparison_of_trees_clears_a_rewritten_snapshot() {
+    let all: Vec<_> = (0..5).map(snapshot).collect();
+    // The last snapshots have 10 MB and claim 9 MB of new data. A number marks a rewritten one, and is the
+    // megabytes that a comparison finds.
+    let named = |last: &[Option<u64>]| {
+        let totals = |new: u64, is_rewritten| {
+            let stats = Stats { files: 100, bytes_source: 10 << 20, bytes_new: new << 20, ..Stats::default() };
+            Totals { stats, is_rewritten, ..Totals::default() }
+        };
+        let later = last.iter().map(|added| totals(9, added.is_some()));
+        let mut series: Vec<_> =
+            all.iter().zip([totals(10, false), totals(1, false)].into_iter().chain(later)).collect();
+        for (_, position) in rewrites_to_compare(&series) {
+            series[position].1.bytes_added = Some(last[position - 2].unwrap() << 20);
+        }
+        last_before_replacement(&series).map(|snapshot| snapshot.commit.sequence)
+    };
+    assert_eq!(named(&[Some(0)]), None, "the new data was removed");
+    assert_eq!(named(&[Some(9)]), Some(1), "an attack was rewritten, and its original is purged");
+    assert_eq!(named(&[None, Some(0), Some(0)]), Some(1), "rewrites do not make an attack usual");
+    assert_eq!(named(&[Some(0), None]), Some(2), "an attack follows a rewrite");
+}
+
+#[test]
 fn encrypted_files_name_the_last_snapshot_before_them_however_small_they_are() {
     let all: Vec<_> = (0..4).map(snapshot).collect();
     let stats = Stats { files: 1000, bytes_source: 1 << 30, bytes_new: 1 << 20, ..Stats::default() };

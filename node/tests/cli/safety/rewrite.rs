@@ -94,6 +94,39 @@ fn files_with(directory: &Path, ciphertexts: &[Vec<u8>]) -> Vec<PathBuf> {
 }
 
 #[test]
+fn a_reader_of_the_storage_tells_a_rewrite_from_ransomware() {
+    let sites = Sites::new();
+    let fleet = &sites.fleet;
+    let source = fleet.path("source");
+    let write_files = |seed: u8| {
+        for number in 0..24_u8 {
+            put_noise(&source.join(format!("file{number}")), [seed, number], 10_000 + usize::from(seed));
+        }
+    };
+    let warns = || {
+        published(fleet);
+        let storage = fleet.file("storage/objects/buckets/bucket/fleet");
+        let done = fleet.client("a", &["snapshot", "list", "--from-storage", &storage]);
+        assert_eq!(done.code, 0, "{done:?}");
+        format!("{done:?}").contains("stored anew")
+    };
+    write_files(1);
+    admin(fleet, &format!("policy set client:a --job docs schedule=manual sources={}", source.display())).well();
+    client(fleet, "backup --job docs").well();
+    let secret = source.join("secret");
+    put_noise(&secret, "secret", 200_000);
+    client(fleet, "backup --job docs").well();
+
+    fs::remove_file(&secret).unwrap();
+    client(fleet, &format!("snapshot rewrite --remove {} --yes", secret.display())).well();
+    assert!(!warns());
+
+    write_files(2);
+    client(fleet, "backup --job docs").well();
+    assert!(warns());
+}
+
+#[test]
 fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
     let sites = Sites::new();
     let fleet = &sites.fleet;
