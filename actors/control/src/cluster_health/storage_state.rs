@@ -147,7 +147,9 @@ fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMilli
     }
     for location in std::iter::once(&storage.primary).chain(&storage.copies) {
         let Some(repairs) = copies::recent_repairs(location, now) else { continue };
-        found.push((about(location), problem::storages::repaired(&location.name, repairs.recent, repairs.at)));
+        let is_read_since = location.state.scrub.completed.is_some_and(|completed| completed >= repairs.at);
+        let issue = problem::storages::repaired(&location.name, repairs.recent, repairs.at, is_read_since);
+        found.push((about(location), issue));
     }
     found
 }
@@ -222,7 +224,7 @@ fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
 
 #[cfg(test)]
 mod tests {
-    use protocol::replicated::{CopyError, LocationState};
+    use protocol::replicated::{CopyError, CopyRepairs, LocationState};
 
     use super::*;
 
@@ -245,6 +247,26 @@ mod tests {
         let remote = LocationSettings::removable().with_remote(Some("sftp://box/backups".into()));
         assert_eq!(issues(remote.clone(), 86_400), [(IssueKind::CopyFailing, Severity::Info)]);
         assert_eq!(issues(remote, 26 * 3600), [(IssueKind::CopyFailing, Severity::Warning)]);
+    }
+
+    #[test]
+    fn a_repair_advises_a_full_read_until_one_has_ended() {
+        let at = UnixMillis(1_800_000_000_000);
+        let advises_read = |completed: Option<UnixMillis>| {
+            let (name, url, settings, since) = Default::default();
+            let primary = LocationStatus { slot: 0, name, url, settings, since, state: LocationState::default() };
+            let mut copy = LocationStatus { slot: 1, name: "b2".into(), ..primary.clone() };
+            copy.state.repairs = Some(CopyRepairs { at, recent: 333, total: 333 });
+            copy.state.scrub.completed = completed;
+            let repository = RepositoryId([1; 16]);
+            let storage = StorageCopies { repository, name: "main".into(), primary, copies: vec![copy] };
+            let found = copy_issues(&storage, None, at.plus_secs(60));
+            let (_, issue) = found.iter().find(|(_, issue)| issue.kind == IssueKind::Repaired).unwrap();
+            Problem::from(issue).next_step.contains("storage copy run b2 --read")
+        };
+        assert!(advises_read(None));
+        assert!(advises_read(Some(UnixMillis(at.0 - 1))));
+        assert!(!advises_read(Some(at.plus_secs(1))));
     }
 
     #[test]

@@ -163,12 +163,22 @@ pub fn damaged_objects(objects: &str, is_one: bool, storage: &str, rescue: &Resc
         .issue(IssueKind::ObjectsDamaged)
 }
 
-pub fn repaired(location: &str, count: u64, at: UnixMillis) -> HealthIssue {
+/// `is_read_since` says whether a pass over all objects has ended since the last repair. A round does not read objects, so
+/// it misses those that are damaged and have kept their length.
+pub fn repaired(location: &str, count: u64, at: UnixMillis, is_read_since: bool) -> HealthIssue {
+    const CHECK: &str = "Check that disk or bucket, because it may be failing.";
+    const END: &str = "This warning ends after a week without repairs.";
     let objects = if count == 1 { "object was" } else { "objects were" };
-    Problem::new(format!("{count} missing or damaged {objects} repaired in {location}, most recently at {}.", at.utc()))
-        .step("Check that disk or bucket, because it may be failing.")
-        .otherwise("This warning ends after a week without repairs.")
-        .issue(IssueKind::Repaired)
+    let headline =
+        format!("{count} missing or damaged {objects} repaired in {location}, most recently at {}.", at.utc());
+    let problem = if is_read_since {
+        Problem::new(headline).step(CHECK).otherwise(END)
+    } else {
+        Problem::new(headline)
+            .step(format!("Find further damage with {}.", Cure::ReadCopy(location)))
+            .otherwise(format!("{CHECK} {END}"))
+    };
+    problem.issue(IssueKind::Repaired)
 }
 
 /// `obstacle` is a clause.

@@ -40,7 +40,8 @@ impl Task {
             let some = objects.extract(|object| is_within(object, start..end));
             concurrent::select(&some, self.own.bytes_in_flight(), |object, len| self.scrub_object(object, len)).await?;
             let next = u16::from(position.next) + end - start;
-            if next >= PREFIXES {
+            // A read of all objects can begin at any position, and must end after the repairs that it makes.
+            if next >= PREFIXES || end == PREFIXES {
                 position.completed = Some(self.context.now());
             }
             position.next = (next % PREFIXES) as u8;
