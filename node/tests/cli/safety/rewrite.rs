@@ -149,7 +149,11 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
     client(fleet, &format!("share create {} --output {}", id(&originals[1]), fleet.file("share"))).well();
 
     let rewrite = format!("snapshot rewrite --remove {} --remove {}", secrets[0], secrets[1]);
-    client(fleet, &format!("{rewrite} --yes")).fails(1, "invalid", &["still exists", "Delete it"]);
+    client(fleet, &format!("{rewrite} --yes")).fails(
+        1,
+        "invalid",
+        &[&secrets[0], &secrets[1], "still exist", "Delete them"],
+    );
     client(fleet, &format!("{rewrite} --remove /no/such --yes")).fails(1, "not_found", &["/no/such"]);
     for secret in secrets.iter() {
         fs::remove_file(secret).unwrap();

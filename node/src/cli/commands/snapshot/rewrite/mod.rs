@@ -145,19 +145,16 @@ async fn on_machine(
     }
     let plan = client.plan_rewrite(paths).await?;
     require_sound(&plan)?;
-    let undeleted = plan.in_newest_backup.iter().find(|path| to_host(path).symlink_metadata().is_ok()).cloned();
+    let undeleted: Vec<PathBuf> =
+        plan.in_newest_backup.iter().filter(|path| to_host(path).symlink_metadata().is_ok()).cloned().collect();
 
     let mut outcome = if args.check {
         Outcome::new(plan, Stage::Checked)
     } else if !args.yes {
         let is_admin = args.forget || args.home.path().is_ok_and(|home| home.is_dir());
         return Ok(Outcome::new(plan, Stage::Preview { is_admin, undeleted }).show(output));
-    } else if let Some(path) = undeleted {
-        return Err(CliError::invalid(format!(
-            "{} still exists, so the next backup would store it again",
-            safe_path(&path)
-        ))
-        .hint("Delete it, or exclude it and back up once. Then run this command again."));
+    } else if !undeleted.is_empty() {
+        return Err(still_exist(&undeleted));
     } else {
         Box::pin(rewrite(session, plan, output)).await?
     };
@@ -174,6 +171,14 @@ async fn on_machine(
         outcome.remains = Some(Remains { client, storage, forgotten, data_dir: Some(args.data.path()?) });
     }
     Ok(outcome.show(output))
+}
+
+/// The error for paths that the next backup would store again.
+fn still_exist(undeleted: &[PathBuf]) -> CliError {
+    let names: Vec<String> = undeleted.iter().map(safe_path).collect();
+    let (exist, them) = if names.len() == 1 { ("exists", "it") } else { ("exist", "them") };
+    CliError::invalid(format!("{} still {exist}, so the next backup would store {them} again", names.join(", ")))
+        .hint(format!("Delete {them}, or exclude {them} and back up once. Then run this command again."))
 }
 
 async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output) -> Result<Outcome, CliError> {

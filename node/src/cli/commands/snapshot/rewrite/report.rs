@@ -44,8 +44,8 @@ pub enum Stage {
     Preview {
         /// Whether the user seems able to forget snapshots.
         is_admin: bool,
-        /// A path that the next backup would store again.
-        undeleted: Option<PathBuf>,
+        /// The paths that the next backup would store again.
+        undeleted: Vec<PathBuf>,
     },
     Checked,
     Rewritten {
@@ -162,9 +162,11 @@ impl Outcome {
             text.extend(links.iter().take(LISTED_MAX).map(|path| format!("  {}\n", safe_path(path))));
             text += &more(links.len());
         }
-        if let Stage::Preview { undeleted: Some(path), .. } = &self.stage {
-            let path = safe_path(path);
-            text += &format!("Warning: {path} still exists. First delete it, or exclude it and back up once.\n");
+        if let Stage::Preview { undeleted, .. } = &self.stage {
+            for path in undeleted {
+                let path = safe_path(path);
+                text += &format!("Warning: {path} still exists. First delete it, or exclude it and back up once.\n");
+            }
         }
         text
     }
