@@ -21,6 +21,16 @@ pub struct LockFindings {
     pub obstacle: Option<String>,
 }
 
+impl LockFindings {
+    /// The findings that still hold after a new record has changed the location from `old` to `new`. The record may
+    /// have removed an obstacle, so the locks then count as unread.
+    pub fn after_change(&self, old: &Location, new: &Location) -> Self {
+        let is_same_bucket = old.storage.url() == new.storage.url();
+        let is_same_renewal = old.settings.renews_locks_since() == new.settings.renews_locks_since();
+        if is_same_bucket && is_same_renewal && self.obstacle.is_none() { self.clone() } else { Self::default() }
+    }
+}
+
 /// The length of a full lock.
 pub fn period_secs(status: &LockStatus) -> u64 {
     u64::from(status.period_days) * DAY_SECS
@@ -98,6 +108,23 @@ mod tests {
         assert!(issue_on(116).unwrap().text.contains("are locked until"));
         assert!(issue_on(130).unwrap().text.contains("are not locked"));
         assert_eq!(issue(&location(None), &findings, day(130)), None);
+    }
+
+    #[test]
+    fn a_reading_outlasts_a_new_delay_but_not_a_new_bucket() {
+        let day = UnixMillis::of_day;
+        let status = LockStatus { period_days: 30, until: Some(day(130)) };
+        let mut findings = LockFindings { status: Some(status), obstacle: None };
+        let old = location(Some(day(1)));
+        let mut new = old.clone();
+        new.settings.delay_secs = 0;
+        assert_eq!(findings.after_change(&old, &new), findings);
+        assert_eq!(findings.after_change(&old, &location(Some(day(2)))), LockFindings::default());
+        new.storage.bucket = "other".into();
+        assert_eq!(findings.after_change(&old, &new), LockFindings::default());
+
+        findings.obstacle = Some("its bucket has no default retention".into());
+        assert_eq!(findings.after_change(&old, &old), LockFindings::default());
     }
 
     #[test]

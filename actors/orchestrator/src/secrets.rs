@@ -17,7 +17,7 @@ use protocol::{
     failure::Failure,
     format::keys::IndexKeys,
     ids::{DomainId, EncryptionKey, Hash, RepositoryId},
-    record::{Committed, Payload, Record, SecretId, Slot, StorageCredential, Subject},
+    record::{Committed, Location, Payload, Record, SecretId, Slot, StorageCredential, Subject},
 };
 
 use super::{marker_check::VerifiedStore, measured_store::MeasuredStore};
@@ -44,6 +44,8 @@ pub type LocationName = (String, String);
 struct Made {
     /// The hash of the storage record that it was built from.
     from: Hash,
+    /// The location as that record describes it.
+    location: Location,
     store: Arc<VerifiedStore>,
 }
 
@@ -120,8 +122,12 @@ impl Secrets {
         let calls = lock(&inner.calls).entry(metric_labels).or_insert_with(|| Calls::new(clock.clone())).clone();
         let mut store = VerifiedStore::new(Arc::new(MeasuredStore { store, calls }), storage, clock.clone());
         store.is_credential_temporary = credential.session_token.is_some();
+        if let Some(old) = made.get(&(*repository, slot)) {
+            let findings = old.store.lock_findings.read().after_change(&old.location, &location);
+            store.lock_findings = Shared::new(findings);
+        }
         let store = Arc::new(store);
-        made.insert((*repository, slot), Made { from, store: store.clone() });
+        made.insert((*repository, slot), Made { from, location, store: store.clone() });
         Ok(store)
     }
 

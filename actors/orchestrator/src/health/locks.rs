@@ -30,7 +30,7 @@ pub fn stores(context: &Context) -> Vec<Arc<VerifiedStore>> {
     locked(context).into_iter().map(|(.., store)| store).collect()
 }
 
-/// Whether the locks of some location have not been read since this node started, or its record changed.
+/// Whether the locks of some location have not been read since this node started, or a new record voided the reading.
 pub fn are_some_unread(context: &Context) -> bool {
     stores(context).iter().any(|store| *store.lock_findings.read() == LockFindings::default())
 }
