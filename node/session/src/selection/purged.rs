@@ -12,13 +12,14 @@ use crate::{
     session::OperatorSession,
 };
 
-/// `the copy "far" keeps its data until at least 2026-01-15 10:00`.
+/// `the copy "far" keeps its data until at least 2026-01-15 10:00, unless an admin has deleted it there early`.
+///
+/// The date follows from the copy's present delay. A client cannot see whether a sweep has run with a shorter one, as
+/// in an erasure, or under the waiver of `storage copy free`.
 pub fn retention_text(copy: &RetainingCopy, now: UnixMillis) -> String {
-    if now < copy.until {
-        format!("the copy {:?} keeps its data until at least {}", copy.name, human::time(copy.until))
-    } else {
-        format!("the copy {:?} keeps its data until its first sweep after {}", copy.name, human::time(copy.until))
-    }
+    let until = human::time(copy.until);
+    let bound = if now < copy.until { "at least" } else { "its first sweep after" };
+    format!("the copy {:?} keeps its data until {bound} {until}, unless an admin has deleted it there early", copy.name)
 }
 
 /// The error for reading a snapshot that was purged `at`.
@@ -35,7 +36,8 @@ pub(crate) fn explain_missing_data(error: CliError, id: SnapshotId) -> CliError 
     }
     error.hint(format!(
         "Snapshot {} was purged, and a prune deletes the data that no other snapshot needs. A copy of the storage \
-         keeps that data for its delay. Otherwise choose a snapshot from {snapshot_list}.",
+         keeps that data for its delay, unless an admin has deleted it there early. Otherwise choose a snapshot from \
+         {snapshot_list}.",
         id.short(),
         snapshot_list = command!("nuthatch snapshot list")
     ))
@@ -71,7 +73,8 @@ fn with_advice(error: CliError, id: SnapshotId, copies: &[RetainingCopy], now: U
     }
     let advice = |copy: &RetainingCopy| {
         format!(
-            "If a round copied the snapshot, {}. On the snapshot's machine, {restore} restores it.",
+            "If a round copied the snapshot, {}. While the data is there, {restore} restores it on the snapshot's \
+             machine.",
             retention_text(copy, now),
             restore = command!("nuthatch restore {} TARGET --from-copy {}", id.short(), copy.name)
         )

@@ -17,7 +17,7 @@ use node_session::{
 };
 use protocol::{
     failure::Code,
-    record::Location,
+    record::{Location, LocationSettings},
     replicated::{CopyProgress, CopyRequest, LocationState},
     time::UnixMillis,
 };
@@ -28,7 +28,10 @@ use super::{
     list::{StateJson, omission_text, progress_text},
     local_disk::LocalDisk,
 };
-use crate::storage::damage::{DamageWatch, advice_after_round};
+use crate::storage::{
+    damage::{DamageWatch, advice_after_round},
+    locks,
+};
 
 /// The interval between two lines about the same phase.
 const REPEAT: Duration = Duration::from_secs(10);
@@ -93,6 +96,7 @@ async fn run_round(session: &OperatorSession, args: &Args, output: Output) -> Re
     }
     if args.prune {
         lines.extend(sweep_text(name, &state)?);
+        lines.extend(remains_text(&location.settings, &state, session.env().clock.now()));
     }
     if let Some(damage) = damage {
         if let Some(error) = damage.remaining(session, &location).await? {
@@ -120,6 +124,27 @@ fn sweep_text(name: &str, state: &LocationState) -> Result<Option<String>, CliEr
     let checked = human::counted(sweep.snapshots, "snapshot");
     let deleted = amount(sweep.objects, sweep.bytes);
     Ok(Some(format!("Checked {checked}, and deleted {deleted} of pruned data.")))
+}
+
+/// Says where the objects that the last sweep has deleted are still stored, because a delete does not erase them.
+fn remains_text(settings: &LocationSettings, state: &LocationState, now: UnixMillis) -> Option<String> {
+    if state.sweep.as_ref()?.objects == 0 {
+        return None;
+    }
+    if let Some(status) = state.locks() {
+        let until = human::time(locks::unlocked_by(&status, now));
+        return Some(format!(
+            "The bucket keeps them as old versions until they are removed there. Their locks prevent that until \
+             {until} at the latest."
+        ));
+    }
+    let text = if settings.is_removable {
+        "They stay in the copy's trash until they expire or you empty it."
+    } else {
+        "A versioned bucket keeps them as old versions, at least until any Object Lock ends. A built-in storage keeps \
+         them in its trash."
+    };
+    Some(text.to_owned())
 }
 
 fn repair_count(state: &LocationState) -> u64 {
@@ -201,4 +226,29 @@ pub(super) fn round_text(name: &str, state: &LocationState) -> String {
         text += &format!(" It returned {} that the primary lacked.", human::counted(round.returned, "object"));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{replicated::CopySweep, wire::LockStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_sweep_says_where_deleted_objects_remain_and_until_when_they_are_locked() {
+        let now = UnixMillis::of_day(100);
+        let swept = |objects: u64| LocationState {
+            sweep: Some(CopySweep { objects, ..CopySweep::default() }),
+            ..LocationState::default()
+        };
+        let bucket = LocationSettings::default();
+        assert_eq!(remains_text(&bucket, &swept(0), now), None);
+        assert!(remains_text(&bucket, &swept(3), now).unwrap().contains("old versions"));
+        assert!(remains_text(&LocationSettings::removable(), &swept(3), now).unwrap().contains("the copy's trash"));
+
+        let mut locked = swept(3);
+        locked.set_locks(&LockStatus { period_days: 30, until: Some(UnixMillis::of_day(121)) });
+        let text = remains_text(&bucket, &locked, now).unwrap();
+        assert!(text.contains(&human::time(UnixMillis::of_day(130))), "{text}");
+    }
 }

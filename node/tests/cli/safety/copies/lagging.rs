@@ -19,7 +19,7 @@ fn a_snapshot_that_was_pruned_by_mistake_is_restored_from_the_copy() {
     let forgotten = &listed(&["--forgotten"])["snapshots"][0];
     assert!(forgotten["id"] == id && forgotten["purged"] == true, "{forgotten}");
     let command = format!("restore {} TARGET --from-copy far", &id[..8]);
-    let advice = ["purged", "the copy \"far\" keeps its data until at least", &command];
+    let advice = ["purged", "the copy \"far\" keeps its data until at least", "unless an admin has deleted", &command];
     admin(fleet, &format!("snapshot undelete --client a {id}")).fails(1, "invalid", &advice);
     let target = fleet.file("target");
     fleet.client("a", &["restore", &id, &target]).fails(1, "not_found", &advice);
