@@ -88,7 +88,7 @@ pub fn empty_locations(root: &Path, only: Option<&str>, dry_run: bool) -> io::Re
     for (_, batch) in batches(&root.join(TRASH))? {
         for_each_entry(&batch, &mut |entry| {
             let location = location_of(&entry);
-            if only.is_some_and(|only| only.trim_matches('/') != location) {
+            if !is_selected(&location, only) {
                 return Ok(());
             }
             if dry_run || if_found(fs::remove_file(&entry.file))?.is_some() {
@@ -103,6 +103,32 @@ pub fn empty_locations(root: &Path, only: Option<&str>, dry_run: bool) -> io::Re
         }
     }
     Ok(stats)
+}
+
+/// Measures the backup data in the trash of `only` one location, or else of all. Everything counts except the cluster's
+/// own records, such as ledger backups, which the cluster keeps replacing.
+pub fn backup_data(root: &Path, only: Option<&str>) -> io::Result<TrashStats> {
+    let mut stats = TrashStats::default();
+    for (_, batch) in batches(&root.join(TRASH))? {
+        for_each_entry(&batch, &mut |entry| {
+            if is_selected(&location_of(&entry), only) && !is_cluster_record(&entry.key) {
+                stats.add(&entry);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(stats)
+}
+
+fn is_selected(location: &str, only: Option<&str>) -> bool {
+    only.is_none_or(|only| only.trim_matches('/') == location)
+}
+
+/// Whether a key is below the directory `cluster` of its repository.
+fn is_cluster_record(key: &Key) -> bool {
+    let mut segments = key.as_str().rsplit('/');
+    let is_marker = segments.next() == Some(MARKER);
+    !is_marker && segments.find(|segment| TOP_LEVEL.contains(segment)) == Some("cluster")
 }
 
 /// The bucket and the prefix of the repository that an entry belonged to. A prefix may contain the name of a top-level

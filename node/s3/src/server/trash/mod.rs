@@ -32,7 +32,7 @@ use node_host::{DataDir, private_dir, sync_dir};
 use tokio::sync::watch;
 
 use self::layout::{TRASH, batches, entry_path, if_found};
-pub use self::local::{RestoreStats, TrashStats, empty, empty_locations, holds, is_storage, restore};
+pub use self::local::{RestoreStats, TrashStats, backup_data, empty, empty_locations, holds, is_storage, restore};
 use super::{
     directory::{Key, parent},
     served_disk::ServedDisk,

@@ -188,6 +188,20 @@ fn emptying_one_location_spares_the_others() {
 }
 
 #[test]
+fn ledger_backups_in_the_trash_are_not_backup_data() {
+    let storage = Storage::new();
+    let count = |only: Option<&str>| backup_data(storage.root.path(), only).unwrap().objects;
+    for key in ["cluster/ledger/1", "ours/cluster/volume/2", "domain/cluster/ledger/3"] {
+        storage.put_and_delete(key, "1");
+    }
+    assert_eq!(count(None), 0);
+    for key in ["ours/domain/1/pack/2", "cluster/domain/1/pack/2", "ours/client/3/snapshot/4"] {
+        storage.put_and_delete(key, "1");
+    }
+    assert_eq!([None, Some("bucket/ours")].map(count), [3, 2]);
+}
+
+#[test]
 fn a_removable_disk_counts_seven_days_of_each_absence() {
     let mut storage = Storage::new();
     mark_removable(storage.root.path()).unwrap();

@@ -113,6 +113,11 @@ pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
         )
     };
     let would: Vec<String> = report.locations.iter().map(describe).collect();
+    if objects > 0 && !args.yes {
+        let data = trash::backup_data(Path::new("."), args.only.as_deref())
+            .map_err(|error| failed("read the trash in", &directory, &error))?;
+        output.note(&contents_note(data));
+    }
     if objects == 0 {
         output.result(report, || match &args.only {
             Some(only) => format!("The trash has no objects of {only:?}."),
@@ -122,6 +127,15 @@ pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
         output.result(report, || format!("Removed {} from the trash.", amount(objects, bytes)));
     }
     Ok(())
+}
+
+/// Confirms an erasure, or refutes it. The trash alone cannot, because replaced ledger backups keep arriving in it.
+fn contents_note(data: TrashStats) -> String {
+    if data.objects == 0 {
+        return "Note: These objects hold no backup data, only the cluster's records, such as old ledger backups."
+            .into();
+    }
+    format!("Note: The trash has {} of backup data.", amount(data.objects, data.bytes))
 }
 
 /// `node restore-trash`.
