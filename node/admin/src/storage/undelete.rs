@@ -17,6 +17,10 @@ use protocol::record::{Storage, StorageCredential};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+/// The bucket does not record why an object was deleted, and undoing a prune is one purpose of the command.
+const ERASURE_NOTE: &str = "Note: An undelete also brings back pruned data, including any file that was erased in this \
+    period. To delete that again, see \"After an undelete\" in docs/erasing.md.";
+
 /// Restore objects that were deleted or overwritten in a versioned bucket.
 ///
 /// Removes the delete markers of the repository's data, ledger backups and marker that were made
@@ -130,6 +134,9 @@ async fn undelete_in(
     if preview.expired > 0 {
         let expired = human::counted(preview.expired, "deleted object");
         output.note(&format!("Warning: {expired} cannot be restored, because the bucket keeps no old version."));
+    }
+    if preview.objects > 0 {
+        output.note(ERASURE_NOTE);
     }
     let would = [
         format!("remove {}", human::counted(preview.markers, "delete marker")),
