@@ -11,6 +11,7 @@
 mod attempt;
 pub(super) mod by_policy;
 mod commit;
+mod dated_sources;
 mod disk_layout;
 mod dry_run;
 pub(super) mod fs_snapshot;

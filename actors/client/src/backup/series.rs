@@ -312,7 +312,9 @@ impl Backup<'_> {
                 None => {
                     let records = if lease.previous.is_some() { self.list_own(lease).await? } else { Vec::new() };
                     let context = self.upload_context(lease, false).await?;
-                    self.query.answer(&context, &self.request, &records).await?
+                    let chosen = self.query.answer(&context, &self.request, &records).await?;
+                    Box::pin(self.warn_of_dated_sources(&context, &records, chosen.series)).await;
+                    chosen
                 }
             };
             self.series.get_or_init(|| chosen);

@@ -210,7 +210,7 @@ fn is_temporary(path: &str) -> bool {
     path.split('/').any(is_named_so) || ["/dev/shm/", "/var/folders/"].iter().any(|above| path.starts_with(above))
 }
 
-fn day(at: UnixMillis) -> Date {
+pub(super) fn day(at: UnixMillis) -> Date {
     let at = i64::try_from(at.0).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
     TimeZone::UTC.to_datetime(at.unwrap_or_default()).date()
 }

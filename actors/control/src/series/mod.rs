@@ -17,7 +17,7 @@ mod traits;
 
 use std::collections::BTreeSet;
 
-use protocol::{codec::blob::Blob, ids::SeriesId};
+use protocol::{codec::blob::Blob, ids::SeriesId, time::UnixMillis};
 use serde::Serialize;
 
 use self::traits::{Labels, add_returning};
@@ -245,6 +245,14 @@ pub fn new_id(note: &SeriesNote, taken: &BTreeSet<SeriesId>, salted: impl Fn(&st
     };
     let is_free = |id: &SeriesId| !taken.contains(id) && *id != note.derived;
     (0..=taken.len()).map(with_number).find(is_free).unwrap_or_else(|| with_number(usize::MAX))
+}
+
+/// Replaces by `*` the dates in a source of a backup that was made `at` that time. Vague ones count only if they are
+/// the backup's own, so `/photos/2024` stays as it is.
+pub fn without_path_dates(path: &str, at: UnixMillis) -> String {
+    let path = dates::without_own_date(path, imports::day(at), true);
+    let names: Vec<String> = path.split('/').map(dates::without_clear_dates).collect();
+    names.join("/")
 }
 
 /// The position from which the ids of the series that began with the same sources are equal.

@@ -235,3 +235,14 @@ fn imports_keep_different_things_apart_whose_names_look_alike() {
     assert_eq!(imported("1 /tmp/d.aB3xYz, 1.1 /tmp/d.Zk8LmN, 2 /tmp/d.9fKe2b, 2.1 /tmp/d.Xa81Qz"), "ABCD");
     assert_eq!(imported("10 /b/2025-01-10-101, 10.1 /b/2025-01-10-102"), "AB");
 }
+
+#[test]
+fn paths_lose_their_dates_and_keep_other_numbers() {
+    let new_year_2027 = UnixMillis(1_798_804_800_000);
+    for path in ["/db-2027-01-01.sql", "/db-2020-05-17_03:00.sql", "/db-20200517.sql", "/db-2027-01.sql"] {
+        assert_eq!(without_path_dates(path, new_year_2027), "/db-*sql", "{path}");
+    }
+    for path in ["/photos/2024", "/vm2001/disk-01", "/home/may"] {
+        assert_eq!(without_path_dates(path, new_year_2027), path);
+    }
+}

@@ -48,6 +48,18 @@ fn exclusions_and_alternating_tags_get_series_of_their_own() {
     fs::remove_file(fleet.path("a/series")).unwrap();
     let again = [&dump("--tag shop --tag build-3"), "--set exclude+=videos", ""];
     assert_eq!(back_up(&fleet, &again), "ABBAACDCBA");
+
+    // A date in the name begins a series with each run, which is worth a warning from the second one on.
+    let warns = |source: &[&str], step: &str| {
+        let notes = fleet.client("a", &[&["backup"], source].concat()).well()["notes"].to_string();
+        notes.contains("only in a date") && notes.contains(step)
+    };
+    for (name, is_repeated) in [("db-2020-01-01.sql", false), ("db-2020-01-02.sql", true)] {
+        let stream = ["--stdin", "--allow-empty", "--stdin-filename", name];
+        assert_eq!(warns(&stream, "the same --stdin-filename"), is_repeated, "{name}");
+        put(&fleet.path(name), name);
+        assert_eq!(warns(&[fleet.file(name).as_str()], "a directory above it"), is_repeated, "{name}");
+    }
 }
 
 #[test]

@@ -1,0 +1,64 @@
+//! Warns of a backup whose named path or stream has a new date in each run.
+//!
+//! Each such run begins a series, whose last snapshot never expires. The series are not merged, because folders that
+//! differ only in a date may have different data.
+
+use std::collections::BTreeSet;
+
+use control::series::without_path_dates;
+use protocol::{ids::SeriesId, replicated::SnapshotRecord, time::UnixMillis};
+use repo::Context;
+
+use super::Backup;
+
+/// The most recent series of the job that are compared. Each costs the read of one manifest.
+const SERIES_MAX: usize = 16;
+
+impl Backup<'_> {
+    /// Warns if `series` is new, and an earlier backup of the job has the same sources except for a date. `records` are
+    /// the client's snapshots, oldest first. Nothing is read unless a source has a date.
+    pub(super) async fn warn_of_dated_sources(&self, context: &Context, records: &[SnapshotRecord], series: SeriesId) {
+        let has_policy_sources = self.request.rules.series.is_some();
+        if has_policy_sources || records.iter().any(|record| record.commit.series == series) {
+            return;
+        }
+        let sources: BTreeSet<String> =
+            self.request.sources.iter().map(|path| path.to_string_lossy().into_owned()).collect();
+        let undated = without_dates(&sources, self.started);
+        let Some(dated) = sources.difference(&undated).next() else { return };
+
+        let mut seen = BTreeSet::new();
+        let mut newest = Vec::new();
+        for record in records.iter().rev() {
+            let is_backup_of_job = record.imported().is_none() && record.commit.series.job() == series.job();
+            if is_backup_of_job && newest.len() < SERIES_MAX && seen.insert(record.commit.series) {
+                newest.push(record.commit.object);
+            }
+        }
+
+        // A manifest that cannot be read must not fail the backup.
+        let snapshots = repo::show_all(context, &newest).await;
+        let has_predecessor = snapshots.iter().flatten().any(|snapshot| {
+            let manifest = &snapshot.manifest;
+            let earlier: BTreeSet<String> =
+                manifest.paths.iter().map(|path| String::from_utf8_lossy(&path.0).into_owned()).collect();
+            earlier != sources && without_dates(&earlier, manifest.started) == undated
+        });
+        if !has_predecessor {
+            return;
+        }
+        let step = if self.request.stream.is_some() {
+            "give every run the same --stdin-filename"
+        } else {
+            "back up a directory above it whose name has no date"
+        };
+        self.progress.warn(format!(
+            "{dated} differs from the source of an earlier backup only in a date. Retention keeps the last snapshots \
+             of each name, so these backups never expire. If each one replaces the last, {step}."
+        ));
+    }
+}
+
+fn without_dates(paths: &BTreeSet<String>, at: UnixMillis) -> BTreeSet<String> {
+    paths.iter().map(|path| without_path_dates(path, at)).collect()
+}
