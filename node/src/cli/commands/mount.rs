@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use node_host::{human, text::safe_path, text_file};
+use node_host::{human, text::safe_path};
 use node_mount::{Layout, Mount};
 use node_session::{
     command,
@@ -16,10 +16,6 @@ use node_session::{
 };
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
-/// `/proc/self/status` has about 1.5 KB.
-const STATUS_BYTES_MAX: u64 = 1 << 20;
 
 /// Browse all snapshots as a read-only file system.
 ///
@@ -72,12 +68,10 @@ async fn serve(
     let layout = Layout::open(session.clone()).await?;
     let no_signals = |error: io::Error| CliError::internal(format!("cannot handle signals: {error}"));
     let mut signals = StopSignals::listen().map_err(no_signals)?;
-    let mut hangup = listen_for_hangup();
     let mut mount = Mount::new(layout, directory, allow_other)?;
     announce(directory, session, output);
     tokio::select! {
         () = signals.next() => {}
-        Some(()) = async { hangup.as_mut()?.recv().await } => {}
         ended = mount.ended() => ended?,
     }
     let unmounted = mount.unmount().await?;
@@ -107,17 +101,4 @@ fn announce(directory: &Path, session: &ReaderSession, output: Output) {
     }
     output::line(&format!("Mounted {} on {}.", human::counted(snapshots as u64, "snapshot"), safe_path(directory)));
     output.status("Browse it from another terminal. Press Ctrl-C to unmount.");
-}
-
-/// Listens for SIGHUP, so that a closed terminal unmounts too. Returns `None` if the signal is ignored, as it is under
-/// `nohup`, or if that cannot be determined.
-fn listen_for_hangup() -> Option<Signal> {
-    let status = text_file::read_bytes(Path::new("/proc/self/status"), STATUS_BYTES_MAX).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    // The lowest bit is signal 1, SIGHUP.
-    if u128::from_str_radix(ignored.trim(), 16).ok()? & 1 == 1 {
-        return None;
-    }
-    signal(SignalKind::hangup()).ok()
 }

@@ -5,7 +5,7 @@ use std::{
     io::{BufRead as _, BufReader, Read as _},
     os::unix::fs::PermissionsExt as _,
     path::Path,
-    process::Stdio,
+    process::{Command, Stdio},
 };
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -101,6 +101,23 @@ fn a_backup_that_is_interrupted_says_so_and_the_next_one_works() {
     said.read_to_string(&mut rest).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1), "{rest}");
     assert!(rest.contains("the backup was stopped") && rest.contains("Run the backup again"), "{rest}");
+
+    // A closed terminal sends SIGHUP and takes no more output. The tests themselves may run under `nohup`.
+    let mut in_terminal = Command::new("env");
+    in_terminal.arg("--default-signal=HUP").arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => in_terminal.env(name, value),
+            None => in_terminal.env_remove(name),
+        };
+    }
+    let mut child = in_terminal.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let has_started = BufReader::new(child.stderr.take().unwrap()).lines().any(|it| it.unwrap().contains("backing up"));
+    assert!(has_started, "the backup ended at once");
+    for _ in 0..2 {
+        kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
+    }
+    assert_eq!(child.wait().unwrap().code(), Some(1));
 
     fs::remove_file(source.join("huge")).unwrap();
     fleet.client("c", &["snapshot", "create", source.to_str().unwrap()]).well();
