@@ -49,6 +49,12 @@ impl Check {
         !matches!(self, Self::Restore | Self::Verify(0))
     }
 
+    /// Whether a failure is reported only if the retry fails too. A machine that sleeps or changes its network loses
+    /// its connection in the middle of a check, and the scheduler repeats that check by itself.
+    fn awaits_retry(self, failed: Option<Cause>, is_retry: bool) -> bool {
+        matches!(self, Self::Scheduled { .. }) && failed == Some(Cause::UNREACHABLE) && !is_retry
+    }
+
     fn sample_size(self) -> SampleSize {
         match self {
             Self::Restore => SampleSize::LARGE,
@@ -244,12 +250,29 @@ impl Checker<'_> {
         }
         let record = |log: &mut RunLog| {
             let is_damaged = log.check.as_ref().is_some_and(|last| last.run.failed == Some(Cause::DAMAGED));
-            if replaces_damage || !is_damaged {
+            let awaits_retry = self.check.awaits_retry(finished.run.failed, log.verifications.is_retrying());
+            if !awaits_retry && (replaces_damage || !is_damaged) {
                 log.check = Some(finished.clone());
             }
         };
         if let Err(failure) = RunLog::change(&self.client.env, record).await {
             tracing::warn!(%failure, "cannot save this machine's run history");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_outage_of_a_scheduled_check_is_not_reported() {
+        let scheduled = Check::Scheduled { percent: 1, has_floor: true };
+        let outage = Some(Cause::UNREACHABLE);
+        assert!(scheduled.awaits_retry(outage, false));
+        assert!(!scheduled.awaits_retry(outage, true));
+        assert!(!scheduled.awaits_retry(Some(Cause::DAMAGED), false));
+        assert!(!scheduled.awaits_retry(None, false));
+        assert!(!Check::Verify(1).awaits_retry(outage, false));
     }
 }

@@ -159,9 +159,14 @@ impl Runs {
         self.covered.is_none()
     }
 
+    /// Whether the last run has failed, so that the next one is a retry.
+    pub fn is_retrying(&self) -> bool {
+        self.failures > 0
+    }
+
     /// Makes the retry of a failed run due now.
     pub fn retry_now(&mut self, now: UnixMillis) {
-        if self.failures > 0 {
+        if self.is_retrying() {
             self.planned = self.planned.map(|planned| planned.min(now));
         }
     }
