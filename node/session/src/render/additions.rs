@@ -5,7 +5,8 @@ use repo::Addition;
 /// Says where the patterns of the additions can be used.
 pub const EXCLUSION_ADVICE: &str = "To leave a path out of future backups, pass its pattern to `--exclude`, or as an \
      admin run `nuthatch policy set client:NAME 'exclude+=PATTERN'` with this machine's name. The += keeps the other \
-     exclusions. Later backups also lack the older data at that path, so a large exclusion may raise a hold.";
+     exclusions. Later backups also lack the older data at that path. The snapshot before a large exclusion in a \
+     policy stays for 30 days.";
 
 /// The kind of change at the path.
 pub fn change(addition: &Addition) -> &'static str {

@@ -6,7 +6,7 @@ use crate::{
     safety::retention::admin,
     support::{
         agent::eventually,
-        fleet::{Fleet, put, run},
+        fleet::{Fleet, nuthatch, put, run},
         trees::{Noise, put_noise, put_noise_files},
     },
 };
@@ -75,6 +75,9 @@ fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it()
     eventually(|| fleet.client("a", &["snapshots"]).well(), |it| it["snapshots"].as_array().unwrap().len() == 2);
     let restored = fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
     assert_eq!(restored["larger_snapshots"], serde_json::json!([]));
+
+    let review = run(nuthatch().args(["snapshot", "retention", "a", "--home", &fleet.file("home")]));
+    assert!(review.stdout.contains("as a precaution") && !review.stdout.contains("This client has"), "{review:?}");
 }
 
 #[test]

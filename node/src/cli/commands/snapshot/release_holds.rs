@@ -30,10 +30,16 @@ fn release_command(client: ClientId) -> Command {
     command!("nuthatch snapshot release-holds {}", client.short())
 }
 
-/// A line that says how to release the holds in a review, if there are any.
+/// A line that says how to release the snapshots in a review that are held, or kept as a precaution, if there are any.
 pub fn hint(review: &SnapshotReview, client: ClientId) -> Option<String> {
     let holds = holds::counted(review)?;
     let command = release_command(client).line();
+    if !review.snapshots.items.iter().any(holds::is_held) {
+        return Some(format!(
+            "\nThe snapshot before a large exclusion or change stays for a time, as a precaution. To let it expire \
+             sooner, run: {command}"
+        ));
+    }
     Some(format!("\nThis client has {holds}. If its backups are meant to lack that data, run: {command}"))
 }
 
