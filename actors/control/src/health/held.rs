@@ -4,6 +4,7 @@ use protocol::{
     limits,
     replicated::{HealthIssue, cluster_version},
     time::UnixMillis,
+    wire::JobHealth,
 };
 
 use super::{
@@ -58,6 +59,16 @@ impl Case<'_> {
         let first = held.held.iter().find(|snapshot| snapshot.reason == Reason::MostlyExcluded)?;
         let issue = machines::mostly_excluded(&self.word(), &first.id.short(), ledger.corrected(first.at));
         Some(self.about_job_of(first, issue))
+    }
+
+    /// Gives a job the issues about its own held snapshots, without their texts.
+    pub(super) fn add_holds(&self, (records, ledger): (&RecordSet, &Ledger), all: &HeldSnapshots, job: &mut JobHealth) {
+        let id = job.name.id();
+        let held = all.held.iter().filter(|snapshot| snapshot.job == id).cloned().collect();
+        let own = HeldSnapshots { held, attacked: Vec::new() };
+        for issue in self.held((records, ledger), &own).into_iter().chain(self.mostly_excluded(ledger, &own)) {
+            job.issues.push(HealthIssue { text: String::new(), advice: String::new(), ..issue });
+        }
     }
 
     fn about_job_of(&self, snapshot: &Held, issue: HealthIssue) -> HealthIssue {

@@ -136,6 +136,9 @@ impl Judge {
         };
         issues.extend(case.held((records, ledger), &held));
         issues.extend(case.mostly_excluded(ledger, &held));
+        for job in &mut jobs.named {
+            case.add_holds((records, ledger), &held, job);
+        }
         issues.extend(case.without_kit(records, ledger));
         issues.extend(case.cloned(ledger));
         issues.extend(case.read_by_kit(ledger));

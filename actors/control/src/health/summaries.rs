@@ -56,7 +56,7 @@ pub(crate) struct HeldSnapshots {
 }
 
 /// A held snapshot.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Held {
     pub id: SnapshotId,
     pub at: UnixMillis,

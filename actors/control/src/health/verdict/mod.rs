@@ -174,10 +174,17 @@ impl MachineVerdict {
         }
     }
 
-    /// The verdict on one job of a machine.
+    /// The verdict on one job of a machine. Its last backup is its newest even under a hold, because only the
+    /// machine's health has the time of the held snapshot.
     pub fn of_job(job: &JobHealth) -> Self {
         let health = Health { newest: job.newest, issues: job.issues.clone(), ..Health::default() };
-        Self::of(&health)
+        let verdict = Self::of(&health);
+        match verdict.last_good {
+            LastGood::BeforeChange(_) => {
+                Self { last_good: job.newest.map_or(LastGood::Never, LastGood::Newest), ..verdict }
+            }
+            _ => verdict,
+        }
     }
 
     /// The verdict on a machine in a report.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use protocol::{
     names::ObjectPrefix,
+    record::Selector,
     replicated::{Command, DispositionAction, Extent, IssueKind, Suspect, TreeSize},
     time::UnixMillis,
 };
 
 use super::{holds::Machine, retention::change_disposition};
 use crate::{
-    health::{Judge, Summaries},
+    health::{Judge, Summaries, verdict::MachineVerdict},
     testing::*,
 };
 
@@ -73,6 +74,21 @@ fn a_cached_hold_follows_suspect_commits_and_releases() {
     assert!(judge.summaries().held((&machine.records, &machine.ledger), &client(0), &[None]).held[0].is_damaged);
     machine.release();
     assert!(!has(&mut judge, &machine, &IssueKind::Held, 1));
+}
+
+#[test]
+fn hold_is_the_state_of_its_own_job() {
+    let mut machine = Machine::new();
+    let policies = [(Selector::Cluster, layer_with_jobs(&["sources@db=/dumps"]))].into();
+    machine.records.insert_all(policy_records(2, &policies));
+    back_up(&mut machine, 100);
+    back_up(&mut machine, 1);
+
+    let enrollment = machine.ledger.enrollment(&client(0)).unwrap();
+    let (health, _) = Judge::default().health(&machine.records, &machine.ledger, enrollment, UnixMillis(1)).unwrap();
+    let verdicts: Vec<MachineVerdict> = health.jobs().iter().map(MachineVerdict::of_job).collect();
+    assert_eq!(verdicts.iter().map(MachineVerdict::word).collect::<Vec<_>>(), ["held", "new"]);
+    assert!(verdicts[0].last_good.time().is_some());
 }
 
 #[test]
