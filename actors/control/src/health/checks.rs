@@ -28,6 +28,9 @@ impl Case<'_> {
         if self.protection.newest.is_none() || self.is_late {
             return None;
         }
+        if self.is_report_lost {
+            return None;
+        }
         let passed = ledger.last_passed_check(client).map(|check| check.at);
         let since = passed.max(ledger.first_committed(client))?;
         if self.now <= since.plus_secs(limit.as_secs()) {

@@ -77,6 +77,9 @@ struct Case<'a> {
     is_late: bool,
     /// Whether its agent has announced a run of any job.
     has_next_run: bool,
+    /// Whether it can still report, and has not done so since a rebuild. A rebuild loses the reports, so its schedule
+    /// and its checks are unknown.
+    is_report_lost: bool,
     joined: UnixMillis,
     /// Whether its keys are revoked, so that it cannot back up until it is recovered.
     is_locked_out: bool,
@@ -192,6 +195,7 @@ impl Judge {
         let has_next_run = reported.is_some_and(|Reported { report, .. }| {
             report.next_run.is_some() || report.jobs().iter().any(|job| job.next_run.is_some())
         });
+        let is_locked_out = records.keys_revoked(client, enrollment.certificate_number);
         Case {
             name: records.client_name(enrollment),
             enrollment,
@@ -202,8 +206,9 @@ impl Judge {
             totals: self.summaries.totals(ledger, client),
             is_late: false,
             has_next_run,
+            is_report_lost: reported.is_none() && ledger.incarnation() > 1 && !is_locked_out,
             joined: ledger.corrected(enrollment.at),
-            is_locked_out: records.keys_revoked(client, enrollment.certificate_number),
+            is_locked_out,
             running: self.observed.running.get(client).copied().filter(|_| is_running),
             now,
         }
@@ -266,7 +271,7 @@ impl Case<'_> {
         let is_manual = jobs.iter().all(JobTerms::is_manual);
         let idle = if is_manual && !self.terms.has_named_jobs() {
             None
-        } else if !is_manual && !self.has_next_run {
+        } else if !is_manual && !self.has_next_run && !self.is_report_lost {
             Some(self.idle())
         } else {
             return None;

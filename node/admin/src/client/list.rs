@@ -101,7 +101,7 @@ fn row(client: &ClientStatus, now: UnixMillis) -> Vec<String> {
         client.enrollment.client.short(),
         health,
         newest,
-        check::cell(client.last_passed_check().as_ref(), now),
+        client.last_passed_check().map_or_else(|| check::placeholder(client).into(), |last| check::cell(&last, now)),
         next,
         summary::state(client).into(),
         human::count(client.snapshots),

@@ -135,7 +135,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     };
     output.result_with_advice(report, || {
         let health = client.health().unwrap_or_default();
-        let jobs = jobs::table(&health.jobs(), activity::paused_until(&health), now);
+        let jobs = jobs::table_of_health(&health, now);
         let details = details(&client, domain.as_deref(), now, args.verbose);
         format!("{details}{jobs}\n{}", snapshot_table(&snapshots, &damaged, &names))
     });
@@ -185,7 +185,7 @@ impl Rows {
             self.add("check passed", last);
             self.add("earlier checks", earlier.join("; "));
         } else {
-            self.add("check passed", "never");
+            self.add("check passed", check::placeholder(client));
         }
 
         if let Some(seconds) = health.overdue_secs {

@@ -1,6 +1,6 @@
 //! A machine's current activity and its next backup, in text and in JSON.
 
-use control::{next_run::NextRun, pace::Completion};
+use control::{health::verdict::MachineVerdict, next_run::NextRun, pace::Completion};
 use node_host::human;
 use protocol::{
     replicated::Cause,
@@ -133,9 +133,17 @@ pub fn next_backup(client: &ClientStatus, now: UnixMillis) -> String {
         "waiting".into()
     } else if client.lease.is_some() {
         "running".into()
+    } else if is_report_lost(&health) {
+        "unknown".into()
     } else {
         next_run(NextRun::of_health(&health), paused_until(&health), now)
     }
+}
+
+/// Whether the schedule and the checks of a machine are unknown, as after a rebuild. In any other case, a machine
+/// that has a snapshot and no report is judged to have no schedule.
+pub fn is_report_lost(health: &Health) -> bool {
+    health.report.is_none() && health.newest.is_some() && !MachineVerdict::of(health).is_manual
 }
 
 /// The end of the pause that a client has reported.

@@ -4,9 +4,12 @@ use node_host::{human, text};
 use protocol::{
     replicated::{CheckScope, PassedCheck, ShareRead},
     time::UnixMillis,
+    wire::ClientStatus,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
+
+use super::activity;
 
 /// A passed check. Clients before 0.4.0 report only its time.
 #[derive(Serialize, JsonSchema)]
@@ -33,9 +36,13 @@ impl From<&PassedCheck> for CheckJson {
     }
 }
 
+/// The word for a client of which no passed check is known.
+pub fn placeholder(client: &ClientStatus) -> &'static str {
+    if client.health().is_some_and(|health| activity::is_report_lost(&health)) { "unknown" } else { "never" }
+}
+
 /// The age of a check and the share that it read, for a table.
-pub fn cell(check: Option<&PassedCheck>, now: UnixMillis) -> String {
-    let Some(check) = check else { return "never".into() };
+pub fn cell(check: &PassedCheck, now: UnixMillis) -> String {
     let age = format!("{} ago", human::roughly(now.since(check.at)));
     match share_text(check) {
         Some(share) => format!("{age}, {share}"),
@@ -92,10 +99,9 @@ mod tests {
         assert_eq!(scope_text(&check(0, 0)), "verified the structure in the copy usb, and restored no file");
 
         let now = UnixMillis(600_000);
-        assert_eq!(cell(Some(&check(3, 0)), now), "10 minutes ago, 1% read");
-        assert_eq!(cell(Some(&PassedCheck { at: UnixMillis(0), scope: None }), now), "10 minutes ago");
-        assert_eq!(cell(Some(&check(0, 8)), now), "10 minutes ago, 8 files restored");
-        assert_eq!(cell(None, now), "never");
+        assert_eq!(cell(&check(3, 0), now), "10 minutes ago, 1% read");
+        assert_eq!(cell(&PassedCheck { at: UnixMillis(0), scope: None }, now), "10 minutes ago");
+        assert_eq!(cell(&check(0, 8), now), "10 minutes ago, 8 files restored");
     }
 
     #[test]

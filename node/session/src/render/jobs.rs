@@ -5,7 +5,12 @@ use control::{
     next_run::NextRun,
 };
 use node_host::human;
-use protocol::{job::JobName, replicated::Cause, time::UnixMillis, wire::JobHealth};
+use protocol::{
+    job::JobName,
+    replicated::Cause,
+    time::UnixMillis,
+    wire::{Health, JobHealth},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -35,6 +40,20 @@ impl JobRow {
         jobs.iter().map(|job| Self::new(job, paused, now)).collect()
     }
 
+    /// One row for each job, as the orchestrators know it.
+    pub fn of_health(health: &Health, now: UnixMillis) -> Vec<Self> {
+        let is_report_lost = activity::is_report_lost(health);
+        let mut rows = Vec::new();
+        for job in health.jobs() {
+            let mut row = Self::new(&job, activity::paused_until(health), now);
+            if is_report_lost && !job.is_manual {
+                row.next = "unknown".into();
+            }
+            rows.push(row);
+        }
+        rows
+    }
+
     fn new(job: &JobHealth, paused: Option<UnixMillis>, now: UnixMillis) -> Self {
         let verdict = MachineVerdict::of_job(job);
         let last = match verdict.last_good.time() {
@@ -54,11 +73,20 @@ impl JobRow {
 
 /// The table of a machine's jobs after an empty line, or nothing for a machine without named jobs.
 pub fn table(jobs: &[JobHealth], paused: Option<UnixMillis>, now: UnixMillis) -> String {
+    table_of_rows(JobRow::all(jobs, paused, now))
+}
+
+/// The same table, as the orchestrators know the jobs.
+pub fn table_of_health(health: &Health, now: UnixMillis) -> String {
+    table_of_rows(JobRow::of_health(health, now))
+}
+
+fn table_of_rows(jobs: Vec<JobRow>) -> String {
     if jobs.is_empty() {
         return String::new();
     }
     let mut rows = vec![["JOB", "LAST BACKUP", "NEXT RUN", "STATE"].map(String::from).to_vec()];
-    rows.extend(JobRow::all(jobs, paused, now).into_iter().map(|job| vec![job.name, job.last, job.next, job.state]));
+    rows.extend(jobs.into_iter().map(|job| vec![job.name, job.last, job.next, job.state]));
     format!("\n{}", human::columns(&rows, &[]))
 }
 
@@ -146,5 +174,11 @@ mod tests {
         assert_eq!(in_state(&jobs, "late"), ["db"]);
         assert!(in_state(&jobs, "failing").is_empty());
         assert_eq!(table(&[], None, NOW), "");
+    }
+
+    #[test]
+    fn next_run_is_unknown_after_a_rebuild() {
+        let health = Health { newest: Some(NOW), ..Health::default() }.with_jobs(&[JobHealth::default()]);
+        assert_eq!(JobRow::of_health(&health, NOW)[0].next, "unknown");
     }
 }

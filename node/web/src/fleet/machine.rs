@@ -91,6 +91,8 @@ struct MachinePage {
     issues: Vec<Issue>,
     /// Empty for a machine without named jobs.
     jobs: Vec<JobRow>,
+    /// Whether its checks are unknown, as after a rebuild.
+    is_report_lost: bool,
     /// Whether the table of snapshots has a column for their jobs.
     shows_jobs: bool,
     details: Vec<(&'static str, String)>,
@@ -291,7 +293,8 @@ pub(super) async fn show(
         is_paused: machine.is_paused(now),
         refresh_secs: refresh_secs(is_busy, all.len()),
         issues: machine.health.issues.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
-        jobs: JobRow::all(&machine.health.jobs(), activity::paused_until(&machine.health), now),
+        jobs: JobRow::of_health(&machine.health, now),
+        is_report_lost: activity::is_report_lost(&machine.health),
         shows_jobs: has_named_job(&snapshots),
         details: details(&machine, domain, knows_connection),
         checks: client.passed_checks().iter().map(check_row).collect(),

@@ -106,7 +106,7 @@ impl<'a> Machine<'a> {
             next: self.next_backup(now),
             current: self.current_backup(now),
             copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
-            checked: Moment::or(last_check.as_ref().map(|it| it.at), now, "never"),
+            checked: Moment::or(last_check.as_ref().map(|it| it.at), now, check::placeholder(self.client)),
             check_share: last_check.as_ref().and_then(check::share_text),
             size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
             strip: activity.map(Strip::new),

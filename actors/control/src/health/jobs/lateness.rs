@@ -68,7 +68,7 @@ impl JobCase<'_> {
             Delay::Failed(cause)
         } else if self.terms.is_manual() {
             Delay::Manual
-        } else if !is_scheduled {
+        } else if !is_scheduled && !machine.is_report_lost {
             Delay::Idle(machine.idle())
         } else {
             Delay::Unknown

@@ -92,6 +92,21 @@ fn hold_is_the_state_of_its_own_job() {
 }
 
 #[test]
+fn machine_without_a_report_since_a_rebuild_is_only_judged_by_its_snapshots() {
+    let mut machine = Machine::new();
+    let mut judge = Judge::default();
+    back_up(&mut machine, 100);
+    assert!(has(&mut judge, &machine, &IssueKind::Manual, 1));
+    machine.rebuild();
+    assert!(!has(&mut judge, &machine, &IssueKind::Manual, 1));
+    assert!(has(&mut judge, &machine, &IssueKind::Late, 100 * DAY));
+
+    let policies = [(Selector::Cluster, layer_with_jobs(&["overdue=never"]))].into();
+    machine.records.insert_all(policy_records(2, &policies));
+    assert!(!has(&mut Judge::default(), &machine, &IssueKind::Unchecked, 100 * DAY));
+}
+
+#[test]
 fn cached_results_age_without_a_change() {
     let mut machine = Machine::new();
     let mut judge = Judge::default();
