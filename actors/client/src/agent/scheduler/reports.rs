@@ -59,7 +59,10 @@ impl SentReport {
     /// Whether `current` should be sent now.
     fn is_outdated(&self, current: &ReportedState, now: Duration) -> bool {
         let is_known = self.state == *current && now < self.at + self.repeat_after;
-        let can_wait = now < self.at + OUTLOOK_INTERVAL && differ_only_in_outlooks(&self.state.report, &current.report);
+        // The report of a run can precede the new time of its job, which would then be shown as due.
+        let has_rescheduled = count_due_after_run(&current.report) < count_due_after_run(&self.state.report);
+        let is_minor = !has_rescheduled && differ_only_in_outlooks(&self.state.report, &current.report);
+        let can_wait = is_minor && now < self.at + OUTLOOK_INTERVAL;
         !is_known && !can_wait
     }
 }
@@ -261,6 +264,13 @@ fn differ_only_in_outlooks(one: &ClientReport, other: &ClientReport) -> bool {
     has_named_jobs && one != other && without_outlooks(one) == without_outlooks(other)
 }
 
+/// The number of jobs whose announced run is not later than their last one.
+fn count_due_after_run(report: &ClientReport) -> usize {
+    let named = report.jobs().into_iter().filter(|job| job.job.is_some()).map(|job| (job.next_run, job.backup));
+    let all = named.chain([(report.next_run, report.backup)]);
+    all.filter_map(|(next_run, backup)| next_run.zip(backup)).filter(|(next_run, last)| *next_run <= last.at).count()
+}
+
 /// Logs the end of a job. Any backup that is not complete is a warning.
 pub(super) fn log_result(work: Work<'_>, performed: &Performed) {
     if performed.has_yielded {
@@ -276,5 +286,28 @@ pub(super) fn log_result(work: Work<'_>, performed: &Performed) {
         None => tracing::warn!(?work, outcome, details, files, problems, missed, "run finished"),
         Some(Cause::NO_SNAPSHOT) => tracing::info!(?work, "there is no snapshot to check yet"),
         Some(cause) => tracing::warn!(?work, outcome, details, "run failed: {}", health::words(cause).0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{job::JobName, time::UnixMillis};
+
+    use super::*;
+
+    #[test]
+    fn new_time_of_a_job_that_has_run_is_reported_at_once() {
+        let state = |next_run| {
+            let job = JobReport {
+                job: "db".parse::<JobName>().unwrap().id(),
+                backup: Some(Run { at: UnixMillis(10), ..Run::default() }),
+                next_run: Some(UnixMillis(next_run)),
+                ..JobReport::default()
+            };
+            ReportedState { report: ClientReport::default().with_jobs(&[job]), failovers: 0, attempts: 0 }
+        };
+        let sent = |next_run| SentReport { state: state(next_run), at: Duration::ZERO, repeat_after: RETRY_DELAY };
+        assert!(sent(9).is_outdated(&state(50), Duration::from_secs(1)));
+        assert!(!sent(40).is_outdated(&state(50), Duration::from_secs(1)));
     }
 }
