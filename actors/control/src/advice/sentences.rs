@@ -134,6 +134,11 @@ pub fn is_outdated_cluster(failure: &Failure) -> bool {
     failure.message.contains("or the cluster was rebuilt from an older backup. Only if")
 }
 
+/// Whether an orchestrator has refused a request because the client has reached its rate limit.
+pub fn is_rate_limited(failure: &Failure) -> bool {
+    failure.code == Code::Retry && failure.message.starts_with("this client has sent too many requests")
+}
+
 /// Whether the error of a round says that this copy has no space left.
 pub fn is_copy_full(copy: &str, error: &str) -> bool {
     error.starts_with(&format!("{copy} is full. "))

@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use control::advice::sentences;
 use control::network::{
     address_book::AddressBook,
     addresses,
@@ -57,6 +58,8 @@ const FIRST_RETRY_BUDGET: Duration = Duration::from_secs(12);
 const NOTICE: Duration = Duration::from_secs(5);
 /// The delay after a retryable failure.
 const PAUSE: Duration = Duration::from_millis(150);
+/// The delays after refusals by the rate limit, which admits one request in ten seconds.
+const RATE_LIMIT_BACKOFF: Backoff = Backoff::new(PAUSE, Duration::from_secs(5));
 
 /// A link's state and statistics.
 #[derive(Debug, Clone, Default)]
@@ -235,6 +238,7 @@ impl Link {
         let first_contact_deadline = began + FIRST_RETRY_BUDGET;
         let tries_for = *lock(&self.0.tries_for);
         let attempts = async {
+            let mut pause = Duration::ZERO;
             loop {
                 match self.once(&attempt).await {
                     Err(failure) if failure.code == Code::Retry => *lock(&last) = failure,
@@ -247,7 +251,9 @@ impl Link {
                 if is_unreachable || now.saturating_sub(began) >= tries_for {
                     return None;
                 }
-                self.0.env.clock.sleep(PAUSE).await;
+                let is_rate_limited = sentences::is_rate_limited(&lock(&last));
+                pause = if is_rate_limited { RATE_LIMIT_BACKOFF.after(pause) } else { PAUSE };
+                self.0.env.clock.sleep(pause).await;
             }
         };
 
@@ -273,10 +279,17 @@ impl Link {
     {
         let connected = self.connected().await?;
         let outcome = attempt(connected.peer.clone()).await;
-        if matches!(&outcome, Err(failure) if failure.code == Code::Retry) {
+        if matches!(&outcome, Err(failure) if self.needs_failover(failure)) {
             self.leave(connected).await;
         }
         outcome
+    }
+
+    /// Whether a failure is a reason to disconnect. A new connection to the only orchestrator meets the same rate
+    /// limit, and the agent would take the gap for an outage.
+    fn needs_failover(&self, failure: &Failure) -> bool {
+        let has_alternative = lock(&self.0.candidates).addresses().count() > 1;
+        failure.code == Code::Retry && (has_alternative || !sentences::is_rate_limited(failure))
     }
 
     /// Periodically warns the user that a call is still waiting, and why.

@@ -58,6 +58,9 @@ impl Reachability {
 
     /// Describes what a call is waiting for, given its last failure.
     pub fn waits_for(&self, last: &Failure) -> String {
+        if sentences::is_rate_limited(last) {
+            return last.to_string();
+        }
         if self.has_majority() { format!("the cluster is not ready yet: {last}") } else { self.summary() }
     }
 
@@ -127,6 +130,12 @@ mod tests {
         assert_eq!(single.waits_for(&last), "the orchestrator cannot be reached");
         single.is_offline = true;
         assert_eq!(single.explain(last, REMEDY).message, "this machine has no network connection to o0:7300");
+    }
+
+    #[test]
+    fn rate_limit_is_not_blamed_on_the_cluster() {
+        let last = Failure::retry("this client has sent too many requests: try again in 9 s");
+        assert_eq!(reach(3).waits_for(&last), last.to_string());
     }
 
     #[test]
