@@ -206,7 +206,7 @@ impl Judge {
             totals: self.summaries.totals(ledger, client),
             is_late: false,
             has_next_run,
-            is_report_lost: reported.is_none() && ledger.incarnation() > 1 && !is_locked_out,
+            is_report_lost: reported.is_none() && ledger.is_rebuilt() && !is_locked_out,
             joined: ledger.corrected(enrollment.at),
             is_locked_out,
             running: self.observed.running.get(client).copied().filter(|_| is_running),

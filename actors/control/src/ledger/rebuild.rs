@@ -51,6 +51,11 @@ impl Import {
 }
 
 impl Ledger {
+    /// Whether this ledger replaces a lost one.
+    pub fn is_rebuilt(&self) -> bool {
+        self.import.is_some()
+    }
+
     /// Whether a rebuild has begun and is not complete.
     pub fn is_importing(&self) -> bool {
         self.import.as_ref().is_some_and(|import| !import.is_complete())
