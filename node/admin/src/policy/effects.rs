@@ -61,7 +61,7 @@ pub fn reports(preview: &Preview, is_dry: bool) -> Vec<EffectReport> {
             Effect::Stops(obstacle) => ("stops", Some(obstacle.name())),
             Effect::MayStop(obstacle) => ("may_stop", Some(obstacle.name())),
             Effect::Contradicts(contradiction) => ("contradicts", Some(contradiction.name)),
-            Effect::Overridden(_) => ("no_effect", None),
+            Effect::Overridden(_) | Effect::ExcludesSource { .. } => ("no_effect", None),
             Effect::DropsSources(_) => ("drops_sources", None),
             Effect::Moves { .. } => ("moves", None),
             Effect::LosesCopy { .. } => ("loses_copy", None),
@@ -113,6 +113,9 @@ fn predicate(finding: &Finding, is_dry: bool) -> String {
             let reason = if *is_fixed { "has fixed that field" } else { "overrides it" };
             format!("{will} not get {}{in_job}, because the policy {by} {reason}.", listed(settings))
         }
+        Effect::ExcludesSource { path, .. } => {
+            format!("{will} still back up {path}{in_job}, because an exclusion has no effect on a source.")
+        }
         Effect::DropsSources(paths) => format!("{will} no longer back up all of {}.", listed(paths)),
         Effect::Moves { from: None, to } => format!("{will} move to the storage {to}."),
         Effect::Moves { from: Some(from), to } => {
@@ -151,6 +154,10 @@ fn next_step(finding: &Finding, machines: &BTreeSet<Machine>) -> Option<String> 
             Some(format!("To change it for all machines of that policy, run {cure}."))
         }
         (Effect::Overridden(Overridden { cure, .. }), _) => Some(format!("To apply it there too, run {cure}.")),
+        (Effect::ExcludesSource { cure: Some(cure), .. }, _) => Some(format!("To remove the source, run {cure}.")),
+        (Effect::ExcludesSource { .. }, _) => {
+            Some("The job has no other source. If you no longer need it, remove the job.".into())
+        }
         (Effect::NeedsNewKit, _) => Some(NEW_KIT.into()),
         (Effect::Stops(Obstacle::JobsNeedUpgrade(_)) | Effect::MayStop(Obstacle::JobsNeedUpgrade(_)), job) => {
             let until_then = if job.is_some() {

@@ -87,6 +87,22 @@ fn overlap_is_reported_once_and_its_exclusion_ends_it() {
 }
 
 #[test]
+fn exclusion_of_a_source_gets_the_command_that_removes_the_source() {
+    let cures = |before: &str, change: &str| -> Vec<Option<String>> {
+        let all = effects(preview(before, &format!("{before} {change}"))).into_iter();
+        all.filter_map(|(_, it)| if let Effect::ExcludesSource { cure, .. } = it { Some(cure) } else { None }).collect()
+    };
+    let set = |words: &str| [Some(format!("`nuthatch policy set cluster {words}`"))];
+    assert_eq!(cures("sources=/music", "exclude+=/music"), set("sources-=/music"));
+    assert_eq!(cures("sources=/music sources@music=/music", "exclude+=/music/"), set("sources-=/music"));
+    assert_eq!(cures("sources@db=/a sources@db=/b", "exclude+=/a"), set("--job db sources-=/a"));
+    assert_eq!(cures("sources@db=/srv/db", "exclude@db+=/srv/db"), [None]);
+
+    assert!(cures("sources@photos=/srv/photos", "exclude+=/srv/photos").is_empty());
+    assert!(cures("sources=/music exclude+=/music", "nice=1").is_empty());
+}
+
+#[test]
 fn client_that_is_too_old_for_jobs_is_named() {
     let too_old = Obstacle::JobsNeedUpgrade(semver::Version::new(0, 6, 0));
     let at = |version, after| effects(preview_at(version, &policies(""), &policies(after)));

@@ -47,6 +47,7 @@ fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> V
         let existing = old.job_obstacles(earlier);
         effects.retain(|effect| !existing.contains(effect));
         effects.extend(changed_settings(earlier, job));
+        effects.extend(excluded_sources(earlier, job, new));
     } else if new.has_named_jobs() {
         // A job that cron runs is meant to have no schedule, and needs no sources.
         let is_manual = job.values.schedule.is_manual();
@@ -77,6 +78,41 @@ fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<Effect> {
         settings.push(if field.is_list { field.name.into() } else { format!("{}={}", field.name, texts.concat()) });
     }
     (!new.name.is_main() && !settings.is_empty()).then_some(Effect::ChangesJob(settings))
+}
+
+/// The sources of a job that a new exclusion names in vain.
+fn excluded_sources(old: &EffectiveJob, new: &EffectiveJob, machine: &Effective<'_>) -> Vec<Effect> {
+    let known = old.resolved.texts("exclude");
+    let of_machine = machine.resolved.texts("exclude");
+    let main = machine.job(&JobName::main()).filter(|_| !new.name.is_main());
+
+    let mut effects = Vec::new();
+    for pattern in new.resolved.items("exclude").iter().filter(|pattern| !known.contains(&pattern.text)) {
+        let Origin::Policy(pattern_layer, _) = &pattern.origin else { continue };
+        // The matches of a wildcard can be excluded.
+        let is_named = |source: &&Item| {
+            let wanted = pattern.text.trim_end_matches('/');
+            !has_wildcard(&source.text) && (source.text == wanted || exclusion(&source.text) == wanted)
+        };
+        let Some(source) = new.sources().iter().find(is_named) else { continue };
+        // Such an exclusion is meant for main, and a named job only inherits it.
+        if of_machine.contains(&pattern.text) && main.is_some_and(|main| main.covers(&source.text)) {
+            continue;
+        }
+
+        // A more general policy cannot remove the source.
+        let layer = match &source.origin {
+            Origin::Policy(source_layer, _) => source_layer.max(pattern_layer).clone(),
+            Origin::Default => pattern_layer.clone(),
+            Origin::Token => Selector::Client(machine.client.enrollment.client),
+        };
+        let path = shown_value(&source.text);
+        let can_remove = new.name.is_main() || new.sources().len() > 1;
+        let cure =
+            can_remove.then(|| set_command(Some(machine.fleet), &layer, &new.name, &[format!("sources-={path}")]));
+        effects.push(Effect::ExcludesSource { path, cure });
+    }
+    effects
 }
 
 /// The sources of `inner` that `outer` backs up too. A source that both jobs name is reported only once: for the job

@@ -72,6 +72,13 @@ pub enum Effect {
     Contradicts(Contradiction),
     /// Another of its policies overrides a part of the change.
     Overridden(Overridden),
+    /// A new exclusion names a source, which is never excluded.
+    ExcludesSource {
+        /// The source.
+        path: String,
+        /// The command that removes the source, unless a named job has no other.
+        cure: Option<String>,
+    },
     /// Its sources no longer cover the whole of these paths.
     DropsSources(Vec<String>),
     /// Its new backups go to another storage.
