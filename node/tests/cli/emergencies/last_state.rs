@@ -164,6 +164,26 @@ fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files() {
 }
 
 #[test]
+fn each_exclusion_is_named_with_the_last_snapshot_that_lacks_it() {
+    let mut desk = Desk::new();
+    for path in ["home/letter", "home/scans/one", "home/videos/one"] {
+        desk.put(path.as_ref(), Some("old"));
+    }
+    let home = desk.source_text("home");
+    let scans = format!("--exclude={}", desk.source_text("home/scans"));
+    let all = ["snapshot", "create", &home, &scans, "--exclude=videos"];
+    let ids = [3, 4, 5].map(|count| desk.fleet.client("a", &all[..count]).well()["snapshot"].clone());
+
+    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    let notes = done["notes"].as_array().unwrap();
+    for (id, rule) in ids.iter().zip(["scans'", "videos'"]) {
+        let advice = format!("nuthatch restore {} DIRECTORY", &id.as_str().unwrap()[..8]);
+        let mut notes = notes.iter().filter_map(Value::as_str);
+        assert!(notes.any(|note| note.contains(rule) && note.contains(&advice)), "{done}");
+    }
+}
+
+#[test]
 fn backup_of_a_blank_replacement_does_not_silently_win() {
     let mut desk = Desk::new();
     put_noise_files(&desk.source("home/photos"), Noise { mebibytes: 2, seed: 1 });

@@ -53,7 +53,7 @@ pub fn forgotten(id: SnapshotId) -> Wording {
 /// `paths` are the snapshot's sources.
 pub fn unused(record: &SnapshotRecord, job: Option<JobName>, paths: &str) -> Wording {
     let job = job.map(|job| format!(" (job {job})")).unwrap_or_default();
-    let text = format!("Newer snapshots cover {paths}, so {}{job} is not used.", named(record));
+    let text = format!("There are newer snapshots of {paths}, so {}{job} is not used.", named(record));
     note("unused", text, Some(record.id))
 }
 
@@ -79,12 +79,15 @@ pub fn left_out(layer: &Layer, job: &str, reason: &Reason) -> Wording {
     note("job_left_out", text, Some(layer.record.id))
 }
 
-pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rule: &str) -> Wording {
+/// `older` is the newest snapshot that was made without `rules`.
+pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rules: &[&str]) -> Wording {
     let text = format!(
-        "The files that snapshot {} excludes, such as '{}', are not restored. They may be in {}, which excludes less.",
+        "The files that snapshot {} excludes by '{}' are not restored; {find} searches all snapshots by name. The \
+         files may be in {}, which excludes less.",
         newer.id.short(),
-        safe(rule),
-        named(older)
+        safe(&rules.join("', '")),
+        named(older),
+        find = command!("nuthatch find NAME")
     );
     note("excluded", text, Some(older.id))
 }

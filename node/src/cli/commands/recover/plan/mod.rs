@@ -3,6 +3,7 @@
 //! The last state has each path from the newest snapshot that covered it. Each of those snapshots, with the region of
 //! paths that it supplies, is a layer.
 
+mod exclusions;
 mod left_out;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -112,7 +113,7 @@ impl Plan {
 
         let left_out = Box::pin(plan.leave_out_jobs(client, &all[0])).await?;
         plan.note_unused(&left_out);
-        plan.note_new_exclusions();
+        plan.note_exclusions(&left_out);
         Ok(plan)
     }
 
@@ -261,7 +262,11 @@ impl Plan {
                 continue;
             }
 
-            let paths = listed(Region::of(repo::sources(snapshot)).roots());
+            // The paths of a job that is left out have their own note, and must not look restored.
+            let sources = Region::of(repo::sources(snapshot));
+            let restored = left_out.iter().fold(sources.clone(), |rest, layer| rest.minus(&layer.region));
+            let shown = if restored.is_empty() { sources } else { restored };
+            let paths = listed(shown.roots());
             let is_wanted_stream = is_newest_of_job && is_stream(snapshot) && self.choice.leaves_out(record).is_none();
             if let Some(job) = job.as_ref().filter(|_| is_wanted_stream) {
                 self.notes.push(cautions::same_stream(record, job, &paths));
@@ -271,54 +276,6 @@ impl Plan {
                 noted_count += 1;
             }
         }
-    }
-
-    /// Names the previous snapshots of each series that exclude less than a layer with the same paths, each only once.
-    fn note_new_exclusions(&mut self) {
-        let mut noted = BTreeSet::new();
-        let mut notes = Vec::new();
-        for layer in &self.layers {
-            for (older, rule) in self.new_exclusions_of(layer) {
-                if noted.len() < LISTED_MAX && noted.insert(older.id) {
-                    notes.push(cautions::excluded(&layer.record, older, rule));
-                }
-            }
-        }
-        self.notes.extend(notes);
-    }
-
-    /// The older snapshots that may have files which `layer` excludes, each with the new rule.
-    fn new_exclusions_of(&self, layer: &Layer) -> Vec<(&SnapshotRecord, &str)> {
-        // The records are newest first, so those after the layer are older.
-        let all = self.records.iter().zip(&self.snapshots);
-        let mut from_layer = all.skip_while(|(record, _)| record.id != layer.record.id);
-        let Some((_, own)) = from_layer.next() else { return Vec::new() };
-        if own.manifest.stats.excluded == 0 {
-            return Vec::new();
-        }
-
-        let mut found = Vec::new();
-        let mut seen_series = BTreeSet::new();
-        for (record, older) in from_layer {
-            let is_newest_of_series = seen_series.insert(record.commit.series);
-            if !is_newest_of_series || self.choice.leaves_out(record).is_some() {
-                continue;
-            }
-            let shares_paths = repo::sources(older).any(|source| layer.region.overlaps(&source));
-            if shares_paths
-                && let Some(rule) = new_exclusion(&own.manifest.excludes, &older.manifest.excludes)
-                // A path that is excluded because another job backs it up is restored from that job's layer.
-                && !self.is_in_other_job(layer, Path::new(rule))
-            {
-                found.push((record, rule));
-            }
-        }
-        found
-    }
-
-    fn is_in_other_job(&self, layer: &Layer, path: &Path) -> bool {
-        let job = layer.record.commit.series.job();
-        self.layers.iter().any(|other| other.record.commit.series.job() != job && other.region.overlaps(path))
     }
 }
 
@@ -383,25 +340,6 @@ fn with_records(layers: Vec<repo::Layer>, records: &[SnapshotRecord], snapshots:
     layers.into_iter().map(with_record).collect()
 }
 
-/// The first exclusion of a manifest that an older manifest lacks.
-fn new_exclusion<'a>(rules: &'a [String], older: &[String]) -> Option<&'a str> {
-    let known: Vec<_> = exclusions(older).collect();
-    let is_new = |exclusion: &(&str, &str)| !exclusion.1.starts_with('!') && !known.contains(exclusion);
-    exclusions(rules).find(is_new).map(|(_, rule)| rule)
-}
-
-/// Each rule of a manifest, after the directory to which it applies. A manifest lists a policy's rules for one
-/// directory as a single `[DIRECTORY: RULE RULE]`, which includes all the defaults.
-fn exclusions(rules: &[String]) -> impl Iterator<Item = (&str, &str)> {
-    rules.iter().flat_map(|rule| {
-        let group = rule.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')?.split_once(": "));
-        match group {
-            Some((directory, rules)) => rules.split(' ').map(|rule| (directory, rule)).collect(),
-            None => vec![("/", rule.as_str())],
-        }
-    })
-}
-
 /// The client's complete snapshots, the newest first. The list is never empty.
 pub async fn complete_snapshots(client: &Client) -> Result<Vec<SnapshotRecord>, CliError> {
     let all = client.snapshots().await?;
@@ -427,19 +365,5 @@ pub fn listed<'a>(mut paths: impl Iterator<Item = &'a Path>) -> String {
     match paths.count() {
         0 => first.join(", "),
         more => format!("{} and {}", first.join(", "), human::counted(more as u64, "more path")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_one_new_rule_of_a_policy_is_named() {
-        let policy = |rules: &str| [format!("[/: /var/cache /var/tmp {rules}]")];
-        assert_eq!(new_exclusion(&policy("*.iso *.o"), &policy("*.o")), Some("*.iso"));
-        assert_eq!(new_exclusion(&policy("!keep.o"), &policy("*.o")), None);
-        assert_eq!(new_exclusion(&policy("*.o"), &["/var/cache".into()]), Some("/var/tmp"));
-        assert_eq!(new_exclusion(&["My Films".into()], &policy("*.o")), Some("My Films"));
     }
 }
