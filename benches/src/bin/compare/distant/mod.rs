@@ -144,8 +144,12 @@ impl Arguments {
     /// The programs that take part, beginning with this project's.
     fn tools(&self) -> Vec<Tool> {
         let mut tools = vec![Tool::Nuthatch];
-        tools.extend(self.against.is_some().then_some(Tool::Earlier));
-        tools.extend((!self.no_restic).then_some(Tool::Restic));
+        if self.against.is_some() {
+            tools.push(Tool::Earlier);
+        }
+        if !self.no_restic {
+            tools.push(Tool::Restic);
+        }
         tools
     }
 

@@ -1,5 +1,7 @@
 //! The `restore` command.
 
+mod notes;
+
 use std::sync::Arc;
 
 use actors_client::{JobLimits, Reader, RestoreRequest, snapshots::read_job_names};
@@ -15,13 +17,13 @@ use node_session::{
     options::{paths, patterns},
     reader::{ReadArgs, ReaderSession},
     render::{
-        job_result::{JobFailure, note_never_saved, stopped},
+        job_result::{JobFailure, stopped},
         json_lines::json_line,
     },
     restore::{
         delete::{Deletion, DeletionReport},
         device::{self, DeviceRequest},
-        other_jobs, summary,
+        summary,
         summary::RestoreStats,
         target,
         target::OverwriteMode,
@@ -34,7 +36,6 @@ use node_session::{
     },
 };
 use protocol::{
-    ids::SnapshotId,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
@@ -44,7 +45,7 @@ use repo::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::running_system;
+use self::notes::{note_absent_files, note_full_disk, warn_of_other_jobs, warn_of_running_system};
 
 /// The most snapshots of other source paths that a restore of `latest` mentions.
 const OTHERS_LISTED_MAX: usize = 5;
@@ -359,68 +360,12 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     })
 }
 
-/// Warns of the parts of a restore of `latest` that other jobs hold. Returns whether the user has asked for any.
-async fn warn_of_other_jobs(session: &ReaderSession, args: &Args, snapshot: &SnapshotRecord, target: &Path) -> bool {
-    if matches!(args.source.snapshot, SnapshotRef::IdPrefix(_)) {
-        return false;
-    }
-    let mut folders = absolute_paths(args);
-    if folders.is_empty() {
-        folders.extend(args.source.path.clone());
-    }
-    let parts = match other_jobs::find(&session.catalog, snapshot, &folders).await {
-        Ok(parts) => parts,
-        Err(error) => {
-            tracing::warn!(error = error.full_message(), "cannot check whether another job holds a part of the files");
-            return false;
-        }
-    };
-    for part in &parts {
-        session.cautions.show_worded(part.warning(args.source.path.as_deref(), target, args.overwrite));
-    }
-
-    // Without a path `latest` means one job, and patterns may have ruled the part out.
-    let filter = session.catalog.filter();
-    let is_one_job = folders.is_empty() || filter.job.is_some() || filter.needs_manifest();
-    let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();
-    !(parts.is_empty() || is_one_job || has_patterns)
-}
-
 fn verdict(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {
     if failure(outcome).is_some() {
         return format!("Nothing could be restored to {}", safe_path(target));
     }
     let verb = if is_dry_run { "Would restore" } else { "Restored" };
     format!("{verb} {}", summary::text_with_target(outcome, target))
-}
-
-fn note_full_disk(item_count: u64, id: SnapshotId, args: &Args, output: Output) {
-    let option = resume_options(args.overwrite.is_some());
-    // The advice names the id, because `latest` may be another snapshot by then.
-    output.note(&format!(
-        "There was not enough disk space for {}. Free some space, then restore {} again with {option} to resume.",
-        human::counted(item_count, "item"),
-        id.short()
-    ));
-}
-
-/// Warns if the running system's configuration is replaced without the user having selected it.
-async fn warn_of_running_system(
-    reader: &mut dyn Reader,
-    args: &Args,
-    snapshot: &SnapshotRecord,
-    target: &Path,
-    output: Output,
-) {
-    let is_from_root = args.source.path.as_deref().is_none_or(|path| path == Path::new("/"));
-    let is_whole = is_from_root && args.paths.is_empty() && args.include.is_empty();
-    // The restore itself reports a snapshot that cannot be read.
-    if is_whole
-        && running_system::is_at_risk(target, args.overwrite, &args.exclude)
-        && let Ok(shown) = reader.show(snapshot).await
-    {
-        running_system::warn(|file| repo::sources(&shown).any(|source| file.starts_with(&source)), output);
-    }
 }
 
 /// Checks the target and runs the restore job. Returns its outcome, its duration in seconds and its final progress.
@@ -509,16 +454,4 @@ fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
         _ => ErrorCode::Invalid,
     };
     has_failed.then(|| JobFailure::new(code, "none of the requested files could be restored"))
-}
-
-/// Says where to look for files that the user may expect and that this snapshot does not have.
-fn note_absent_files(outcome: &RestoreOutcome, other_series: &[SnapshotRecord], names: &JobNames, output: Output) {
-    note_never_saved(outcome.never_saved, output);
-    if !other_series.is_empty() {
-        let newest: Vec<_> = other_series.iter().map(|other| described(other, names)).collect();
-        output.note(&format!(
-            "Note: this machine also has snapshots of a different set of source paths. The newest are: {}.",
-            newest.join(", ")
-        ));
-    }
 }
