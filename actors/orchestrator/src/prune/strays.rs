@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use control::ledger::StrayCommits;
 use protocol::{
     failure::Failure,
-    format::commit::{CommitBody, CommitObject},
-    ids::{PublicKey, SnapshotId},
+    format::commit::CommitObject,
+    ids::SnapshotId,
     limits,
     names::{ObjectKey, ObjectPrefix},
     replicated::PruneOptions,
@@ -60,23 +60,14 @@ async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: Objec
     let read = with_retries(&store.env, || store.read(key)).await?;
     let Read::Sound(bytes) = read else { return Ok(true) };
     let ObjectPrefix::Snapshot(client) = key.prefix else { return Ok(true) };
-    Ok(judge_commit(&bytes, &store.commit_keys(&client), |body| {
-        let now = context.now();
-        let created_at = body.at;
-        let commit = body.facts(key.name);
-        let ledger = context.log.ledger().read();
-        commit.lease == key.name.lease
-            && ledger.may_be_lost_snapshot((&client, &store.repository), (&commit, created_at), now)
-    }))
-}
-
-/// Whether an intact commit object may be a lost snapshot. `may_be_lost` decides that if the commit can be read.
-fn judge_commit(bytes: &[u8], commit_keys: &[PublicKey], may_be_lost: impl FnOnce(CommitBody) -> bool) -> bool {
-    match CommitObject::open(bytes, commit_keys) {
-        Ok(body) => may_be_lost(body),
-        // A newer orchestrator may have accepted a commit that this one cannot read. Any other is invalid.
-        Err(error) => error.is_ours(),
-    }
+    // The bytes match their hash, so a failure here is not damage: the client has uploaded an invalid commit.
+    let Ok(body) = CommitObject::open(&bytes, &store.commit_keys(&client)) else { return Ok(false) };
+    let now = context.now();
+    let created_at = body.at;
+    let commit = body.facts(key.name);
+    let ledger = context.log.ledger().read();
+    Ok(commit.lease == key.name.lease
+        && ledger.may_be_lost_snapshot((&client, &store.repository), (&commit, created_at), now))
 }
 
 /// Fails if there are unknown commits, because their data would look unneeded.
@@ -98,18 +89,4 @@ pub fn check_known(context: &Context, strays: &StrayCommits, options: PruneOptio
         strays.unknown.len(),
         limits::ABANDON_SECS / 86_400
     )))
-}
-
-#[cfg(test)]
-mod tests {
-    use protocol::format::VERSION;
-
-    use super::*;
-
-    #[test]
-    fn commit_of_a_newer_format_may_be_a_lost_snapshot_and_an_invalid_one_is_not() {
-        let empty_commit = |version: u8| [*b"nuthcmmt", [version, 0, 0, 0, 0, 0, 0, 0]].concat();
-        assert!(judge_commit(&empty_commit(VERSION + 1), &[], |_| false));
-        assert!(!judge_commit(&empty_commit(VERSION), &[], |_| true));
-    }
 }
