@@ -77,8 +77,8 @@ struct Case<'a> {
     is_late: bool,
     /// Whether its agent has announced a run of any job.
     has_next_run: bool,
-    /// Whether it can still report, and has not done so since a rebuild. A rebuild loses the reports, so its schedule
-    /// and its checks are unknown.
+    /// Whether it can still report, and has neither reported nor backed up since a rebuild. A rebuild loses the
+    /// reports, so its schedule and its checks are unknown.
     is_report_lost: bool,
     joined: UnixMillis,
     /// Whether its keys are revoked, so that it cannot back up until it is recovered.
@@ -196,6 +196,9 @@ impl Judge {
             report.next_run.is_some() || report.jobs().iter().any(|job| job.next_run.is_some())
         });
         let is_locked_out = records.keys_revoked(client, enrollment.certificate_number);
+        let newest_lease = ledger.snapshot_newest(client).map(|snapshot| snapshot.commit.lease);
+        let predates_rebuild =
+            ledger.is_rebuilt() && newest_lease.is_some_and(|lease| lease.incarnation < ledger.incarnation());
         Case {
             name: records.client_name(enrollment),
             enrollment,
@@ -206,7 +209,7 @@ impl Judge {
             totals: self.summaries.totals(ledger, client),
             is_late: false,
             has_next_run,
-            is_report_lost: reported.is_none() && ledger.is_rebuilt() && !is_locked_out,
+            is_report_lost: reported.is_none() && predates_rebuild && !is_locked_out,
             joined: ledger.corrected(enrollment.at),
             is_locked_out,
             running: self.observed.running.get(client).copied().filter(|_| is_running),

@@ -104,6 +104,10 @@ fn machine_without_a_report_since_a_rebuild_is_only_judged_by_its_snapshots() {
     let policies = [(Selector::Cluster, layer_with_jobs(&["overdue=never"]))].into();
     machine.records.insert_all(policy_records(2, &policies));
     assert!(!has(&mut Judge::default(), &machine, &IssueKind::Unchecked, 100 * DAY));
+
+    // A machine without an agent may back up and never report.
+    back_up(&mut machine, 100);
+    assert!(has(&mut Judge::default(), &machine, &IssueKind::Unchecked, 100 * DAY));
 }
 
 #[test]
