@@ -79,7 +79,7 @@ fn a_cached_hold_follows_suspect_commits_and_releases() {
 #[test]
 fn hold_is_the_state_of_its_own_job() {
     let mut machine = Machine::new();
-    let policies = [(Selector::Cluster, layer_with_jobs(&["sources@db=/dumps"]))].into();
+    let policies = [(Selector::Cluster, layer_with_jobs(&["keep_last=1", "sources@db=/dumps"]))].into();
     machine.records.insert_all(policy_records(2, &policies));
     back_up(&mut machine, 100);
     back_up(&mut machine, 1);

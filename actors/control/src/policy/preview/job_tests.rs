@@ -88,15 +88,23 @@ fn overlap_is_reported_once_and_its_exclusion_ends_it() {
 
 #[test]
 fn exclusion_of_a_source_gets_the_command_that_removes_the_source() {
-    let cures = |before: &str, change: &str| -> Vec<Option<String>> {
-        let all = effects(preview(before, &format!("{before} {change}"))).into_iter();
+    let cures_in = |preview: Preview| -> Vec<Option<String>> {
+        let all = effects(preview).into_iter();
         all.filter_map(|(_, it)| if let Effect::ExcludesSource { cure, .. } = it { Some(cure) } else { None }).collect()
     };
+    let cures = |before: &str, change: &str| cures_in(preview(before, &format!("{before} {change}")));
     let set = |words: &str| [Some(format!("`nuthatch policy set cluster {words}`"))];
     assert_eq!(cures("sources=/music", "exclude+=/music"), set("sources-=/music"));
     assert_eq!(cures("sources=/music sources@music=/music", "exclude+=/music/"), set("sources-=/music"));
-    assert_eq!(cures("sources@db=/a sources@db=/b", "exclude+=/a"), set("--job db sources-=/a"));
     assert_eq!(cures("sources@db=/srv/db", "exclude@db+=/srv/db"), [None]);
+
+    let client = Selector::Client(machine(None, System::Linux).enrollment.client);
+    let [before, after] = ["sources@db=/a", "sources@db=/a exclude+=/a"].map(|settings| {
+        let mut with_second_source = policies(settings);
+        with_second_source.insert(client.clone(), layer("sources@db+=/b"));
+        with_second_source
+    });
+    assert_eq!(cures_in(preview_at(Some("0.6.0"), &before, &after)), set("--job db sources-=/a"));
 
     assert!(cures("sources@photos=/srv/photos", "exclude+=/srv/photos").is_empty());
     assert!(cures("sources=/music exclude+=/music", "nice=1").is_empty());
