@@ -58,9 +58,14 @@ pub async fn explain(error: SelectError, reader: &mut dyn Reader, filter: &Snaps
             safe_path(&path)
         ))
         .hint(format!("{} shows the snapshots that contain a path.", command!("nuthatch versions PATH"))),
-        SelectError::NoMatch(NoMatch::FilteredOut) if !filter.is_empty() => filtered_out(&given_options(filter)),
+        SelectError::NoMatch(NoMatch::FilteredOut) if !filter.is_empty() => no_match_of(filter),
         error => error.into(),
     }
+}
+
+/// The error for a filter that no snapshot matches. It names the options that were given.
+pub fn no_match_of(filter: &SnapshotFilter) -> CliError {
+    filtered_out(&given_options(filter))
 }
 
 /// The error for `options` that no snapshot matches.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actors_client::{JobLimits, Reader};
 use control::{
     damage::Rescue,
-    snapshots::{NoMatch, SnapshotRef, partition_current},
+    snapshots::{SnapshotRef, partition_current},
 };
 use env::Clock;
 use node_host::{human, text::safe_path};
@@ -14,6 +14,7 @@ use node_session::{
     error::{CliError, ErrorCode, Exit},
     reader::{ReadArgs, ReaderSession},
     render::job_result::{JobFailure, stopped},
+    selection::no_match_of,
     terminal::{
         json_help,
         output::Output,
@@ -202,9 +203,9 @@ async fn select_snapshots(
         return Ok((vec![snapshot], Vec::new()));
     }
     let (current, skipped) = partition_current(session.records().await?);
-    let is_filtered = !session.catalog.filter().is_empty();
-    if is_filtered && current.is_empty() {
-        return Err(NoMatch::FilteredOut.into());
+    let filter = session.catalog.filter();
+    if !filter.is_empty() && current.is_empty() {
+        return Err(no_match_of(filter));
     }
     Ok((current, skipped))
 }

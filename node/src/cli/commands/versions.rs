@@ -72,7 +72,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output: Output) -> Result<Exit, CliError> {
     session.list(Some(path)).await?;
     let found = snapshots::versions(&session.catalog, path, &CancellationToken::new()).await?;
-    report::require_snapshots(&found, &args.read)?;
+    report::require_snapshots(&found, session.catalog.filter())?;
     let versions = found.paths.first().map_or(&[][..], |it| &it.versions[..]);
     let Some((_, example)) = report::example(&found, session) else {
         report::note_unreadable(&found, output);

@@ -128,7 +128,7 @@ async fn find(
     let lacks_directory = under.parent().is_some()
         && is_empty(&found)
         && snapshots::versions(&session.catalog, under, &CancellationToken::new()).await.as_ref().is_ok_and(is_empty);
-    report::require_snapshots(&found, &args.read)?;
+    report::require_snapshots(&found, session.catalog.filter())?;
 
     print_matches(&found, args.long, output);
     let versions = found.paths.iter().map(|path| path.versions.len()).sum();

@@ -1,7 +1,7 @@
 //! The parts of their output that `find` and `versions` have in common.
 
 use actors_client::snapshots::SearchResults;
-use control::snapshots::{Loss, NoMatch};
+use control::snapshots::{Loss, NoMatch, SnapshotFilter};
 use node_host::{
     human,
     text::{listed_path, safe, safe_path},
@@ -11,6 +11,7 @@ use node_session::{
     command,
     error::{CliError, Exit},
     reader::{ReadArgs, ReaderSession},
+    selection::no_match_of,
     terminal::output::Output,
 };
 use protocol::{format::tree::What, path::Path};
@@ -74,11 +75,11 @@ impl Searched {
 }
 
 /// Fails if there was nothing to search, which must not look as if the file had never been backed up.
-pub fn require_snapshots(found: &SearchResults, read: &ReadArgs) -> Result<(), CliError> {
-    match (found.listing.is_empty(), read.is_filtered()) {
+pub fn require_snapshots(found: &SearchResults, filter: &SnapshotFilter) -> Result<(), CliError> {
+    match (found.listing.is_empty(), filter.is_empty()) {
         (false, _) => Ok(()),
-        (true, true) => Err(NoMatch::FilteredOut.into()),
-        (true, false) => Err(NoMatch::NoSnapshots.into()),
+        (true, false) => Err(no_match_of(filter)),
+        (true, true) => Err(NoMatch::NoSnapshots.into()),
     }
 }
 
