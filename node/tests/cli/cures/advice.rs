@@ -170,7 +170,7 @@ impl<'a> Step<'a> {
         let output = self.run_once();
         // An order stops waiting after ten seconds, and then names the command that shows its results.
         let Some(show) = output.find("order show") else { return output };
-        let text = eventually(|| show.run_once().text, |text| text.contains(" 0 waiting"));
+        let text = eventually(|| show.run_once().text, |text| !text.contains("order show"));
         Advice { fleet: self.fleet, text }
     }
 
