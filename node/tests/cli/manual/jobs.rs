@@ -84,9 +84,10 @@ impl Story {
             println!("{machine}$ {command}\n{}", done.stdout);
             // `status` reports a broken job by its exit code.
             assert!(done.code == 0 || command == "nuthatch status", "the exit code is {}", done.code);
-            let mut printed = done.stdout.lines().map(form);
+            // `recover` lists the newest snapshot first, and jobs that are due together run in any order.
+            let printed: Vec<_> = done.stdout.lines().map(form).collect();
             for line in shown {
-                assert!(printed.any(|other| other == form(&line)), "{line:?} is not printed");
+                assert!(printed.contains(&form(&line)), "{line:?} is not printed");
             }
         }
     }
