@@ -57,15 +57,7 @@ pub fn excluding_revisions(
     job: Option<JobId>,
     (after, until): (UnixMillis, UnixMillis),
 ) -> Vec<u64> {
-    let system = ledger.reported(&enrollment.client).and_then(|reported| reported.report.system()).unwrap_or_default();
-    let layers_in = |index: Option<&PolicyIndex>| {
-        let layers = Layers { system, ..Selection::in_index(records, enrollment, index).ok()?.layers() };
-        match job {
-            None => Some(layers),
-            Some(_) => Some(layers.named_jobs().into_iter().find(|named| named.name.id() == job)?.layers),
-        }
-    };
-
+    let layers_in = |index: Option<&PolicyIndex>| layers_of_job((records, ledger), enrollment, job, index);
     let amendments: Vec<&Amendment> = ledger.amendments(0).collect();
     let mut revisions = Vec::new();
     for (position, amendment) in amendments.iter().enumerate().rev() {
@@ -77,9 +69,40 @@ pub fn excluding_revisions(
         let Some(new) = layers_in(Some(&index)) else { continue };
         // Without a previous revision, as after a rebuild, the defaults stand in for it.
         let previous = position.checked_sub(1).and_then(|previous| records.index_of(amendments[previous]));
-        if layers_in(previous.as_ref()).is_none_or(|old| old != new && new.may_exclude_more_than(&old)) {
+        if adds_exclusions(layers_in(previous.as_ref()), &new) {
             revisions.push(index.number);
         }
     }
     revisions
+}
+
+/// The number of the revision in force, if it excludes more from a job of a machine than the defaults do.
+pub fn excluding_revision_in_force(
+    (records, ledger): (&RecordSet, &Ledger),
+    enrollment: &Enrollment,
+    job: Option<JobId>,
+) -> Option<u64> {
+    let index = records.policy_index().ok()??;
+    let in_force = layers_of_job((records, ledger), enrollment, job, Some(index))?;
+    let defaults = layers_of_job((records, ledger), enrollment, job, None);
+    adds_exclusions(defaults, &in_force).then_some(index.number)
+}
+
+/// `old` is `None` if the job did not exist.
+fn adds_exclusions(old: Option<Layers>, new: &Layers) -> bool {
+    old.is_none_or(|old| old != *new && new.may_exclude_more_than(&old))
+}
+
+fn layers_of_job(
+    (records, ledger): (&RecordSet, &Ledger),
+    enrollment: &Enrollment,
+    job: Option<JobId>,
+    index: Option<&PolicyIndex>,
+) -> Option<Layers> {
+    let system = ledger.reported(&enrollment.client).and_then(|reported| reported.report.system()).unwrap_or_default();
+    let layers = Layers { system, ..Selection::in_index(records, enrollment, index).ok()?.layers() };
+    match job {
+        None => Some(layers),
+        Some(_) => Some(layers.named_jobs().into_iter().find(|named| named.name.id() == job)?.layers),
+    }
 }

@@ -40,7 +40,7 @@ pub use self::{
     change::{Change, apply_preset},
     exclusions::KeptDirectory,
     fields::{FIELDS, Field, Scope, Values},
-    history::excluding_revisions,
+    history::{excluding_revision_in_force, excluding_revisions},
     jobs::{
         Job, JobKey, adds_job_settings, check_job_limits, check_job_names, divide_for_job, job_section, set_job_section,
     },

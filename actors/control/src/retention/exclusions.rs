@@ -11,7 +11,10 @@ use protocol::{
 };
 
 use super::thresholds::{NOTABLE_PARTS, TINY};
-use crate::{Ledger, RecordSet, policy::excluding_revisions};
+use crate::{
+    Ledger, RecordSet,
+    policy::{excluding_revision_in_force, excluding_revisions},
+};
 
 /// Verifies a client's statement that a policy change has excluded a part of a snapshot's predecessor. Returns it with
 /// the revision that added the exclusions, or `None` if there is no such revision or the series has used it already.
@@ -31,7 +34,16 @@ pub fn confirm_exclusion(
     let after = previous.map_or(UnixMillis(0), |previous| ledger.corrected(previous.at));
     let revisions =
         excluding_revisions((records, ledger), enrollment, series.job(), (after, ledger.corrected(snapshot.at)));
-    let revision = revisions.into_iter().find(|number| *number <= stated.revision)?;
+    let mut revision = revisions.into_iter().find(|number| *number <= stated.revision);
+
+    // A rebuild drops the history of the policies, so the revision in force stands for those before it.
+    let oldest = previous.or(earlier.first());
+    let spans_rebuild = oldest.is_some_and(|oldest| oldest.commit.lease.incarnation < ledger.incarnation());
+    if revision.is_none() && spans_rebuild {
+        let in_force = excluding_revision_in_force((records, ledger), enrollment, series.job());
+        revision = in_force.map(|number| number.min(stated.revision));
+    }
+    let revision = revision?;
 
     // A revision explains only one exclusion of a series.
     let is_used = earlier.iter().filter_map(|other| other.findings().excluded).any(|used| used.revision == revision);

@@ -389,27 +389,28 @@ fn excluding_nearly_everything_asks_for_a_confirmation_and_is_no_attack() {
     }
 }
 
+/// Adds a backup which states that `revision` has excluded data, and returns the revision that the leader accepts.
+fn confirm(series: &mut Series, revision: u64) -> Option<u64> {
+    let next = series.machine.ledger.cluster_time().0 + HOUR;
+    run_until(&mut series.machine.ledger, next);
+    series.machine.commit((1, 1, false), None);
+    let Machine { ledger, records } = &series.machine;
+    let newest = ledger.snapshot_newest(&client(0)).unwrap();
+    let SnapshotRecord { client, repository, .. } = *newest;
+    let sequence = newest.commit.sequence;
+    series.snapshots.insert(sequence, series.files.iter().copied().collect());
+    let stated = Excluded { base: sequence - 1, revision, ..Excluded::default() };
+    let excluded = confirm_exclusion((records, ledger), newest, stated);
+    let confirmed = excluded.as_ref().map(|excluded| excluded.revision);
+    let findings = Findings { excluded, looks_attacked: false };
+    let (extent, comparison) = Default::default();
+    series.machine.apply(Command::RecordFindings { client, repository, sequence, extent, comparison, findings });
+    confirmed
+}
+
 #[test]
 fn a_stated_exclusion_counts_only_once_for_each_revision_that_adds_one() {
     let mut series = Series::calm();
-    let confirm = |series: &mut Series, revision| {
-        let next = series.machine.ledger.cluster_time().0 + HOUR;
-        run_until(&mut series.machine.ledger, next);
-        series.machine.commit((1, 1, false), None);
-        let Machine { ledger, records } = &series.machine;
-        let newest = ledger.snapshot_newest(&client(0)).unwrap();
-        let SnapshotRecord { client, repository, .. } = *newest;
-        let sequence = newest.commit.sequence;
-        series.snapshots.insert(sequence, series.files.iter().copied().collect());
-        let stated = Excluded { base: sequence - 1, revision, ..Excluded::default() };
-        let excluded = confirm_exclusion((records, ledger), newest, stated);
-        let confirmed = excluded.as_ref().map(|excluded| excluded.revision);
-        let findings = Findings { excluded, looks_attacked: false };
-        let (extent, comparison) = Default::default();
-        series.machine.apply(Command::RecordFindings { client, repository, sequence, extent, comparison, findings });
-        confirmed
-    };
-
     series.machine.amend(2, &["exclude+=old"]);
     assert_eq!(confirm(&mut series, 1), None, "the client did not follow it yet");
     assert_eq!(confirm(&mut series, 2), Some(2));
@@ -422,6 +423,27 @@ fn a_stated_exclusion_counts_only_once_for_each_revision_that_adds_one() {
     series.machine.amend(5, &["largest_file=1GB"]);
     series.back_up(2);
     assert_eq!(confirm(&mut series, 5), None, "two backups have followed it");
+}
+
+#[test]
+fn an_exclusion_from_just_before_a_rebuild_counts_once_after_it() {
+    let rebuilt_with = |setting| {
+        let mut series = Series::calm();
+        series.machine.amend(2, &[setting]);
+        series.machine.rebuild();
+        series
+    };
+
+    let mut series = rebuilt_with("exclude+=old");
+    assert_eq!(confirm(&mut series, 2), Some(2));
+    assert_eq!(confirm(&mut series, 2), None);
+
+    let mut series = rebuilt_with("nice=1");
+    assert_eq!(confirm(&mut series, 2), None, "the policy excludes nothing");
+
+    let mut series = rebuilt_with("exclude+=old");
+    series.back_up(2);
+    assert_eq!(confirm(&mut series, 2), None, "two backups have followed the rebuild");
 }
 
 #[test]
