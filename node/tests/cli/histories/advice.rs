@@ -119,6 +119,8 @@ impl Household {
             ["storage", "prune", .., "--now"] | ["storage", "copy", "run", _, "--prune"] => {
                 self.prune_as_advised(&line)
             }
+            // This advice applies only once the snapshots that stop the prune have been given up.
+            ["storage", "prune", ..] if issue.kind == "prune" => self.prune_as_advised(&line),
             ["node", "restore-trash", ..] => self.run_advised(ADMIN, &line.replace("FILE", SERVER_CONFIG)).map(drop),
             ["restore", ..] if issue.advice.contains("The held snapshot is damaged") => Ok(()),
             // The owner has the kit already.

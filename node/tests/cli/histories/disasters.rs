@@ -82,7 +82,14 @@ impl Household {
         self.rebuild(&fs::read_to_string(self.shell.path("home/root.json")).unwrap())?;
         self.check_survivors(&survivors)?;
         self.reconnect_disks()?;
-        self.reconnect_machines()
+
+        let exclusions: Vec<_> = self.machines.iter().map(|machine| machine.exclusions.clone()).collect();
+        self.reconnect_machines()?;
+        // If the ledger backup lacks the edit of an exclusion, nothing explains what the last backup has left out.
+        for (machine, earlier) in self.machines.iter_mut().zip(exclusions) {
+            machine.has_cause_for_alarm |= machine.exclusions != earlier;
+        }
+        Ok(())
     }
 
     /// The ledger backup follows an enrollment after a few seconds.
@@ -204,11 +211,12 @@ impl Household {
         self.save_kit(index)
     }
 
-    /// The admin repeats the changes of sources that the ledger backup lacked.
+    /// The admin repeats the changes of sources and jobs that the ledger backup lacked.
     fn reconnect_machines(&mut self) -> Checked {
         for index in 0..self.machines.len() {
             self.readmit(index).or_else(|fault| Rule::MachineContinues.broken(fault.finding))?;
             self.set_sources(index, self.machines[index].sources)?;
+            self.repeat_job_edits(index)?;
             self.back_up(index).or_else(|fault| Rule::MachineContinues.broken(fault.finding))?;
         }
         Ok(())

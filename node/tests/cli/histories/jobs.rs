@@ -3,8 +3,10 @@
 use super::{
     claims::settles,
     household::Household,
+    machine::Machine,
     previews::Edit,
     rules::{Checked, Rule},
+    shell::ADMIN,
     steps::Sources,
 };
 
@@ -20,6 +22,14 @@ pub struct Job {
     pub is_skipped: bool,
 }
 
+impl Job {
+    /// The arguments of `policy set` that define it.
+    fn settings(&self, machine: &Machine) -> String {
+        let sources = machine.absolute(self.sources).join(" sources+=");
+        format!("--job {} schedule=manual overdue={OVERDUE_DAYS}d keep_last=2 sources={sources}", self.name)
+    }
+}
+
 impl Household {
     pub fn set_job(&mut self, index: usize, sources: Sources, rename: bool) -> Checked {
         if rename {
@@ -28,13 +38,25 @@ impl Household {
         let machine = &mut self.machines[index];
         machine.job_names += u32::from(machine.job.is_none());
         let name = format!("job{}", machine.job_names);
-        let settings = format!(
-            "--job {name} schedule=manual overdue={OVERDUE_DAYS}d keep_last=2 sources={}",
-            machine.absolute(sources).join(" sources+=")
-        );
-        machine.job = Some(Job { name, sources, is_skipped: false });
+        let job = Job { name, sources, is_skipped: false };
+        let settings = job.settings(machine);
+        machine.job = Some(job);
         self.edit_policy(&Edit::of_machine(index, settings))?;
         self.back_up_after_edit(index)
+    }
+
+    /// Repeats the edits of a machine's jobs, which the ledger backup of a rebuild may have lacked.
+    pub fn repeat_job_edits(&self, index: usize) -> Checked {
+        let machine = &self.machines[index];
+        let command = format!("policy set client:{}", machine.name);
+        let removed_jobs = machine.job_names - u32::from(machine.job.is_some());
+        for number in 1..=removed_jobs {
+            // The rebuilt policy usually has no such job, so a refusal is no fault.
+            self.shell.run(ADMIN, &format!("{command} --job job{number} --clear"));
+        }
+
+        let Some(job) = &machine.job else { return Ok(()) };
+        self.shell.succeed(ADMIN, &format!("{command} {}", job.settings(machine))).map(drop)
     }
 
     pub fn remove_job(&mut self, index: usize) -> Checked {
