@@ -217,7 +217,36 @@ impl History {
             }
             all.insert(*id, reasons);
         }
+        self.keep_damaged_together(&mut all);
         all
+    }
+
+    /// Keeps all damaged snapshots of a series while one of them is kept, or would be kept if it were whole.
+    ///
+    /// The ledger drops the damage of an expired snapshot. That one would then come back to stand in for a damaged one,
+    /// be found damaged, and expire again, without end.
+    fn keep_damaged_together(&self, all: &mut BTreeMap<SnapshotId, BTreeSet<Reason>>) {
+        if self.missing_data.is_empty() {
+            return;
+        }
+        let judged = || self.judged().map(|(snapshot, _)| snapshot);
+        let damaged = || judged().filter(|snapshot| self.missing_data.contains(&snapshot.id));
+        let series_of = |snapshot: &SnapshotRecord| (snapshot.repository, snapshot.commit.series);
+
+        let if_whole = self.evaluate(judged(), |snapshot| Some(snapshot.taken_at()), &BTreeSet::new());
+        let is_kept = |snapshot: &&SnapshotRecord| {
+            [&*all, &if_whole].iter().filter_map(|kept| kept.get(&snapshot.id)).any(|reasons| !reasons.is_empty())
+        };
+        let staying: BTreeSet<_> = damaged().filter(is_kept).map(series_of).collect();
+
+        for snapshot in damaged().filter(|snapshot| staying.contains(&series_of(snapshot))) {
+            let reasons = all.entry(snapshot.id).or_default();
+            // The signed dates are judged without the damage, so this reason need not mean that the clocks differ.
+            reasons.remove(&Reason::ClientClock);
+            if reasons.is_empty() {
+                reasons.insert(Reason::Damaged);
+            }
+        }
     }
 
     /// The snapshots that the rules keep among those that have a lost disk.

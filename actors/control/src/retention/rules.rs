@@ -74,6 +74,8 @@ pub enum Reason {
     ClientClock,
     /// Its commit cannot be read, so its signed date is unknown.
     Unreadable,
+    /// It is damaged, and the damaged snapshots of a series expire only together.
+    Damaged,
     /// Retention is paused for this client.
     Paused,
     /// It is held, because its series then shrank to less than half.
@@ -133,6 +135,7 @@ impl fmt::Display for Reason {
             Self::Unfinished => "unfinished backup",
             Self::ClientClock => "kept by the client's clock",
             Self::Unreadable => "commit cannot be read",
+            Self::Damaged => "damaged",
             Self::Paused => "retention is paused",
             Self::BeforeShrinking => "held: later backups shrank to less than half",
             Self::BeforeMissingSource => "held: later backups lack a source or disk",

@@ -6,7 +6,7 @@ use protocol::{
     ids::SnapshotId,
     limits,
     record::{Layer, Selector},
-    replicated::{Command, Expiry},
+    replicated::{Attest, Command, Expiry, IncompleteSnapshot},
     time::UnixMillis,
     wire::ReviewedSnapshot,
 };
@@ -76,6 +76,46 @@ fn many_expiries_are_split_into_commands_that_other_orchestrators_can_decode() {
     let decoded = |expiry: &Expiry| codec::decode::<Expiry>("expiry", &codec::encode(expiry)).unwrap();
     let counts: Vec<usize> = history.expiries(&signed).iter().map(|expiry| decoded(expiry).expire.len()).collect();
     assert_eq!(counts, [limits::MARKS_AT_ONCE, 1]);
+}
+
+/// Applies retention, and then attests the snapshots. Returns the sequence numbers that retention has changed.
+fn expire_and_attest(ledger: &mut Ledger, damaged: &[u64]) -> Vec<u64> {
+    let history = history(&records(&["keep_last=1", "retention_holds=false"]), ledger).unwrap();
+    let snapshots = || history.snapshots.iter().map(|(snapshot, _)| snapshot);
+    let mut changed = Vec::new();
+    for expiry in history.expiries(&snapshots().map(|snapshot| (snapshot.id, snapshot.at)).collect()) {
+        changed.extend(expiry.expire.iter().chain(&expiry.restore));
+        apply(ledger, 1, Command::ExpireSnapshots { expiry }).unwrap();
+    }
+
+    let lacking = snapshots().filter(|snapshot| damaged.contains(&snapshot.commit.sequence));
+    let lacking = lacking.map(|it| IncompleteSnapshot { snapshot: it.id, chunks: 1, never_stored: false }).collect();
+    let attest = Attest { through: snapshots().count() as u64, epoch: 0, again: false, lacking };
+    apply(ledger, 1, Command::RecordAttest { client: client(0), repository: repository(1), attest }).unwrap();
+    changed.sort_unstable();
+    changed
+}
+
+#[test]
+fn a_damaged_snapshot_that_has_come_back_expires_together_with_the_other_damaged_ones() {
+    let back_up = |ledger: &mut Ledger| {
+        let commit = commit_of(&grant(ledger, 0, 1), true);
+        apply(ledger, 1, Command::Commit { client: client(0), commit }).unwrap();
+    };
+    let mut ledger = ledger();
+    (0..3).for_each(|_| back_up(&mut ledger));
+    let damaged = [2, 3];
+    assert_eq!(expire_and_attest(&mut ledger, &damaged), [1, 2]);
+
+    // The second comes back in place of the third, and then the first in place of both.
+    assert_eq!(expire_and_attest(&mut ledger, &damaged), [2]);
+    assert_eq!(expire_and_attest(&mut ledger, &damaged), [1]);
+    assert!(expire_and_attest(&mut ledger, &damaged).is_empty());
+    assert_eq!(ledger.incomplete_snapshots(&client(0)).len(), 2);
+
+    back_up(&mut ledger);
+    assert_eq!(expire_and_attest(&mut ledger, &damaged), [1, 2, 3]);
+    assert!(expire_and_attest(&mut ledger, &damaged).is_empty());
 }
 
 #[test]
