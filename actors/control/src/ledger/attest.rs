@@ -92,6 +92,8 @@ pub struct Unattested {
     pub fresh: Vec<SnapshotRecord>,
     /// Snapshots with missing chunks that are due for another check, starting with the newest.
     pub again: Vec<SnapshotRecord>,
+    /// The sequence numbers of the snapshots that are left out because they are forgotten.
+    pub forgotten: BTreeSet<u64>,
 }
 
 /// The snapshots that attestation covers: the newest `INCOMPLETE_SNAPSHOTS_MAX` visible ones, oldest first.
@@ -337,7 +339,21 @@ impl Ledger {
         let base = intact.last().copied().cloned();
         let again =
             if found.again && fresh.is_empty() { self.choose_rechecks(client, reuse, &incomplete) } else { Vec::new() };
-        Some(Unattested { domain, keepers: holder.attestation.keepers.clone(), base, fresh, again, found })
+        let forgotten = chain.dispositions.keys().copied().filter(|it| chain.forgotten(*it).is_some()).collect();
+        Some(Unattested { domain, keepers: holder.attestation.keepers.clone(), base, fresh, again, found, forgotten })
+    }
+
+    /// The snapshots up to `through` that were `forgotten` when an attestation began, and have come back since. Its
+    /// result has cancelled the attestation that their return asked for.
+    pub fn returned_snapshots(
+        &self,
+        (client, repository): (&ClientId, &RepositoryId),
+        forgotten: &BTreeSet<u64>,
+        through: u64,
+    ) -> Vec<SnapshotRecord> {
+        let Some(chain) = self.chain(client, repository) else { return Vec::new() };
+        let returned = forgotten.range(..=through).filter(|sequence| chain.forgotten(**sequence).is_none());
+        returned.filter_map(|sequence| chain.snapshots.get(sequence)).cloned().collect()
     }
 
     /// Chooses the incomplete snapshots to check again in one turn. `incomplete` has the oldest first.

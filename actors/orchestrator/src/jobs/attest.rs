@@ -120,7 +120,7 @@ impl AttestTurn {
     /// Attests a client's pending snapshots, and commits the result.
     async fn attest(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
         let due = self.context.log.ledger().read().to_attest(client, repository);
-        let Some(Unattested { domain, keepers, found, base, fresh, again }) = due else {
+        let Some(Unattested { domain, keepers, found, base, fresh, again, mut forgotten }) = due else {
             return Ok(());
         };
         // Until a damaged pack is rescued, its intact chunks would count as missing.
@@ -155,15 +155,30 @@ impl AttestTurn {
             check.result.again = self.recheck(&mut check, repository, &again).await?;
         }
 
-        // A prune may have deleted the segments that this began with, or a pack may have just been found damaged.
-        // Neither is a reason for an alarm yet.
-        if !check.result.lacking.is_empty() && (prune_state() != prune_before || awaits_rescue()) {
-            return Ok(());
-        }
         // A concurrent publication may have the missing chunks, and only a settled index shows that a chunk was never
         // stored.
         let has_index_changed = || index_state(&store) != index_before || (!is_settled && store.is_settled());
-        self.commit(client, repository, &mut check.result, has_index_changed).await
+        loop {
+            // A prune may have deleted the segments that this began with, or a pack may have just been found damaged.
+            // Neither is a reason for an alarm yet.
+            if !check.result.lacking.is_empty() && (prune_state() != prune_before || awaits_rescue()) {
+                return Ok(());
+            }
+            self.commit(client, repository, &mut check.result, &has_index_changed).await?;
+
+            let through = check.result.through;
+            let returned =
+                self.context.log.ledger().read().returned_snapshots((client, repository), &forgotten, through);
+            if returned.is_empty() {
+                return Ok(());
+            }
+            for snapshot in returned {
+                forgotten.remove(&snapshot.commit.sequence);
+                if let (Some(missing), _) = self.find_missing(&check, &snapshot).await? {
+                    check.result.lacking.push(report_incomplete(&snapshot, missing, is_settled));
+                }
+            }
+        }
     }
 
     /// Checks the snapshots that have no result yet, oldest first, until the turn that `began` is over.

@@ -3,7 +3,7 @@
 use protocol::{
     format::keys::KeeperKey,
     names::ObjectPrefix,
-    replicated::{Attest, IncompleteSnapshot},
+    replicated::{Attest, Expiry, IncompleteSnapshot},
 };
 
 use super::*;
@@ -159,4 +159,26 @@ fn snapshot_with_chunks_never_stored_is_not_a_parent() {
     attest(&mut ledger, Found { through: 2, epoch: 0, incomplete: &[first, second], never_stored: true }).unwrap();
     let lease = grant(&mut ledger, 0, 1);
     assert_eq!((lease.parent, lease.previous, lease.sequence), (None, Some(second), 3));
+}
+
+#[test]
+fn a_snapshot_that_comes_back_during_an_attestation_is_not_left_unchecked() {
+    let mut ledger = ready();
+    raise(&mut ledger);
+    keep(&mut ledger).unwrap();
+    let ids = [(); 3].map(|()| commit(&mut ledger));
+    let expiry = |expire, restore| Expiry { client: client(0), repository: repository(1), policy: 0, expire, restore };
+    apply(&mut ledger, 1, Command::ExpireSnapshots { expiry: expiry(vec![1, 2], Vec::new()) }).unwrap();
+    let forgotten = ledger.to_attest(&client(0), &repository(1)).unwrap().forgotten;
+
+    apply(&mut ledger, 1, Command::ExpireSnapshots { expiry: expiry(Vec::new(), vec![2]) }).unwrap();
+    attest(&mut ledger, Found { through: 3, ..NO_DAMAGE }).unwrap();
+
+    let returned = |through| -> Vec<SnapshotId> {
+        let snapshots = ledger.returned_snapshots((&client(0), &repository(1)), &forgotten, through);
+        snapshots.iter().map(|snapshot| snapshot.id).collect()
+    };
+    assert!(due(&ledger).is_empty());
+    assert_eq!(returned(3), [ids[1]]);
+    assert!(returned(1).is_empty(), "a later turn reaches it");
 }
