@@ -1,8 +1,11 @@
 //! The rule that a snapshot restores from a disk exactly if the program says so, once the disk's damage is known.
 
+use std::collections::BTreeSet;
+
 use super::{
     household::Household,
     rules::{Checked, Rule},
+    shell::text,
 };
 
 impl Household {
@@ -15,9 +18,11 @@ impl Household {
         }
         let disks: Vec<_> = self.disks.iter().map(|(location, disk)| (*location, disk.name.clone())).collect();
         for (location, name) in disks {
+            // The preview leaves out an expired snapshot, which retention may bring back just afterwards.
+            let unexpired = self.unexpired_snapshots()?;
             let not_copied = self.shell.list(&format!("storage copy promote {name} --force"), "not_copied")?;
             for index in 0..self.machines.len() {
-                for snapshot in self.standing(index)?.snapshots {
+                for snapshot in self.standing(index)?.snapshots.into_iter().filter(|it| unexpired.contains(&it.id)) {
                     let is_claimed = not_copied.iter().all(|row| row["snapshot"] != *snapshot.id);
                     // Restores are slow, so each claim is tested once until something rots.
                     if !self.tested_holdings.insert((name.clone(), snapshot.id.clone(), is_claimed)) {
@@ -32,5 +37,14 @@ impl Household {
             }
         }
         Ok(())
+    }
+
+    fn unexpired_snapshots(&self) -> Checked<BTreeSet<String>> {
+        let mut ids = BTreeSet::new();
+        for machine in &self.machines {
+            let listed = self.shell.list(&format!("client show {}", machine.name), "snapshot_list")?;
+            ids.extend(listed.iter().map(|snapshot| text(&snapshot["id"])));
+        }
+        Ok(ids)
     }
 }

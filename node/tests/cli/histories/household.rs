@@ -37,6 +37,8 @@ pub struct Household {
     pub hidden_rot: BTreeSet<Location>,
     /// Whether an accident has damaged data since the admin last followed the advice.
     pub has_damage: bool,
+    /// Whether the domain was ever rotated.
+    pub has_rotated: bool,
     /// The snapshots that the program has ever called damaged.
     pub called_damaged: BTreeSet<String>,
     /// Each disk and snapshot that was restored from, with whether the program said that it would work.
@@ -57,6 +59,7 @@ impl Household {
             newest_disk: Location::Even,
             hidden_rot: BTreeSet::new(),
             has_damage: false,
+            has_rotated: false,
             called_damaged: BTreeSet::new(),
             tested_holdings: BTreeSet::new(),
             full: None,

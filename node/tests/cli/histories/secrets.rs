@@ -61,7 +61,8 @@ impl Household {
         self.require_refusal(THIEF, "snapshot list")
     }
 
-    pub fn rotate_domain(&self) -> Checked {
+    pub fn rotate_domain(&mut self) -> Checked {
+        self.has_rotated = true;
         self.confirm(ADMIN, "domain rotate home")
     }
 
