@@ -176,7 +176,8 @@ fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
 
     // A snapshot that has expired returns when it becomes the newest intact one.
     damage(1);
-    eventually(|| column("id"), |ids| *ids == [made[0].as_str(), made[2].as_str()]);
+    eventually(|| column("state"), |states| *states == ["present", "lacking", "lacking"]);
+    assert_eq!(column("id"), made);
     assert_restores(&fleet, "a", &made[0], 1);
 }
 
