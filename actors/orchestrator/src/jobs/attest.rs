@@ -158,6 +158,7 @@ impl AttestTurn {
         // A concurrent publication may have the missing chunks, and only a settled index shows that a chunk was never
         // stored.
         let has_index_changed = || index_state(&store) != index_before || (!is_settled && store.is_settled());
+        self.check_returned(&mut check, (client, repository), &mut forgotten).await?;
         loop {
             // A prune may have deleted the segments that this began with, or a pack may have just been found damaged.
             // Neither is a reason for an alarm yet.
@@ -165,20 +166,30 @@ impl AttestTurn {
                 return Ok(());
             }
             self.commit(client, repository, &mut check.result, &has_index_changed).await?;
-
-            let through = check.result.through;
-            let returned =
-                self.context.log.ledger().read().returned_snapshots((client, repository), &forgotten, through);
-            if returned.is_empty() {
+            // A snapshot can also come back while the result is on its way into the log.
+            if !self.check_returned(&mut check, (client, repository), &mut forgotten).await? {
                 return Ok(());
             }
-            for snapshot in returned {
-                forgotten.remove(&snapshot.commit.sequence);
-                if let (Some(missing), _) = self.find_missing(&check, &snapshot).await? {
-                    check.result.lacking.push(report_incomplete(&snapshot, missing, is_settled));
-                }
+        }
+    }
+
+    /// Checks the `forgotten` snapshots that have come back, and removes them from that set. Returns whether any has.
+    async fn check_returned(
+        &self,
+        check: &mut Check<'_>,
+        chain: (&ClientId, &RepositoryId),
+        forgotten: &mut BTreeSet<u64>,
+    ) -> Result<bool, Failure> {
+        let returned = self.context.log.ledger().read().returned_snapshots(chain, forgotten, check.result.through);
+        for snapshot in &returned {
+            forgotten.remove(&snapshot.commit.sequence);
+            // The other orchestrators cannot decode a longer list.
+            let has_room = check.result.lacking.len() < limits::INCOMPLETE_SNAPSHOTS_MAX;
+            if has_room && let (Some(missing), _) = self.find_missing(check, snapshot).await? {
+                check.result.lacking.push(report_incomplete(snapshot, missing, check.is_settled));
             }
         }
+        Ok(!returned.is_empty())
     }
 
     /// Checks the snapshots that have no result yet, oldest first, until the turn that `began` is over.
