@@ -11,6 +11,6 @@ mod tests;
 pub use self::{
     chunks::{Chunks, Indexed, Need, Pack, Row, prefix},
     drops::drops,
-    plan::{Plan, Repacking, Tallies, each_useful, max_unused_option, repack_download},
+    plan::{Intact, Plan, Repacking, Tallies, each_useful, max_unused_option, repack_download},
     records::{FetchedRecord, RecordMerge, RecordReading},
 };

@@ -64,6 +64,19 @@ struct Tally {
     useful: u32,
     /// Whether it holds a needed chunk that the index has nowhere. Repacking it repairs that.
     is_unindexed: bool,
+    /// Whether it holds a needed chunk of which no intact copy is published for all members.
+    is_irreplaceable: bool,
+}
+
+/// What the index has of a needed chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Intact {
+    /// An intact copy that all members can use.
+    ForAll,
+    /// Only intact copies that are private or pending.
+    ForSome,
+    /// No intact copy.
+    Nowhere,
 }
 
 impl Tally {
@@ -76,26 +89,31 @@ impl Tally {
     }
 }
 
-/// Calls `visit` with each copy of a needed chunk that must be kept, and whether the index lacks the chunk. If all
+/// Calls `visit` with each copy of a needed chunk that must be kept, and what the index has of the chunk. If all
 /// members can use an intact copy, the best one and those under older keys are kept. Otherwise the indexed and pending
 /// copies are, or every copy if none of those is intact.
-pub fn each_useful(copies: &[Row], packs: &[Pack], mut visit: impl FnMut(&Row, bool)) {
+pub fn each_useful(copies: &[Row], packs: &[Pack], mut visit: impl FnMut(&Row, Intact)) {
     let pack = |row: &Row| &packs[row.pack as usize];
     let is_indexed_or_pending = |pack: &Pack| pack.indexed != Indexed::No || pack.is_pending;
     let present = || copies.iter().filter(|row| !pack(row).is_absent);
 
     let usable_by_all = present().filter(|row| pack(row).indexed == Indexed::ForAll && !pack(row).is_suspect);
     let best = usable_by_all.min_by_key(|row| (pack(row).key, **row));
-    let is_unindexed =
-        best.is_none() && !present().any(|row| is_indexed_or_pending(pack(row)) && !pack(row).is_suspect);
+    let intact = if best.is_some() {
+        Intact::ForAll
+    } else if present().any(|row| is_indexed_or_pending(pack(row)) && !pack(row).is_suspect) {
+        Intact::ForSome
+    } else {
+        Intact::Nowhere
+    };
     for row in present() {
         let is_useful = match best {
             // The kit of a machine that was lost before a key rotation opens only tables under older keys.
             Some(best) => row == best || pack(row).key < pack(best).key,
-            None => is_unindexed || is_indexed_or_pending(pack(row)),
+            None => intact == Intact::Nowhere || is_indexed_or_pending(pack(row)),
         };
         if is_useful {
-            visit(row, is_unindexed);
+            visit(row, intact);
         }
     }
 }
@@ -123,10 +141,11 @@ impl Tallies {
 
         let Plan { usage, own_and_shared, .. } = &mut self.plan;
         for copies in chunks.needed() {
-            each_useful(copies, packs, |row, is_unindexed| {
+            each_useful(copies, packs, |row, intact| {
                 let tally = &mut self.tallies[row.pack as usize];
                 tally.useful = tally.useful.saturating_add(row.len);
-                tally.is_unindexed |= is_unindexed;
+                tally.is_unindexed |= intact == Intact::Nowhere;
+                tally.is_irreplaceable |= intact != Intact::ForAll;
             });
 
             let len = len_of(copies);
@@ -163,9 +182,11 @@ impl Tallies {
             } else {
                 usage.unused += tally.unused();
                 let unused_min = if repacking.spares_mostly_needed { tally.useful() } else { 1 };
-                if !pack.is_suspect && (tally.unused() >= unused_min || tally.is_unindexed) {
+                // A damaged pack that stays only for its older key is rebuilt from the copies under newer keys.
+                let is_repair = if pack.is_suspect { !tally.is_irreplaceable } else { tally.is_unindexed };
+                if is_repair || !pack.is_suspect && tally.unused() >= unused_min {
                     let useful_permille = (tally.useful() * 1000 / u64::from(tally.all)) as u16;
-                    candidates.push((!tally.is_unindexed, useful_permille, number));
+                    candidates.push((!is_repair, useful_permille, number));
                 }
             }
         }
@@ -173,14 +194,14 @@ impl Tallies {
         plan.more = plan.dead.len() > packs_max;
         plan.dead.truncate(packs_max);
 
-        // Packs with unindexed chunks come first. Of the others, the emptiest free the most for each byte that is copied.
+        // Repairs come first. Of the other packs, the emptiest free the most for each byte that is copied.
         candidates.sort_unstable();
         let mut copied = 0;
-        for (_, _, number) in candidates {
+        for (is_optional, _, number) in candidates {
             let tally = tallies[number as usize];
             let is_tolerable =
                 u128::from(usage.unused) * 100 <= u128::from(useful + usage.unused) * u128::from(repacking.max_unused);
-            if is_tolerable && !tally.is_unindexed {
+            if is_tolerable && is_optional {
                 break;
             }
 

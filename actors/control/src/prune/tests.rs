@@ -109,6 +109,19 @@ fn a_duplicate_goes_only_if_everybody_can_read_the_other_copy() {
 }
 
 #[test]
+fn a_damaged_pack_is_repacked_once_its_needed_chunks_are_intact_under_a_newer_key() {
+    let sources = |newer: &[u8], indexed| {
+        let mut chunks = needing(stored(&[&[1, 2], newer]), &[1, 2]);
+        chunks.packs[0].is_suspect = true;
+        (chunks.packs[1].key, chunks.packs[1].indexed) = (2, indexed);
+        chunks.sources(&chunks.plan(100))
+    };
+    assert_eq!(sources(&[1, 2], Indexed::ForAll), [(0, vec![0, 1])]);
+    assert_eq!(sources(&[1], Indexed::ForAll), [], "a copy of the storage may still repair the other chunk");
+    assert_eq!(sources(&[1, 2], Indexed::Privately), []);
+}
+
+#[test]
 fn a_needed_chunk_that_the_index_lacks_is_repacked() {
     let mut chunks = needing(stored(&[[1, 2]]), &[1, 2]);
     chunks.packs[0].indexed = Indexed::No;

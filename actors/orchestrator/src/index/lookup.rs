@@ -1,7 +1,7 @@
 //! Looks up chunks in published index segments.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Range,
 };
 
@@ -46,6 +46,19 @@ pub async fn seek(
         locations.extend(more);
     }
     Ok((locations, all_read))
+}
+
+/// The locations of these chunks that every member finds, in packs that are neither suspect nor about to be deleted.
+pub async fn usable_by_all(store: &DomainStore, ids: BTreeSet<ChunkId>) -> Result<Vec<Location>, Failure> {
+    let ids: Vec<ChunkId> = ids.into_iter().collect();
+    let suspect_keys = store.suspect_keys();
+    let withdrawn = store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
+    let mut segments = store.published(Option::is_none);
+    segments.retain(|(name, _)| !suspect_keys.contains(&store.segment(*name)));
+
+    let (mut found, _) = seek(store, segments, &ids, &Heads::default()).await?;
+    found.retain(|it| !suspect_keys.contains(&store.pack(it.pack.name)) && !withdrawn.contains(&it.pack.name));
+    Ok(found)
 }
 
 /// Finds the locations of the sorted `ids` in one segment, and returns whether its head and all needed blocks were

@@ -137,7 +137,7 @@ impl Run<'_> {
     }
 
     /// Reads a pack's table from the storage. None if it is not the one that the mark used.
-    async fn stored_table(&self, pack: PackRow) -> Result<Option<Vec<Row>>, Failure> {
+    pub(super) async fn stored_table(&self, pack: PackRow) -> Result<Option<Vec<Row>>, Failure> {
         let store = &self.store;
         let rows = mark::reread_table(store, &store.index, pack).await?;
         if rows.is_none() {

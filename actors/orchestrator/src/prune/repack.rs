@@ -30,7 +30,7 @@ use super::{
     mark::{self, Home, MarkedPack},
 };
 use crate::index::{
-    new_pack,
+    lookup, new_pack,
     reindex::publish_rows,
     store::{Location, Publisher, Read, with_retries},
 };
@@ -82,6 +82,8 @@ impl Run<'_> {
         // Concurrent uploads would compete for the last free space, and could all fail where one would have fitted.
         let is_full = !sources.is_empty() && self.store.objects.is_full().await.unwrap_or(false);
         let in_flight = if is_full { 1 } else { PACKS_IN_FLIGHT };
+        // Repacking a damaged pack may free nothing, so it must not take the last free space.
+        sources.retain(|source| !(is_full && source.state.is_suspect));
         let gap = if self.may_pay_for_downloads().await { BUCKET_GAP_BYTES } else { RangeLimits::ORCHESTRATOR.gap };
 
         sources.sort_by_key(group_of);
@@ -152,6 +154,9 @@ impl Run<'_> {
         if let Some(chunks) = self.read_ranges(&source, gap).await? {
             return Ok(Some(chunks));
         }
+        if source.state.is_suspect {
+            return Ok(None);
+        }
         match with_retries(&store.env, || store.read(store.pack(name))).await? {
             Read::Sound(bytes) => {
                 let index = store.index.clone();
@@ -169,13 +174,21 @@ impl Run<'_> {
     }
 
     /// Reads only the table and the needed chunks, in the order of their offsets. None if any of them is bad.
+    /// The chunks of a damaged source are read from other packs.
     async fn read_ranges(&self, source: &MarkedPack, gap: u32) -> Result<Option<ReadChunks>, Failure> {
         let store = &self.store;
         let pack = source.row;
-        let Some(mut rows) = mark::reread_table(store, &store.index, pack).await? else { return Ok(None) };
+        let Some(mut rows) = self.stored_table(pack).await? else { return Ok(None) };
         rows.retain(|row| source.has(row.offset));
-        let wanted: BTreeMap<ChunkId, Vec<Home>> =
-            rows.into_iter().map(|row| (row.id, vec![Home { pack, offset: row.offset, len: row.len }])).collect();
+        let locations: Vec<Location> = if source.state.is_suspect {
+            lookup::usable_by_all(store, rows.iter().map(|row| row.id).collect()).await?
+        } else {
+            rows.iter().map(|row| Location { id: row.id, pack, offset: row.offset, len: row.len }).collect()
+        };
+        let mut wanted: BTreeMap<ChunkId, Vec<Home>> = rows.iter().map(|row| (row.id, Vec::new())).collect();
+        for Location { id, pack, offset, len } in locations {
+            wanted.entry(id).or_default().push(Home { pack, offset, len });
+        }
         let mut chunks = Vec::new();
         let unread = mark::read_chunks_across(gap, store, wanted, &mut |id, sealed| {
             chunks.push((*id, Bytes::copy_from_slice(sealed)));

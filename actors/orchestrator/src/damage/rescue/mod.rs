@@ -27,7 +27,6 @@ use super::inventory;
 use crate::{
     context::Context,
     index::{
-        heads::Heads,
         lookup,
         new_pack::store_pack,
         reindex::publish_rows,
@@ -122,7 +121,8 @@ async fn indexed_rows(store: &DomainStore, packs: &[ObjectName]) -> Result<BTree
 /// storage answered every read, so that another attempt would find nothing more.
 async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> Result<bool, Failure> {
     let Source { name, len, key, mut rows } = source;
-    let usable = usable_elsewhere(store, &rows).await?;
+    let usable = lookup::usable_by_all(store, rows.iter().map(|row| row.id).collect()).await?;
+    let usable: BTreeSet<ChunkId> = usable.into_iter().map(|location| location.id).collect();
     rows.retain(|row| !usable.contains(&row.id));
     let wanted = rows.len();
     let IntactChunks { chunks, is_complete } = read_intact(store, (name, len), rows).await?;
@@ -150,18 +150,4 @@ async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> 
     publish_rows(&publisher, None, locations).await?;
     tracing::warn!(%pack, rescued, lost = wanted - rescued, "copied the intact chunks out of a damaged pack");
     Ok(is_complete)
-}
-
-/// The chunks among these that every member finds in a pack which is neither suspect nor about to be deleted.
-async fn usable_elsewhere(store: &DomainStore, rows: &[Row]) -> Result<BTreeSet<ChunkId>, Failure> {
-    let ids: BTreeSet<ChunkId> = rows.iter().map(|row| row.id).collect();
-    let ids: Vec<ChunkId> = ids.into_iter().collect();
-    let suspect_keys = store.suspect_keys();
-    let withdrawn = store.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
-    let mut segments = store.published(Option::is_none);
-    segments.retain(|(name, _)| !suspect_keys.contains(&store.segment(*name)));
-
-    let (found, _) = lookup::seek(store, segments, &ids, &Heads::default()).await?;
-    let is_usable = |pack: ObjectName| !suspect_keys.contains(&store.pack(pack)) && !withdrawn.contains(&pack);
-    Ok(found.into_iter().filter(|location| is_usable(location.pack.name)).map(|location| location.id).collect())
 }
