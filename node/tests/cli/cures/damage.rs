@@ -8,6 +8,7 @@ use std::{
 use super::{advice::Issue, cluster, enroll};
 use crate::{
     backup::deduplication::{number, objects, published},
+    emergencies::recovery_kits::words,
     safety::retention::admin,
     support::{
         agent::eventually,
@@ -103,6 +104,38 @@ fn snapshot_that_needs_only_the_intact_chunks_of_a_damaged_pack_is_whole() {
     Issue::of_cluster(&fleet, "objects_damaged").assert_clears();
     fleet.client("laptop", &["restore", &old, &fleet.file("target")]).well();
     fleet.client("laptop", &["verify", "--read-data"]).well();
+}
+
+#[test]
+fn damaged_pack_is_deleted_after_a_backup_has_stored_its_data_under_a_newer_key() {
+    let fleet = cluster();
+    enroll(&fleet, "laptop", &["schedule=manual"]);
+    // This makes the first tree node one without files, whose id a rotation cannot change.
+    fs::create_dir_all(fleet.path("laptop-files/folder/empty")).unwrap();
+    let old = fleet.client("laptop", &["backup"]).well()["snapshot"].as_str().unwrap().to_owned();
+    published(&fleet);
+    put(&fleet.path("kit"), &words(&fleet, "laptop"));
+    let tree_pack = largest(objects(&fleet, "/pack/"));
+    let mut bytes = fs::read(&tree_pack).unwrap();
+    bytes[40] ^= 1;
+    fs::write(&tree_pack, bytes).unwrap();
+    assert_eq!(fleet.client("laptop", &["verify", "--read-data"]).code, 1);
+    let snapshot = Issue::of_machine(&fleet, "laptop", "damaged");
+    snapshot.advice("cannot be fully restored");
+
+    admin(&fleet, "domain rotate laptops --yes").well();
+    fleet.client("laptop", &["backup"]).well();
+    snapshot.assert_clears();
+    published(&fleet);
+
+    admin(&fleet, "storage prune --now").well();
+    assert!(!tree_pack.exists());
+    Issue::of_cluster(&fleet, "objects_damaged").assert_clears();
+    fleet.client("laptop", &["verify", "--read-data"]).well();
+    let (kit, storage) = (fleet.file("kit"), fleet.file("storage/objects/buckets/bucket/fleet"));
+    fleet
+        .client("friend", &["restore", &old, &fleet.file("target"), "--kit-file", &kit, "--from-storage", &storage])
+        .well();
 }
 
 /// Backs up files that depend on `seed`, and returns the snapshot's id.
