@@ -23,8 +23,10 @@ mod shell;
 mod steps;
 
 use std::{
-    env, fs,
-    path::Path,
+    env, fs, iter,
+    path::{Path, PathBuf},
+    sync::Mutex,
+    thread,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -32,6 +34,7 @@ use self::{household::Household, rules::Fault, shell::Shell, steps::Step};
 
 const SHORT_STEPS: u64 = 5;
 const LONG_STEPS: u64 = 24;
+const CASES_AT_ONCE: usize = 3;
 
 /// This seed draws ransomware in the same backup as an exclusion, under a short retention.
 const RANSOMWARE_SEED: u64 = 146_083;
@@ -70,12 +73,24 @@ pub fn fixed_cases_keep_every_rule() {
         .map_or_else(|| crate::support::trees::files_below(&cases), |file| vec![cases.join(file)]);
     assert!(!files.is_empty());
 
-    for file in files {
-        eprintln!("{}", file.display());
-        let text = fs::read_to_string(file).unwrap();
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-        assert_keeps_rules(&lines.map(str::to_owned).collect::<Vec<_>>());
-    }
+    // A history mostly waits, so several run at once.
+    let unplayed = Mutex::new(files);
+    let next = || unplayed.lock().unwrap().pop();
+    let play_some = || iter::from_fn(next).filter(|file| !play_case(file)).collect::<Vec<_>>();
+    let failed: Vec<PathBuf> = thread::scope(|scope| {
+        let players: Vec<_> = (0..CASES_AT_ONCE).map(|_| scope.spawn(play_some)).collect();
+        players.into_iter().flat_map(|player| player.join().unwrap()).collect()
+    });
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+/// Plays the case in a file, and returns whether it keeps every rule.
+fn play_case(file: &Path) -> bool {
+    eprintln!("{}", file.display());
+    let text = fs::read_to_string(file).unwrap();
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let played = play(&lines.map(str::to_owned).collect::<Vec<_>>());
+    played.inspect_err(|failure| eprintln!("{} fails:\n{}", file.display(), failure.report())).is_ok()
 }
 
 #[test]
