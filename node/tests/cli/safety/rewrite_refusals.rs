@@ -29,7 +29,10 @@ fn rewrite(fleet: &Fleet) -> Done {
 }
 
 fn listed(fleet: &Fleet) -> Vec<Value> {
-    fleet.client("a", &["snapshot", "list"]).well()["snapshots"].as_array().unwrap().clone()
+    let listed = fleet.client("a", &["snapshot", "list"]);
+    // The listing exits with 3 as soon as the leader has noticed a damaged snapshot.
+    assert!(matches!(listed.code, 0 | 3), "{listed:?}");
+    listed.json()["snapshots"].as_array().unwrap().clone()
 }
 
 /// Expects a refusal of the oldest snapshot for this reason, and runs the command with which the warning ends.
