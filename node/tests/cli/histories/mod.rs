@@ -69,11 +69,12 @@ fn the_short_histories_draw_their_steps() {
 #[ignore = "takes minutes"]
 pub fn fixed_cases_keep_every_rule() {
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/histories/cases");
-    let files = env::var_os("NUTHATCH_HISTORY_CASE")
+    let mut files = env::var_os("NUTHATCH_HISTORY_CASE")
         .map_or_else(|| crate::support::trees::files_below(&cases), |file| vec![cases.join(file)]);
     assert!(!files.is_empty());
 
-    // A history mostly waits, so several run at once.
+    // A history mostly waits, so several run at once. The longest start first.
+    files.sort_by_key(|file| fs::read_to_string(file).unwrap().lines().count());
     let unplayed = Mutex::new(files);
     let next = || unplayed.lock().unwrap().pop();
     let play_some = || iter::from_fn(next).filter(|file| !play_case(file)).collect::<Vec<_>>();
