@@ -39,6 +39,10 @@ impl Household {
             self.shell.resize("back", LARGE);
             done = self.shell.run(name, &line);
         }
+        let options = advised_job_options(&format!("{}\n{}", done.stdout, done.stderr));
+        if !options.is_empty() {
+            done = self.shell.run(name, &format!("{line} {options}"));
+        }
         let found = self.move_into_place(index);
         self.shell.system("umount back");
 
@@ -91,4 +95,11 @@ impl Household {
         }
         Ok(())
     }
+}
+
+/// The options that a recovery's output advises for the jobs that are no longer in the policy.
+fn advised_job_options(output: &str) -> String {
+    let jobs = output.split("--with-job").skip(1).filter_map(|rest| rest.split_whitespace().next());
+    let options: BTreeSet<String> = jobs.map(|job| format!("--with-job {}", job.trim_end_matches('.'))).collect();
+    Vec::from_iter(options).join(" ")
 }
