@@ -77,7 +77,7 @@ fn failed_run_reports_its_cause_and_always_runs_cleanup_hooks() {
     assert!(said["clients"][0]["details"].as_str().unwrap().contains("no such volume"), "{said}");
 
     // Stop the agent, and then kill it, while a hook runs.
-    fleet.install_hook("hold", "while [ -d $(dirname $0) ] && kill -0 $PPID; do sleep 0.2; done");
+    fleet.install_hook("hold", r#"while [ -d "$(dirname "$0")" ] && kill -0 $PPID; do sleep 0.2; done"#);
     fleet.set("cluster", &["before=hold"]);
     let last_are = |last: &[&str]| {
         eventually(

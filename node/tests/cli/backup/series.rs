@@ -4,14 +4,17 @@ use std::fs;
 
 use crate::{
     safety::retention::admin,
-    support::fleet::{Fleet, put},
+    support::{
+        fleet::{Fleet, put},
+        host::split_line,
+    },
 };
 
 /// Makes the backups, and returns a letter for the series of each snapshot so far. `@` stands for the source.
 fn back_up(fleet: &Fleet, backups: &[&str]) -> String {
     for options in backups {
         let line = format!("backup {}", options.replace('@', &fleet.file("source")));
-        fleet.client("a", &line.split_whitespace().collect::<Vec<_>>()).well();
+        fleet.client("a", &split_line(&line)).well();
     }
     let review = admin(fleet, "snapshot retention a").well();
     let mut snapshots = review["snapshots"].as_array().unwrap().clone();

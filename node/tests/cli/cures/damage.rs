@@ -132,7 +132,8 @@ fn damaged_pack_is_deleted_after_a_backup_has_stored_its_data_under_a_newer_key(
     assert!(!tree_pack.exists());
     Issue::of_cluster(&fleet, "objects_damaged").assert_clears();
     fleet.client("laptop", &["verify", "--read-data"]).well();
-    let (kit, storage) = (fleet.file("kit"), fleet.file("storage/objects/buckets/bucket/fleet"));
+    let kit = fleet.file("kit");
+    let storage = fleet.file("storage/objects/buckets/bucket/fleet");
     fleet
         .client("friend", &["restore", &old, &fleet.file("target"), "--kit-file", &kit, "--from-storage", &storage])
         .well();

@@ -11,6 +11,7 @@ use crate::{
     },
     support::{
         fleet::{Done, Fleet, put, run},
+        host::split_line,
         trees::restored_path,
     },
     web::fleet_page::Web,
@@ -72,7 +73,8 @@ fn snapshots_are_chosen_listed_and_forgotten_by_job() {
     for (position, (id, name)) in [(&usb, "usb"), (&old, "attic")].into_iter().enumerate() {
         let message = cautions[position]["message"].as_str().unwrap();
         assert!(message.contains(&id[..8]) && !message.contains("letters"), "{message}");
-        let advised: Vec<&str> = message.split('`').nth(1).unwrap().split(' ').collect();
+        let unquoted = message.split('`').nth(1).unwrap().replace('\'', "");
+        let advised = split_line(&unquoted);
         let arguments: Vec<&str> = advised.into_iter().skip_while(|word| *word != "restore").take(5).collect();
         fleet.client("a", &arguments).well();
         assert_eq!(fs::read_to_string(fleet.path("parts").join(name).join("file")).unwrap(), name);
