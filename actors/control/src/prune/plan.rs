@@ -68,7 +68,7 @@ struct Tally {
     is_irreplaceable: bool,
 }
 
-/// What the index has of a needed chunk.
+/// The intact copies of a needed chunk that backups can find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intact {
     /// An intact copy that all members can use.
