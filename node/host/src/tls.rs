@@ -2,10 +2,26 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{
+    CryptoProvider, SupportedKxGroup,
+    ring::{
+        self,
+        kx_group::{SECP256R1, SECP384R1, X25519},
+    },
+};
 
-/// The algorithms of `ring`, which is the only provider that Nuthatch links.
-#[allow(deprecated, reason = "it has no post-quantum key exchange, as THREATS.md says")]
+/// The algorithms for dialing. They are those of `ring`, which is the only provider that Nuthatch links.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    with_groups(vec![X25519, SECP256R1, SECP384R1])
+}
+
+/// The algorithms for accepting. They lack the slow P-384, because rustls would choose it whenever a caller has it, even
+/// at the cost of a round trip. TLS 1.3 requires every caller to have P-256.
+pub fn server_provider() -> Arc<CryptoProvider> {
+    with_groups(vec![X25519, SECP256R1])
+}
+
+#[allow(deprecated, reason = "it has no post-quantum key exchange, as THREATS.md says")]
+fn with_groups(kx_groups: Vec<&'static dyn SupportedKxGroup>) -> Arc<CryptoProvider> {
+    Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }

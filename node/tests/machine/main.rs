@@ -17,6 +17,7 @@ mod dumps;
 mod faulty_storages;
 mod files;
 mod handshake_floods;
+mod key_exchange;
 mod large_files;
 mod net;
 mod odd_files;

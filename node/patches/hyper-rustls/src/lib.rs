@@ -19,7 +19,7 @@ use hyper_util::{
     client::legacy::connect::{Connected, Connection},
     rt::TokioIo,
 };
-use rustls::{ClientConfig, pki_types::ServerName};
+use rustls::{ClientConfig, NamedGroup, client::{KeyShareSelection, KeyShareSelector}, crypto::SupportedKxGroup, pki_types::ServerName};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
@@ -38,7 +38,20 @@ impl HttpsConnectorBuilder {
     /// Takes the TLS configuration, and makes it offer only HTTP/1.1.
     pub fn with_tls_config(self, mut config: ClientConfig) -> HttpsConnectorBuilder<ClientConfig> {
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        config.kx_selector = &PreferX25519;
         HttpsConnectorBuilder(config)
+    }
+}
+
+/// Begins a handshake with X25519, unless the server has asked for another group before. `reqx` would begin with the slow
+/// P-384, and has no setting for that either.
+#[derive(Debug)]
+struct PreferX25519;
+
+impl KeyShareSelector for PreferX25519 {
+    fn select_key_shares(&self, hint: Option<usize>, groups: &[&'static dyn SupportedKxGroup]) -> KeyShareSelection {
+        let x25519 = groups.iter().position(|group| group.name() == NamedGroup::X25519);
+        KeyShareSelection::new().with(hint.or(x25519).unwrap_or(0))
     }
 }
 

@@ -35,7 +35,7 @@ impl TlsFiles {
         }
         let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
             .map_err(|error| wrong(&self.key, &format!("it holds no private key in PEM: {error}")))?;
-        let config = ServerConfig::builder_with_provider(node_host::tls::provider())
+        let config = ServerConfig::builder_with_provider(node_host::tls::server_provider())
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?
             .with_no_client_auth()

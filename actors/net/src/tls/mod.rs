@@ -4,6 +4,9 @@
 //! key's owner is looked up in the signed records for every message. The serial number is random at each start, so that
 //! two processes with one key can be distinguished (`ProcessId`).
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
 use env::Rng;
@@ -52,13 +55,18 @@ impl Credentials {
         let certificate = params.self_signed(&pair).map_err(refuse)?.der().clone();
         #[allow(deprecated, reason = "the providers with a post-quantum key exchange cannot be simulated")]
         let mut provider = ring::default_provider();
-        // The provider prefers P-384, which is many times slower. It stays, because callers of other releases offer it first.
-        provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
+        // Whatever the order is, rustls chooses the slow P-384 if both sides have it, even at the cost of a round trip.
+        // Every release has X25519.
+        provider.kx_groups = vec![ring::kx_group::X25519];
         Ok(Self { provider: Arc::new(provider), certificate, key })
     }
 
     /// The TLS configuration for accepting connections.
     pub fn server(&self) -> Result<QuicServerConfig, Failure> {
+        QuicServerConfig::try_from(self.server_config()?).map_err(|error| Failure::internal(error.to_string()))
+    }
+
+    fn server_config(&self) -> Result<rustls::ServerConfig, Failure> {
         let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), expected: None });
         let mut config = rustls::ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -69,11 +77,15 @@ impl Credentials {
         config.alpn_protocols = alpn();
         // A resumed session would carry an old identity, and 0-RTT could be replayed.
         config.send_tls13_tickets = 0;
-        QuicServerConfig::try_from(config).map_err(|error| Failure::internal(error.to_string()))
+        Ok(config)
     }
 
     /// The TLS configuration for dialing. `expected` pins the callee's key.
     pub fn client(&self, expected: Option<PublicKey>) -> Result<QuicClientConfig, Failure> {
+        QuicClientConfig::try_from(self.client_config(expected)?).map_err(|error| Failure::internal(error.to_string()))
+    }
+
+    fn client_config(&self, expected: Option<PublicKey>) -> Result<rustls::ClientConfig, Failure> {
         let verifier = Arc::new(PossessionVerifier { provider: self.provider.clone(), expected });
         let mut config = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -84,7 +96,7 @@ impl Credentials {
             .map_err(refuse)?;
         config.alpn_protocols = alpn();
         config.resumption = rustls::client::Resumption::disabled();
-        QuicClientConfig::try_from(config).map_err(|error| Failure::internal(error.to_string()))
+        Ok(config)
     }
 }
 
