@@ -8,7 +8,7 @@ mod short_help;
 
 use std::{ffi::OsString, process::ExitCode};
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
+use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use node_session::{
     advice,
     error::{CliError, Exit},
@@ -74,12 +74,18 @@ fn after_help() -> String {
 #[command(name = "nuthatch", version, after_long_help = after_help())]
 #[command(max_term_width = 100, disable_help_subcommand = true)]
 pub struct Cli {
-    /// Print one JSON object instead of text and progress.
-    #[arg(long, global = true, help_heading = "Output")]
-    pub json: bool,
+    #[command(flatten)]
+    global: GlobalOptions,
     /// The command to run.
     #[command(subcommand)]
     pub command: commands::Command,
+}
+
+#[derive(Debug, clap::Args)]
+struct GlobalOptions {
+    /// Print one JSON object instead of text and progress.
+    #[arg(long, global = true, help_heading = "Output")]
+    json: bool,
 }
 
 /// Parses the command line. If it is wrong or asks for help, prints the answer and returns the exit code.
@@ -88,12 +94,26 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
     if cfg!(windows) {
         review_windows_args(&mut args)?;
     }
-    let mut program = json_help::without_keys(Cli::command);
-    let matches = program.try_get_matches_from_mut(&args).inspect(|matches| advice::remember(program, matches));
+    let mut program = named_command(&args).unwrap_or_else(all_commands);
+    let matches = program.try_get_matches_from_mut(&args);
+    if let Ok(matches) = &matches {
+        advice::remember(&program, matches, all_commands);
+    }
     // To clap, a request for help is an error. Only then is the complete help needed.
     let matches = matches.or_else(|_| commands::help::grouped().try_get_matches_from(&args));
     let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     cli.map_err(|error| print_help_or_error(&error, &args).into())
+}
+
+/// The program with only the command that the arguments begin with. Defining all of them takes longer than parsing.
+fn named_command(args: &[OsString]) -> Option<clap::Command> {
+    let name = args.get(1)?.to_str()?;
+    let program = GlobalOptions::augment_args(clap::Command::new("nuthatch").disable_help_subcommand(true));
+    json_help::without_keys(|| commands::define_only(name, program))
+}
+
+fn all_commands() -> clap::Command {
+    json_help::without_keys(Cli::command)
 }
 
 /// Answers a command line that asks for help or is wrong.
@@ -141,6 +161,18 @@ fn review_windows_args(args: &mut [OsString]) -> Result<(), ExitCode> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_defines_only_the_named_command_and_defines_it_alike() {
+        let mut whole = all_commands();
+        whole.build();
+        let help = |command: &clap::Command| command.clone().term_width(80).render_long_help().to_string();
+        for command in whole.get_subcommands() {
+            let mut program = named_command(&["nuthatch".into(), command.get_name().into()]).unwrap();
+            program.build();
+            assert_eq!(program.get_subcommands().map(help).collect::<Vec<_>>(), [help(command)]);
+        }
+    }
 
     #[test]
     fn every_command_has_help_with_an_example() {

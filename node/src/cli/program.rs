@@ -15,10 +15,10 @@ use super::{
 
 /// Runs a parsed command line.
 pub fn run(cli: Cli) -> ExitCode {
-    let output = Output::new(cli.json);
+    let output = Output::new(cli.global.json);
     #[cfg(windows)]
     let has_no_console = is_menu_entry() && node_sys::windows::desktop::close_own_console();
-    if !cli.json {
+    if !cli.global.json {
         human::use_local_time();
     }
     #[cfg(unix)]

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a command gets only options that its definition accepts, and keeps those that it has.
 
+use std::sync::LazyLock;
+
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
 use node_host::text::{self, path_word};
 
@@ -33,7 +35,7 @@ pub(super) enum Scope {
 
 /// The command line of this process.
 pub(super) struct Invocation {
-    program: Command,
+    program: LazyLock<Command>,
     /// The names of its subcommands.
     path: Vec<String>,
     reads_snapshots: bool,
@@ -50,8 +52,13 @@ struct Advised<'a> {
 }
 
 impl Invocation {
-    pub(super) fn new(program: Command, mut matches: &ArgMatches, has_sudo: bool) -> Self {
-        let mut definition = &program;
+    pub(super) fn new(
+        parsed: &Command,
+        mut matches: &ArgMatches,
+        all_commands: fn() -> Command,
+        has_sudo: bool,
+    ) -> Self {
+        let mut definition = parsed;
         let mut path = Vec::new();
         while let Some((name, below)) = matches.subcommand()
             && let Some(subcommand) = definition.find_subcommand(name)
@@ -70,7 +77,7 @@ impl Invocation {
         let given = definition.get_arguments().filter(is_given);
         let options = given.filter_map(|arg| typed(arg, matches)).collect();
         let reads_snapshots = reads_snapshots(definition);
-        Self { program, path, reads_snapshots, options, has_sudo }
+        Self { program: LazyLock::new(all_commands), path, reads_snapshots, options, has_sudo }
     }
 
     /// Replaces each `nuthatch` command in a text with its completed form.

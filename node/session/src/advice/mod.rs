@@ -28,8 +28,10 @@ const UNIT_DIRECTORIES: [&str; 4] =
 static INVOCATION: OnceLock<Invocation> = OnceLock::new();
 
 /// Records the command line of this process. Until then, advice is rendered as it is written.
-pub fn remember(program: clap::Command, matches: &clap::ArgMatches) {
-    INVOCATION.get_or_init(|| Invocation::new(program, matches, has_sudo()));
+///
+/// `parsed` needs to define only the running command. `all_commands` is called when the first command is advised.
+pub fn remember(parsed: &clap::Command, matches: &clap::ArgMatches, all_commands: fn() -> clap::Command) {
+    INVOCATION.get_or_init(|| Invocation::new(parsed, matches, all_commands, has_sudo()));
 }
 
 /// Renders advice about this command or this machine.

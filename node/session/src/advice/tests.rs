@@ -5,20 +5,24 @@ use clap::{Arg, Command};
 use super::{Invocation, Scope, Word};
 use crate::command;
 
-fn invoked(args: &[&str], has_sudo: bool) -> Invocation {
+fn program() -> Command {
     let command = |name: &'static str, options: &[&'static str]| {
         Command::new(name).args(options.iter().map(|option| Arg::new(*option).long(*option)))
     };
-    let mut program = Command::new("nuthatch").no_binary_name(true).subcommands([
+    Command::new("nuthatch").no_binary_name(true).subcommands([
         command("status", &["home"]),
         command("web", &["home", "data-dir"]),
         command("restore", &["data-dir", "from-copy", "from-storage", "kit-file", "tag"]),
         command("recover", &["data-dir", "kit-file"]),
         command("free", &["config"]),
         command("node", &[]).subcommands([command("run", &["config"]), command("vouch", &["config"])]),
-    ]);
-    let matches = program.try_get_matches_from_mut(args).unwrap();
-    Invocation::new(program, &matches, has_sudo)
+    ])
+}
+
+fn invoked(args: &[&str], has_sudo: bool) -> Invocation {
+    let mut parsed = program();
+    let matches = parsed.try_get_matches_from_mut(args).unwrap();
+    Invocation::new(&parsed, &matches, program, has_sudo)
 }
 
 #[track_caller]

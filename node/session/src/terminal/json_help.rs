@@ -15,7 +15,7 @@ thread_local! {
 }
 
 /// Builds a command line whose help lacks the JSON keys. Deriving them for all commands takes longer than parsing.
-pub fn without_keys(build: impl FnOnce() -> clap::Command) -> clap::Command {
+pub fn without_keys<T>(build: impl FnOnce() -> T) -> T {
     IS_SKIPPED.set(true);
     let command = build();
     IS_SKIPPED.set(false);

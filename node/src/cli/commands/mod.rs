@@ -47,10 +47,34 @@ use node_session::{
     terminal::output::Output,
 };
 
-/// The top-level commands.
-#[derive(Debug, Subcommand)]
-#[allow(missing_docs, reason = "each command's help is at its arguments")]
-pub enum Command {
+/// Declares the enum of the commands, and a function that defines only one of them. clap's own `defer` would leave the
+/// summaries out of the help, because they are at each command's arguments.
+macro_rules! commands {
+    ($($(#[$($attribute:tt)*])* $variant:ident $fields:tt,)*) => {
+        /// The top-level commands.
+        #[derive(Debug, Subcommand)]
+        #[allow(missing_docs, reason = "each command's help is at its arguments")]
+        pub enum Command {
+            $($(#[$($attribute)*])* $variant $fields,)*
+        }
+
+        /// Adds only the named command to a program. Returns `None` for any other word, including an alias.
+        pub(super) fn define_only(name: &str, program: clap::Command) -> Option<clap::Command> {
+            $({
+                #[derive(Subcommand)]
+                enum Only {
+                    $(#[$($attribute)*])* $variant $fields,
+                }
+                if Only::has_subcommand(name) {
+                    return Some(Only::augment_subcommands(program));
+                }
+            })*
+            None
+        }
+    };
+}
+
+commands! {
     #[cfg(target_os = "linux")]
     Demo(demo::Args),
     #[cfg(target_os = "linux")]
