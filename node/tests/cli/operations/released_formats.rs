@@ -28,6 +28,7 @@ const STORAGE: &str = "127.78.0.1:19300";
 const HOST_0_3_0: &str = "127.78.0.2";
 const HOST_0_4_0: &str = "127.78.0.3";
 const HOST_0_5_0: &str = "127.78.0.4";
+const HOST_0_6_0: &str = "127.78.0.5";
 
 /// An unpacked sample.
 struct Sample {
@@ -176,7 +177,7 @@ fn format_2_restores_from_the_storage_with_the_kit_or_the_keys() {
 fn every_sample_restores_its_extended_attributes() {
     assert_import_restores(&Sample::unpack(1).with_xattrs());
     assert_kit_and_keys_restore(&Sample::unpack(2).with_xattrs());
-    for release in ["release-0.3.0", "release-0.4.0", "release-0.5.0"] {
+    for release in ["release-0.3.0", "release-0.4.0", "release-0.5.0", "release-0.6.0"] {
         assert_kit_restores_from_storage_and_copy(&Sample::named(release).with_xattrs());
     }
 }
@@ -234,8 +235,29 @@ fn release_0_5_0_restores_with_the_kit_and_its_kept_entries_with_the_recovery_ke
     }
 }
 
+#[test]
+fn release_0_6_0_restores_the_originals_and_the_replacements_of_its_rewritten_job() {
+    let sample = Sample::named("release-0.6.0");
+    assert_kit_restores_from_storage_and_copy(&sample);
+
+    let ids: Value = serde_json::from_slice(&fs::read(sample.file("rewritten.json")).unwrap()).unwrap();
+    for (kind, number, version) in
+        [("replacements", 0, "first"), ("replacements", 1, "second"), ("originals", 1, "second")]
+    {
+        let id = ids[kind][number].as_str().unwrap();
+        sample.run(&format!("restore {id}:/srv/docs {id} --from-storage copy --kit-file kit")).well();
+        let restored = sample.dir.path().join(id);
+        assert_eq!(fs::read_to_string(restored.join("diary")).unwrap(), format!("The {version} version.\n"));
+        assert_eq!(restored.join("secret").exists(), kind == "originals");
+    }
+    let listed = sample.run("snapshot list --job docs --from-storage storage --kit-file kit").well();
+    assert_eq!(listed["snapshots"].as_array().unwrap().len(), 4, "{listed}");
+}
+
 fn assert_kit_restores_from_storage_and_copy(sample: &Sample) {
-    let count = if sample.dir.path().join("kept.json").exists() { 6 } else { 4 };
+    let parts = [("snapshots.json", 4), ("kept.json", 2), ("rewritten.json", 4)];
+    let present = parts.iter().filter(|(name, _)| sample.dir.path().join(name).exists());
+    let count: usize = present.map(|(_, snapshots)| snapshots).sum();
     for (number, storage) in ["storage", "copy"].into_iter().enumerate() {
         let id = sample.snapshots[number]["id"].as_str().unwrap();
         sample.run(&format!("restore {id} {number} --from-storage {storage} --kit-file kit")).well();
@@ -260,6 +282,11 @@ fn release_0_4_0_is_recovered_and_pruned_with_its_dropped_records() {
 #[test]
 fn release_0_5_0_is_recovered_and_pruned_with_its_dropped_records() {
     assert_recovered_and_pruned("release-0.5.0", HOST_0_5_0);
+}
+
+#[test]
+fn release_0_6_0_is_recovered_and_pruned_in_the_middle_of_an_erasure() {
+    assert_recovered_and_pruned("release-0.6.0", HOST_0_6_0);
 }
 
 fn assert_recovered_and_pruned(release: &str, host: &str) {
