@@ -71,6 +71,7 @@ pub fn orchestrator(env: &Env, listen: SocketAddr, settings: actors_orchestrator
 
 impl System {
     /// Starts the roles. Fails if one of them cannot start.
+    #[env::boxed]
     pub async fn start(env: &Env, roles: Vec<Role>) -> Result<Self, Failure> {
         let (root, handle) = Actor::spawn(None, Root, (env.clone(), roles))
             .await
@@ -79,6 +80,7 @@ impl System {
     }
 
     /// Waits until the node has ended by itself.
+    #[env::boxed]
     pub async fn ended(&mut self) {
         if let Some(handle) = &mut self.handle {
             let _ = handle.await;
@@ -87,6 +89,7 @@ impl System {
     }
 
     /// Ends all roles, in order, and waits for them.
+    #[env::boxed]
     pub async fn stop(mut self) {
         self.root.stop(None);
         self.ended().await;

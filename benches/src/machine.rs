@@ -11,7 +11,6 @@ use std::{
 };
 
 use ::env::{Env, Net, Rng};
-use async_trait::async_trait;
 use node_host::CacheSettings;
 use node_session::real_env::{EnvSettings, RealEnv};
 use quinn::{
@@ -69,7 +68,7 @@ impl Rng for Seeded {
 #[derive(Debug)]
 struct SmallSockets;
 
-#[async_trait]
+#[env::boxed]
 impl Net for SmallSockets {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let socket = std::net::UdpSocket::bind(address)?;

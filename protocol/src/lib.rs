@@ -27,3 +27,5 @@ pub mod system;
 pub mod time;
 pub mod token;
 pub mod wire;
+
+pub use protocol_kernels as kernels;

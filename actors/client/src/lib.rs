@@ -152,6 +152,7 @@ impl Client {
     }
 
     /// Finds an orchestrator at a new address, saves the address and returns the orchestrator.
+    #[env::boxed]
     pub async fn reconnect(env: &Env, address: &str) -> Result<Orchestrator, Failure> {
         let mut client = Self::open(env, Pace::Busy)?;
         let found = client.link.find(address).await;
@@ -189,6 +190,7 @@ impl Client {
     }
 
     /// Closes the connection, and saves the orchestrators' addresses and keys.
+    #[env::boxed]
     pub async fn close(mut self) -> Result<(), Failure> {
         self.link.close().await;
         self.keep_trust();
@@ -244,6 +246,7 @@ impl Client {
     }
 
     /// Fetches and verifies the configuration, and saves the orchestrators' addresses and keys.
+    #[env::boxed]
     pub async fn refresh(&mut self) -> Result<(), Failure> {
         self.configure().await?;
         self.keep_trust();

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{
     TicketedStore,
@@ -18,7 +17,7 @@ struct Metered {
     meter: Weak<repo::UploadMeter>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Throttle for Metered {
     async fn admit(&self, bytes: usize) {
         if let Some(throttle) = &self.throttle {

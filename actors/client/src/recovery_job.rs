@@ -20,12 +20,14 @@ impl RecoveryJob {
 
 impl Client {
     /// Stores the job, and reports it to the orchestrators.
+    #[env::boxed]
     pub async fn save_recovery_job(&self, job: RecoveryJob) -> Result<(), Failure> {
         RECOVERY_JOB.save(&self.env, Some(job)).await?;
         self.record_runs().await
     }
 
     /// Ends the job, and reports that. It also forgets the progress in the job's destination.
+    #[env::boxed]
     pub async fn end_recovery_job(&self) -> Result<(), Failure> {
         RECOVERY_JOB.save(&self.env, None).await?;
         let disk = self.env.disk.clone();

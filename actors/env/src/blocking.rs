@@ -1,6 +1,8 @@
 //! The thread pool for CPU-bound work and blocking disk I/O.
 
-use std::{panic, pin::Pin};
+use std::{any::Any, panic};
+
+use crate::BoxFuture;
 
 /// A unit of work that may block its thread.
 pub type Job = Box<dyn FnOnce() + Send>;
@@ -20,11 +22,25 @@ pub trait Blocking: Send + Sync {
 
 /// Runs `work` on `blocking` and waits for its result. A panic in `work` is
 /// resumed in the caller.
-pub fn run_blocking<T, F>(blocking: &dyn Blocking, work: F) -> Pin<Box<dyn Future<Output = T> + Send>>
+pub fn run_blocking<T, F>(blocking: &dyn Blocking, work: F) -> BoxFuture<'static, T>
 where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
+    downcast(run_untyped(blocking, Box::new(move || Box::new(work()))))
+}
+
+/// The result of a job. With one type for all jobs, their channel is compiled only once.
+type Untyped = Box<dyn Any + Send>;
+
+fn downcast<T: 'static>(result: BoxFuture<'static, Untyped>) -> BoxFuture<'static, T> {
+    Box::pin(async move {
+        let Ok(value) = result.await.downcast() else { unreachable!("a job returns its own type") };
+        *value
+    })
+}
+
+fn run_untyped(blocking: &dyn Blocking, work: Box<dyn FnOnce() -> Untyped + Send>) -> BoxFuture<'static, Untyped> {
     let (give, take) = futures_channel::oneshot::channel();
     blocking.start(Box::new(move || {
         // A caller that gave up drops its half; the result is then of no use.

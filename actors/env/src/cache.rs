@@ -2,12 +2,11 @@
 
 use std::{io, sync::Arc};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 /// A cache that may evict any entry at any time. A returned entry may be corrupt, so callers cache only data that they
 /// can authenticate.
-#[async_trait]
+#[env::boxed]
 pub trait Cache: Send + Sync {
     /// The page of this key, if it is still there.
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes>;

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use protocol::time::UnixMillis;
 
 /// Clocks and timers.
-#[async_trait]
+#[env::boxed]
 pub trait Clock: Send + Sync {
     /// The wall clock. It may jump, so no safety property depends on it.
     fn now(&self) -> UnixMillis;

@@ -2,7 +2,6 @@
 
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use protocol::path::PathBuf;
 
@@ -15,7 +14,7 @@ use crate::{
 pub const ASSUMED_MEMORY_BYTES: u64 = 2 << 30;
 
 /// A machine.
-#[async_trait]
+#[env::boxed]
 pub trait Host: Send + Sync {
     /// The host name.
     fn name(&self) -> String;

@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use protocol::ids::Hash;
 
 /// Upgrades the agent's installed executable.
-#[async_trait]
+#[env::boxed]
 pub trait Installer: Send + Sync {
     /// Prepares to download a version. Fails if the current executable cannot be replaced.
     async fn prepare(&self, version: &str) -> Result<Box<dyn Candidate>, String>;
@@ -16,7 +15,7 @@ pub trait Installer: Send + Sync {
 }
 
 /// A new executable that is not yet installed. Dropping it removes its files.
-#[async_trait]
+#[env::boxed]
 pub trait Candidate: Send {
     /// The name of the release file that this machine needs.
     fn name(&self) -> &str;

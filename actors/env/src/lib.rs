@@ -5,6 +5,9 @@
 //! time, randomness, network, disk, files, storage and threads from here and
 //! from nowhere else; `clippy.toml` refuses the rest.
 
+// `boxed` names this crate.
+extern crate self as env;
+
 pub mod blocking;
 pub mod cache;
 pub mod client_files;
@@ -12,6 +15,7 @@ pub mod clock;
 pub mod disk;
 pub mod files;
 pub mod fs_snapshot;
+pub mod future;
 pub mod host;
 pub mod installer;
 pub mod local;
@@ -23,11 +27,13 @@ pub mod tunnel;
 
 use std::sync::Arc;
 
+pub use actors_env_boxed::boxed;
 pub use blocking::{Blocking, run_blocking};
 pub use cache::Cache;
 pub use clock::{Clock, Rng};
 pub use disk::Disk;
 pub use files::Files;
+pub use future::BoxFuture;
 pub use host::Host;
 pub use installer::Installer;
 pub use net::Net;

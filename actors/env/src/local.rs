@@ -2,7 +2,6 @@
 
 use std::io;
 
-use async_trait::async_trait;
 use protocol::path::PathBuf;
 
 /// A user as the operating system reports it for a connection: a uid in decimal, or a SID.
@@ -19,7 +18,7 @@ pub struct Account {
 }
 
 /// One end of a connection. A `read` or `write` that is dropped before it completes has transferred nothing.
-#[async_trait]
+#[env::boxed]
 pub trait LocalStream: Send {
     /// Reads some bytes. Returns 0 once the other end has closed the connection.
     async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize>;
@@ -30,7 +29,7 @@ pub trait LocalStream: Send {
 }
 
 /// The agent's end.
-#[async_trait]
+#[env::boxed]
 pub trait LocalListener: Send + Sync {
     /// Waits for the next connection.
     async fn accept(&self) -> io::Result<Box<dyn LocalStream>>;
@@ -39,7 +38,7 @@ pub trait LocalListener: Send + Sync {
 }
 
 /// A user's end.
-#[async_trait]
+#[env::boxed]
 pub trait LocalDialer: Send + Sync {
     /// Connects to the agent. Fails if another user's process answers in its place.
     async fn dial(&self) -> io::Result<Box<dyn LocalStream>>;

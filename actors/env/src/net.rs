@@ -6,11 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
 use quinn::{AsyncUdpSocket, Runtime};
 
 /// Opens UDP sockets.
-#[async_trait]
+#[env::boxed]
 pub trait Net: Send + Sync {
     /// Binds a socket. Port 0 asks for any free one.
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>;

@@ -1,6 +1,5 @@
 //! The interface for delivering alerts.
 
-use async_trait::async_trait;
 use protocol::{record::Target, replicated::Alert};
 
 /// One message.
@@ -68,7 +67,7 @@ impl From<&str> for SendError {
 }
 
 /// Sends messages.
-#[async_trait]
+#[env::boxed]
 pub trait Notifier: Send + Sync {
     /// Makes one delivery attempt.
     async fn send(&self, target: &Target, notice: &Notice) -> Result<(), SendError>;

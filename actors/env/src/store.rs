@@ -6,7 +6,6 @@
 
 use std::{ops::Range, sync::Arc};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     ids::Sha256,
@@ -112,7 +111,7 @@ pub enum Deletion {
 }
 
 /// The client's half: sends exactly what a ticket allows.
-#[async_trait]
+#[env::boxed]
 pub trait TicketedStore: Send + Sync {
     /// One attempt to store `body` as the ticket says. The caller guarantees that
     /// the body has the ticket's hash; the length is checked here.
@@ -136,7 +135,7 @@ pub trait TicketedStore: Send + Sync {
 }
 
 /// Keeps all that is sent through it to a rate.
-#[async_trait]
+#[env::boxed]
 pub trait Throttle: Send + Sync {
     /// Waits until so many bytes may go.
     async fn admit(&self, bytes: usize);
@@ -146,7 +145,7 @@ pub trait Throttle: Send + Sync {
 pub type ListVisitor<'a> = dyn FnMut(&str, u64) + Send + 'a;
 
 /// The orchestrator's half: holds the credential.
-#[async_trait]
+#[env::boxed]
 pub trait ObjectStore: Send + Sync {
     /// Mints the right to one PUT. `path` is relative to the repository's prefix;
     /// `len` is not 0. Computes only; no request is made.

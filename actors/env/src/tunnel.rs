@@ -5,7 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
 use protocol::record::TunnelUrl;
 use quinn::AsyncUdpSocket;
 
@@ -29,7 +28,7 @@ impl std::fmt::Display for TunnelError {
 }
 
 /// Opens tunnels.
-#[async_trait]
+#[env::boxed]
 pub trait TunnelDialer: Send + Sync {
     /// Returns a socket that reaches only `PEER`. Dropping it closes the tunnel. The caller sets the timeout.
     async fn dial(&self, url: &TunnelUrl) -> Result<Arc<dyn AsyncUdpSocket>, TunnelError>;

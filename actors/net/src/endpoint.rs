@@ -176,6 +176,7 @@ impl Endpoint {
 
     /// Dials `host:port`, or several of them with commas between, at the same time
     /// (`control::network::addresses`). `expected` pins the callee's key.
+    #[env::boxed]
     pub async fn dial(
         &self,
         address: &str,
@@ -266,6 +267,7 @@ impl Endpoint {
     }
 
     /// Closes every connection and stops accepting.
+    #[env::boxed]
     pub async fn close(&self) {
         self.quinn.close(CLOSE_DONE, b"shutting down");
         let timeout = if self.accepts { DRAIN_TIMEOUT } else { FLUSH_TIMEOUT };

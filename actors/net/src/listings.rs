@@ -15,6 +15,7 @@ use protocol::{
 use crate::Link;
 
 /// All pages of a client's snapshots with their marks.
+#[env::boxed]
 pub async fn review(
     link: &Link,
     client: ClientId,
@@ -51,6 +52,7 @@ async fn all_pages<F: Future<Output = Result<wire::SnapshotReview, Failure>>>(
 }
 
 /// The snapshots that a domain's prune records name. None if there is no record. A damaged one names nothing.
+#[env::boxed]
 pub async fn purged(store: &dyn ObjectStore, domain: &DomainId) -> Result<Option<BTreeSet<SnapshotId>>, StoreError> {
     let mut purged = None;
     for (path, _) in store.list(&pruned::directory(domain)).await? {
@@ -65,6 +67,7 @@ pub async fn purged(store: &dyn ObjectStore, domain: &DomainId) -> Result<Option
 }
 
 /// Lists the caller's attestation results, or all clients' for an admin.
+#[env::boxed]
 pub async fn attests(link: &Link, lacking: bool) -> Result<Vec<ClientAttest>, Failure> {
     let page = |last: Option<&ClientAttest>| {
         let after = last.map(|last| (last.client, last.repository));

@@ -200,7 +200,7 @@ mod tests {
 
     struct StoppedClock;
 
-    #[async_trait::async_trait]
+    #[env::boxed]
     impl Clock for StoppedClock {
         fn now(&self) -> UnixMillis {
             UnixMillis(0)

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use protocol::{
     codec,
-    failure::{Code, Failure},
+    failure::Failure,
     ids::PublicKey,
     limits,
-    wire::{Answer, Call, Envelope},
+    wire::{Answer, Call, Envelope, Request},
 };
 use quinn::{Connection, ConnectionError, VarInt};
 
@@ -67,12 +67,12 @@ impl Peer {
     ///
     /// Fails with `Retry` if the request may or may not have been carried out.
     pub async fn call<C: Call>(&self, call: C, timeout: Duration) -> Result<C::Reply, Failure> {
-        self.ask(call, timeout).await?
+        reply_to::<C>(self.ask(call.into(), timeout).await?)
     }
 
     /// Like `call`, but separates transport errors (outer result) from the peer's answer (inner result).
-    pub(super) async fn ask<C: Call>(&self, call: C, timeout: Duration) -> Result<Result<C::Reply, Failure>, Failure> {
-        let request = call.into();
+    #[env::boxed]
+    pub(super) async fn ask(&self, request: Request, timeout: Duration) -> Result<Answer, Failure> {
         let name = request.name();
         let timeout_ms = timeout.as_millis().try_into().unwrap_or(u32::MAX);
         let frame = codec::encode(&Envelope { timeout_ms, request });
@@ -87,11 +87,7 @@ impl Peer {
         let bytes = exchanged.inspect_err(|failure| tracing::debug!(call = name, %failure, "a call got no reply"))?;
 
         let answer = codec::decode::<Answer>("reply", &bytes).unwrap_or_else(|error| Err(error.into()));
-        let unexpected = || Failure::new(Code::Corrupt, format!("the peer sent an unexpected reply to {name}"));
-        Ok(match answer {
-            Ok(reply) => C::reply(reply).ok_or_else(unexpected),
-            Err(failure) => Err(explain_unknown_call(failure, self.address())),
-        })
+        Ok(answer.map_err(|failure| explain_unknown_call(failure, self.address())))
     }
 
     /// Classifies a lost connection: final if the peer denied access, and otherwise retryable.
@@ -112,6 +108,7 @@ impl Peer {
     }
 
     /// Sends one gossip message. Lost silently if the connection breaks, as a datagram would be.
+    #[env::boxed]
     pub async fn gossip(&self, message: &[u8]) {
         let Ok(mut send) = self.connection.open_uni().await else { return };
         if send.write_all(message).await.is_ok() {
@@ -122,6 +119,14 @@ impl Peer {
     /// Keying material of the TLS session, as RFC 8446 section 7.5 exports it.
     pub fn exporter(&self, label: &[u8]) -> Result<[u8; 32], Failure> {
         exporter(&self.connection, label)
+    }
+}
+
+/// Takes a call's reply out of its answer. Everything before this step is untyped, so that it is compiled only once.
+pub(crate) fn reply_to<C: Call>(answer: Answer) -> Result<C::Reply, Failure> {
+    match C::reply(answer?) {
+        Some(reply) => Ok(reply),
+        None => Err(Failure::corrupt(format!("the peer sent an unexpected reply to {}", C::NAME))),
     }
 }
 
@@ -147,6 +152,8 @@ pub fn exporter(connection: &Connection, label: &[u8]) -> Result<[u8; 32], Failu
 
 #[cfg(test)]
 mod tests {
+    use protocol::failure::Code;
+
     use super::*;
 
     #[test]

@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use protocol::{
     codec,
     failure::Failure,
@@ -61,7 +60,7 @@ impl Incoming {
 }
 
 /// Answers calls.
-#[async_trait]
+#[env::boxed]
 pub trait Service: Ranks + Send + Sync + 'static {
     /// Answers one call. Dropped if its caller goes away.
     async fn answer(&self, incoming: Incoming) -> Answer;
@@ -74,6 +73,7 @@ pub trait Service: Ranks + Send + Sync + 'static {
 }
 
 /// Accepts connections until the endpoint is closed.
+#[env::boxed]
 pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: Connections, handshakes: Handshakes) {
     let open = Tasks::new();
     while let Some(incoming) = endpoint.accept().await {

@@ -47,6 +47,7 @@ impl Lock {
     }
 
     /// Like `take`, but waits briefly for the current holder.
+    #[env::boxed]
     pub async fn take_soon(self, env: &Env) -> Result<Box<dyn Guard>, Failure> {
         for _ in 0..LOCK_TRIES {
             if let Some(guard) = self.try_take(&*env.disk)? {

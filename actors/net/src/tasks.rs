@@ -22,6 +22,11 @@ impl Tasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.spawn_boxed(Box::pin(task))
+    }
+
+    /// Tokio's machinery for a task is compiled once for each type of future.
+    fn spawn_boxed(&self, task: env::BoxFuture<'static, ()>) -> AbortHandle {
         let mut set = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Finished tasks are reaped here, so the set stays as small as what runs.
         while set.try_join_next().is_some() {}

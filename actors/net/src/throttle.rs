@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use env::{Clock, store::Throttle};
 use tokio::sync::Mutex;
 
@@ -40,7 +39,7 @@ impl FixedRate {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Throttle for FixedRate {
     async fn admit(&self, bytes: usize) {
         self.pacer.admit(&*self.clock, bytes, self.rate).await;

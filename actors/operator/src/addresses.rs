@@ -41,6 +41,7 @@ impl Operator {
 
     /// Finds orchestrators at new addresses, remembers them and introduces them to each other. They discover the rest
     /// through the storage. Fails if an address has no orchestrator, or if they do not connect.
+    #[env::boxed]
     pub async fn reconnect(&self, addresses: &[String]) -> Result<Vec<Orchestrator>, Failure> {
         self.endpoint.extend_to(addresses)?;
         let probes = addresses.iter().map(|address| self.link.find(address));

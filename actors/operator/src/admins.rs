@@ -86,6 +86,7 @@ impl Leaving<'_> {
 
     /// Removes the admin, which invalidates all their signatures. This operator re-signs their effective records; the
     /// subjects in `except` revert to other authors' records instead.
+    #[env::boxed]
     pub async fn remove(&self, except: &BTreeSet<Subject>, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let operator = self.operator;
         let number = self.roster.record.version().keyset;
@@ -141,6 +142,7 @@ impl Operator {
     }
 
     /// Adds an admin, who can then sign records and decrypt domain secrets. Idempotent.
+    #[env::boxed]
     pub async fn add_admin(&self, admin: Admin, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let roster = self.roster().await?;
         self.check_root(root)?;
@@ -158,6 +160,7 @@ impl Operator {
     }
 
     /// Plans an admin's removal.
+    #[env::boxed]
     pub async fn leaving(&self, admin: &Admin) -> Result<Leaving<'_>, Failure> {
         let roster = self.roster().await?;
         if admin.key == self.key() {

@@ -19,6 +19,7 @@ impl Operator {
     }
 
     /// Returns once the storages have a ledger backup with every change that an admin has made so far.
+    #[env::boxed]
     pub async fn await_ledger_backup(&self) -> Result<(), Failure> {
         self.wait_for_backup(self.applied().await?).await
     }

@@ -26,6 +26,7 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(1800);
 
 impl Operator {
     /// The newest record of a storage that a majority of the orchestrators can show.
+    #[env::boxed]
     pub async fn storage(&self, repository: RepositoryId) -> Result<Storage, Failure> {
         let found = self.known_to_most(&self.roster().await?, vec![Subject::Storage(repository)]).await?;
         let storage = self.verified(found).await?.storage(&repository).cloned();
@@ -33,6 +34,7 @@ impl Operator {
     }
 
     /// The locations of every storage, with their state. It is empty if the orchestrator does not support copies.
+    #[env::boxed]
     pub async fn copies(&self) -> Result<Vec<wire::StorageCopies>, Failure> {
         match self.call(wire::GetCopies {}).await {
             Err(failure) if failure.code == Code::Invalid => Ok(Vec::new()),
@@ -41,16 +43,19 @@ impl Operator {
     }
 
     /// Fails unless every orchestrator supports copies.
+    #[env::boxed]
     pub async fn require_copies(&self) -> Result<(), Failure> {
         self.require_cluster_version(cluster_version::COPIES, "a copy needs a nuthatch newer than 0.2.0").await
     }
 
     /// Fails if `copy` cannot become a copy of its repository's storage. Nothing is written.
+    #[env::boxed]
     pub async fn check_copy(&self, copy: &Storage, credential: &StorageCredential) -> Result<(), Failure> {
         self.plan_copy(copy.clone(), credential, LocationSettings::default()).await.map(drop)
     }
 
     /// Adds a copy of the storage of `copy.repository`, or updates the copy with that name.
+    #[env::boxed]
     pub async fn add_copy(
         &self,
         copy: Storage,
@@ -120,6 +125,7 @@ impl Operator {
     }
 
     /// Replaces the settings of a copy or of the primary.
+    #[env::boxed]
     pub async fn set_copy(
         &self,
         repository: RepositoryId,
@@ -134,12 +140,14 @@ impl Operator {
     }
 
     /// Has an orchestrator test whether it can renew the locks of a copy or of the primary.
+    #[env::boxed]
     pub async fn test_locks(&self, repository: RepositoryId, slot: Slot) -> Result<wire::LockTrial, Failure> {
         self.require_cluster_version(cluster_version::LOCK_RENEWAL, "renewing locks needs nuthatch 0.6.0").await?;
         self.link.call_to_scrub(wire::TestLocks { repository, slot }).await
     }
 
     /// Removes a copy from the storage's record. No object is deleted.
+    #[env::boxed]
     pub async fn remove_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
         let mut storage = self.storage(repository).await?;
         if storage.location(slot).is_some() {
@@ -150,6 +158,7 @@ impl Operator {
 
     /// Makes a copy the primary, and the primary a copy. It first waits up to `SWEEP_TIMEOUT` while a sweep is deleting
     /// from the copy. The caller brings the copy up to date beforehand, if it can.
+    #[env::boxed]
     pub async fn promote_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
         let give_up = self.env.clock.monotonic() + SWEEP_TIMEOUT;
         let is_deleting = |state: LocationState| state.progress.is_some_and(|it| it.phase == CopyPhase::Deleting);
@@ -189,6 +198,7 @@ impl Operator {
     }
 
     /// The ledger's state of a copy or of the primary.
+    #[env::boxed]
     pub async fn location_state(&self, repository: RepositoryId, slot: Slot) -> Result<LocationState, Failure> {
         let storages = self.copies().await?;
         let storage = storages.into_iter().find(|storage| storage.repository == repository).ok_or_else(removed)?;

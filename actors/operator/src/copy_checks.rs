@@ -23,6 +23,7 @@ const TEST_BODY: &[u8] = b"Nuthatch tests whether two addresses lead to the same
 /// Fails if a location holds another repository. Returns whether it has this repository's marker.
 ///
 /// Objects without a marker are accepted only at the address of a known copy, because rounds send them to the primary.
+#[env::boxed]
 pub async fn check_contents(
     env: &Env,
     copy: &Storage,

@@ -115,6 +115,7 @@ impl Operator {
     }
 
     /// The secrets of a domain. None if they were never sealed to admins.
+    #[env::boxed]
     pub async fn secrets(&self, domain: &Domain) -> Result<Option<Welcome>, Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(vec![Subject::AdminSecrets(domain.id)]) };
         let mut records = self.trust().records();
@@ -153,6 +154,7 @@ impl Operator {
     }
 
     /// Gives a domain a new generation and index key, which revoked members do not receive.
+    #[env::boxed]
     pub async fn rotate(&self, id: &DomainId) -> Result<Delivered, Failure> {
         let known = self.known(id).await?;
         let mut secrets = self.own_copy(&known)?;
@@ -189,6 +191,7 @@ impl Operator {
     }
 
     /// Sends a domain's newest secrets to the members that lack them.
+    #[env::boxed]
     pub async fn deliver(&self, id: &DomainId) -> Result<Delivered, Failure> {
         let known = self.known(id).await?;
         let before = self.applied().await?;
@@ -203,6 +206,7 @@ impl Operator {
 
     /// Sets or clears the escrow key to which a domain's members encrypt their keys. If it is the domain's recovery key
     /// already, it stays one.
+    #[env::boxed]
     pub async fn set_escrow(&self, id: &DomainId, key: Option<EscrowKey>, root: &Signer) -> Result<(), Failure> {
         let known = self.known(id).await?;
         let present = known.domain.verified_escrow(&root.public()).filter(|present| Some(present.key) == key);
@@ -211,6 +215,7 @@ impl Operator {
     }
 
     /// Sets an escrow key as the domain's recovery key, for which members also store their keys in their commits.
+    #[env::boxed]
     pub async fn set_recovery_key(
         &self,
         id: &DomainId,

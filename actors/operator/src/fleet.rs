@@ -23,22 +23,26 @@ use super::Operator;
 
 impl Operator {
     /// Issues an order, which stays valid for `waits` for offline clients.
+    #[env::boxed]
     pub async fn order(&self, to: Selector, task: Task, waits: Duration) -> Result<Order, Failure> {
         self.give(self.new_order(to, task, waits)).await
     }
 
     /// Orders clients to run one of their jobs.
+    #[env::boxed]
     pub async fn order_job(&self, to: Selector, job: &JobName, waits: Duration) -> Result<Order, Failure> {
         self.give(self.new_order(to, Task::BackUp, waits).with_job(job)).await
     }
 
     /// Orders a client to send the error messages of one run.
+    #[env::boxed]
     pub async fn order_diagnosis(&self, client: ClientId, run: &RunKey, waits: Duration) -> Result<Order, Failure> {
         self.give(self.new_order(Selector::Client(client), Task::Diagnose, waits).with_run(run)).await
     }
 
     /// Returns a client's recent backups, newest first, and whether the list includes failed ones. A cluster with an
     /// older orchestrator keeps no history of runs, so the list is then made from the snapshots.
+    #[env::boxed]
     pub async fn runs(&self, client: ClientId) -> Result<(Vec<wire::ListedRun>, bool), Failure> {
         match self.link.call(wire::ListRuns { client }).await {
             Ok(history) => Ok((history.runs, true)),
@@ -50,6 +54,7 @@ impl Operator {
     }
 
     /// The names of the admins, and of those people with these keys whose records the caller may see.
+    #[env::boxed]
     pub async fn names_of(&self, keys: &BTreeSet<PublicKey>) -> Result<BTreeMap<PublicKey, String>, Failure> {
         let subjects = keys.iter().map(|key| Subject::Person(*key)).chain([Subject::Keyset]);
         let records = self.verified(self.records(subjects.collect()).await?).await?;
@@ -62,6 +67,7 @@ impl Operator {
     }
 
     /// Orders a client to restore files into the directory that its configuration names.
+    #[env::boxed]
     pub async fn order_restore(
         &self,
         client: ClientId,
@@ -84,6 +90,7 @@ impl Operator {
     }
 
     /// Holds back the alerts about a client until a time. `None` ends the silence.
+    #[env::boxed]
     pub async fn silence(&self, client: ClientId, until: Option<UnixMillis>, reason: &str) -> Result<(), Failure> {
         self.require_history_version("silencing alerts").await?;
         let until = until.unwrap_or_default();
@@ -93,6 +100,7 @@ impl Operator {
     }
 
     /// Fails unless all orchestrators understand the options of alert targets that came with cluster version 9.
+    #[env::boxed]
     pub async fn require_target_option(&self, option: &str) -> Result<(), Failure> {
         self.link.require_cluster_version(&*self.env.clock, cluster_version::RECOVERY, option).await
     }
@@ -103,6 +111,7 @@ impl Operator {
     }
 
     /// Lists all orders, or one, with their results.
+    #[env::boxed]
     pub async fn orders(&self, only: Option<OrderId>) -> Result<Vec<(Order, wire::OrderStatus)>, Failure> {
         let page = |last: Option<&wire::OrderStatus>| wire::ListOrders { only, after: last.map(|last| last.id) };
         let mut all = Vec::new();
@@ -121,17 +130,20 @@ impl Operator {
     }
 
     /// Lists active alerts, and resolved ones whose notification is pending.
+    #[env::boxed]
     pub async fn alerts(&self) -> Result<Vec<Alert>, Failure> {
         self.link.list(|last: Option<&Alert>| wire::ListAlerts { after: last.map(|last| last.condition.key()) }).await
     }
 
     /// Lists the alert targets, which only admins can see.
+    #[env::boxed]
     pub async fn targets(&self) -> Result<Vec<Target>, Failure> {
         let records = self.verified(self.records(Vec::new()).await?).await?;
         Ok(records.targets().map(|(target, _)| target.clone()).collect())
     }
 
     /// Sends a test alert from every orchestrator, since any of them may become the leader.
+    #[env::boxed]
     pub async fn test_alert(&self, target: &str) -> Result<Vec<(Orchestrator, Result<(), Failure>)>, Failure> {
         let nodes = self.roster().await?.nodes.into_iter().map(|(node, _)| async move {
             let sent = self.ask_much(&node, wire::TestAlert { target: target.into() }).await;
@@ -141,6 +153,7 @@ impl Operator {
     }
 
     /// Lists all enrolled clients. A client counts as `connected` if it is connected to any orchestrator that answers.
+    #[env::boxed]
     pub async fn clients_anywhere(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
         let mut all = self.clients().await?;
         let already_asked = self.link.report().connected.map(|node| node.key);
@@ -158,6 +171,7 @@ impl Operator {
 
     /// Corrects the numbers of connected clients, so that a machine whose processes use several orchestrators counts
     /// only at the first. `count` is the approximate number of enrolled clients.
+    #[env::boxed]
     pub async fn count_clients_once(&self, roster: &mut super::Roster, count: usize) {
         let mut lists = Vec::new();
         let mut counters = Vec::new();
@@ -195,6 +209,7 @@ impl Operator {
     }
 
     /// Lists the people who have a role, including an expired one.
+    #[env::boxed]
     pub async fn people(&self) -> Result<Vec<Person>, Failure> {
         let records = self.verified(self.records(Vec::new()).await?).await?;
         let people = records.winners().filter_map(|record| match record.payload() {

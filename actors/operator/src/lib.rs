@@ -77,6 +77,7 @@ impl Operator {
     }
 
     /// Closes the connection.
+    #[env::boxed]
     pub async fn close(&self) {
         self.link.close().await;
     }
@@ -92,6 +93,7 @@ impl Operator {
     }
 
     /// Lists all enrolled clients.
+    #[env::boxed]
     pub async fn clients(&self) -> Result<Vec<wire::ClientStatus>, Failure> {
         let page =
             |last: Option<&wire::ClientStatus>| wire::ListClients { after: last.map(|last| last.enrollment.client) };
@@ -99,6 +101,7 @@ impl Operator {
     }
 
     /// A client's committed snapshots.
+    #[env::boxed]
     pub async fn snapshots(&self, client: ClientId) -> Result<Vec<SnapshotRecord>, Failure> {
         let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots {
             client: Some(client),
@@ -108,23 +111,27 @@ impl Operator {
     }
 
     /// Lists the clients that have a snapshot which cannot be restored completely.
+    #[env::boxed]
     pub async fn clients_missing_data(&self) -> Result<Vec<ClientAttest>, Failure> {
         actors_net::listings::attests(&self.link, true).await
     }
 
     /// Lists all tokens, with their redemptions and revocations.
+    #[env::boxed]
     pub async fn tokens(&self) -> Result<Vec<wire::TokenStatus>, Failure> {
         let page = |last: Option<&wire::TokenStatus>| wire::ListTokens { after: last.map(|last| last.token) };
         self.link.list(page).await
     }
 
     /// The audit trail, oldest first.
+    #[env::boxed]
     pub async fn audit(&self) -> Result<Vec<AuditEntry>, Failure> {
         let page = |last: Option<&AuditEntry>| wire::ListAudit { after: last.map_or(0, |last| last.number) };
         self.link.list(page).await
     }
 
     /// Resets cluster time to the orchestrators' clocks if this machine's clock agrees. Returns the new time.
+    #[env::boxed]
     pub async fn set_time(&self, root: &Signer) -> Result<UnixMillis, Failure> {
         self.keyset_record().await?;
         self.check_root(root)?;
@@ -133,11 +140,13 @@ impl Operator {
     }
 
     /// Revokes a client permanently, and closes its connections.
+    #[env::boxed]
     pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::ClientRevocation(Revocation::new(id, reason))]).await
     }
 
     /// Revokes a client's current keys. Its recovery kit can issue new ones.
+    #[env::boxed]
     pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::ClientRevocation(
             Revocation::new(client.client, reason).through(client.certificate_number),
@@ -146,6 +155,7 @@ impl Operator {
     }
 
     /// The keys that a client has had, with their key rings.
+    #[env::boxed]
     pub async fn tenures(&self, client: ClientId) -> Result<Vec<Tenure>, Failure> {
         self.link
             .list(|last: Option<&Tenure>| wire::ListTenures { client, after: last.map_or(0, |last| last.number) })
@@ -153,11 +163,13 @@ impl Operator {
     }
 
     /// Revokes a token. Clients that enrolled with it are unaffected.
+    #[env::boxed]
     pub async fn revoke_token(&self, id: TokenId, reason: &str) -> Result<(), Failure> {
         self.submit(vec![Payload::TokenRevocation(Revocation::new(id, reason))]).await
     }
 
     /// Asks every orchestrator of the newest keyset how it sees the cluster.
+    #[env::boxed]
     pub async fn status(&self) -> Result<Vec<(Orchestrator, Result<wire::NodeStatus, Failure>)>, Failure> {
         Ok(self.roster().await?.nodes)
     }

@@ -27,6 +27,7 @@ impl Operator {
     }
 
     /// Gives a client another name.
+    #[env::boxed]
     pub async fn rename_client(&self, client: ClientId, name: &str) -> Result<(), Failure> {
         control::ledger::check_name(name)?;
         self.submit(vec![Payload::ClientName(ClientName { client, name: name.into(), more: Default::default() })]).await

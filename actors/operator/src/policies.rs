@@ -57,6 +57,7 @@ pub enum Revision<'a> {
 
 impl Operator {
     /// The policies in force and the number of their index, as one orchestrator knows them.
+    #[env::boxed]
     pub async fn policies(&self) -> Result<(u64, Policies), Failure> {
         let records = self.verified(self.records(vec![Subject::Policies]).await?).await?;
         let index = records.policy_index()?.cloned().unwrap_or_default();
@@ -64,12 +65,14 @@ impl Operator {
     }
 
     /// The policies that an index names.
+    #[env::boxed]
     pub async fn policies_of(&self, index: &PolicyIndex) -> Result<Policies, Failure> {
         let found = if index.policies.is_empty() { Vec::new() } else { self.records(subjects(index)).await? };
         all_of(index, &self.verified(found).await?)
     }
 
     /// The changes that the ledger remembers, the oldest first.
+    #[env::boxed]
     pub async fn amendments(&self) -> Result<Vec<(wire::Amendment, PolicyIndex)>, Failure> {
         let page = |last: Option<&wire::Amendment>| wire::ListAmendments { after: last.map_or(0, |last| last.entry) };
         let mut all = Vec::new();
@@ -99,6 +102,7 @@ impl Operator {
     }
 
     /// The base for the next change. Fails quickly with `Unavailable` if there is no quorum.
+    #[env::boxed]
     pub async fn policy_base(&self) -> Result<wire::PolicyBase, Failure> {
         match tokio::time::timeout(MAJORITY_TIMEOUT, self.call(wire::GetPolicies {})).await {
             Ok(Err(Failure { code: Code::Retry, .. })) | Err(_) => {
@@ -109,6 +113,7 @@ impl Operator {
     }
 
     /// Refuses new settings of jobs until all orchestrators agree on which of their snapshots expire.
+    #[env::boxed]
     pub async fn require_jobs_for(&self, before: &Policies, after: &Policies) -> Result<(), Failure> {
         if !control::policy::adds_job_settings(before, after) {
             return Ok(());

@@ -24,6 +24,7 @@ const FACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Operator {
     /// The verified records of all storages and domains.
+    #[env::boxed]
     pub async fn storages_and_domains(&self) -> Result<RecordSet, Failure> {
         let mut records = self.records(Vec::new()).await?;
         records.retain(|record| matches!(record.subject(), Subject::Storage(_) | Subject::Domain(_)));

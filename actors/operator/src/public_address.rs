@@ -12,6 +12,7 @@ use super::{Operator, Roster, TIMEOUT};
 
 impl Operator {
     /// Signs a keyset in which the orchestrator with this key has this public address, or none.
+    #[env::boxed]
     pub async fn set_public_address(
         &self,
         roster: &Roster,
@@ -27,12 +28,14 @@ impl Operator {
     }
 
     /// Sets or clears the public address of a storage's primary location.
+    #[env::boxed]
     pub async fn set_public_storage_address(&self, mut storage: Storage, address: Option<&str>) -> Result<(), Failure> {
         storage.set_public_address(address);
         self.submit(vec![Payload::Storage(storage)]).await
     }
 
     /// Tests whether a client would reach the orchestrator with this key through a tunnel to `address`.
+    #[env::boxed]
     pub async fn test_tunnel(&self, key: PublicKey, address: &TunnelUrl) -> Result<(), Failure> {
         // An address with a path is never tried over UDP.
         let address = if address.is_direct() { format!("{address}/") } else { address.to_string() };

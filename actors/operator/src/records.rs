@@ -50,6 +50,7 @@ pub(super) fn next_version(present: Version, keyset: u64) -> Result<Version, Fai
 impl Operator {
     /// Fetches the winning record of each subject, or the general listing if `subjects` is empty. Signatures are
     /// checked, but not whether their authors are authorized.
+    #[env::boxed]
     pub async fn records(&self, subjects: Vec<Subject>) -> Result<Vec<Record>, Failure> {
         self.list_records(None, wire::GetRecords::about(subjects)).await
     }
@@ -88,6 +89,7 @@ impl Operator {
     }
 
     /// The newest keyset.
+    #[env::boxed]
     pub async fn keyset(&self) -> Result<(u64, Keyset), Failure> {
         let record = self.keyset_record().await?;
         match record.payload() {
@@ -134,6 +136,7 @@ impl Operator {
     }
 
     /// Signs each payload with the next version of its record, and submits them together.
+    #[env::boxed]
     pub async fn submit(&self, payloads: Vec<Payload>) -> Result<(), Failure> {
         self.call(self.submission(payloads).await?).await
     }
@@ -209,6 +212,7 @@ impl Operator {
     }
 
     /// Seals a secret to every orchestrator of the newest keyset.
+    #[env::boxed]
     pub async fn seal(&self, id: SecretId, secret: &Committed) -> Result<SharedSecret, Failure> {
         let (_, keyset) = self.keyset().await?;
         Ok(SharedSecret::seal(id, secret, keyset.orchestrators.iter().map(|node| node.sealing))?)

@@ -27,6 +27,7 @@ pub struct NewRecoveryToken<'a> {
 
 impl Operator {
     /// Creates a recovery token. `secrets` are those of the client's domain.
+    #[env::boxed]
     pub async fn add_recovery_token(
         &self,
         new: NewRecoveryToken<'_>,

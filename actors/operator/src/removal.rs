@@ -37,6 +37,7 @@ impl Operator {
     }
 
     /// Fails if a domain, a policy or a snapshot that is not forgotten still needs this storage.
+    #[env::boxed]
     pub async fn check_storage_unused(&self, storage: &Storage) -> Result<(), Failure> {
         let in_use = |why: String| Err(Failure::invalid(format!("the storage {:?} is in use: {why}", storage.name)));
         if let Some(copy) = storage.copies().first() {
@@ -70,6 +71,7 @@ impl Operator {
     }
 
     /// Marks a storage as removed, so that orchestrators stop using it. The caller checks that it is unused.
+    #[env::boxed]
     pub async fn remove_storage(&self, mut storage: Storage) -> Result<(), Failure> {
         self.require_new_orchestrators("removing a storage").await?;
         storage.set(StorageFlag::Removed, true);
@@ -77,6 +79,7 @@ impl Operator {
     }
 
     /// Fails if a member, a policy or a snapshot that is not forgotten still needs this domain.
+    #[env::boxed]
     pub async fn check_domain_unused(&self, domain: &Domain) -> Result<(), Failure> {
         let in_use = |why: String| Err(Failure::invalid(format!("the domain {:?} is in use: {why}", domain.name)));
         for client in self.clients().await?.iter().filter(|client| client.enrollment.domain == domain.id) {
@@ -98,6 +101,7 @@ impl Operator {
     }
 
     /// Revokes a domain's tokens and marks it as removed. The caller checks that it is unused.
+    #[env::boxed]
     pub async fn remove_domain(&self, domain: Domain) -> Result<(), Failure> {
         self.require_new_orchestrators("removing a domain").await?;
         self.revoke_tokens_of(&domain.id).await?;

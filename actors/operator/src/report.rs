@@ -10,6 +10,7 @@ use crate::Operator;
 
 impl Operator {
     /// The report about a period, with all its machines.
+    #[env::boxed]
     pub async fn report(&self, period: ReportPeriod) -> Result<FleetReport, Failure> {
         let mut report = *self.call(GetReport { period, after: None }).await?;
         while let Some(call) = report.next_call() {

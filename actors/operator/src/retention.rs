@@ -18,6 +18,7 @@ const ATTEMPTS_MAX: usize = 5;
 impl Operator {
     /// All snapshots of a client with their marks. With `retention`, the policy's reasons are added, with those fields
     /// set to other values.
+    #[env::boxed]
     pub async fn review_snapshots(
         &self,
         client: ClientId,
@@ -27,6 +28,7 @@ impl Operator {
     }
 
     /// Changes the marks of snapshots. It is refused if somebody else has changed the client's marks since `seen`.
+    #[env::boxed]
     pub async fn change_dispositions(
         &self,
         (client, seen): (ClientId, &wire::SnapshotReview),
@@ -45,6 +47,7 @@ impl Operator {
     }
 
     /// Lets retention apply to a client's imports up to the one under the lease `through`.
+    #[env::boxed]
     pub async fn accept_imports(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
         self.submit(vec![Payload::AcceptedImports(AcceptedImports { client, through, more: Default::default() })]).await
     }
@@ -55,18 +58,21 @@ impl Operator {
     }
 
     /// States the capacity of a storage, or withdraws it.
+    #[env::boxed]
     pub async fn set_capacity(&self, mut storage: Storage, capacity: Option<u64>) -> Result<(), Failure> {
         storage.set_capacity(capacity);
         self.submit(vec![Payload::Storage(storage)]).await
     }
 
     /// The state of pruning in every storage.
+    #[env::boxed]
     pub async fn pruning(&self) -> Result<wire::PruningStatus, Failure> {
         self.call(wire::GetPruning {}).await
     }
 
     /// Starts, schedules or stops the pruning of a storage. The signed statements are numbered, so it retries if
     /// another admin has just used the next number.
+    #[env::boxed]
     pub async fn order_prune(&self, repository: RepositoryId, action: PruneAction) -> Result<(), Failure> {
         let mut attempts = 0;
         loop {
@@ -85,6 +91,7 @@ impl Operator {
 
     /// The space that a storage has used on each UTC day up to today, oldest first, for at most 400 days. It is empty
     /// until the first backup or measurement at cluster version 6.
+    #[env::boxed]
     pub async fn usage_history(&self, repository: RepositoryId) -> Result<Vec<wire::UsageSample>, Failure> {
         match self.call(wire::GetUsageHistory { repository }).await {
             // An older orchestrator does not know the call.
@@ -95,6 +102,7 @@ impl Operator {
 
     /// The number of snapshot records that the ledger has, and has dropped, for a storage. None if the orchestrator is
     /// too old to know the call.
+    #[env::boxed]
     pub async fn record_counts(&self, repository: RepositoryId) -> Result<Option<wire::RecordCounts>, Failure> {
         match self.call(wire::CountRecords { repository }).await {
             Err(failure) if failure.code == Code::Invalid => Ok(None),
@@ -103,6 +111,7 @@ impl Operator {
     }
 
     /// The measured usage of each client in a storage.
+    #[env::boxed]
     pub async fn usage(&self, repository: RepositoryId) -> Result<Vec<wire::NamedUsage>, Failure> {
         let page =
             |last: Option<&wire::NamedUsage>| wire::ListUsage { repository, after: last.map(|last| last.client) };

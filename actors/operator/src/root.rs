@@ -33,6 +33,7 @@ impl Operator {
     }
 
     /// Replaces the root key with `next`. Nodes that learn of it reject `root`. Returns the keyset's number.
+    #[env::boxed]
     pub async fn rotate_root(&self, root: &Signer, next: &Signer) -> Result<u64, Failure> {
         let roster = self.roster().await?;
         let before = self.applied().await?;
@@ -84,6 +85,7 @@ impl Operator {
     }
 
     /// Sets or clears the key whose releases clients install. Idempotent.
+    #[env::boxed]
     pub async fn set_release_key(&self, key: Option<PublicKey>, root: &Signer) -> Result<(), Failure> {
         let roster = self.roster().await?;
         self.check_root(root)?;
@@ -96,6 +98,7 @@ impl Operator {
     }
 
     /// Makes this operator an admin by the root key alone, for a cluster in which no admin's key is left.
+    #[env::boxed]
     pub async fn regain(&self, name: &str, root: &Signer) -> Result<ChangedAdmins, Failure> {
         let (newest, reached) = self.keyset_of_most().await?;
         self.check_root(root)?;

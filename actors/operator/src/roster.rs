@@ -129,6 +129,7 @@ impl Roster {
 
 impl Operator {
     /// Fetches the newest keyset from any orchestrator, and its members' statuses.
+    #[env::boxed]
     pub async fn roster(&self) -> Result<Roster, Failure> {
         let mut record = self.keyset_record().await?;
         // Nodes that claim a keyset which they cannot show. They are treated as failed.
@@ -170,12 +171,14 @@ impl Operator {
     }
 
     /// Asks a waiting node for its keyset entry. The node must prove that it has the candidate's adoption code.
+    #[env::boxed]
     pub async fn identify(&self, candidate: &Candidate) -> Result<Orchestrator, Failure> {
         meet(&self.endpoint, candidate, &self.trust().root).await.map(|(node, _)| node)
     }
 
     /// Makes a waiting node an orchestrator, replacing the one that `replaces` names, if any. It returns once the node
     /// is adopted; `settled` waits until it votes.
+    #[env::boxed]
     pub async fn add_orchestrator(
         &self,
         candidate: &Candidate,
@@ -217,6 +220,7 @@ impl Operator {
     }
 
     /// Takes an orchestrator out of the roster. It may be dead.
+    #[env::boxed]
     pub async fn remove_orchestrator(&self, name: &str, root: &Signer) -> Result<Changed, Failure> {
         let roster = self.roster().await?;
         let leaving = named(&roster, name)?.clone();
@@ -230,6 +234,7 @@ impl Operator {
 
     /// Waits until the voters are those of the roster, each of them has the records and
     /// the log, and the shared secrets are sealed for all.
+    #[env::boxed]
     pub async fn settled(&self) -> Result<Roster, Failure> {
         let give_up = self.env.clock.monotonic() + SETTLE_TIMEOUT;
         loop {

@@ -161,6 +161,7 @@ pub async fn write_marker(
 
 /// Fails if the marker at a known storage's location names another repository. It is called before test
 /// objects are written there, and leaves every other problem to that test.
+#[env::boxed]
 pub async fn refuse_foreign(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<(), Failure> {
     let Ok(store) = env.storages.store(storage, credential) else { return Ok(()) };
     match marked(&*store).await {

@@ -35,6 +35,7 @@ impl Survey {
 
 impl Operator {
     /// Runs the health checks, and repeats them while a finding may be transient.
+    #[env::boxed]
     pub async fn survey(&self, wording: &Wording) -> Result<Survey, Failure> {
         let clock = &self.env.clock;
         let deadline = clock.monotonic() + BUDGET;

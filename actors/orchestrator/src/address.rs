@@ -66,6 +66,7 @@ pub async fn take_admin_report(context: &Context, at: &str) -> Result<(), Failur
 }
 
 /// Signs and distributes a new address record if this node's address has changed.
+#[env::boxed]
 pub async fn announce_address(context: &Context, learned: Option<OwnAddress<'_>>) -> Result<(), Failure> {
     let record = {
         let records = context.records.set().read();

@@ -10,7 +10,6 @@ use actors_net::{
     metrics::{Calls, Metrics},
     shared::Shared,
 };
-use async_trait::async_trait;
 use control::Standing;
 use protocol::{
     crypto::adoption::{AdoptionCode, Side},
@@ -198,7 +197,7 @@ impl State {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Service for Gate {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match &incoming.request {

@@ -124,6 +124,7 @@ pub fn load_or_create_code(env: &Env) -> AdoptionCode {
 }
 
 /// Starts the role: serves on `endpoint` from now on.
+#[env::boxed]
 pub async fn start(
     env: &Env,
     identity: &Identity,

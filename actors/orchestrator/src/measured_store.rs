@@ -5,7 +5,6 @@
 use std::{ops::Range, sync::Arc};
 
 use actors_net::metrics::Calls;
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{
     ObjectStore,
@@ -49,7 +48,7 @@ fn outcome(error: &StoreError) -> &'static str {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for MeasuredStore {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         self.store.mint_put(path, len, hash, now)

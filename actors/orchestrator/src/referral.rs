@@ -5,7 +5,6 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use actors_net::{Incoming, Rank, Ranks, Service};
-use async_trait::async_trait;
 use control::Standing;
 use protocol::{
     failure::Failure,
@@ -29,7 +28,7 @@ impl Referral {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Service for Referral {
     async fn answer(&self, incoming: Incoming) -> Answer {
         match incoming.request {

@@ -39,6 +39,7 @@ pub const GENERATION_FILE: &str = "generation";
 
 impl State {
     /// Cancels the calls in progress and stops the actors, which closes their databases.
+    #[env::boxed]
     pub(super) async fn close_parts(&mut self, myself: &ActorRef<Message>) {
         self.gate.close().await;
         if let Some(log) = self.log.take() {
@@ -47,6 +48,7 @@ impl State {
         myself.stop_children_and_wait(None, None).await;
     }
 
+    #[env::boxed]
     pub(super) async fn open_parts(&mut self, myself: &ActorRef<Message>) -> Result<(), Failure> {
         let opened = self.try_open_parts(myself).await;
         if opened.is_err() {

@@ -32,6 +32,7 @@ pub struct PathSearch {
 ///
 /// Until the path is found, a snapshot that cannot be read is an error, because skipping it would silently select other
 /// data. After that, it only ends the search.
+#[env::boxed]
 pub async fn search_path(
     context: &Context,
     segments: Segments,

@@ -8,6 +8,7 @@ use protocol::{
         manifest::{self, Manifest},
         node::{self, Node, NodeKeys},
     },
+    kernels::resize_zeroed,
     limits,
 };
 use zstd::bulk::Decompressor;
@@ -118,7 +119,7 @@ impl ChunkDecryptor {
             }
             (PayloadCodec::Raw, plain) => Ok(plain.len()),
             (PayloadCodec::Zstd, frame) => {
-                out.resize(start + len, 0);
+                resize_zeroed(out, start + len);
                 self.decompressor.decompress_to_buffer(frame, &mut out[start..])
             }
         };

@@ -44,6 +44,7 @@ pub async fn ls(
 }
 
 /// Like [`ls`], and measures each directory as far as `sizes` allows.
+#[env::boxed]
 pub async fn ls_measured(
     context: &Context,
     job: ListJob,

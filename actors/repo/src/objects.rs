@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::names::ObjectKey;
@@ -17,7 +16,7 @@ const CHECKS_IN_FLIGHT: usize = 32;
 
 /// An object store as the data plane sees it. Tickets, retries and the choice of
 /// another orchestrator are the implementor's: an error that comes out ends the job.
-#[async_trait]
+#[env::boxed]
 pub trait Objects: Send + Sync {
     /// Stores an object. The key's name carries the SHA-256 of `body`. An object
     /// that exists already under that name is a success.
@@ -93,7 +92,7 @@ mod tests {
     /// A storage in which each object is as long as the number of its lease.
     struct Numbered;
 
-    #[async_trait]
+    #[env::boxed]
     impl Objects for Numbered {
         async fn put(&self, _: ObjectKey, _: Bytes) -> Result<(), RepoError> {
             Ok(())

@@ -93,13 +93,14 @@ impl Sizes {
     /// The size of a directory. It is `None` for other entries, for a damaged directory, and beyond the budget.
     pub async fn of(&mut self, view: &View, entry: &Entry) -> Result<Option<Size>, RepoError> {
         let What::Directory { content } = &entry.what else { return Ok(None) };
-        match Box::pin(self.measure(view, content)).await {
+        match self.measure(view, content).await {
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(None),
             measured => measured,
         }
     }
 
     /// Adds up the files below a directory, reading its nodes in batches. `None` if the budget runs out first.
+    #[env::boxed]
     async fn measure(&mut self, view: &View, directory: &[Branch]) -> Result<Option<Size>, RepoError> {
         let mut measurement = Measurement::default();
         let top = directory.iter().rev().map(|branch| Pending { parent: TOP, depth: 0, branch: branch.clone() });

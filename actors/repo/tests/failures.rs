@@ -5,7 +5,6 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     limits,
@@ -53,7 +52,7 @@ async fn nothing_is_committed_that_the_store_has_lost_meanwhile() {
 /// A store that acknowledges every object, and drops the last byte of those of one kind.
 struct Truncating(Arc<dyn Objects>, fn(&ObjectPrefix) -> bool);
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Truncating {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.0.put(key, body).await
@@ -346,7 +345,7 @@ struct Slow {
     open: AtomicBool,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Slow {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         if !self.open.load(Ordering::SeqCst) {

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
-use async_trait::async_trait;
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -33,7 +32,7 @@ pub struct Agent {
     own: OwnExcerpt,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Relay for Agent {
     async fn excerpt(&self, _: ObjectName) -> Result<Excerpt, RepoError> {
         Ok(self.own.excerpt.clone())

@@ -10,7 +10,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::files::{FileTime, Kind, UNFINISHED_DIRECTORY_MODE, UNFINISHED_FILE_MODE};
 use protocol::{
@@ -359,7 +358,7 @@ fn draft() -> String {
     format!("/out/.nuthatch-restore-{}", &blake3::hash(DRAFT_OF.as_bytes()).to_hex()[..16])
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Crowded {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await
@@ -395,7 +394,7 @@ struct Silent {
     left: AtomicUsize,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Silent {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await
@@ -682,7 +681,7 @@ async fn a_directory_of_somebody_else_is_not_given_away() {
 /// A store that answers so many times, and hangs then.
 struct Hanging(Arc<MemoryObjects>, AtomicUsize);
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Hanging {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.0.put(key, body).await

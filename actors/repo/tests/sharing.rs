@@ -8,7 +8,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     crypto::sign::Signer,
@@ -285,7 +284,7 @@ async fn strangers_keep_short_files_to_themselves() {
 #[derive(Debug)]
 struct Names(Vec<ObjectName>);
 
-#[async_trait]
+#[env::boxed]
 impl repo::FallbackIndex for Names {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(self.0.clone())
@@ -303,7 +302,7 @@ struct Press {
     awaited: AtomicUsize,
 }
 
-#[async_trait]
+#[env::boxed]
 impl repo::FallbackIndex for Press {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())

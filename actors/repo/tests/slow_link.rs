@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::Clock;
 use protocol::{limits::PACK_BYTES_TARGET, names::ObjectKey, record::Chunker, time::UnixMillis};
@@ -49,7 +48,7 @@ struct Seen {
     sent_while_waiting: usize,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Clock for Link {
     fn now(&self) -> UnixMillis {
         UnixMillis(START_MS)
@@ -116,7 +115,7 @@ impl Drop for Running<'_> {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Link {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.storage.put(key, body).await

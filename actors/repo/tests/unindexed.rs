@@ -5,7 +5,6 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use async_trait::async_trait;
 use protocol::{
     names::{ObjectKey, ObjectName},
     replicated::SharedSegment,
@@ -33,7 +32,7 @@ impl Packs {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl FallbackIndex for Packs {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())

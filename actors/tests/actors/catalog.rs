@@ -12,7 +12,6 @@ use actors_client::{
     Reader, snapshots,
     snapshots::{Catalog, SearchResults},
 };
-use async_trait::async_trait;
 use protocol::{
     failure::Failure,
     format::tree::Entry,
@@ -33,7 +32,7 @@ struct Cluster {
 
 struct MemoryReader(Arc<Cluster>, Context);
 
-#[async_trait]
+#[env::boxed]
 impl Reader for MemoryReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(self.0.records.lock().unwrap().clone())

@@ -12,7 +12,6 @@ use actors_client::{
     JobLimits, Reader as _, RestoreRequest, RingOpener, StorageReader,
     snapshots::{self, Scope, SelectError},
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
     prune::{RecordMerge, RecordReading},
@@ -66,7 +65,7 @@ impl CountingStore {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for CountingStore {
     fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
         panic!("a reader needs no ticket")

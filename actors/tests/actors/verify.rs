@@ -6,7 +6,6 @@ use std::sync::{
 };
 
 use actors_client::{JobLimits, Reader};
-use async_trait::async_trait;
 use protocol::{
     failure::Failure,
     ids::{ClientId, RepositoryId},
@@ -24,7 +23,7 @@ struct PrunedReader {
     views: AtomicU8,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Reader for PrunedReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(Vec::new())

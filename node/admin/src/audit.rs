@@ -82,6 +82,7 @@ pub struct Log {
 
 impl Log {
     /// Downloads the audit log.
+    #[env::boxed]
     pub async fn fetch(session: &OperatorSession) -> Result<Self, CliError> {
         let cluster = ClusterId::of_root(&session.operator.trust().root);
         let keyset = session.operator.keyset().await?.1;

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ::env::{Clock, Rng};
-use async_trait::async_trait;
 use protocol::time::UnixMillis;
 
 /// The machine's clocks and tokio's timers.
@@ -26,7 +25,7 @@ impl Default for SystemClock {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Clock for SystemClock {
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     fn now(&self) -> UnixMillis {

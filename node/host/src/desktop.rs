@@ -16,6 +16,7 @@ use crate::os::desktop::show;
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Shows a notification.
+#[env::boxed]
 pub async fn notify(title: &str, text: &str) -> io::Result<()> {
     let shown = tokio::time::timeout(NOTIFY_TIMEOUT, show(title, text)).await;
     shown.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the desktop does not answer"))?
@@ -55,6 +56,7 @@ async fn run(program: &str, args: &[&str]) -> io::Result<()> {
 
 /// Opens an HTML file in the browser. This may complete at once, or only when the browser exits.
 #[cfg(unix)]
+#[env::boxed]
 pub async fn open_in_browser(page: &OsStr) -> io::Result<()> {
     let program = if cfg!(target_os = "macos") { "/usr/bin/open" } else { "xdg-open" };
     let mut command = Command::new(program);

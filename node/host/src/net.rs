@@ -7,7 +7,6 @@ use std::{
 };
 
 use ::env::Net;
-use async_trait::async_trait;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use socket2::{SockRef, Socket};
 
@@ -22,7 +21,7 @@ const DISCARD_PORT: u16 = 9;
 #[derive(Debug, Clone, Copy)]
 pub struct UdpNet;
 
-#[async_trait]
+#[env::boxed]
 impl Net for UdpNet {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         crate::sockets::udp_socket(address, |socket| {

@@ -58,6 +58,7 @@ impl Proxy {
     }
 
     /// Whether there is a proxy and it accepts a connection. An office's proxy does not while the machine is elsewhere.
+    #[env::boxed]
     pub async fn is_reachable(&self) -> bool {
         let Some(address) = self.address() else { return false };
         let connected = tokio::time::timeout(REACH_TIMEOUT, crate::tunnel::tcp::connect_directly(&address)).await;

@@ -96,6 +96,7 @@ impl Process {
     }
 
     /// Requests a graceful shutdown and waits for it.
+    #[env::boxed]
     pub async fn stop(&mut self) {
         let pid = self.id().and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?));
         if let Some(pid) = pid {

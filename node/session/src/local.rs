@@ -36,6 +36,7 @@ pub async fn ask<T: DeserializeOwned>(agent: &LocalLink, request: &Request) -> R
 }
 
 /// Asks for the state of the machine's backups.
+#[env::boxed]
 pub async fn status(agent: &LocalLink) -> Result<Status, Failure> {
     ask(agent, &Request::Status).await
 }

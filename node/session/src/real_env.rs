@@ -63,6 +63,7 @@ impl RealEnv {
     }
 
     /// Flushes the cache. Skipping this only costs time later.
+    #[env::boxed]
     pub async fn close(self) {
         self.cache.close().await;
     }

@@ -37,6 +37,7 @@ pub struct OperatorSession {
 }
 
 /// The environment of an operator's command.
+#[env::boxed]
 pub async fn operator_env(path: &Path) -> Result<RealEnv, CliError> {
     // Operators read no index pages.
     let cache = CacheSettings { directory: None, memory_bytes: NO_CACHE_BYTES, disk_bytes: 0 };
@@ -44,6 +45,7 @@ pub async fn operator_env(path: &Path) -> Result<RealEnv, CliError> {
 }
 
 /// The environment of a client's command.
+#[env::boxed]
 pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
     open(EnvSettings { data: path.to_path_buf(), cache: client_cache(&path.join(actors_client::state::CACHE.name)) })
         .await
@@ -51,6 +53,7 @@ pub async fn client_env(path: &Path) -> Result<RealEnv, CliError> {
 
 /// The environment of a command that only reads. Its cache is in memory, because `path` may hold only a copy of the
 /// keys.
+#[env::boxed]
 pub async fn reader_env(path: &Path) -> Result<RealEnv, CliError> {
     if !path.is_dir() {
         return Err(CliError::not_found(format!(
@@ -117,6 +120,7 @@ impl DataArgs {
     }
 
     /// Opens the operator's directory. The connection is made at the first request.
+    #[env::boxed]
     pub async fn open(&self) -> Result<ClientSession, CliError> {
         if self.agent().is_some() {
             return Err(crate::local::needs_keys());
@@ -148,6 +152,7 @@ impl OperatorSession {
     }
 
     /// Opens the operator's directory; connects when there is something to ask.
+    #[env::boxed]
     pub async fn open(path: &Path) -> Result<Self, CliError> {
         if !path.is_dir() {
             return Err(CliError::not_found(format!("there is no operator's directory at {}", path.display())).hint(
@@ -188,6 +193,7 @@ impl OperatorSession {
     }
 
     /// Closes the connection and saves the orchestrators' addresses, for a session that has several users.
+    #[env::boxed]
     pub async fn disconnect(&self) -> Result<(), CliError> {
         let current_trust = self.operator.trust();
         let saved = self.home.admin().and_then(|(_, cluster)| {
@@ -212,6 +218,7 @@ pub struct ClientSession {
 
 impl ClientSession {
     /// Opens the client that is enrolled in this directory.
+    #[env::boxed]
     pub async fn open(path: &Path) -> Result<Self, CliError> {
         let here = path.display();
         if !path.is_dir() {

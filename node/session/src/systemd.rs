@@ -18,6 +18,7 @@ pub const STORAGE_CONFIG: &str = "/etc/nuthatch/storage.toml";
 pub const STORAGE_UNIT: &str = "nuthatch-storage";
 
 /// Whether this is root on a machine that runs systemd and has these units.
+#[env::boxed]
 pub async fn has_units(units: &[&str]) -> bool {
     Uid::effective().is_root()
         && Path::new("/run/systemd/system").is_dir()
@@ -36,6 +37,7 @@ pub fn check_mountable(directory: &Path) -> Result<(), CliError> {
 /// Chooses the user and group that run the storage, gives them `directory`, and returns its resulting owner. The choice
 /// is the owner of the parent directory, or the service's own user if that owner is root or unknown. The owner stays as
 /// it is if the file system has fixed owners, or if the service's user could not reach the directory.
+#[env::boxed]
 pub async fn storage_user(directory: &Path) -> (u32, u32) {
     let mut user = ordinary_owner_of_parent(directory);
     if user.is_none() && can_be_reached_by_all(directory) {
@@ -70,6 +72,7 @@ fn can_be_reached_by_all(directory: &Path) -> bool {
 }
 
 /// The user and group of the storage's own, which are created if they are missing.
+#[env::boxed]
 pub async fn service_user() -> Option<(u32, u32)> {
     let find = || User::from_name(STORAGE_UNIT).ok().flatten().map(|user| (user.uid.as_raw(), user.gid.as_raw()));
     if find().is_none() {
@@ -95,6 +98,7 @@ pub fn mount_unit(directory: &Path) -> Option<String> {
 }
 
 /// Runs a program. Its standard error becomes the message if it fails.
+#[env::boxed]
 pub async fn run(program: &str, args: &[&str]) -> Result<(), CliError> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output().await;
     match output.map_err(|error| CliError::file("run", Path::new(program), &error))? {

@@ -20,7 +20,7 @@ use node_session::{
 async fn mount(settings: &Settings, supervisor: Supervisor) -> Result<Option<Mount>, CliError> {
     let Some(role) = &settings.storage else { return Ok(None) };
     let (Some(remote), Some(point)) = (&role.remote, role.dir.parent()) else { return Ok(None) };
-    let mounted = Box::pin(Mount::of_copy(remote, point, supervisor)).await;
+    let mounted = Mount::of_copy(remote, point, supervisor).await;
     if mounted.as_ref().is_err_and(|error| error.code == ErrorCode::Retry) {
         Login(remote).check(&adopt_command("NAME", &remote.address.to_string())).await?;
     }

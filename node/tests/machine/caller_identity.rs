@@ -7,7 +7,6 @@ use std::{
 };
 
 use actors_net::{Connections, Endpoint, Handshakes, Incoming, Pace, Peer, Rank, Ranks, Service, identity::Identity};
-use async_trait::async_trait;
 use node_host::CacheSettings;
 use node_session::real_env::{EnvSettings, RealEnv};
 use protocol::{
@@ -37,7 +36,7 @@ impl Ranks for Desk {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Service for Desk {
     async fn answer(&self, _: Incoming) -> Answer {
         Err(Failure::retry("answered"))

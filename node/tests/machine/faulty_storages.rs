@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use conformance::{body, hash};
 use env::{Clock, ObjectStore, Storages as _, TicketedStore, store::StoreError};
@@ -30,7 +29,7 @@ struct Late {
     waits: AtomicUsize,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Clock for Late {
     fn now(&self) -> UnixMillis {
         self.clock.now()

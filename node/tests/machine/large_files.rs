@@ -9,7 +9,6 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use node_host::HostFiles;
 use protocol::{names::ObjectKey, record::Chunker};
@@ -28,7 +27,7 @@ struct Failing {
     bytes_sent: std::sync::atomic::AtomicU64,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Failing {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await

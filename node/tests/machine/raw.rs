@@ -1,6 +1,5 @@
 //! Sends requests that a ticketed store refuses to send.
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use conformance::Raw;
 use protocol::{record::Storage, wire::PutTicket};
@@ -25,7 +24,7 @@ impl HttpRaw {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Raw for HttpRaw {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Option<u16> {
         let mut request = self.0.put(ticket.path.clone());

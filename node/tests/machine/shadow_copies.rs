@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use async_trait::async_trait;
 use env::{
     Disk, Env, Files, Host,
     fs_snapshot::{Scope, Snapshots},
@@ -36,7 +35,7 @@ struct FakeWindows {
     files: Arc<dyn Files>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Host for FakeWindows {
     fn name(&self) -> String {
         "desktop".into()

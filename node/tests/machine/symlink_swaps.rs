@@ -21,7 +21,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::Clock;
 use node_host::HostFiles;
@@ -68,7 +67,7 @@ impl Accomplice {
 
 struct SlowStorage(Arc<dyn Objects>, Arc<Accomplice>);
 
-#[async_trait]
+#[env::boxed]
 impl Objects for SlowStorage {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.1.moment();
@@ -82,7 +81,7 @@ impl Objects for SlowStorage {
 
 struct SlowClock(Arc<dyn Clock>, Arc<Accomplice>);
 
-#[async_trait]
+#[env::boxed]
 impl Clock for SlowClock {
     fn now(&self) -> UnixMillis {
         self.1.moment();

@@ -11,6 +11,7 @@ mod fleet;
 mod my_backups;
 mod page;
 mod restore;
+mod routes;
 mod security;
 mod server;
 pub mod service;

@@ -35,8 +35,10 @@ pub struct EncryptedBox {
     /// The recipient's public key.
     pub to: EncryptionKey,
     /// HPKE's encapsulated key.
+    #[serde(with = "serde_bytes")]
     pub encapsulated: Vec<u8>,
     /// Ciphertext and tag.
+    #[serde(with = "serde_bytes")]
     pub ciphertext: Vec<u8>,
 }
 

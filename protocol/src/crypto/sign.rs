@@ -163,6 +163,7 @@ pub struct Signed {
     /// The signer's public key.
     pub author: PublicKey,
     /// The signed bytes, exactly as they were signed.
+    #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
     /// The author's signature over the body.
     pub signature: Signature,

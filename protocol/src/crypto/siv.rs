@@ -5,7 +5,7 @@
 //!
 //! Invariant: decryption recomputes the tag, so no ciphertext is valid under two keys (key commitment).
 
-use crate::codec::DecodeError;
+use crate::{codec::DecodeError, kernels};
 
 /// Length of a tag.
 pub const TAG_LEN: usize = 32;
@@ -36,7 +36,7 @@ impl Keys {
         let mut buffer = vec![0; bytes.len().min(STREAM_BYTES)];
         for piece in bytes.chunks_mut(STREAM_BYTES) {
             stream.fill(&mut buffer[..piece.len()]);
-            piece.iter_mut().zip(&buffer).for_each(|(byte, key)| *byte ^= key);
+            kernels::xor(piece, &buffer);
         }
     }
 }

@@ -24,6 +24,7 @@ pub struct TokenTerms {
     /// Tags that its clients get, for policies.
     pub tags: Vec<String>,
     /// The domain's secrets, encrypted with a key derived from the token and its enrollment secret.
+    #[serde(with = "serde_bytes")]
     pub welcome: Vec<u8>,
     /// Extension fields.
     pub more: Extensions,

@@ -82,6 +82,8 @@ pub type Answer = Result<Reply, Failure>;
 
 /// A request with a reply of its own type.
 pub trait Call: Into<Request> + Clone + Send + 'static {
+    /// The name of the request, for logs and errors.
+    const NAME: &'static str;
     /// The type of the reply.
     type Reply: Send + 'static;
     /// Takes the reply out of the envelope; `None` if the peer answered something else.
@@ -116,6 +118,7 @@ macro_rules! calls {
                 fn from(request: $request) -> Self { Self::$request(request) }
             }
             impl Call for $request {
+                const NAME: &'static str = stringify!($request);
                 type Reply = $reply_type;
                 fn reply(reply: Reply) -> Option<$reply_type> {
                     match reply { Reply::$reply(value) => Some(value), _ => None }

@@ -17,6 +17,7 @@ pub struct Raft {
     /// The recipient's voter id. A node that has lost its disk has a new one.
     pub to: u64,
     /// The message.
+    #[serde(with = "serde_bytes")]
     pub message: Vec<u8>,
 }
 

@@ -5,7 +5,6 @@ use std::{
     sync::Mutex,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::kernel::{lock, rng::Stream};
@@ -39,7 +38,7 @@ impl MemoryCache {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl env::Cache for MemoryCache {
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes> {
         lock(&self.0).pages.get(key).cloned()

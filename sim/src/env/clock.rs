@@ -2,7 +2,6 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use async_trait::async_trait;
 use protocol::time::UnixMillis;
 
 use crate::kernel::{Life, lock, rng::Stream};
@@ -18,7 +17,7 @@ impl SimClock {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl env::Clock for SimClock {
     fn now(&self) -> UnixMillis {
         UnixMillis(self.0.wall_ns() / 1_000_000)

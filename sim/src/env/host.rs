@@ -3,7 +3,6 @@
 
 use std::{io, path::PathBuf};
 
-use async_trait::async_trait;
 use env::{
     Host, Notifier,
     host::Hook,
@@ -16,7 +15,7 @@ use protocol::record::Target;
 #[derive(Debug)]
 pub struct Plain;
 
-#[async_trait]
+#[env::boxed]
 impl Host for Plain {
     fn name(&self) -> String {
         "client".into()
@@ -39,7 +38,7 @@ impl Host for Plain {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Notifier for Plain {
     async fn send(&self, _: &Target, _: &Notice) -> Result<(), SendError> {
         Err("nobody listens".into())

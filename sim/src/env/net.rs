@@ -9,7 +9,6 @@ use std::{
     time::Instant,
 };
 
-use async_trait::async_trait;
 use quinn::{
     AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller,
     udp::{RecvMeta, Transmit},
@@ -28,7 +27,7 @@ impl SimNet {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl env::Net for SimNet {
     fn bind(&self, address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let (address, inbox) = self.0.bind(address)?;

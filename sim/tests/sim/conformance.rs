@@ -2,7 +2,6 @@
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use conformance::{Raw, Subject};
 use env::Clock;
@@ -30,7 +29,7 @@ impl SimRaw {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Raw for SimRaw {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Option<u16> {
         let target = format!("{}{}", self.host, ticket.path);

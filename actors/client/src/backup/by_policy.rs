@@ -71,6 +71,7 @@ impl Client {
     ///
     /// It counts as the run that is due, unless it was stopped, or a person has overridden anything. Every run counts
     /// for a named job with a manual schedule.
+    #[env::boxed]
     pub async fn run(
         &mut self,
         request: BackupRequest,
@@ -79,7 +80,7 @@ impl Client {
     ) -> Result<PolicyRun, RepoError> {
         let _lock = match self.take_backup_lock(&request, &progress, &cancel).await {
             Err(error) if error.kind == Kind::Busy && request.retry_policy.contention == Contention::Queue => {
-                Box::pin(self.report_unstarted_job(&request.job, Cause::BUSY, &error.full_message())).await;
+                self.report_unstarted_job(&request.job, Cause::BUSY, &error.full_message()).await;
                 return Err(error);
             }
             lock => lock?,
@@ -196,6 +197,7 @@ impl Client {
 
     /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
     /// lock and runs no hook. Also returns the run that the backup would be, and the reasons if it would fail.
+    #[env::boxed]
     pub async fn dry_run(
         &mut self,
         mut request: BackupRequest,
@@ -241,6 +243,7 @@ impl Client {
     /// Reports a backup of named paths that has just stored no content, or has missed most of its files. The
     /// orchestrators cannot see into a snapshot, and would otherwise count the client as protected by it. Nothing is
     /// reported while a backup by policy does protect the client. The next snapshot ends the health issue.
+    #[env::boxed]
     pub async fn report_if_unprotected(&self, named: &Run, problems: &Problems) -> Result<(), Failure> {
         let torn = problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
         if named.files > 0 && !is_mostly_unread(named, torn) {

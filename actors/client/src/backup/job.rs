@@ -50,6 +50,7 @@ impl Followed {
 
 impl Client {
     /// Records and reports the failure of a job that cron has tried to start. The agent retries its own jobs.
+    #[env::boxed]
     pub async fn report_unstarted_job(&mut self, name: &JobName, cause: Cause, why: &str) {
         let reported = async {
             let followed = self.configure().await?.followed;

@@ -132,6 +132,7 @@ impl RetryPolicy {
 
 impl Client {
     /// Backs up, in as many parts as it takes. One backup of a client runs at a time.
+    #[env::boxed]
     pub async fn backup(
         &mut self,
         request: BackupRequest,
@@ -275,6 +276,7 @@ impl Client {
     }
 
     /// Fetches the configuration, and waits for the orchestrators until the timeout.
+    #[env::boxed]
     pub(crate) async fn configure_with_retries(
         &mut self,
         timeout: Duration,

@@ -1,7 +1,6 @@
 //! Limits uploads to the rate that the policy allows at the current time of day.
 
 use actors_net::{shared::Shared, throttle::Pacer};
-use async_trait::async_trait;
 use control::{
     policy::{Bandwidth, Values},
     schedule,
@@ -38,7 +37,7 @@ impl PolicyThrottle {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Throttle for PolicyThrottle {
     async fn admit(&self, bytes: usize) {
         if let Some(rate) = self.rate() {

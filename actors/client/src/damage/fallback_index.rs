@@ -7,7 +7,6 @@ use std::{
 };
 
 use actors_net::link::Link;
-use async_trait::async_trait;
 use env::Clock;
 use protocol::{
     ids::{ClientId, RepositoryId},
@@ -56,7 +55,7 @@ impl std::fmt::Debug for FallbackIndex {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl repo::FallbackIndex for FallbackIndex {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         let page =

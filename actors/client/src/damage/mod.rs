@@ -33,6 +33,7 @@ pub(super) const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 impl Client {
     /// Records and reports objects that seem missing or damaged. Those that the orchestrators confirm become suspect,
     /// so that no backup reuses them.
+    #[env::boxed]
     pub(super) async fn report_damage(&self, repository: RepositoryId, found: &[ObjectKey], timeout: Duration) {
         let reportable = found.iter().copied().filter(|key| self.may_report(key));
         let now = self.env.clock.now();

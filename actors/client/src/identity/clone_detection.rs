@@ -58,6 +58,7 @@ impl Memory {
 impl Client {
     /// Records this machine's presence under the name `host`, and returns the client's clones. Returns none on failure,
     /// which must not stop the caller's job.
+    #[env::boxed]
     pub async fn record_presence(&self, host: &str) -> Clones {
         let fresh = MarkerId(self.env.rng.array());
         let markers = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;

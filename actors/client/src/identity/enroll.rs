@@ -38,6 +38,7 @@ pub struct Joined {
 /// Redeems a token to enroll this machine under a display name.
 ///
 /// It is safe to retry after an interruption: the keys and the result stay the same.
+#[env::boxed]
 pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, Failure> {
     Ok(join_cluster(env, token, name, Ownership::default()).await?.enrollment)
 }
@@ -45,6 +46,7 @@ pub async fn enroll(env: &Env, token: &Token, name: &str) -> Result<Enrollment, 
 /// Does the same as `enroll`, and also returns what a person should be warned of.
 ///
 /// The ownership is saved with the enrollment, so that an interruption cannot lose it and a repeat cannot change it.
+#[env::boxed]
 pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Ownership) -> Result<Joined, Failure> {
     let _guard = lock(env)?;
     let _keys = Profile::lock_soon(env).await?;

@@ -57,6 +57,7 @@ pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
 
 /// Erases the kits that the user has entered from disk. The first must be the current kit; the others may belong to
 /// former identities.
+#[env::boxed]
 pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
     let forget = |profile: &mut Profile| {
         kits.iter().take(1).try_for_each(|words| recognize(profile, words))?;
@@ -76,11 +77,13 @@ impl Client {
     }
 
     /// The storage that the client currently backs up to.
+    #[env::boxed]
     pub async fn storage(&mut self) -> Result<Storage, Failure> {
         Ok(self.configure().await?.storage)
     }
 
     /// The storages that hold the client's snapshots.
+    #[env::boxed]
     pub async fn used_storages(&mut self) -> Result<UsedStorages, Failure> {
         let configuration = self.configure().await?;
         let snapshots = self.snapshots().await?;
@@ -90,11 +93,13 @@ impl Client {
     }
 
     /// The escrow key that the root key has set for the client's domain.
+    #[env::boxed]
     pub async fn escrow_asked(&mut self) -> Result<Option<EscrowKey>, Failure> {
         Ok(self.configure().await?.escrow())
     }
 
     /// The domain's escrow key, with the terms that say whether it is a recovery key.
+    #[env::boxed]
     pub async fn escrow_terms(&mut self) -> Result<Option<Escrow>, Failure> {
         Ok(self.configure().await?.escrow_terms())
     }
@@ -116,6 +121,7 @@ impl Client {
     }
 
     /// Saves the local user's consent to escrow.
+    #[env::boxed]
     pub async fn consent(&mut self, consent: Consent) -> Result<(), Failure> {
         self.profile.consent = consent;
         let change = |profile: &mut Profile| {
@@ -126,6 +132,7 @@ impl Client {
     }
 
     /// Deposits the key ring and its custody with the orchestrators, unless this process has already done so.
+    #[env::boxed]
     pub async fn deposit(&mut self) -> Result<Custody, Failure> {
         let configuration = self.configure().await?;
         let custody = self.custody(&configuration)?;

@@ -11,6 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// The enrollment with the name that the orchestrators have now, or with the enrolled one if none answers.
+    #[env::boxed]
     pub async fn current_enrollment(&self) -> Enrollment {
         let listed = tokio::select! {
             biased;

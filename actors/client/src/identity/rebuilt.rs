@@ -22,6 +22,7 @@ pub struct Accepted {
 /// Takes the root key and the keyset of the orchestrator at `address`. They must descend from the cluster's first root
 /// key. The keyset must be newer than any that the machine has seen, as that of a rebuild is, so that an orchestrator
 /// without a root key gains nothing by replaying an old one.
+#[env::boxed]
 pub async fn accept(env: &Env, address: &str) -> Result<Accepted, Failure> {
     let (profile, ..) = Profile::enrolled(&*env.disk)?;
     let before = profile.trust();

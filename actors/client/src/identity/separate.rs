@@ -17,6 +17,7 @@ use crate::{Client, Profile, runs, state};
 
 impl Client {
     /// Makes this machine a separate client called `name`. `me` names the holder of the backup lock.
+    #[env::boxed]
     pub async fn separate(&mut self, name: &str, me: &str) -> Result<Enrollment, Failure> {
         let disk = self.env.disk.clone();
         let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");

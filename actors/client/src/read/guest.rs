@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, link::Remedy};
-use async_trait::async_trait;
 use env::Env;
 use protocol::{
     failure::{Code, Failure},
@@ -35,6 +34,7 @@ pub struct Guest {
 
 impl Guest {
     /// Fetches the current state of the token's share.
+    #[env::boxed]
     pub async fn open(env: &Env, token: &ShareToken) -> Result<Self, RepoError> {
         let trust = Trust::of(&token.0);
         let identity = Identity::of_client(*token.tls_seed(), env.rng.array());
@@ -73,7 +73,7 @@ impl Guest {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Reader for Guest {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(vec![self.snapshot.clone()])

@@ -10,7 +10,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::snapshots::Unlisted;
 use env::Env;
@@ -105,7 +104,7 @@ impl Agent {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Reader for LocalReader {
     /// The snapshots that have files of this user, and those that are too damaged to tell.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
@@ -186,7 +185,7 @@ struct SourceRelay {
     source: Source,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Relay for SourceRelay {
     async fn excerpt(&self, commit: ObjectName) -> Result<Excerpt, RepoError> {
         let id = SnapshotId(commit.hash.0);
@@ -218,7 +217,7 @@ impl Relay for SourceRelay {
 /// The storage of a job that has no access to one.
 struct NoObjects;
 
-#[async_trait]
+#[env::boxed]
 impl Objects for NoObjects {
     async fn put(&self, _: ObjectKey, _: Bytes) -> Result<(), RepoError> {
         Err(needs_keys())

@@ -16,7 +16,6 @@ pub(super) mod shares;
 use std::sync::Arc;
 
 use actors_net::Link;
-use async_trait::async_trait;
 use control::{
     damage::Rescue,
     snapshots::{Obstacle, Unlisted},
@@ -64,7 +63,7 @@ pub type EntryVisitor<'a> = dyn FnMut(&Path, &Entry) -> bool + Send + 'a;
 pub type ChangeVisitor<'a> = dyn FnMut(&Change<'_>) -> bool + Send + 'a;
 
 /// Reads a client's snapshots.
-#[async_trait]
+#[env::boxed]
 pub trait Reader: Send + Sync {
     /// The client's snapshots, oldest first.
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure>;
@@ -311,7 +310,7 @@ async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord,
 }
 
 /// Reads through orchestrators, which list snapshots and segments and issue tickets.
-#[async_trait]
+#[env::boxed]
 impl Reader for Client {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         let mut snapshots = list_snapshots(&self.link).await?;
@@ -432,6 +431,7 @@ fn not_replicated(isolation: Option<&[SnapshotRecord]>) -> Vec<Unlisted> {
 }
 
 /// Asks the orchestrators for the snapshots that the caller may read, oldest first.
+#[env::boxed]
 pub(crate) async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
     let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
     link.list(page).await

@@ -2,7 +2,6 @@
 
 use std::{convert::Infallible, ops::Range, pin::Pin, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::damage::Rescue;
 use env::Clock;
@@ -45,6 +44,7 @@ impl PreparedRestore {
     }
 
     /// Returns the outcome, and the objects that were found missing or damaged.
+    #[env::boxed]
     pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
         let Self { mut context, job, rescue, mut publisher } = self;
         let objects = context.objects.clone();
@@ -109,7 +109,7 @@ struct RetryingObjects {
     progress: Arc<Progress>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for RetryingObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.objects.put(key, body).await

@@ -56,6 +56,7 @@ impl OwnShare {
 
 impl Client {
     /// Creates a share. The token alone is enough to read it.
+    #[env::boxed]
     pub async fn share(&mut self, new: NewShare) -> Result<ShareToken, RepoError> {
         let (offers, _) = self.shares_now().await?;
         let salt = self.env.rng.array();
@@ -69,11 +70,13 @@ impl Client {
     }
 
     /// Lists the unexpired shares.
+    #[env::boxed]
     pub async fn shares(&self) -> Result<Vec<OwnShare>, Failure> {
         Ok(self.shares_now().await?.1)
     }
 
     /// Revokes a share.
+    #[env::boxed]
     pub async fn end_share(&self, token: &ShareToken) -> Result<(), Failure> {
         self.change_following(|all| all.retain(|following| following.guest != token.guest())).await?;
         let (offers, _) = self.shares_now().await?;
@@ -156,7 +159,7 @@ impl Client {
         let segments = self.segments(&snapshot).await?;
         let data_dir = self.env.disk.location().into();
         let job = ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows, data_dir };
-        let excerpt = Box::pin(repo::excerpt(&context, job)).await?;
+        let excerpt = repo::excerpt(&context, job).await?;
         let token = self.share_token(&salt)?;
         self.offer(offers, &token, Some((Share { salt, expires, sealed: token.seal(&excerpt) }, snapshot.id))).await?;
         Ok(token)

@@ -136,6 +136,7 @@ pub(crate) async fn change_schedule(env: &Env, job: &JobName, change: impl FnOnc
 }
 
 /// Records a job's run, which schedules the next one, and sets the number of runs that it has caught up on.
+#[env::boxed]
 pub(crate) async fn save_run(
     env: &Env,
     client: &ClientId,

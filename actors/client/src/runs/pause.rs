@@ -22,6 +22,7 @@ pub(crate) async fn save_user_pause(env: &Env, until: UnixMillis) -> Result<(), 
 }
 
 /// Ends a user's pause, if there is one.
+#[env::boxed]
 pub async fn end_user_pause(env: &Env) -> Result<(), Failure> {
     if user_pause(env).is_some() { save_user_pause(env, UnixMillis(0)).await } else { Ok(()) }
 }

@@ -43,6 +43,7 @@ pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
 
 impl Client {
     /// Reports the run log to the orchestrators.
+    #[env::boxed]
     pub async fn record_runs(&self) -> Result<(), Failure> {
         self.link.call(wire::RecordRuns { report: Box::new(report(&self.env, self.followed.as_deref())) }).await
     }

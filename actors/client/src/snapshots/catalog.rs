@@ -105,6 +105,7 @@ impl Catalog {
     /// Lists the snapshots again. If that fails, the previous listing stays in use.
     ///
     /// A reader that works directly on a storage shows only the snapshots that existed when it was opened.
+    #[env::boxed]
     pub async fn refresh(&self) -> Result<Listing, RepoError> {
         let mut reader = self.reader().await?;
         let records = reader.snapshots().await?;
@@ -140,6 +141,7 @@ impl Catalog {
     }
 
     /// The records of all snapshots, oldest first, whether they match the filter or not. No manifest is read.
+    #[env::boxed]
     pub async fn records(&self) -> Result<Arc<[SnapshotRecord]>, RepoError> {
         let reader = self.reader().await?;
         self.records_from(&**reader).await
@@ -155,6 +157,7 @@ impl Catalog {
     }
 
     /// Selects the snapshot that an address names, as [`select()`] does.
+    #[env::boxed]
     pub async fn select(&self, address: &SnapshotAddress, paths: &[PathBuf]) -> Result<Selection, SelectError> {
         let mut reader = self.reader().await.map_err(SelectError::Access)?;
         let records = self.records_from(&**reader).await.map_err(SelectError::Access)?;
@@ -164,6 +167,7 @@ impl Catalog {
     }
 
     /// Finds `latest`, and the cautions of the newest snapshots. Only the losses count that can affect `focus`.
+    #[env::boxed]
     pub async fn overview(&self, focus: Option<&Path>) -> Result<Overview, RepoError> {
         let mut reader = self.reader().await?;
         let records = self.records_from(&**reader).await?;
@@ -183,6 +187,7 @@ impl Catalog {
     /// The view that reads a snapshot.
     ///
     /// This is usually a lookup in memory. Call it for each operation instead of keeping the result for hours.
+    #[env::boxed]
     pub async fn view(&self, snapshot: &SnapshotRecord) -> Result<Arc<View>, RepoError> {
         let current = self.state().current_view(&snapshot.id, self.clock.monotonic());
         match current {
@@ -249,6 +254,7 @@ impl Catalog {
     }
 
     /// Restores as [`Reader::restore`] does, while the catalog stays usable.
+    #[env::boxed]
     pub async fn restore(
         &self,
         request: RestoreRequest,
@@ -268,11 +274,13 @@ impl Catalog {
     }
 
     /// The reader. Selections, refreshes and new views wait until the guard is dropped.
+    #[env::boxed]
     pub async fn reader(&self) -> Result<MappedMutexGuard<'_, BoxedReader>, RepoError> {
         tokio::sync::MutexGuard::try_map(self.reader.lock().await, Option::as_mut).map_err(|_| RepoError::cancelled())
     }
 
     /// Reports the damage that the views found, so that the next backup stores that data again, and closes the reader.
+    #[env::boxed]
     pub async fn close(&self) -> Result<(), Failure> {
         let Some(BoxedReader(reader)) = self.reader.lock().await.take() else { return Ok(()) };
         let mut state = std::mem::take(&mut *self.state());

@@ -51,6 +51,7 @@ impl SearchResults {
 /// Finds up to `limit` paths that match `pattern`, at or below the absolute path `under`, in all snapshots.
 ///
 /// Newer snapshots are searched first, so the limit favors their paths. All states of a directory count as one version.
+#[env::boxed]
 pub async fn find(
     catalog: &Catalog,
     pattern: NamePattern,
@@ -63,6 +64,7 @@ pub async fn find(
 }
 
 /// Finds the distinct versions of the absolute `path` in all snapshots. The result has one path, or none.
+#[env::boxed]
 pub async fn versions(catalog: &Catalog, path: &Path, cancel: &CancellationToken) -> Result<SearchResults, RepoError> {
     run(catalog, Search::by_path(path)?, &mut |_, _, _| {}, cancel).await
 }

@@ -21,6 +21,7 @@ pub fn listed_job_names(listing: &[ListedSnapshot]) -> JobNames {
 }
 
 /// Reads one manifest of each named job among `snapshots`. A name stays unknown if that fails.
+#[env::boxed]
 pub async fn read_job_names(reader: &mut dyn Reader, snapshots: &[SnapshotRecord]) -> JobNames {
     let mut newest = newest_of_each_job(snapshots);
     newest.retain(|snapshot| snapshot.commit.series.job().is_some());
@@ -40,6 +41,7 @@ pub async fn read_job_names(reader: &mut dyn Reader, snapshots: &[SnapshotRecord
 
 /// The jobs that have snapshots, for use when `job` has none. Returns `None` if `job` has any, even a forgotten or an
 /// unreadable one.
+#[env::boxed]
 pub async fn jobs_instead_of(reader: &mut dyn Reader, job: &JobName) -> Result<Option<BTreeSet<String>>, RepoError> {
     let snapshots = reader.snapshots().await?;
     if snapshots.iter().any(|snapshot| is_of_job(snapshot, job)) {

@@ -32,6 +32,7 @@ impl ListedSnapshot {
 /// `uncommitted` ones that a storage shows. Snapshots that do not match `filter` are left out.
 ///
 /// A snapshot whose manifest cannot be read is listed with its error, because its tags and sources are unknown.
+#[env::boxed]
 pub async fn list(
     reader: &mut dyn Reader,
     snapshots: &[SnapshotRecord],

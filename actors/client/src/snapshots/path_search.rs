@@ -111,5 +111,5 @@ async fn search_group(
 ) -> Result<PathSearch, SelectError> {
     let context = reader.reading(group[0]).await.map_err(SelectError::Access)?;
     let segments = reader.segments(group[0]).await.map_err(SelectError::Access)?;
-    Box::pin(repo::search_path(&context, segments, group, path)).await.map_err(SelectError::Search)
+    repo::search_path(&context, segments, group, path).await.map_err(SelectError::Search)
 }

@@ -50,6 +50,7 @@ impl From<NoMatch> for SelectError {
 /// `paths` are the absolute paths that the command reads, and default to the path of the address. `latest` means a
 /// snapshot that has them, and only the losses count that can affect them. A reader learns of new clones through
 /// [`Reader::detect_clones`], so call that before resolving `latest`.
+#[env::boxed]
 pub async fn select(
     reader: &mut dyn Reader,
     scope: &Scope<'_>,

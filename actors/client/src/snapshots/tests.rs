@@ -1,6 +1,5 @@
 //! Tests of selection and listing, with a reader that has records and no storage.
 
-use async_trait::async_trait;
 use control::snapshots::{Caution, DataState, NoMatch, Obstacle, SnapshotAddress, SnapshotFilter, Unlisted};
 use protocol::{
     failure::Failure,
@@ -55,7 +54,7 @@ struct FakeReader {
     is_isolated: bool,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Reader for FakeReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(vec![snapshot(1), snapshot(2)])

@@ -18,7 +18,6 @@ use std::{
 };
 
 use actors_net::link::Link;
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Env, TicketedStore, store::Throttle};
 use protocol::{
@@ -130,7 +129,7 @@ fn no_ticket() -> Failure {
     Failure::internal("the orchestrator sent no ticket")
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for TicketedObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.upload(key, body, None).await

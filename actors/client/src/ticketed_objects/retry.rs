@@ -136,6 +136,7 @@ impl TicketedObjects {
 }
 
 /// Sleeps with exponential backoff and jitter, so that clients do not retry together.
+#[env::boxed]
 pub async fn pause(env: &Env, attempt: u32) {
     let longest = Backoff::new(PAUSE_FIRST, PAUSE_MAX).delay(attempt);
     let share = f64::from(u32::from_le_bytes(env.rng.array())) / f64::from(u32::MAX);

@@ -16,7 +16,6 @@ mod tickets;
 
 use std::{ops::Range, sync::Arc};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Clock, ObjectStore, Storages, TicketedStore, store::StoreError};
 use protocol::{
@@ -27,7 +26,7 @@ use protocol::{
 };
 
 /// Sends requests that a `TicketedStore` would refuse to send.
-#[async_trait]
+#[env::boxed]
 pub trait Raw: Send + Sync {
     /// Sends `body` with exactly the path and headers of `ticket`, and returns the
     /// status; None if the connection was cut instead.

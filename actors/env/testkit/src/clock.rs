@@ -30,7 +30,7 @@ impl FakeClock {
     }
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Clock for FakeClock {
     fn now(&self) -> UnixMillis {
         UnixMillis(self.wall_ms.load(SeqCst))

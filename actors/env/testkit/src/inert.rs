@@ -8,7 +8,6 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{
     Blocking, Cache, Env, Files, Net, ObjectStore, Rng, Storages, TicketedStore, blocking::Job, files::Directory,
@@ -45,7 +44,7 @@ impl Rng for Nothing {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Net for Nothing {
     fn bind(&self, _: SocketAddr) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
         Err(NONE.into())
@@ -82,7 +81,7 @@ impl Storages for Nothing {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Cache for Nothing {
     async fn get(&self, _: &[u8; 32]) -> Option<Bytes> {
         None
@@ -102,7 +101,7 @@ impl Blocking for Inline {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl env::Host for Nothing {
     fn name(&self) -> String {
         "nothing".into()
@@ -125,7 +124,7 @@ impl env::Host for Nothing {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl env::Notifier for Nothing {
     async fn send(
         &self,

@@ -14,7 +14,7 @@ pub struct TemporaryFiles {
     pub free_bytes: u64,
 }
 
-#[async_trait::async_trait]
+#[env::boxed]
 impl Cache for TemporaryFiles {
     async fn get(&self, _: &[u8; 32]) -> Option<Bytes> {
         None

@@ -49,6 +49,7 @@ pub struct Db {
 
 impl Db {
     /// Opens a database of the node, creating it empty, and checks all of it.
+    #[env::boxed]
     pub async fn open(env: &Env, what: What) -> Result<Self, Failure> {
         let disk = env.disk.clone();
         let file = run_blocking(&*env.blocking, move || DbFile::open(disk, what)).await?;

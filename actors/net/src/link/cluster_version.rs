@@ -13,6 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Link {
     /// Fails unless the cluster is at `version` or later. `what` names the operation in the message.
+    #[env::boxed]
     pub async fn require_cluster_version(&self, clock: &dyn Clock, version: u8, what: &str) -> Result<(), Failure> {
         let mut polls = 0..POLLS_MAX;
         loop {

@@ -32,7 +32,7 @@ use protocol::{
     limits,
     record::Orchestrator,
     replicated::Enrollment,
-    wire::{Call, Hello, Inspect, Page, Readiness},
+    wire::{Answer, Call, Hello, Inspect, Page, Readiness, Request},
 };
 
 use self::reachability::Reachability;
@@ -40,7 +40,7 @@ pub use self::{
     route::{LastRoute, ROUTE},
     trust::Trust,
 };
-use crate::{AGENT, Endpoint, Pace, Peer, endpoint::first_of, tasks::Tasks};
+use crate::{AGENT, Endpoint, Pace, Peer, endpoint::first_of, peer::reply_to, tasks::Tasks};
 
 /// Short enough to try two dead orchestrators and reach a third within five seconds.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -160,14 +160,15 @@ impl Link {
 
     /// Calls an orchestrator, and others if it does not answer.
     pub async fn call<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
-        if let Some(query) = self.replica_query(&call) {
-            return self.read_replica::<C>(query).await;
+        reply_to::<C>(self.ask(call.into()).await)
+    }
+
+    #[env::boxed]
+    async fn ask(&self, request: Request) -> Answer {
+        if let Some(query) = self.replica_query(&request) {
+            return Ok(self.best_answer(query).await?.data.into_reply());
         }
-        self.exchange(|peer| {
-            let call = call.clone();
-            async move { peer.call(call, CALL_TIMEOUT).await }
-        })
-        .await
+        self.exchange(|peer| ask_peer(peer, &request, CALL_TIMEOUT)).await
     }
 
     /// Like `call`, for results too important to trust one orchestrator with. A second one, if there is one, must
@@ -187,11 +188,13 @@ impl Link {
 
     /// Like `call`, with longer timeouts for calls that read the storage.
     pub async fn call_to_scrub<C: Call + Sync>(&self, call: C) -> Result<C::Reply, Failure> {
-        self.exchange_for(SCRUB_RETRY_BUDGET, "the orchestrators are still checking the storage", |peer| {
-            let call = call.clone();
-            async move { peer.call(call, SCRUB_TIMEOUT).await }
-        })
-        .await
+        reply_to::<C>(self.ask_to_scrub(call.into()).await)
+    }
+
+    #[env::boxed]
+    async fn ask_to_scrub(&self, request: Request) -> Answer {
+        let silence = "the orchestrators are still checking the storage";
+        self.exchange_for(SCRUB_RETRY_BUDGET, silence, |peer| ask_peer(peer, &request, SCRUB_TIMEOUT)).await
     }
 
     /// Like `call`, but validates the reply, and fails over if `check` returns `Retry`.
@@ -293,6 +296,7 @@ impl Link {
     }
 
     /// Periodically warns the user that a call is still waiting, and why.
+    #[env::boxed]
     async fn warn_while_waiting(&self, began: Duration, timeout: Duration, last: &Mutex<Failure>) -> Infallible {
         let mut pause = NOTICE;
         loop {
@@ -310,6 +314,7 @@ impl Link {
     }
 
     /// Probes all orchestrators concurrently.
+    #[env::boxed]
     async fn reachability(&self) -> Reachability {
         let addresses: Vec<String> = lock(&self.0.candidates).addresses().map(str::to_owned).collect();
         let probes = addresses.into_iter().map(|address| async move {
@@ -362,6 +367,7 @@ impl Link {
     }
 
     /// Closes the connection and the endpoint.
+    #[env::boxed]
     pub async fn close(&self) {
         if let Some(connected) = self.0.current.lock().await.take() {
             self.settle();
@@ -371,6 +377,7 @@ impl Link {
     }
 
     /// The open connection, or a new one.
+    #[env::boxed]
     async fn connected(&self) -> Result<Connected, Failure> {
         let mut current = self.0.current.lock().await;
         if let Some(connected) = current.as_ref() {
@@ -404,6 +411,7 @@ impl Link {
     }
 
     /// Makes the next call use another orchestrator, unless a failover has happened since the report `since`.
+    #[env::boxed]
     pub async fn fail_over(&self, since: &LinkReport) {
         if self.report().failovers == since.failovers {
             let connected = self.0.current.lock().await.clone();
@@ -414,6 +422,7 @@ impl Link {
     }
 
     /// Gives up a connection, unless someone else already has.
+    #[env::boxed]
     async fn leave(&self, from: Connected) {
         let mut current = self.0.current.lock().await;
         if current.as_ref().is_some_and(|now| now.peer.connection().stable_id() == from.peer.connection().stable_id()) {
@@ -444,6 +453,7 @@ impl Link {
 
     /// Connects and verifies that the callee is an orchestrator. All of its addresses are verified concurrently,
     /// because another node may answer at an old one.
+    #[env::boxed]
     async fn introduce(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
         first_of(addresses::each(address).map(|single| self.introduce_at(single))).await
     }
@@ -469,6 +479,7 @@ impl Link {
     }
 
     /// Verifies that an orchestrator is at `address`, and remembers the address.
+    #[env::boxed]
     pub async fn find(&self, address: &str) -> Result<Orchestrator, Failure> {
         self.0.endpoint.extend_to(&[address.to_owned()])?;
         let (peer, orchestrator) = self.0.endpoint.despite_slow_dns(address, || self.introduce(address)).await?;
@@ -499,6 +510,10 @@ impl Link {
         }
         accounts.ever = true;
     }
+}
+
+async fn ask_peer(peer: Peer, request: &Request, timeout: Duration) -> Answer {
+    peer.ask(request.clone(), timeout).await?
 }
 
 /// Explains why a node has no keyset.

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use protocol::{
     failure::{Code, Failure},
     ids::SnapshotId,
-    wire::{Call, ReadReplica, ReplicaAnswer, ReplicaData, ReplicaQuery},
+    wire::{ReadReplica, ReplicaAnswer, ReplicaData, ReplicaQuery, Request},
 };
 
 use super::{CALL_TIMEOUT, Link, lock};
@@ -64,20 +64,13 @@ impl Link {
     }
 
     /// The query to send in place of a call, if that needs no quorum on this link.
-    pub(super) fn replica_query<C: Call>(&self, call: &C) -> Option<ReplicaQuery> {
+    pub(super) fn replica_query(&self, request: &Request) -> Option<ReplicaQuery> {
         let is_accepted = lock(&self.0.replica_reads).is_accepted;
-        if is_accepted { ReplicaQuery::of(call.clone().into()) } else { None }
-    }
-
-    /// Makes the call that `query` stands for.
-    pub(super) async fn read_replica<C: Call>(&self, query: ReplicaQuery) -> Result<C::Reply, Failure> {
-        let answer = Box::pin(self.best_answer(query)).await?;
-        let unexpected = || Failure::corrupt("the orchestrator sent an unexpected reply to ReadReplica");
-        C::reply(answer.data.into_reply()).ok_or_else(unexpected)
+        if is_accepted { ReplicaQuery::of(request.clone()) } else { None }
     }
 
     /// Asks the current orchestrator. If that one is isolated and a search is due, asks the others for a better answer.
-    async fn best_answer(&self, query: ReplicaQuery) -> Result<ReplicaAnswer, Failure> {
+    pub(super) async fn best_answer(&self, query: ReplicaQuery) -> Result<ReplicaAnswer, Failure> {
         let newest_listed = lock(&self.0.replica_reads).newest_listed;
         let needs = newest_listed.filter(|_| matches!(query, ReplicaQuery::View(_)));
         let read = ReadReplica { query, needs };

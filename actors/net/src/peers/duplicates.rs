@@ -60,6 +60,7 @@ impl Drop for WatchedCopy {
 
 impl Peers {
     /// Refuses a call of `node` that comes from another process than the one that this node reaches.
+    #[env::boxed]
     pub async fn admit(&self, node: NodeId, caller: Process) -> Result<(), Failure> {
         let reached = self.with_slot(node, |slot| match &*slot.dial.borrow() {
             Dial::Ready(peer) if peer.is_open() => Some(peer.clone()),

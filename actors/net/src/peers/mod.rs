@@ -21,13 +21,16 @@ use protocol::{
     failure::{Code, Failure},
     ids::{NodeId, PublicKey},
     record::Orchestrator,
-    wire::{self, Call},
+    wire::{self, Answer, Call, Reply, Request},
 };
 use tokio::sync::watch;
 
 pub use self::duplicates::Process;
 use self::{duplicates::WatchedCopy, silence::Contact};
-use super::{Connections, Endpoint, Pace, Peer, peer::CLOSE_SILENT};
+use super::{
+    Connections, Endpoint, Pace, Peer,
+    peer::{CLOSE_SILENT, reply_to},
+};
 use crate::{shared::Shared, tasks::Tasks};
 
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -117,9 +120,14 @@ impl Peers {
 
     /// Calls a node of the roster.
     pub async fn call<C: Call>(&self, node: NodeId, call: C, timeout: Duration) -> Result<C::Reply, Failure> {
+        reply_to::<C>(self.ask(node, call.into(), timeout).await)
+    }
+
+    #[env::boxed]
+    async fn ask(&self, node: NodeId, request: Request, timeout: Duration) -> Answer {
         let called = tokio::time::timeout(timeout, async {
             // The outer timeout also covers the dial, so it is the one that matters.
-            self.peer(node).await?.ask(call, timeout).await
+            self.peer(node).await?.ask(request, timeout).await
         })
         .await
         .unwrap_or_else(|_| Err(Failure::retry(format!("orchestrator {node} did not answer within {timeout:?}"))));
@@ -136,13 +144,18 @@ impl Peers {
     /// Calls all peers, and returns the successful replies that arrive within `PASS_ON_TIMEOUT`. Once these and this
     /// node are a majority, it does not wait for silent peers.
     pub async fn broadcast<C: Call + Sync>(&self, call: C) -> Vec<C::Reply> {
+        self.ask_all(call.into()).await.into_iter().filter_map(C::reply).collect()
+    }
+
+    #[env::boxed]
+    async fn ask_all(&self, request: Request) -> Vec<Reply> {
         let mut awaited: Vec<NodeId> = self.others().iter().map(Orchestrator::id).collect();
         let needed = awaited.len().div_ceil(2);
         let mut replies = Vec::new();
         let mut calls = FuturesUnordered::new();
         for &node in &awaited {
-            let call = call.clone();
-            calls.push(async move { (node, self.call(node, call, PASS_ON_TIMEOUT).await) });
+            let request = request.clone();
+            calls.push(async move { (node, self.ask(node, request, PASS_ON_TIMEOUT).await) });
         }
         while let Some(&next) = awaited.first() {
             let has_majority = replies.len() >= needed;

@@ -23,6 +23,7 @@ use super::{INCARNATIONS_LATER_MAX, Remains, objects};
 /// to have only outdated backups. Unreadable volumes are remembered, and backups that need them are skipped.
 ///
 /// Fails with `Denied` if this program is too old or the root key was replaced. No older backup may be used then.
+#[env::boxed]
 pub async fn read(
     store: &dyn ObjectStore,
     path: &str,

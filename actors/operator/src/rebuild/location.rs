@@ -27,6 +27,7 @@ pub enum Found {
 
 /// Probes a storage's recorded location with each credential. `is_marked` means that a marker has confirmed the given
 /// location's repository.
+#[env::boxed]
 pub async fn probe(
     env: &Env,
     known: &Storage,

@@ -131,6 +131,7 @@ pub struct Rebuilt {
 impl Remains {
     /// Reads the ledger backup, and later commits in all storages except those in `without`. `known` is the operator's
     /// knowledge of the cluster. Nothing is written.
+    #[env::boxed]
     pub async fn read(
         env: &Env,
         storage: &Storage,

@@ -30,6 +30,7 @@ pub struct Search {
 
 impl Search {
     /// Looks for the newest backup in a storage.
+    #[env::boxed]
     pub async fn of(
         env: &Env,
         store: &dyn ObjectStore,

@@ -49,6 +49,7 @@ impl Log {
     }
 
     /// Hands the leadership to the first of these voters that has the whole log, and returns its node.
+    #[env::boxed]
     pub async fn hand_over(&self, successors: &[(u64, NodeId)]) -> Result<NodeId, Failure> {
         let core = &self.core;
         let transfer = async {

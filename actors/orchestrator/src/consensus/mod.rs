@@ -231,6 +231,7 @@ impl Log {
     }
 
     /// Commits a command. If the future is dropped, the command may or may not be committed.
+    #[env::boxed]
     pub async fn propose(&self, command: Command) -> Result<Applied, Failure> {
         self.replicate(command.caller(), command).await
     }
@@ -264,6 +265,7 @@ impl Log {
     }
 
     /// Waits until this node has applied everything that was committed before the call.
+    #[env::boxed]
     pub async fn sync(&self) -> Result<(), Failure> {
         self.syncs.join(|| self.core.sync()).await
     }

@@ -12,7 +12,6 @@ use std::{
 };
 
 use actors_net::shared::Shared;
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
     copies::{Directory, Listing, Object},
@@ -66,7 +65,7 @@ pub struct Marked {
     is_missing_data: bool,
 }
 
-#[async_trait]
+#[env::boxed]
 impl PackSource for CopiedDomain<'_> {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         self.visited.write(|visited| visited.as_mut().map(|visited| visited.insert(self.pack(pack))));

@@ -7,7 +7,6 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
     copies::{Directory, Listing, Object},
@@ -40,7 +39,7 @@ struct Packs<'a> {
     candidates: Listing,
 }
 
-#[async_trait]
+#[env::boxed]
 impl PackSource for Packs<'_> {
     async fn read_range(&self, name: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         let pack = Object { directory: Directory::Pack(self.domain), name };

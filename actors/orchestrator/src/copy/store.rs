@@ -227,6 +227,7 @@ impl LocationStore {
     }
 
     /// Reads and verifies a whole object.
+    #[env::boxed]
     pub async fn read(&self, object: Object) -> Result<Content, Failure> {
         match self.read_once(object).await? {
             // The transfer may have damaged it.
@@ -288,6 +289,7 @@ impl LocationStore {
     }
 
     /// Stores verified bytes. Returns false if the location keeps an object of that name instead.
+    #[env::boxed]
     pub async fn write(&self, object: Object, bytes: &Bytes) -> Result<bool, Failure> {
         let path = object.to_string();
         let hash = object.name.hash;

@@ -271,6 +271,7 @@ impl<'a> MissingChunkFinder<'a> {
     }
 
     /// Looks up sorted nodes, and adds those without a usable location to `missing`.
+    #[env::boxed]
     pub async fn locate(
         &self,
         nodes: &[ChunkId],
@@ -281,6 +282,7 @@ impl<'a> MissingChunkFinder<'a> {
     }
 
     /// Passes each node's references to the callback, and adds nodes without an intact copy to `missing`.
+    #[env::boxed]
     pub async fn needs(&self, batch: NodeBatch, missing: &mut Missing, on_node: OnNode<'_>) -> Result<(), Failure> {
         let NodeBatch { homes: mut locations, node_cost } = batch;
         while !locations.is_empty() {

@@ -50,6 +50,7 @@ pub struct Scrubber {
 impl Scrubber {
     /// Reads a whole object and verifies it. A pack with the right hash is still bad if its table of contents lists
     /// chunks that it lacks. A refused read counts against the object only if one of the `others` is readable.
+    #[env::boxed]
     pub async fn scrub(
         &self,
         env: &Env,

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use probe::Limit;
 use protocol::{
     failure::Failure,
@@ -40,7 +39,7 @@ pub struct Tree {
 }
 
 /// The trees of one client's snapshots in one repository.
-#[async_trait]
+#[env::boxed]
 pub trait Trees: Sync {
     /// The tree of the snapshot with this sequence number. None if it is purged or forgotten, or its commit is lost.
     async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure>;
@@ -223,6 +222,7 @@ impl Totals {
 }
 
 /// Compares the tree below `roots` with the one below `base`, which has `base_size`. None if data of either is missing.
+#[env::boxed]
 pub async fn compare(
     trees: &dyn Trees,
     roots: &[ChunkId],

@@ -9,7 +9,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use async_trait::async_trait;
 use control::retention::{Changes, PartialChange, Step, confirm_exclusion, is_judged};
 use protocol::{
     failure::{Code, Failure},
@@ -64,7 +63,7 @@ fn tree_of(commit: &CommitBody) -> Tree {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Trees for StoredTrees<'_> {
     async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
         let found = self.chain.binary_search_by_key(&sequence, |(snapshot, _)| snapshot.commit.sequence);

@@ -87,6 +87,7 @@ impl Heads {
     }
 
     /// Returns a segment's head from this set, the read cache or the storage. Returns `None` if it cannot be read.
+    #[env::boxed]
     pub(super) async fn get(&self, store: &DomainStore, name: ObjectName) -> Result<Option<Opened>, Failure> {
         let key = store.segment(name);
         let kept = self.kept().segments.get(&(store.repository, key)).cloned();

@@ -73,6 +73,7 @@ pub(super) async fn copy_returned(publisher: &Publisher, name: ObjectName) -> Re
 }
 
 /// Publishes the chunks of these packs for the whole domain. Packs that cannot be read are left out.
+#[env::boxed]
 pub async fn index_packs(publisher: &Publisher, mut packs: Vec<(ObjectName, u64)>) -> Result<(), Failure> {
     let trust = publisher.trust();
     let withdrawn = publisher.reuse(|reuse| reuse.pruning().withdrawn()).unwrap_or_default();
@@ -119,6 +120,7 @@ async fn locations(
 }
 
 /// Publishes rows, in any order, as one run.
+#[env::boxed]
 pub async fn publish_rows(
     publisher: &Publisher,
     scope: Option<ClientId>,

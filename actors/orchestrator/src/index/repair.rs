@@ -148,6 +148,7 @@ async fn judge_unreadable_table(
 
 /// Returns a pack's rows, or damage for the caller to record. A suspect pack has no rows; an unreadable one has none
 /// and becomes suspect.
+#[env::boxed]
 pub async fn locations(
     store: &DomainStore,
     key: ObjectKey,

@@ -123,6 +123,7 @@ impl DomainStore {
     }
 
     /// The names and lengths of the domain's objects in the directory `pack` or `index`.
+    #[env::boxed]
     pub async fn list(&self, directory: &str) -> Result<Vec<(ObjectName, u64)>, Failure> {
         let path = format!("domain/{}/{directory}", self.domain);
         let list = || async { self.objects.list(&path).await.map_err(|error| unanswered(&error)) };
@@ -131,6 +132,7 @@ impl DomainStore {
     }
 
     /// The error for a published segment that could not be read. If it is damaged, it is suspect from now on.
+    #[env::boxed]
     pub async fn unreadable_segment(&self, name: ObjectName) -> Failure {
         let judged = async {
             let suspects: Vec<Suspect> =
@@ -224,6 +226,7 @@ impl DomainStore {
     }
 
     /// Reads a whole object, and verifies it against the hash in its name.
+    #[env::boxed]
     pub async fn read(&self, key: ObjectKey) -> Result<Read, Failure> {
         let path = key.to_string();
         let read = tokio::time::timeout(TIMEOUT, self.objects.get(&path, limits::OBJECT_BYTES_MAX)).await;
@@ -266,6 +269,7 @@ impl DomainStore {
     }
 
     /// Reads a range. Returns None if the object is missing or unreadable; an unreadable one becomes suspect.
+    #[env::boxed]
     pub async fn part(&self, key: ObjectKey, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         // A readable range does not prove the object intact, so the scrubber's record of failures is not cleared.
         let path = key.to_string();
@@ -295,6 +299,7 @@ impl DomainStore {
     }
 
     /// Scrubs an object that is reported as bad.
+    #[env::boxed]
     pub async fn scrub(&self, key: ObjectKey) -> Verdict {
         let mut others = self.others();
         others.retain(|other| *other != key);
@@ -322,6 +327,7 @@ impl DomainStore {
     }
 
     /// Marks objects as suspect.
+    #[env::boxed]
     pub async fn mark_suspect(&self, objects: &[Suspect]) -> Result<(), Failure> {
         for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =

@@ -33,6 +33,7 @@ pub async fn named_packs(store: &DomainStore, segments: Vec<ObjectName>) -> Resu
 }
 
 /// Publishes the packs of a domain that no segment names. Returns whether there were any.
+#[env::boxed]
 pub async fn index_returned(context: &Context, repository: RepositoryId, domain: DomainId) -> Result<bool, Failure> {
     let _publishing = context.publishing.lock().await;
     let publisher = Publisher::open(context, repository, domain).await?;

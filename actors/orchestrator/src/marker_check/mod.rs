@@ -19,7 +19,6 @@ use std::{
 };
 
 use actors_net::shared::Shared;
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::locks::LockFindings;
 use env::{
@@ -259,7 +258,7 @@ impl VerifiedStore {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for VerifiedStore {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         self.store.mint_put(path, len, hash, now)

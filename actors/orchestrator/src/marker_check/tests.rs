@@ -33,7 +33,7 @@ impl Bucket {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for Bucket {
     fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
         unreachable!()

@@ -4,7 +4,6 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::store::StoreError;
 use protocol::{
@@ -34,7 +33,7 @@ pub fn is_archive(context: &Context, repository: &RepositoryId) -> bool {
 /// The packs of a domain, among which an archived one is unreadable instead of an error.
 pub struct Archive<'a>(pub &'a DomainStore);
 
-#[async_trait]
+#[env::boxed]
 impl PackSource for Archive<'_> {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         let store = self.0;

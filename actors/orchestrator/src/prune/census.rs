@@ -7,7 +7,6 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::{
     advice::Cure,
@@ -61,7 +60,7 @@ pub struct Census {
     clients: Vec<(ClientId, u64)>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl PackSource for DomainStore {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         with_retries(&self.env, || self.part(self.pack(pack), range.clone())).await

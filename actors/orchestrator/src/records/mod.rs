@@ -88,6 +88,7 @@ impl Records {
     }
 
     /// Verifies and adds a peer's records, all or none. Only new records are verified, on a blocking thread.
+    #[env::boxed]
     pub async fn take(&self, mut records: Vec<SignedRecord>) -> Result<(), Failure> {
         {
             let set = self.set.read();

@@ -74,6 +74,7 @@ impl Requests {
     }
 
     /// Answers one call.
+    #[env::boxed]
     pub async fn answer(&self, incoming: Incoming) -> Answer {
         let context = &self.context;
         let standing = permit(context, &incoming).await?;

@@ -178,6 +178,7 @@ impl Drop for KillOnDrop {
 
 /// Runs a backup up to and including the upload of the commit object. It resumes from `checkpoint`, if set, and leaves
 /// a new one for the next lease. If the lease ends early, it fails with `Fenced` but still leaves a checkpoint.
+#[env::boxed]
 pub async fn backup(
     context: Context,
     job: BackupJob,

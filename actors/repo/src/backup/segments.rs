@@ -21,6 +21,7 @@ pub fn rows_max() -> usize {
 }
 
 /// Encodes the segment for these packs. The result does not depend on their order.
+#[env::boxed]
 pub async fn encode(context: &Context, mut packs: Vec<PackContents>) -> Result<Bytes, RepoError> {
     let keys = context.keys.clone();
     let signer = context.keys.signer()?.clone();

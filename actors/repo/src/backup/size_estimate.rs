@@ -32,6 +32,7 @@ const DEPTH_MAX: usize = 64;
 
 /// Sums the file sizes in the sources and reports the total to `progress`. Returns the unfinished count if the backup
 /// outruns it.
+#[env::boxed]
 pub async fn count(
     files: Arc<dyn Files>,
     blocking: &dyn Blocking,
@@ -57,6 +58,7 @@ pub struct PausedCount(Box<Count>);
 impl PausedCount {
     /// Counts on, and reports the total to `progress` at the end. Returns the unfinished count if the backup outruns
     /// it.
+    #[env::boxed]
     pub async fn resume(self, blocking: &dyn Blocking, progress: &Progress) -> Option<Self> {
         let Self(mut count) = self;
         let mut lost_steps = 0;

@@ -12,6 +12,7 @@ use crate::{
 };
 
 /// Fails if one of these objects is missing or has the wrong length.
+#[env::boxed]
 pub async fn recheck(context: &Context, objects: &[ExpectedObject]) -> Result<(), RepoError> {
     let gone = context.objects.gone(objects).await?;
     for object in gone.iter() {

@@ -52,6 +52,7 @@ impl Addition {
 }
 
 /// Compares two snapshots that `view` reads, and returns what the second one adds.
+#[env::boxed]
 pub async fn additions(view: &View, before: &Snapshot, after: &Snapshot) -> Result<Additions, RepoError> {
     let mut collector = Collector::new(after.manifest.paths.iter().map(|path| paths::os(path).into()).collect());
     let mut visit = |change: &Change<'_>| {

@@ -98,6 +98,7 @@ pub struct DiffSummary {
 }
 
 /// Compares, and calls `visit` with each change until it returns false.
+#[env::boxed]
 pub async fn diff(
     context: &Context,
     job: DiffJob,
@@ -110,6 +111,7 @@ pub async fn diff(
 }
 
 /// Compares `path` in two snapshots that `view` reads, and calls `visit` with each change until it returns false.
+#[env::boxed]
 pub async fn compare(
     view: &View,
     before: &Snapshot,

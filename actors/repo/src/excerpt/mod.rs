@@ -41,6 +41,7 @@ pub struct ExcerptJob {
 }
 
 /// Builds a snapshot that contains only the job's path and its ancestors.
+#[env::boxed]
 pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, RepoError> {
     let keys = &context.keys;
     let view = View::new(context.clone(), job.segments);

@@ -134,6 +134,7 @@ impl Search {
 
     /// Searches one more snapshot, which the results call `position`. Returns the directories that are damaged, unless
     /// an earlier snapshot had the same damage. Fails if the storage does not answer.
+    #[env::boxed]
     pub async fn add(
         &mut self,
         view: &View,

@@ -145,6 +145,7 @@ impl Index {
     }
 
     /// Returns one location for each chunk, in the order of `ids`.
+    #[env::boxed]
     pub async fn find_all(&self, ids: &[ChunkId]) -> Result<Vec<Option<Home>>, RepoError> {
         Ok(first_homes(self.search(ids, false).await?))
     }
@@ -162,6 +163,7 @@ impl Index {
 
     /// Returns for each chunk that is already stored the lease of its pack. Chunks from shared segments are sampled for
     /// `check_sample`.
+    #[env::boxed]
     pub async fn reuse(&self, ids: &[ChunkId]) -> Result<Vec<Option<LeaseId>>, RepoError> {
         let found = self.search(ids, false).await?;
         let mut sample = lock(&self.sample);
@@ -175,6 +177,7 @@ impl Index {
 
     /// All indexed locations of a chunk, starting with the one from `find_all`. This consults every segment, so use it
     /// only when the first copy is damaged.
+    #[env::boxed]
     pub async fn homes(&self, id: &ChunkId) -> Result<Vec<Home>, RepoError> {
         Ok(self.homes_of(self.search(std::slice::from_ref(id), true).await?))
     }

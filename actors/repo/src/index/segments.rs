@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use async_trait::async_trait;
 use protocol::{
     ids::{ClientId, RepositoryId},
     names::ObjectName,
@@ -12,7 +11,7 @@ use protocol::{
 use crate::error::RepoError;
 
 /// Further sources for chunks that the initial segments lack. Only read-only jobs use it.
-#[async_trait]
+#[env::boxed]
 pub trait FallbackIndex: fmt::Debug + Send + Sync {
     /// The client's own segments that published ones have replaced but that are still stored. Called once.
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError>;

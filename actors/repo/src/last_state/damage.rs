@@ -19,6 +19,7 @@ use crate::{
 impl View {
     /// The part of `region` that lies in damaged directories, without the entries that those still have. It reads every
     /// directory of the region.
+    #[env::boxed]
     pub async fn unreadable_paths(&self, snapshot: &Snapshot, region: &Region) -> Result<Region, RepoError> {
         let damaged = self.damaged_directories(snapshot, region).await?;
         let mut borders = BTreeMap::new();

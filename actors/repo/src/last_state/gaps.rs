@@ -90,6 +90,7 @@ pub struct Gaps {
 
 impl Gaps {
     /// Finds the gaps that matter for `uncovered`, the part of the sources that no newer snapshot covers.
+    #[env::boxed]
     pub async fn find(lookup: &mut Lookup<'_>, uncovered: &Region, named: &NamedPaths) -> Result<Self, RepoError> {
         let snapshot = lookup.snapshot;
         let mut roles = named.0.clone();

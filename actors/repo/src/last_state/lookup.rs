@@ -49,6 +49,7 @@ impl<'a> Lookup<'a> {
         Self { view, snapshot, trail: Vec::new() }
     }
 
+    #[env::boxed]
     pub async fn find(&mut self, path: &Path) -> Result<Found, RepoError> {
         let Ok(names) = paths::components(path) else { return Ok(Found::Absent { is_omitted: false }) };
         let shared = self.trail.iter().zip(&names).take_while(|(entry, name)| entry.name == **name).count();

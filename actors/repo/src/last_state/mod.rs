@@ -100,6 +100,7 @@ impl<'a> LastState<'a> {
     }
 
     /// Assigns to a snapshot the paths that it covers and no newer one does. After an error, nothing has changed.
+    #[env::boxed]
     pub async fn add(&mut self, index: usize, view: &View) -> Result<(), RepoError> {
         let snapshot = &self.snapshots[index];
         let mut lookup = Lookup::new(view, snapshot);

@@ -43,6 +43,7 @@ pub struct LocalUser {
 
 impl LocalUser {
     /// Reduces a snapshot to this user's home directory. Returns `None` if it has none that belongs to them.
+    #[env::boxed]
     pub async fn excerpt(&self, view: &View, snapshot: &Snapshot) -> Result<Option<OwnExcerpt>, RepoError> {
         if is_foreign_import(snapshot, &view.context.host.name()) {
             return Ok(None);
@@ -94,6 +95,7 @@ impl LocalUser {
     }
 
     /// Opens the directory node of a masked reference, and returns this user's part of it.
+    #[env::boxed]
     pub async fn names(&self, view: &View, masked: Branch) -> Result<OwnNames, RepoError> {
         // The bytes are verified by their id alone, so that a wrong key is never taken for damage.
         let sealed = view.trees.encrypted(&masked.node.id).await?;
@@ -115,6 +117,7 @@ impl LocalUser {
 /// Fetches the stored bytes of the first of these chunks, as many as fit into an answer.
 ///
 /// They are of use only to a caller who has their keys.
+#[env::boxed]
 pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result<Blob, RepoError>>, RepoError> {
     let mut references = Vec::new();
     let mut count = 0;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     codec::blob::Blob,
@@ -17,7 +16,7 @@ use protocol::{
 use crate::{context::Context, decrypt::ChunkDecryptor, error::RepoError, view::fetch::Fetched};
 
 /// Reads on behalf of a job that has no keys.
-#[async_trait]
+#[env::boxed]
 pub trait Relay: Send + Sync {
     /// The user's part of the snapshot with this commit.
     async fn excerpt(&self, commit: ObjectName) -> Result<Excerpt, RepoError>;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use env::files::{Metadata, SourceFile};
 use probe::Limit;
-use protocol::format::content::Piece;
+use protocol::{format::content::Piece, kernels::resize_zeroed};
 
 use super::{
     destination::{self, Destination},
@@ -139,7 +139,7 @@ impl Comparer {
             Piece::Hole(len) => return self.is_zero(source, at.offset, at.offset + len),
             Piece::Bytes(bytes) => {
                 source.seek(at.offset);
-                self.buffer.resize(bytes.0.len(), 0);
+                resize_zeroed(&mut self.buffer, bytes.0.len());
                 return Ok(read_full(source, &mut self.buffer)? && self.buffer == bytes.0);
             }
             Piece::List(_) => return Ok(false),
@@ -148,7 +148,7 @@ impl Comparer {
         // Without the key the chunk can be neither compared nor restored. The fetch reports the error.
         let Ok((cipher, chunk_key)) = self.keys.opening(reference.under) else { return Ok(false) };
         source.seek(at.offset);
-        self.buffer.resize(reference.len as usize, 0);
+        resize_zeroed(&mut self.buffer, reference.len as usize);
         if !read_full(source, &mut self.buffer)? {
             return Ok(false);
         }
@@ -168,7 +168,7 @@ impl Comparer {
             at = data.start;
             while at < data.end.min(end) {
                 let len = (data.end.min(end) - at).min(probe::limit(Limit::RestoreBufferBytes, ZEROS_BYTES) as u64);
-                self.buffer.resize(len as usize, 0);
+                resize_zeroed(&mut self.buffer, len as usize);
                 source.seek(at);
                 if !read_full(source, &mut self.buffer)? || self.buffer.iter().any(|byte| *byte != 0) {
                     return Ok(false);

@@ -41,6 +41,7 @@ pub struct DeviceRestore {
 
 impl DeviceRestore {
     /// Opens the file at `path` in a snapshot, and the block device at `target`. Nothing is written yet.
+    #[env::boxed]
     pub async fn open(
         view: Arc<View>,
         commit: ObjectName,
@@ -102,6 +103,7 @@ impl DeviceRestore {
     }
 
     /// Writes the image. After an error, the device may hold a part of it.
+    #[env::boxed]
     pub async fn run(self, progress: &Progress, cancel: &CancellationToken) -> Result<RestoreOutcome, RepoError> {
         let Self { context, mut image, mut device, target, outcome } = self;
         let failed =

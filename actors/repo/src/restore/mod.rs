@@ -334,11 +334,13 @@ impl RestoreOutcome {
 }
 
 /// Runs a restore. Failures of single files are listed in the outcome; an error means that the job was aborted.
+#[env::boxed]
 pub async fn restore(context: Context, job: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
     restore_from(View::new(context, job.segments.clone()), job, progress).await
 }
 
 /// Runs a restore as `restore` does. If it takes long, its total size is measured meanwhile and given to `progress`.
+#[env::boxed]
 pub async fn restore_with_total(
     context: Context,
     job: RestoreJob,

@@ -88,6 +88,7 @@ impl Rewriter {
     }
 
     /// Builds the replacement of a snapshot, and adds its nodes to the batch.
+    #[env::boxed]
     pub async fn prepare(&mut self, original: Snapshot, taken_at: UnixMillis) -> Result<Replacement, RepoError> {
         let removal = self.examine(&original).await?;
         let mut manifest = manifest_without(&original, &removal);

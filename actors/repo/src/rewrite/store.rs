@@ -72,6 +72,7 @@ impl Rewriter {
     }
 
     /// Stores a replacement of the current batch, up to and including its commit object. `context` writes under `lease`.
+    #[env::boxed]
     pub async fn store(
         &mut self,
         context: &Context,

@@ -18,7 +18,6 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Cache, cache::TemporaryFile};
 use probe::Limit;
@@ -88,7 +87,7 @@ pub struct VerifyJob {
 /// A cache that never has an entry, so that every read goes to the storage.
 struct EmptyCache(Arc<dyn Cache>);
 
-#[async_trait]
+#[env::boxed]
 impl Cache for EmptyCache {
     async fn get(&self, _: &[u8; 32]) -> Option<Bytes> {
         None
@@ -101,6 +100,7 @@ impl Cache for EmptyCache {
 
 /// Verifies snapshots. Missing and damaged objects are added to the context's `DamagedObjects` as soon as they are
 /// found, so that no later backup reuses them.
+#[env::boxed]
 pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
     let cancel = job.cancel.clone();
     tokio::select! {

@@ -105,6 +105,7 @@ impl Fetcher {
     }
 
     /// Fetches these chunks; fails only if the store does not answer.
+    #[env::boxed]
     pub async fn fetch(&self, refs: &[ChunkRef]) -> Result<Fetched, RepoError> {
         if let Some(agent) = &self.context.relay {
             return Box::pin(relay::fetch(&self.context, &**agent, refs)).await;

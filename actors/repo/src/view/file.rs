@@ -63,6 +63,7 @@ impl FileReader {
     }
 
     /// Returns `len` bytes from `offset`, or fewer if the file ends first.
+    #[env::boxed]
     pub async fn read_at(&mut self, offset: u64, len: usize) -> Result<Bytes, RepoError> {
         let len = usize::try_from(self.size().saturating_sub(offset)).map_or(len, |left| left.min(len));
         let first = self.read_piece(offset, len).await?;
@@ -82,16 +83,19 @@ impl FileReader {
     }
 
     /// Returns the first offset from `offset` on that is not in a hole, like `SEEK_DATA`.
+    #[env::boxed]
     pub async fn next_data(&mut self, offset: u64) -> Result<Option<u64>, RepoError> {
         self.seek(offset, false).await
     }
 
     /// Returns the first offset from `offset` on that is in a hole, or else the end of the file, like `SEEK_HOLE`.
+    #[env::boxed]
     pub async fn next_hole(&mut self, offset: u64) -> Result<u64, RepoError> {
         Ok(self.seek(offset, true).await?.unwrap_or(self.size()))
     }
 
     /// Returns the bytes of the file that are not in holes. It reads the file's chunk lists, but no data.
+    #[env::boxed]
     pub async fn allocated_bytes(&mut self) -> Result<u64, RepoError> {
         let mut allocated = 0;
         let mut offset = 0;

@@ -78,6 +78,7 @@ impl View {
     }
 
     /// Opens the snapshot with this commit object. A lost or damaged commit is noted, so that the job reports it.
+    #[env::boxed]
     pub async fn snapshot(&self, commit: ObjectName) -> Result<Snapshot, RepoError> {
         snapshot::show(&self.context, commit).await.inspect_err(|error| {
             if matches!(error.kind, Kind::NotFound | Kind::Corrupt) {
@@ -98,16 +99,19 @@ impl View {
 
     /// The entry at an absolute path below the root, or `None` if the snapshot lacks it. An error means damage or an
     /// outage.
+    #[env::boxed]
     pub async fn find_entry(&self, snapshot: &Snapshot, path: &Path) -> Result<Option<Entry>, RepoError> {
         self.trees.find(snapshot.manifest.directory(), &paths::components(path)?).await
     }
 
     /// Returns the entry at an absolute path. The root is always a directory, also if it was not backed up itself.
+    #[env::boxed]
     pub async fn lookup(&self, snapshot: &Snapshot, path: &Path) -> Result<Entry, RepoError> {
         Ok(self.entry(snapshot, path).await?.unwrap_or_else(|| snapshot.manifest.root.clone()))
     }
 
     /// Lists up to `limit` entries of a directory whose names follow `after`. Earlier nodes are not read.
+    #[env::boxed]
     pub async fn list(&self, directory: Directory, after: Option<Blob>, limit: usize) -> Result<Page, RepoError> {
         let mut stream = DirectoryStream::after(directory, after);
         let mut page = Page::default();

@@ -67,6 +67,7 @@ impl Snapshot {
 }
 
 /// Reads a snapshot's commit and manifest, and checks hash, signature and owner.
+#[env::boxed]
 pub async fn show(context: &Context, object: ObjectName) -> Result<Snapshot, RepoError> {
     if let Some(relay) = &context.relay {
         return Snapshot::of_excerpt(&relay.excerpt(object).await?);
@@ -106,6 +107,7 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
 
 /// Reads several snapshots concurrently. It uses cached commits, so success does not prove that the stored ones are
 /// intact. After the storage fails to answer once, no further requests are made.
+#[env::boxed]
 pub async fn show_all(context: &Context, objects: &[ObjectName]) -> Vec<Result<Snapshot, RepoError>> {
     let outage = OnceLock::new();
     let shown = stream::iter(objects.to_vec()).map(|object| show_kept(context, object, &outage));

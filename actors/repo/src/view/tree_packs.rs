@@ -90,6 +90,7 @@ impl TreePacks {
 
     /// Fills the empty entries of `nodes`, which correspond to `ids`. A reader is waiting for the node `awaited`, which
     /// favours downloading its whole pack. Fails only if the storage does not answer.
+    #[env::boxed]
     pub async fn fetch(
         &self,
         ids: &[ChunkId],

@@ -242,6 +242,7 @@ impl TreeReader {
     }
 
     /// Reads one node of a directory, for a reader that walks the tree.
+    #[env::boxed]
     pub async fn names(&self, branch: &Branch) -> Result<Names, RepoError> {
         Ok(self.read_names(branch, Access::Walk).await?.names)
     }
@@ -263,6 +264,7 @@ impl TreeReader {
     }
 
     /// The pieces of a list.
+    #[env::boxed]
     pub async fn pieces(&self, list: &PieceList) -> Result<Vec<Piece>, RepoError> {
         let node = self.open(&list.node, Access::Walk).await?;
         content::decode(&node, list)
@@ -270,6 +272,7 @@ impl TreeReader {
     }
 
     /// The chunks that a node needs.
+    #[env::boxed]
     pub async fn needs(&self, id: &ChunkId) -> Result<Needs, RepoError> {
         let needs = self.read(id, Access::Walk, &mut |sealed| self.open_needs(id, sealed)).await?;
         self.frontier().record_use(id, &needs.nodes);
@@ -297,6 +300,7 @@ impl TreeReader {
     }
 
     /// The entry at a path below a directory, if it exists. Fails if a node on that path is unreadable.
+    #[env::boxed]
     pub async fn find(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
         let mut directory = directory;
         let mut found = None;
@@ -344,6 +348,7 @@ pub(super) fn check_id(id: &ChunkId, sealed: &[u8]) -> Result<(), RepoError> {
 }
 
 /// The error of a chunk that no segment knows.
+#[env::boxed]
 pub async fn missing(index: &Index, id: &ChunkId) -> Result<RepoError, RepoError> {
     let error = RepoError::corrupt(format!("chunk {id} is in no index segment"));
     Ok(match &index.damaged_so_far()[..] {

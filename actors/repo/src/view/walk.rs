@@ -47,6 +47,7 @@ impl Walk {
     }
 
     /// Starts in the root directory of a snapshot, at the entry that follows the absolute `path` and all below it.
+    #[env::boxed]
     pub async fn after(trees: &TreeReader, root: Directory, path: &Path) -> Result<Self, RepoError> {
         let mut stack = Vec::new();
         let mut directory = root;

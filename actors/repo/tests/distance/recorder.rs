@@ -5,7 +5,6 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::store::StoreError;
 use protocol::names::ObjectKey;
@@ -42,7 +41,7 @@ pub struct Recorder {
     pub archived: Mutex<Vec<String>>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Recorder {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.inner.put(key, body).await

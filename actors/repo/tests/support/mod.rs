@@ -15,7 +15,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Cache, files::SourceFile};
 use protocol::{
@@ -47,7 +46,7 @@ pub struct MemoryCache {
     pub asked: Mutex<std::collections::BTreeSet<[u8; 32]>>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Cache for MemoryCache {
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes> {
         self.asked.lock().unwrap().insert(*key);
@@ -80,7 +79,7 @@ pub struct MemoryObjects {
     pub accept_repeats: AtomicBool,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for MemoryObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         let number = self.puts.fetch_add(1, Ordering::SeqCst);
@@ -127,7 +126,7 @@ impl Objects for MemoryObjects {
 /// A store whose disk is swapped just before a segment or commit is uploaded.
 pub struct Exchanged(pub Arc<MemoryObjects>, pub fn(&ObjectPrefix) -> bool, pub fn(&str) -> bool);
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Exchanged {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         if let (true, Ok(mut objects)) = (self.1(&key.prefix), self.0.objects.lock()) {

@@ -11,7 +11,6 @@ use std::{
 
 use actors_client::{BackupRequest, Client, Profile, enroll};
 use actors_net::Pace;
-use async_trait::async_trait;
 use benches::{
     error::BenchError,
     machine::Seeded,
@@ -56,7 +55,7 @@ pub struct Backup {
 #[derive(Default)]
 struct MemoryCache(Mutex<BTreeMap<[u8; 32], Bytes>>);
 
-#[async_trait]
+#[env::boxed]
 impl Cache for MemoryCache {
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()

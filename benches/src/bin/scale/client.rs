@@ -12,7 +12,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use benches::error::BenchError;
 use bytes::Bytes;
 use node_host::client_cache;
@@ -74,7 +73,7 @@ impl Storage {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for Storage {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         if matches!(key.prefix, ObjectPrefix::Pack(_)) {

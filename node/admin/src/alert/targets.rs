@@ -175,6 +175,7 @@ pub struct Tested {
 
 impl Tested {
     /// Has every orchestrator send a test message to the target with this name.
+    #[env::boxed]
     pub async fn send(session: &OperatorSession, name: &str) -> Result<Self, CliError> {
         let results = session.operator.test_alert(name).await?;
         let waiting = tokio::time::timeout(WAITING_TIMEOUT, waiting(session, name)).await;

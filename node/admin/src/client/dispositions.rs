@@ -10,6 +10,7 @@ use protocol::{
 };
 
 /// Applies `Pin`, `Unpin` or `Undelete` to the snapshots with these id prefixes, or to none if one of them is refused.
+#[env::boxed]
 pub async fn change(
     session: &OperatorSession,
     client: &Enrollment,

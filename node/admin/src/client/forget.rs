@@ -50,6 +50,7 @@ pub struct Choice {
 
 impl Choice {
     /// Finds the snapshots that a request selects. Nothing is changed.
+    #[env::boxed]
     pub async fn fetch(
         session: &OperatorSession,
         status: ClientStatus,
@@ -77,6 +78,7 @@ impl Choice {
     }
 
     /// Forgets the chosen snapshots.
+    #[env::boxed]
     pub async fn apply(&self, session: &OperatorSession, request: &Request<'_>) -> Result<(), CliError> {
         let action = if request.now { DispositionAction::ForgetNow } else { DispositionAction::Forget };
         let ids: Vec<SnapshotId> = self.chosen.iter().map(|snapshot| snapshot.id).collect();

@@ -51,6 +51,7 @@ pub struct Release {
 
 impl Preview {
     /// Reviews the client's snapshots. Nothing is changed.
+    #[env::boxed]
     pub async fn fetch(session: &OperatorSession, client: ClientId) -> Result<Self, CliError> {
         let current = comparisons::await_review(session, client).await?;
         let warning = comparisons::warning(&current);
@@ -66,6 +67,7 @@ impl Preview {
 
 impl Release {
     /// Releases the holds, and returns the sentences that say so.
+    #[env::boxed]
     pub async fn apply(&self, session: &OperatorSession) -> Result<String, CliError> {
         session.operator.release_holds(self.client, self.through).await?;
         Ok(format!("Released {}. An expired snapshot can be undeleted for seven days.", self.holds))

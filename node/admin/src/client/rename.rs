@@ -52,6 +52,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 }
 
 /// Renames a client. Returns its old enrollment, and whether the orchestrator that answered shows the new name.
+#[env::boxed]
 pub async fn rename(session: &OperatorSession, client: &str, name: &str) -> Result<(Enrollment, bool), CliError> {
     let all = session.operator.clients().await?;
     let before = clients::among(&all, client)?.enrollment.clone();

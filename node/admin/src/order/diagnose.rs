@@ -13,6 +13,7 @@ use protocol::{replicated::RunKey, wire::ClientStatus};
 use super::{OrderArgs, await_results};
 
 /// Finds the run with this number. Fails if it was made by a version that keeps only the messages of its last run.
+#[env::boxed]
 pub async fn find_run(session: &OperatorSession, client: &ClientStatus, number: u64) -> Result<RunKey, CliError> {
     let id = client.enrollment.client;
     let (runs, _) = session.operator.runs(id).await?;

@@ -17,12 +17,13 @@ pub struct Authors(BTreeMap<PublicKey, String>);
 impl Authors {
     /// Looks up the names of the orders' authors. If that fails, their keys are shown instead, so that the orders can
     /// still be listed.
+    #[env::boxed]
     pub async fn of(session: &OperatorSession, orders: &[&OrderStatus]) -> Self {
         let keys: BTreeSet<PublicKey> = orders.iter().map(|status| status.order.head.author).collect();
         if keys.is_empty() {
             return Self(BTreeMap::new());
         }
-        Self(Box::pin(session.operator.names_of(&keys)).await.unwrap_or_default())
+        Self(session.operator.names_of(&keys).await.unwrap_or_default())
     }
 
     /// The name of an order's author. A removed admin, and a person whom the caller may not see, have only a key.

@@ -144,6 +144,7 @@ impl<'a> Amendment<'a> {
     }
 
     /// Checks the change and, unless this is a dry run, commits it. Prints nothing.
+    #[env::boxed]
     pub async fn apply(
         &self,
         change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync),
@@ -307,6 +308,7 @@ fn repeat(failure: Failure) -> CliError {
 }
 
 /// Compares two sets of policies.
+#[env::boxed]
 pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies) -> Vec<Difference> {
     let mut found = Vec::new();
     for selector in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {

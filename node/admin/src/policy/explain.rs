@@ -103,6 +103,7 @@ impl ClientPolicies {
     }
 
     /// Looks up the names of the layers.
+    #[env::boxed]
     pub async fn new(names: &Names<'_>, name: String, number: u64, layers: Layers) -> Self {
         let mut who = Vec::new();
         for (selector, _) in &layers.layers {

@@ -47,6 +47,7 @@ pub struct RevisionReport {
 }
 
 /// Lists the revisions, oldest first.
+#[env::boxed]
 pub async fn revisions(session: &OperatorSession) -> Result<Vec<RevisionReport>, CliError> {
     let amendments = session.operator.amendments().await?;
     let (_, keyset) = session.operator.keyset().await?;
@@ -159,6 +160,7 @@ pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), C
 }
 
 /// Returns the policies of a revision, and the key that signed them. Revision 0 has no policies and no key.
+#[env::boxed]
 pub async fn revision(session: &OperatorSession, number: u64) -> Result<(Policies, Option<PublicKey>), CliError> {
     match session.operator.amendments().await?.iter().rfind(|(_, index)| index.number == number) {
         Some((amendment, index)) => Ok((session.operator.policies_of(index).await?, Some(amendment.index.head.author))),

@@ -64,6 +64,7 @@ pub struct Report {
 
 impl Report {
     /// Downloads the report about a period.
+    #[env::boxed]
     pub async fn fetch(session: &OperatorSession, period: ReportPeriod) -> Result<Self, CliError> {
         let (fleet, log) = tokio::join!(session.operator.report(period), Box::pin(audit::Log::fetch(session)));
         let fleet = fleet?;

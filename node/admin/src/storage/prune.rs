@@ -118,6 +118,7 @@ struct ScheduleReport {
 }
 
 /// Returns the state of the named storage, or of the only one.
+#[env::boxed]
 pub async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
     let all = session.operator.pruning().await?.storages;
     match (name, &all[..]) {

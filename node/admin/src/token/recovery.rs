@@ -28,6 +28,7 @@ pub struct Request<'a> {
 }
 
 /// Creates a recovery token.
+#[env::boxed]
 pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<Created, CliError> {
     let all = session.operator.clients_anywhere().await?;
     let client = if request.is_read_only {

@@ -13,7 +13,6 @@ use std::{
 };
 
 use ::env::{Cache, cache::TemporaryFile, run_blocking};
-use async_trait::async_trait;
 use bytes::Bytes;
 use foyer::{
     BlockEngineConfig, Code, DeviceBuilder as _, FsDeviceBuilder, HybridCache, HybridCacheBuilder, HybridCachePolicy,
@@ -127,6 +126,7 @@ impl LazyNodes {
 
 impl PageCache {
     /// Opens the cache, with what it kept from before.
+    #[env::boxed]
     pub async fn open(settings: &CacheSettings) -> io::Result<Self> {
         if let Some(directory) = &settings.directory {
             match Self::on_disk(settings, directory).await {
@@ -177,6 +177,7 @@ impl PageCache {
     }
 
     /// Waits until what was inserted is on disk, and takes no more.
+    #[env::boxed]
     pub async fn close(&self) {
         let used = self.nodes.as_ref().filter(|nodes| nodes.cache.get().is_some());
         if let Some(Err(error)) = used.and_then(|nodes| nodes.open()).map(|mut nodes| nodes.flush()) {
@@ -198,7 +199,7 @@ fn memory(settings: &CacheSettings) -> foyer::HybridCacheBuilderPhaseMemory<Page
         .with_weighter(|key: &PageKey, page: &Bytes| key.0.len() + page.len())
 }
 
-#[async_trait]
+#[env::boxed]
 impl Cache for PageCache {
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes> {
         match self.pages.get(&PageKey(*key)).await {

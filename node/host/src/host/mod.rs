@@ -19,7 +19,6 @@ use ::env::{
     fs_snapshot::{Scope, Snapshots},
     host::Hook,
 };
-use async_trait::async_trait;
 use jiff::tz::TimeZone;
 
 use super::{Hooks, fs_snapshot, os::host_name, private_dir};
@@ -37,7 +36,7 @@ pub struct ThisHost {
     pub actions: Hooks,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Host for ThisHost {
     fn name(&self) -> String {
         host_name()

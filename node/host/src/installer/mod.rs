@@ -18,7 +18,6 @@ use std::{
 };
 
 use ::env::{Installer, installer::Candidate};
-use async_trait::async_trait;
 use protocol::{ids::Hash, release::Form, system::System};
 use repo::CancellationToken;
 
@@ -107,6 +106,7 @@ impl ThisProgram {
     }
 
     /// Rolls back to the previous program.
+    #[env::boxed]
     pub async fn take_back(&self) -> Result<(), String> {
         let previous = self.previous();
         let beside = self.staging(Form::Program);
@@ -118,6 +118,7 @@ impl ThisProgram {
 
     /// Has dpkg configure the package if a loss of power interrupted its installation. Until then, apt installs
     /// nothing.
+    #[env::boxed]
     pub async fn finish_installing(&self) {
         if package::find(&self.path).await.is_ok_and(|found| found.is_some_and(|it| !it.is_configured)) {
             package::configure();
@@ -135,7 +136,7 @@ impl ThisProgram {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Installer for ThisProgram {
     async fn prepare(&self, version: &str) -> Result<Box<dyn Candidate>, String> {
         let program = match System::CURRENT {
@@ -170,7 +171,7 @@ impl Staged {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Candidate for Staged {
     fn name(&self) -> &str {
         &self.name

@@ -22,6 +22,7 @@ pub struct Package {
 }
 
 /// The package that owns a program, if any.
+#[env::boxed]
 pub async fn find(program: &Path) -> Result<Option<Package>, String> {
     if program != Path::new("/").join(PROGRAM) {
         return Ok(None);

@@ -14,7 +14,6 @@ use std::{
 };
 
 use ::env::local::{LocalDialer, LocalListener, LocalStream};
-use async_trait::async_trait;
 
 use crate::os;
 
@@ -54,7 +53,7 @@ struct Dialer {
     address: PathBuf,
 }
 
-#[async_trait]
+#[env::boxed]
 impl LocalDialer for Dialer {
     async fn dial(&self) -> io::Result<Box<dyn LocalStream>> {
         system::dial(&self.address).await.map_err(|error| match error.kind() {

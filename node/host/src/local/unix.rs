@@ -13,7 +13,6 @@ use ::env::{
     Clock as _,
     local::{Account, LocalListener, LocalStream, UserId},
 };
-use async_trait::async_trait;
 use nix::unistd::{Uid, User};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -85,7 +84,7 @@ struct Listener {
     _lock: FileLock,
 }
 
-#[async_trait]
+#[env::boxed]
 impl LocalListener for Listener {
     async fn accept(&self) -> io::Result<Box<dyn LocalStream>> {
         let (socket, _) = self.socket.accept().await?;
@@ -102,7 +101,7 @@ impl LocalListener for Listener {
 
 struct Stream(UnixStream);
 
-#[async_trait]
+#[env::boxed]
 impl LocalStream for Stream {
     async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).await

@@ -14,7 +14,6 @@ use ::env::{
     Clock as _,
     local::{Account, LocalListener, LocalStream, UserId},
 };
-use async_trait::async_trait;
 use node_sys::windows::{
     pipe,
     security::{self, Descriptor},
@@ -82,7 +81,7 @@ struct Listener {
     waiting: Mutex<NamedPipeServer>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl LocalListener for Listener {
     async fn accept(&self) -> io::Result<Box<dyn LocalStream>> {
         let mut waiting = self.waiting.lock().await;
@@ -106,7 +105,7 @@ impl LocalListener for Listener {
 
 struct AgentEnd(NamedPipeServer);
 
-#[async_trait]
+#[env::boxed]
 impl LocalStream for AgentEnd {
     async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).await
@@ -127,7 +126,7 @@ struct CallerEnd {
     owner: Sid,
 }
 
-#[async_trait]
+#[env::boxed]
 impl LocalStream for CallerEnd {
     async fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.connection.read(buffer).await

@@ -17,7 +17,6 @@ use ::env::{
     host::Hook,
     notifier::{Notice, SendError},
 };
-use async_trait::async_trait;
 use protocol::record::{Channel, Target};
 
 pub use self::trust::Trust;
@@ -35,7 +34,7 @@ pub struct Notifiers {
     pub actions: Hooks,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Notifier for Notifiers {
     async fn send(&self, target: &Target, notice: &Notice) -> Result<(), SendError> {
         match target.channel.as_ref().ok_or("the target was removed")? {

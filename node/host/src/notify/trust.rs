@@ -44,6 +44,7 @@ impl Trust {
     }
 
     /// Opens a verified TLS connection to an HTTPS server, through the proxy if there is one.
+    #[env::boxed]
     pub async fn connect(
         self,
         authority: &Authority,

@@ -7,7 +7,6 @@ use std::{
 };
 
 use ::env::tunnel::{PEER, TunnelDialer, TunnelError};
-use async_trait::async_trait;
 use hyper::header::{HeaderValue, SEC_WEBSOCKET_PROTOCOL, USER_AGENT};
 use protocol::record::TunnelUrl;
 use quinn::AsyncUdpSocket;
@@ -42,7 +41,7 @@ static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
 #[derive(Debug, Clone, Copy)]
 pub struct WebSocketDialer;
 
-#[async_trait]
+#[env::boxed]
 impl TunnelDialer for WebSocketDialer {
     async fn dial(&self, url: &TunnelUrl) -> Result<Arc<dyn AsyncUdpSocket>, TunnelError> {
         let tcp::Connected { stream, proxy } = tcp::connect(&url.authority).await?;

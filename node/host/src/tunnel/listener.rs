@@ -65,6 +65,7 @@ struct Exemption(Arc<Mutex<Table>>, SocketAddr);
 
 impl WebSocketListener {
     /// Listens on `address`. TLS connections are passed on to the built-in storage at `storage`, if that is given.
+    #[env::boxed]
     pub async fn bind(address: SocketAddr, storage: Option<SocketAddr>, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let listener = crate::sockets::async_tcp_listener(address)?;
         let mut socket = TunnelSocket::new(listener.local_addr()?);

@@ -57,6 +57,7 @@ pub async fn connect(authority: &str) -> Result<Connected, TunnelError> {
 }
 
 /// Connects through the proxy, or directly if the proxy accepts no connection. A proxy's refusal is final.
+#[env::boxed]
 pub async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, TunnelError> {
     let directly = async { connect_directly(authority).await.map(|stream| Connected { stream, proxy: None }) };
     let (Some(address), Some((_, login))) = (proxy.address(), proxy.0) else {
@@ -125,6 +126,7 @@ async fn ask_proxy(mut stream: TcpStream, login: Option<HeaderValue>, to: &str) 
 }
 
 /// Reads an HTTP head byte by byte, so that whatever follows it stays in the stream.
+#[env::boxed]
 pub async fn read_head(stream: &mut TcpStream) -> io::Result<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -157,6 +159,7 @@ pub fn limit_loopback_buffers(listener: &tokio::net::TcpListener) -> io::Result<
 }
 
 /// Copies bytes both ways until either side ends, so that the other cannot hold a half-closed connection.
+#[env::boxed]
 pub async fn relay(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;

@@ -51,6 +51,7 @@ pub fn fresh_path() -> String {
 }
 
 /// Writes an object at `path`, deletes it, and tries to delete what the storage keeps of it.
+#[env::boxed]
 pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreError> {
     // A full storage is the one that most needs pruning. Deleting a name that does not exist shows enough there.
     let (version, full) = match store.put_new(path, Bytes::from_static(BODY)).await {

@@ -11,7 +11,6 @@ use std::{
 };
 
 use ::env::{Blocking, ObjectStore, run_blocking, store::StoreError};
-use async_trait::async_trait;
 use bytes::Bytes;
 use node_host::os;
 use protocol::{
@@ -155,7 +154,7 @@ fn read_only<T>() -> Result<T, StoreError> {
     invalid("a directory can only be read from. To back up to it, use `nuthatch setup --dir`".into())
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for DirectoryStore {
     fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
         read_only()

@@ -96,6 +96,7 @@ impl S3Storages {
     }
 
     /// Corrects a storage's region, and at AWS its endpoint, if the server names another. Any failure changes nothing.
+    #[env::boxed]
     pub async fn discover_region(&self, storage: &mut Storage, credential: &StorageCredential) {
         let Ok(store) = self.s3_store(storage, credential) else { return };
         if let Some(region) = Box::pin(region::ask(&store)).await {
@@ -130,6 +131,7 @@ impl S3Storages {
     }
 
     /// Whether uploads with a storage's recorded headers are refused, although other headers work.
+    #[env::boxed]
     pub async fn needs_other_headers(&self, storage: &Storage, credential: &StorageCredential) -> bool {
         Box::pin(upload_form::detect(self, storage, credential)).await.is_ok_and(|form| form != UploadForm::of(storage))
     }
@@ -149,6 +151,7 @@ impl S3Storages {
     /// Removes the delete markers of the repository's objects that were made at or after `since`, and brings back the
     /// objects that were overwritten since then.
     /// With `dry_run` it only counts them. An interrupted call can be repeated.
+    #[env::boxed]
     pub async fn undelete(
         &self,
         storage: &Storage,

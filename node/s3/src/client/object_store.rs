@@ -21,7 +21,6 @@ use ::env::{
     run_blocking,
     store::{Deletion, ListVisitor, StoreError, StoreSpace},
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use hyper::Method;
 use protocol::{
@@ -263,7 +262,7 @@ fn signer(location: &BucketLocation, credential: &StorageCredential) -> Result<s
         .map_err(unusable)
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for S3ObjectStore {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         self.signer.put(path, len, hash, now)

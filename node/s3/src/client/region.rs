@@ -83,6 +83,7 @@ fn is_region(text: &str) -> bool {
 }
 
 /// Makes one request, and returns the region that a refusal names.
+#[env::boxed]
 pub async fn ask(store: &S3ObjectStore) -> Option<String> {
     const WHAT: &str = "the bucket's region";
     let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &store.line.location.key_prefix)];

@@ -13,7 +13,6 @@ use ::env::{
     TicketedStore,
     store::{StoreError, Throttle},
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use hyper::Method;
 use protocol::{
@@ -204,7 +203,7 @@ fn unsigned_header(ticket: &PutTicket) -> Option<&str> {
     names.find(|name| *name != "authorization" && !signed.contains(name))
 }
 
-#[async_trait]
+#[env::boxed]
 impl TicketedStore for S3TicketedStore {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError> {
         self.write(ticket, body, None).await

@@ -63,6 +63,7 @@ impl From<StoreError> for UndeleteError {
 }
 
 /// See `S3Storages::undelete`.
+#[env::boxed]
 pub async fn undelete(store: &S3ObjectStore, since: UnixMillis, dry_run: bool) -> Result<UndeleteStats, UndeleteError> {
     let (status, headers, document) = setting(store, "versioning").await?;
     match status {

@@ -27,6 +27,7 @@ pub struct NewCluster<'a> {
 
 impl NewCluster<'_> {
     /// Creates the keys in `home` and adopts the nodes. After an interruption, it resumes with the same keys.
+    #[env::boxed]
     pub async fn make(&self, home: &Path) -> Result<(PublicKey, Keyset), CliError> {
         let real = operator_env(home).await?;
         let made = self.make_in(&real, home).await;

@@ -42,6 +42,7 @@ pub struct NewToken<'a> {
 
 impl NewToken<'_> {
     /// Creates the token. Also returns its expiry, in milliseconds since 1970.
+    #[env::boxed]
     pub async fn make(&self, session: &OperatorSession) -> Result<(Token, u64), CliError> {
         let domain = session.domain(self.domain).await?;
         let secrets = session.secrets(&domain).await?;
@@ -58,6 +59,7 @@ impl NewToken<'_> {
 }
 
 /// The time at which a new token with this lifetime expires. Fails if that has passed in the cluster.
+#[env::boxed]
 pub async fn expiry(session: &OperatorSession, lasts: Duration) -> Result<UnixMillis, CliError> {
     let now = session.env().clock.now();
     let expires = UnixMillis(now.0.saturating_add(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX)));

@@ -67,6 +67,7 @@ pub struct Sheet {
 
 impl Sheet {
     /// Collects the sheet.
+    #[env::boxed]
     pub async fn of(session: &OperatorSession) -> Result<Self, CliError> {
         let (_, keyset) = session.operator.keyset().await?;
         let now = human::time(session.env().clock.now());
@@ -75,6 +76,7 @@ impl Sheet {
     }
 
     /// Whether the operator's directory has a root key, and no confirmed sheet has both that key and all locations.
+    #[env::boxed]
     pub async fn is_missing(session: &OperatorSession) -> Result<bool, CliError> {
         if !session.home.has_root_key() {
             return Ok(false);
@@ -83,6 +85,7 @@ impl Sheet {
     }
 
     /// Records that somebody has read this code from a printed sheet.
+    #[env::boxed]
     pub async fn confirm(session: &OperatorSession, code: &str) -> Result<(), CliError> {
         Ok(session.home.confirm_sheet(code, &storages(session).await?)?)
     }

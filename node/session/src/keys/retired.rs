@@ -57,6 +57,7 @@ pub fn old_kit_note(locations: &[OldKitOnly], has_escrow: bool) -> String {
 }
 
 /// The names of the copies of all storages, which have older ledger backups until their next round.
+#[env::boxed]
 pub async fn copy_names(session: &OperatorSession) -> Result<Vec<String>, CliError> {
     let copies = storages(session).await?.into_iter().flat_map(|storage| storage.copies());
     Ok(copies.map(|copy| copy.storage.name).collect())

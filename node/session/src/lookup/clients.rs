@@ -8,6 +8,7 @@ use crate::{error::CliError, session::OperatorSession};
 const LIST: &str = "nuthatch client list";
 
 /// Fetches the client with this name or id.
+#[env::boxed]
 pub async fn find(session: &OperatorSession, wanted: &str) -> Result<ClientStatus, CliError> {
     among(&session.operator.clients().await?, wanted).cloned()
 }

@@ -11,17 +11,20 @@ use crate::{error::CliError, session::OperatorSession};
 
 impl OperatorSession {
     /// The domain of this name or id.
+    #[env::boxed]
     pub async fn domain(&self, name: &str) -> Result<Domain, CliError> {
         among(&domains(self).await?, name).cloned()
     }
 
     /// The domain's members, except those that were revoked for good.
+    #[env::boxed]
     pub async fn members(&self, domain: &Domain) -> Result<Vec<ClientStatus>, CliError> {
         let all = self.operator.clients().await?.into_iter();
         Ok(all.filter(|client| client.enrollment.domain == domain.id && !client.is_ended()).collect())
     }
 
     /// Fails for anyone but an admin. Orchestrators omit secret records for others, which would look like their absence.
+    #[env::boxed]
     pub async fn require_admin(&self, purpose: &str) -> Result<(), CliError> {
         if self.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == self.operator.key()) {
             Ok(())
@@ -32,6 +35,7 @@ impl OperatorSession {
 
     /// The domain's secrets. If an older version kept them only in this directory, they are first shared with the
     /// other admins.
+    #[env::boxed]
     pub async fn secrets(&self, domain: &Domain) -> Result<Welcome, CliError> {
         if let Some(secrets) = self.operator.secrets(domain).await? {
             return Ok(secrets);
@@ -50,6 +54,7 @@ impl OperatorSession {
 }
 
 /// The domains of the cluster.
+#[env::boxed]
 pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let domain = |record: &Record| match record.payload() {

@@ -25,6 +25,7 @@ impl<'a> Names<'a> {
     }
 
     /// Everyone who is enrolled.
+    #[env::boxed]
     pub async fn clients(&self) -> Result<&[ClientStatus], CliError> {
         Ok(self.clients.get_or_init(|| self.session.operator.clients()).await.as_ref().map_err(Failure::clone)?)
     }
@@ -34,6 +35,7 @@ impl<'a> Names<'a> {
     }
 
     /// Parses `cluster`, `domain:NAME`, `tag:NAME`, `client:NAME`, or the bare name of a machine.
+    #[env::boxed]
     pub async fn parse(&self, text: &str) -> Result<Selector, CliError> {
         match text.split_once(':') {
             None if text == "cluster" => Ok(Selector::Cluster),
@@ -66,6 +68,7 @@ impl<'a> Names<'a> {
     }
 
     /// Formats a selector as `parse` reads it, with an id if the name is ambiguous or unknown.
+    #[env::boxed]
     pub async fn show(&self, selector: &Selector) -> String {
         match selector {
             Selector::Cluster => "cluster".into(),

@@ -64,6 +64,7 @@ impl KitArgs {
     }
 
     /// Opens the reader, or returns `None` without --kit-file. `data` supplies only the default addresses.
+    #[env::boxed]
     pub async fn open(&self, data: &DataArgs, output: Output) -> Result<Option<Source<KitReader>>, CliError> {
         let Some(kit_file) = &self.kit_file else { return Ok(None) };
         let access = match &self.token_file {

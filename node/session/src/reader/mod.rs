@@ -104,6 +104,7 @@ impl ReaderSession {
     }
 
     /// Like [`Self::list`], for a command that keeps running and offers `latest`. New cautions are shown at once.
+    #[env::boxed]
     pub async fn list_with_latest(&self) -> Result<(Listing, Option<SnapshotId>), RepoError> {
         let listing = self.refresh().await?;
         let overview = self.catalog.overview(None).await?;
@@ -114,11 +115,11 @@ impl ReaderSession {
     /// reader counts as shared.
     async fn refresh(&self) -> Result<Listing, RepoError> {
         // The listing comes first, because it shows whether there is a quorum to detect clones with.
-        let listing = Box::pin(self.catalog.refresh()).await?;
+        let listing = self.catalog.refresh().await?;
         let was_shared = self.catalog.reader().await?.is_shared();
         self.clones().await?;
         let is_shared = self.catalog.reader().await?.is_shared();
-        if is_shared == was_shared { Ok(listing) } else { Box::pin(self.catalog.refresh()).await }
+        if is_shared == was_shared { Ok(listing) } else { self.catalog.refresh().await }
     }
 
     /// Those of `records` that match the options, or that may match them and cannot be read.
@@ -134,6 +135,7 @@ impl ReaderSession {
 
     /// Closes the session, and returns the command's result as its cautions affect it. An error in `done` takes
     /// precedence over an error in closing.
+    #[env::boxed]
     pub async fn close(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
         // A command that has found no snapshot has not shown this caution yet, and it may be the reason.
         let is_isolated = self.catalog.reader().await.is_ok_and(|reader| reader.is_isolated());

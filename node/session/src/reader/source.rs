@@ -48,6 +48,7 @@ impl Workspace {
         }
     }
 
+    #[env::boxed]
     pub async fn close(self) {
         self.real.close().await;
     }
@@ -82,6 +83,7 @@ impl Source {
     }
 
     /// The user's own files. The agent is not contacted yet.
+    #[env::boxed]
     pub async fn of_agent(agent: &LocalLink) -> Result<Self, CliError> {
         let workspace = Workspace::scratch().await?;
         let reader = LocalReader::new(workspace.env(), agent);

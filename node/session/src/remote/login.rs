@@ -101,6 +101,7 @@ impl LoginOptions {
 
 impl Login<'_> {
     /// Creates or renews a login below `logins`, and finds or creates the remote's directory.
+    #[env::boxed]
     pub async fn set_up(
         address: &RemoteAddress,
         logins: &Path,

@@ -61,6 +61,7 @@ pub struct Mount {
 impl Mount {
     /// Mounts a copy's remote at `point`. Returns `None` if another process already has a live mount there. A dead
     /// mount is replaced, and the systemd service replaces any mount.
+    #[env::boxed]
     pub async fn of_copy(remote: &Remote, point: &Path, supervisor: Supervisor) -> Result<Option<Self>, CliError> {
         let is_service = matches!(supervisor, Supervisor::Service { .. });
         if remote_fs::is_mounted(point) {

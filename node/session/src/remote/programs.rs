@@ -44,6 +44,7 @@ pub fn require(address: &RemoteAddress) -> Result<(), CliError> {
 }
 
 /// Runs a program to its end. The error is the reason why it gave no answer.
+#[env::boxed]
 pub async fn run(command: &mut Command) -> Result<Output, String> {
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     match timeout(LOGIN_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await {

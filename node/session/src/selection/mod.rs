@@ -79,7 +79,7 @@ fn filtered_out(options: &str) -> CliError {
 /// Refuses a job that has no snapshot, so that a typing error does not look like a lack of backups.
 pub async fn require_job(reader: &mut dyn Reader, job: Option<&JobName>) -> Result<(), CliError> {
     let Some(job) = job else { return Ok(()) };
-    match Box::pin(jobs_instead_of(reader, job)).await? {
+    match jobs_instead_of(reader, job).await? {
         Some(existing) => Err(unknown_job(job, &existing, "")),
         None => Ok(()),
     }

@@ -44,6 +44,7 @@ pub(crate) fn explain_missing_data(error: CliError, id: SnapshotId) -> CliError 
 }
 
 /// The error for undeleting or pinning a snapshot that was purged `at`.
+#[env::boxed]
 pub async fn refusal(session: &OperatorSession, snapshot: &SnapshotRecord, at: UnixMillis) -> CliError {
     let now = session.env().clock.now();
     let copies = retaining_copies(session, snapshot, at, now).await.unwrap_or_default();

@@ -65,6 +65,7 @@ pub fn read_storage(address: &str, options: &BucketArgs, name: &str) -> Result<S
 }
 
 /// Builds the record of a bucket and reads its credential. Without `--region`, it asks the server for the region.
+#[env::boxed]
 pub async fn read_location(
     address: &str,
     options: &BucketArgs,
@@ -120,6 +121,7 @@ impl Keys {
     }
 
     /// Finds the region, creates whatever an administrator has to, and returns the cluster's credential.
+    #[env::boxed]
     pub async fn prepare(
         self,
         storage: &mut Storage,

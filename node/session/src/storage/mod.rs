@@ -36,6 +36,7 @@ const FLAGS: [(StorageFlag, &str); 6] = [
 ];
 
 /// The storages of the cluster.
+#[env::boxed]
 pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, CliError> {
     let records = session.operator.records(Vec::new()).await?;
     let storage = |record: &Record| match record.payload() {

@@ -10,6 +10,7 @@ use crate::{error::CliError, lookup::domain::domains, session::OperatorSession};
 
 impl OperatorSession {
     /// Makes a domain on a storage.
+    #[env::boxed]
     pub async fn create_domain(
         &self,
         name: &str,

@@ -206,6 +206,7 @@ pub fn name_taken(storage: &Storage) -> CliError {
 }
 
 /// Whether any orchestrator can read the marker of a storage's primary.
+#[env::boxed]
 pub async fn is_reachable(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
     let roster = session.operator.roster().await?;
     let diagnostics = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;

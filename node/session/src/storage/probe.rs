@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::{command, error::CliError};
 
 /// Probes a storage with a credential.
+#[env::boxed]
 pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Vec<ProbeResult>, CliError> {
     let s3 = S3Storages::new(env.clock.clone(), env.blocking.clone());
     match s3.probe(storage, credential, env.rng.array()).await {
@@ -24,6 +25,7 @@ pub async fn probe(env: &Env, storage: &Storage, credential: &StorageCredential)
 }
 
 /// Probes a storage that is being added, and notes in its record what it needs.
+#[env::boxed]
 pub async fn adapt(
     env: &Env,
     storage: &mut Storage,

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use schemars::{JsonSchema, generate::SchemaSettings};
+use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value};
 
 /// The width at which the list is wrapped.
@@ -24,11 +24,15 @@ pub fn without_keys<T>(build: impl FnOnce() -> T) -> T {
 
 /// Appends the JSON keys of `T` to a command's help text. `key: {a, b}` is an object and `key: [a, b]` a list of objects.
 pub fn with_keys<T: JsonSchema>(help: &str) -> String {
+    with_keys_of(help, T::json_schema)
+}
+
+fn with_keys_of(help: &str, derive_schema: fn(&mut SchemaGenerator) -> Schema) -> String {
     if IS_SKIPPED.get() {
         return help.into();
     }
     let settings = SchemaSettings::default().for_serialize().with(|settings| settings.inline_subschemas = true);
-    let schema = settings.into_generator().into_root_schema_for::<T>();
+    let schema = derive_schema(&mut settings.into_generator());
     let mut text = format!("{help}\n\nJSON:");
     let mut column = "JSON:".len();
     for word in keys(schema.as_value(), 0).split(' ') {

@@ -108,10 +108,13 @@ impl Output {
     /// In JSON mode, queues an object with `"ok": true`, unless it sets `ok` itself. It is printed before the next
     /// output, or when the command ends. In text mode, this does nothing.
     pub fn object(&self, object: impl Serialize) {
-        if !self.json {
-            return;
+        if self.json {
+            Self::queue(serde_json::to_value(object));
         }
-        match serde_json::to_value(object) {
+    }
+
+    fn queue(serialized: serde_json::Result<Value>) {
+        match serialized {
             Ok(object) => {
                 let mut all = json!({ "ok": true });
                 if let (Value::Object(all), Value::Object(object)) = (&mut all, object) {

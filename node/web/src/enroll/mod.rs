@@ -19,7 +19,6 @@ use axum::{
     extract::State,
     http::StatusCode,
     response::{IntoResponse as _, Redirect, Response},
-    routing::{get, post},
 };
 use node_host::{host_name, os};
 use node_session::{advice, error::CliError};
@@ -30,6 +29,7 @@ use self::steps::Enrolled;
 use crate::{
     error::PageError,
     page::{Page, Site, render},
+    routes::{get, post},
     security::{self, Gate},
     server::{application, asset, listen},
 };
@@ -69,8 +69,8 @@ impl EnrollServer {
         let shared =
             Arc::new(Shared { data_dir, last_used: Mutex::new(Instant::now()), finished: CancellationToken::new() });
         let pages = Router::new()
-            .route("/enroll", get(current).post(enroll))
-            .route("/enroll/check", get(check_form).post(check))
+            .route("/enroll", get(current).merge(post(enroll)))
+            .route("/enroll/check", get(check_form).merge(post(check)))
             .route("/enroll/start", post(start_service))
             .route("/enroll/finish", post(finish))
             .route("/enroll/style.css", asset("text/css; charset=utf-8", include_str!("../../assets/enroll.css")))

@@ -157,7 +157,7 @@ impl RestorePage {
     async fn order(&self, fleet: &Fleet) -> Result<Response, PageError> {
         let address = format!("{}:{}", self.snapshot, self.path.trim());
         let source = parse_restore_source(address.as_ref())?;
-        Box::pin(fleet.session.operator.order_restore(self.machine.id, &source, ONE_DAY)).await?;
+        fleet.session.operator.order_restore(self.machine.id, &source, ONE_DAY).await?;
         let text = format!("Ordered {} to restore. Recent orders shows where the files are.", self.machine.name);
         let command = self.page.operator_command("order restore").arg(&self.machine.word).arg(address);
         Ok(self.page.done(&self.machine.path(""), text, command))

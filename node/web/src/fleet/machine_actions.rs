@@ -147,7 +147,7 @@ pub(super) async fn act(
 /// Gives the client an order that lasts one day, and returns the confirmation. `ordered` completes the sentence
 /// "Ordered NAME".
 async fn order(fleet: &Fleet, client: &ClientStatus, task: Task, ordered: &str) -> Result<String, PageError> {
-    Box::pin(fleet.session.operator.order(Selector::Client(client.enrollment.client), task, ONE_DAY)).await?;
+    fleet.session.operator.order(Selector::Client(client.enrollment.client), task, ONE_DAY).await?;
     let name = shown(&client.enrollment.name);
     Ok(format!("Ordered {name} {ordered}. If it is offline, the order waits for up to one day."))
 }
@@ -182,7 +182,7 @@ async fn change_name(
 async fn silence(fleet: &Fleet, client: &ClientStatus, begins: bool) -> Result<String, PageError> {
     fleet.require_admin("silence alerts", "alert silence").await?;
     let until = begins.then(|| fleet.now().plus_secs(7 * ONE_DAY.as_secs()));
-    Box::pin(fleet.session.operator.silence(client.enrollment.client, until, "")).await?;
+    fleet.session.operator.silence(client.enrollment.client, until, "").await?;
     let name = shown(&client.enrollment.name);
     Ok(match until {
         Some(until) => format!("Alerts about {name} are silenced until {}.", human::time(until)),

@@ -43,10 +43,7 @@ use std::{
 };
 
 use actors_net::tasks::Tasks;
-use axum::{
-    Router, middleware,
-    routing::{get, post},
-};
+use axum::{Router, middleware};
 use node_session::{
     command,
     error::{CliError, ErrorCode},
@@ -56,6 +53,7 @@ use protocol::{crypto::encryption::EncryptedBox, time::UnixMillis};
 
 pub use self::{overview::fleet_html, sample::SampleHistory};
 use super::error::PageError;
+use crate::routes::{get, post};
 
 /// The time that a page waits for the cluster. Commands retry for much longer, but a browser shows nothing meanwhile.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -178,21 +176,21 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
     Router::new()
         .route("/fleet", get(overview::show))
         .route("/fleet/health", get(cluster::health))
-        .route("/fleet/{client}", get(machine::show).post(machine_actions::act))
-        .route("/fleet/{client}/settings", get(machine_settings::show).post(machine_settings::submit))
-        .route("/fleet/{client}/snapshots", get(snapshots::show).post(snapshots::submit))
+        .route("/fleet/{client}", get(machine::show).merge(post(machine_actions::act)))
+        .route("/fleet/{client}/settings", get(machine_settings::show).merge(post(machine_settings::submit)))
+        .route("/fleet/{client}/snapshots", get(snapshots::show).merge(post(snapshots::submit)))
         .route("/fleet/{client}/errors", post(runs::ask_for_errors))
-        .route("/fleet/{client}/holds", get(holds::preview_release).post(holds::release))
-        .route("/fleet/{client}/restore", get(holds::offer_restore).post(holds::order_restore))
-        .route("/fleet/{client}/recovery", get(recovery::show).post(recovery::create))
-        .route("/fleet/{client}/kit", get(sheet::show_kit).post(sheet::check_kit))
+        .route("/fleet/{client}/holds", get(holds::preview_release).merge(post(holds::release)))
+        .route("/fleet/{client}/restore", get(holds::offer_restore).merge(post(holds::order_restore)))
+        .route("/fleet/{client}/recovery", get(recovery::show).merge(post(recovery::create)))
+        .route("/fleet/{client}/kit", get(sheet::show_kit).merge(post(sheet::check_kit)))
         .route("/storage", get(storage::show))
-        .route("/storage/copy", get(new_copy::show).post(new_copy::submit))
-        .route("/storage/sheet", get(sheet::show).post(sheet::confirm))
+        .route("/storage/copy", get(new_copy::show).merge(post(new_copy::submit)))
+        .route("/storage/sheet", get(sheet::show).merge(post(sheet::confirm)))
         .route("/storage/measure", post(storage::measure))
         .route("/orchestrators", get(cluster::orchestrators))
         .route("/alerts", get(cluster::alerts))
-        .route("/alerts/targets", get(alert_targets::show).post(alert_targets::submit))
+        .route("/alerts/targets", get(alert_targets::show).merge(post(alert_targets::submit)))
         .route("/alerts/test", post(alert_targets::test))
         .route("/alerts/remove", post(alert_targets::remove))
         .route("/report", get(report::show))
@@ -205,8 +203,8 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/storage/audit", get(cluster::audit_log))
         .route("/policies", get(policies::list))
         .route("/policies/history", get(policies::history))
-        .route("/policies/edit", get(policy_editor::show).post(policy_editor::submit))
-        .route("/tokens", get(tokens::list).post(tokens::create))
+        .route("/policies/edit", get(policy_editor::show).merge(post(policy_editor::submit)))
+        .route("/tokens", get(tokens::list).merge(post(tokens::create)))
         .route("/tokens/revoke", post(tokens::revoke))
         .route_layer(middleware::from_fn_with_state(fleet.clone(), access::refresh))
         .with_state(fleet)

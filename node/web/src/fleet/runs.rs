@@ -148,7 +148,7 @@ pub(super) async fn ask_for_errors(
     let client = clients::among(&all, &wanted)?;
     let id = client.enrollment.client;
     let run = read(find_run(&fleet.session, client, form.run)).await?;
-    Box::pin(operator.order_diagnosis(id, &run, ONE_DAY)).await?;
+    operator.order_diagnosis(id, &run, ONE_DAY).await?;
 
     let command = page.operator_command("order diagnose").arg(format!("client:{}", command_name(&all, client)));
     let name = shown(&client.enrollment.name);

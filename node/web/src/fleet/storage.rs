@@ -293,7 +293,7 @@ pub(super) async fn measure(
     fleet.require_admin("start a measurement", "storage usage").await?;
     let storage = read(named(&fleet.session, Some(form.storage.as_str()))).await?;
     let action = PruneAction::Measure(storage.schedule.unwrap_or_default());
-    Box::pin(fleet.session.operator.order_prune(storage.repository, action)).await?;
+    fleet.session.operator.order_prune(storage.repository, action).await?;
     let path = with_query("/storage", &[("storage", &storage.repository.to_string())]);
     let text = "Started a measurement. The figures below update when it ends.";
     Ok(page.done(&path, text, measure_command(&page, &storage)))

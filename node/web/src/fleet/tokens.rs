@@ -180,7 +180,7 @@ pub(super) async fn revoke(
     let token = tokens.iter().find(|token| token.token.to_string() == form.token);
     let token = token.ok_or_else(|| PageError::not_found("there is no such token"))?;
     if !token.revoked {
-        Box::pin(fleet.session.operator.revoke_token(token.token, "")).await?;
+        fleet.session.operator.revoke_token(token.token, "").await?;
     }
     let text = format!("Revoked {}. Machines that enrolled with it are not affected.", called(token));
     Ok(page.done("/tokens", text, page.operator_command("token revoke").arg(token.token.short()).flag("--yes")))

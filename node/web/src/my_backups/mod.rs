@@ -11,7 +11,6 @@ use axum::{
     Router,
     http::StatusCode,
     response::{IntoResponse as _, Redirect, Response},
-    routing::{get, post},
 };
 use control::health::verdict::LocalVerdict;
 use env::Clock as _;
@@ -31,6 +30,7 @@ use serde::de::DeserializeOwned;
 use super::{
     error::PageError,
     page::{Page, Prose, render},
+    routes::{get, post},
 };
 
 const PAUSE_HOURS: u64 = 4;

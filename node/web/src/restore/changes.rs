@@ -229,7 +229,7 @@ pub(super) async fn show(
         has_more: false,
     };
     let mut visit = |change: &Change<'_>| collector.visit(change);
-    Box::pin(repo::compare(&view, &before, &after, &folder, &mut visit)).await?;
+    repo::compare(&view, &before, &after, &folder, &mut visit).await?;
 
     let query = |hidden: bool, skip: usize| {
         let address = Address { hidden, ..Address::new(&later_id, &folder) };

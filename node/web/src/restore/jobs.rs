@@ -204,7 +204,7 @@ pub(super) async fn start(
 }
 
 async fn run(state: Arc<State>, request: RestoreRequest, job: Arc<Job>) {
-    let done = Box::pin(state.catalog.restore(request, job.progress.clone(), job.cancel.clone())).await;
+    let done = state.catalog.restore(request, job.progress.clone(), job.cancel.clone()).await;
     let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome));
     report.paragraphs.extend(job.progress.warnings());
     let _ = job.report.set(report);

@@ -26,10 +26,7 @@ use actors_client::{
     KitReader, LocalLink,
     snapshots::{Catalog, ListedSnapshot, Listing},
 };
-use axum::{
-    Router,
-    routing::{get, post},
-};
+use axum::Router;
 use control::snapshots::{SnapshotFilter, SnapshotRef};
 use env::Env;
 use node_host::{host_name, human, text::safe};
@@ -57,7 +54,11 @@ use self::{
     jobs::Jobs,
     picks::Picks,
 };
-use super::{error::PageError, server::asset};
+use super::{
+    error::PageError,
+    routes::{get, post},
+    server::asset,
+};
 
 /// The time after which a page reports that the orchestrators do not answer. A running restore keeps waiting.
 const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);

@@ -143,7 +143,7 @@ impl Plan {
             }
         };
         let _guard = admin.home.lock()?;
-        let changed = Box::pin(admin.operator.add_admin(key, &root)).await.map_err(again)?;
+        let changed = admin.operator.add_admin(key, &root).await.map_err(again)?;
         Ok(Some(changed.admin.name))
     }
 }

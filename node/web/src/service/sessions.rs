@@ -7,7 +7,6 @@ use axum::{
     Extension, Form, Router,
     extract::State,
     response::{Redirect, Response},
-    routing::get,
 };
 use serde::Deserialize;
 
@@ -17,6 +16,7 @@ use crate::{
     error::PageError,
     fleet::widgets::Moment,
     page::{Page, render},
+    routes::{get, post},
 };
 
 #[derive(Template)]
@@ -45,7 +45,7 @@ struct SignOutForm {
 pub(super) fn router(gate: Arc<Gate>) -> Router {
     Router::new()
         .route("/login", get(|| async { Redirect::to("/") }))
-        .route("/sessions", get(list).post(sign_out))
+        .route("/sessions", get(list).merge(post(sign_out)))
         .with_state(gate)
 }
 

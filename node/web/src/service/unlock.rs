@@ -10,7 +10,6 @@ use axum::{
     http::{HeaderMap, Method, StatusCode, header},
     middleware::Next,
     response::{IntoResponse as _, Redirect, Response},
-    routing::{get, post},
 };
 use env::run_blocking;
 use node_host::passphrase::Passphrase;
@@ -30,6 +29,7 @@ use crate::{
     error::PageError,
     fleet::Fleet,
     page::{Page, Session, render},
+    routes::{get, post},
     security,
     server::asset,
 };
@@ -56,7 +56,7 @@ impl UnlockPage<'_> {
 
 pub(super) fn router(gate: Arc<Gate>) -> Router {
     Router::new()
-        .route("/unlock", get(show).post(unlock))
+        .route("/unlock", get(show).merge(post(unlock)))
         .route("/lock", post(lock))
         .route("/assets/unlock.js", asset("text/javascript; charset=utf-8", include_str!("../../assets/unlock.js")))
         .with_state(gate)

@@ -37,11 +37,11 @@ pub enum Change {
 impl Change {
     fn apply(&self, file: &mut Vec<u8>) {
         match self {
-            Self::Length(length) => file.resize(*length, 0),
+            Self::Length(length) => protocol::kernels::resize_zeroed(file, *length),
             Self::Write { offset, bytes } => {
                 let end = offset + bytes.len();
                 if file.len() < end {
-                    file.resize(end, 0);
+                    protocol::kernels::resize_zeroed(file, end);
                 }
                 file[*offset..end].copy_from_slice(bytes);
             }

@@ -165,7 +165,7 @@ impl Inode {
         let offset = offset as usize;
         let end = end as usize;
         if content.len() < end {
-            content.resize(end, 0);
+            protocol::kernels::resize_zeroed(content, end);
         }
         content[offset..end].copy_from_slice(bytes);
         self.touch(now);
@@ -178,7 +178,7 @@ impl Inode {
         if len > FILE_BYTES_MAX {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        content.resize(len as usize, 0);
+        protocol::kernels::resize_zeroed(content, len as usize);
         self.touch(now);
         Ok(())
     }

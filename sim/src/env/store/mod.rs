@@ -11,7 +11,6 @@ pub mod ticket;
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 pub use disk::Change;
 use env::store::{ObjectStore, Storages, StoreError, TicketedStore};
@@ -174,7 +173,7 @@ struct SimTicketedStore {
     storage: Storage,
 }
 
-#[async_trait]
+#[env::boxed]
 impl TicketedStore for SimTicketedStore {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError> {
         if body.len() as u64 != ticket.len {
@@ -272,7 +271,7 @@ impl SimObjectStore {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for SimObjectStore {
     fn mint_put(&self, path: &str, len: u64, hash: &Sha256, now: UnixMillis) -> Result<PutTicket, StoreError> {
         if len == 0 || len > limits::OBJECT_BYTES_MAX as u64 {

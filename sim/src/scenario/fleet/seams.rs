@@ -2,7 +2,6 @@
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use env::{
     Clock, Host, Notifier,
     host::Hook,
@@ -39,7 +38,7 @@ pub fn fit(me: &mut Player<Script>) {
     me.env.notifier = scripted;
 }
 
-#[async_trait]
+#[env::boxed]
 impl Host for Scripted {
     fn name(&self) -> String {
         self.node.to_string()
@@ -65,7 +64,7 @@ impl Host for Scripted {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Notifier for Scripted {
     async fn send(&self, _: &Target, notice: &Notice) -> Result<(), SendError> {
         // The scenario waits for an alert from the replicated log, not a reminder that a node raised on its own.

@@ -248,6 +248,7 @@ impl Server {
 }
 
 /// The status for somebody who has the machine's keys, and so needs no agent.
+#[env::boxed]
 pub async fn machine_status(env: &Env, link: &Link) -> Status {
     let answer = inquiry::inquire(env, link).await;
     let is_connected = answer.is_some();

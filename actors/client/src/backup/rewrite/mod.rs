@@ -45,6 +45,7 @@ pub struct Rewritten {
 
 impl Client {
     /// Finds the snapshots that have any of these absolute paths.
+    #[env::boxed]
     pub async fn plan_rewrite(&mut self, paths: &[PathBuf]) -> Result<RewritePlan, RepoError> {
         let chain = Some((self.enrollment.client, self.current_storage().await?.repository));
         let shares = self.shares().await?;
@@ -53,12 +54,14 @@ impl Client {
     }
 
     /// The storage of new snapshots, with its copies.
+    #[env::boxed]
     pub async fn current_storage(&mut self) -> Result<Storage, Failure> {
         Ok(self.configure_for(Need::Storage).await?.storage)
     }
 
     /// Commits a replacement for each pending snapshot of a plan, oldest first, and calls `report` with their number so
     /// far. After an interruption, a new plan has the rest.
+    #[env::boxed]
     pub async fn rewrite(
         &mut self,
         plan: RewritePlan,

@@ -68,6 +68,7 @@ pub struct Recovery {
 
 impl Recovery {
     /// Looks up a kit's client, at these addresses and at those in the local profile.
+    #[env::boxed]
     pub async fn find(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, Failure> {
         let known = Self::local_profile(env, &words.beginning())?.map(|profile| profile.trust());
         let all = addresses.iter().chain(known.iter().flat_map(|known| &known.addresses));
@@ -102,6 +103,7 @@ impl Recovery {
     }
 
     /// Prepares a new kit for the client that is enrolled on this machine.
+    #[env::boxed]
     pub async fn of_this_machine(env: &Env, token: &RecoveryToken) -> Result<Self, Failure> {
         let (profile, ..) = Profile::enrolled(&*env.disk)?;
         if profile.trust().root != token.0.root {
@@ -115,6 +117,7 @@ impl Recovery {
     }
 
     /// Looks up the client of a recovery token. Fails if the token is read-only, or another client is enrolled here.
+    #[env::boxed]
     pub async fn find_by_token(env: &Env, token: &RecoveryToken) -> Result<TokenClient, Failure> {
         let client = TokenClient::find(env, token).await?;
         if !client.recovery.may_replace {
@@ -229,6 +232,7 @@ impl Recovery {
     }
 
     /// Fails unless the cluster still accepts this machine's keys. The profile does not show a later takeover or rebuild.
+    #[env::boxed]
     pub async fn confirm_keys(env: &Env) -> Result<(), Failure> {
         let mut client = Client::open(env, Pace::Busy)?;
         let answer = Box::pin(client.configure()).await.map(drop);
@@ -245,6 +249,7 @@ impl Recovery {
 
     /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. A token always brings a new
     /// kit. `me` names the holder of the backup lock.
+    #[env::boxed]
     pub async fn replace_keys(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
         let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
         let mut ring = self.ring.clone();
@@ -286,6 +291,7 @@ impl Recovery {
     }
 
     /// Resumes an interrupted succession. Returns `None` if there is none, or if it was superseded or denied.
+    #[env::boxed]
     pub async fn resume(env: &Env, me: &str) -> Result<Option<Enrollment>, Failure> {
         let is_begun = |profile: &Profile| profile.next().is_some_and(|next| next.succession().is_some());
         if !Profile::load(&*env.disk)?.as_ref().is_some_and(is_begun) {

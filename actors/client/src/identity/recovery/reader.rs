@@ -14,6 +14,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Recovery {
     /// Opens the client's snapshots for reading. That leaves an entry in the audit trail, and revokes nothing.
+    #[env::boxed]
     pub async fn reader(&self, env: &Env) -> Result<KitReader, RepoError> {
         let (credential, opener) = match &self.approver {
             Approver::Kit(words) => (ReaderCredential::Kit(words.kit()), Some(RingOpener::Kit(words.clone()))),

@@ -56,6 +56,7 @@ pub struct OpenedRing {
 
 impl TokenClient {
     /// Presents a token to the orchestrators. It changes nothing, here or in the cluster.
+    #[env::boxed]
     pub async fn find(env: &Env, token: &RecoveryToken) -> Result<Self, Failure> {
         let mut trust = Trust::of(&token.0);
         // A machine of the same cluster keeps its own trust anchors, which a token must not be able to change.

@@ -10,7 +10,6 @@ use std::{
 };
 
 use actors_net::Link;
-use async_trait::async_trait;
 use env::Clock;
 use protocol::{
     failure::Failure,
@@ -97,7 +96,7 @@ impl fmt::Debug for CopyIndex {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl FallbackIndex for CopyIndex {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         match &self.primary {

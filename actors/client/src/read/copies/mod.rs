@@ -227,6 +227,7 @@ impl Locations {
 
     /// The index segments for reading a snapshot: of the named copy, or of the primary and, with `falls_back`, its
     /// copies.
+    #[env::boxed]
     pub(super) async fn segments(&self, snapshot: &SnapshotRecord, falls_back: bool) -> Result<Segments, RepoError> {
         let with_copies = |copies: &[Location], segments: Segments| {
             let index = CopyIndex::new(self, snapshot, copies, segments.fallback_index.clone());

@@ -10,7 +10,6 @@ use std::{
 };
 
 use actors_net::shared::Shared;
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Env, run_blocking};
 use protocol::{
@@ -172,7 +171,7 @@ fn is_damage(error: &RepoError) -> bool {
     matches!(error.kind, Kind::NotFound | Kind::Corrupt)
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for FallbackObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.primary.put(key, body).await

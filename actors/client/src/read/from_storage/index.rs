@@ -12,7 +12,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use protocol::{
     ids::DomainId,
     names::{ObjectKey, ObjectName},
@@ -56,7 +55,7 @@ fn rank(first: &BTreeSet<ObjectName>, name: &ObjectName, len: u64) -> (bool, boo
     (first.contains(name), name.lease.is_claim(), len.checked_ilog2(), *name)
 }
 
-#[async_trait]
+#[env::boxed]
 impl FallbackIndex for Listing {
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError> {
         Ok(Vec::new())

@@ -84,6 +84,7 @@ pub struct StoredMachines {
 
 impl StoredMachines {
     /// Searches a sample of each client's commits, and all commits if that finds nothing. Fails if it finds no machine.
+    #[env::boxed]
     pub async fn find(
         env: &Env,
         storage: &Storage,
@@ -138,6 +139,7 @@ impl StoredMachines {
     }
 
     /// Opens the snapshots of a machine in the list.
+    #[env::boxed]
     pub async fn open(mut self, client: ClientId) -> Result<StorageReader, RepoError> {
         let is_whole = |reader: &StorageReader| reader.damaged().is_empty() && reader.orphaned().is_empty();
         let by_sample = self.reader(client).await.ok().filter(is_whole);

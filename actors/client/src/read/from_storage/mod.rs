@@ -16,7 +16,6 @@ mod selection;
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use control::{
     commits::chain::Chain,
     snapshots::{Obstacle, Unlisted},
@@ -77,6 +76,7 @@ impl StorageReader {
     }
 
     /// Finds the snapshots of the client whose keys are in `env`. The repository id is read from the storage.
+    #[env::boxed]
     pub async fn open(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<Self, RepoError> {
         if Profile::load(&*env.disk)?.is_none() {
             return Err(RepoError::invalid(format!(
@@ -148,7 +148,7 @@ impl StorageReader {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Reader for StorageReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(self.found.chain.snapshots.clone())

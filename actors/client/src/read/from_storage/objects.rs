@@ -9,7 +9,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Env, ObjectStore, store::StoreError};
 use protocol::{
@@ -80,6 +79,7 @@ impl StoredObjects {
     }
 
     /// Paths and lengths of all objects below a path.
+    #[env::boxed]
     pub async fn list(&self, path: &str) -> Result<Vec<(String, u64)>, RepoError> {
         self.persist(|| self.store.list(path)).await
     }
@@ -136,7 +136,7 @@ impl StoredObjects {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Objects for StoredObjects {
     async fn put(&self, key: ObjectKey, _: Bytes) -> Result<(), RepoError> {
         Err(RepoError::internal(format!("cannot write {key} with read-only access")))
@@ -224,7 +224,7 @@ mod tests {
         }
     }
 
-    #[async_trait]
+    #[env::boxed]
     impl ObjectStore for Silent {
         fn mint_put(&self, _: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
             self.asked()

@@ -6,7 +6,6 @@
 mod commits;
 
 use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, link::Remedy};
-use async_trait::async_trait;
 use control::snapshots::Unlisted;
 use env::Env;
 use protocol::{
@@ -194,7 +193,7 @@ impl KitReader {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl Reader for KitReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         self.admit().await?;

@@ -69,6 +69,7 @@ impl Roots {
 }
 
 /// Scans the clients' commits. Names with an incarnation above `last` are ignored.
+#[env::boxed]
 pub async fn find(
     store: &dyn ObjectStore,
     repository: RepositoryId,

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::store::StoreError;
 use protocol::{
@@ -44,7 +43,7 @@ struct Shelf {
     refused: Option<String>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl ObjectStore for Shelf {
     fn mint_put(&self, path: &str, _: u64, _: &Sha256, _: UnixMillis) -> Result<PutTicket, StoreError> {
         unreachable!("{path} is written")

@@ -98,7 +98,6 @@ mod tests {
         sync::atomic::{AtomicU32, Ordering::Relaxed},
     };
 
-    use async_trait::async_trait;
     use protocol::{
         format::{keys::IndexKeys, pack::PackWriter},
         ids::{LeaseId, Sha256},
@@ -115,7 +114,7 @@ mod tests {
         reads: AtomicU32,
     }
 
-    #[async_trait]
+    #[env::boxed]
     impl PackSource for DamagedPack {
         async fn read_range(&self, _: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
             self.reads.fetch_add(1, Relaxed);

@@ -15,7 +15,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::retention::{Changes, Step};
 use protocol::{
@@ -48,7 +47,7 @@ struct MemoryTrees {
     lookups: AtomicUsize,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Trees for MemoryTrees {
     async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
         Ok(self.trees.get(&sequence).cloned())

@@ -67,6 +67,7 @@ impl Mark {
     }
 
     /// Loads all tables, through the cache of this name if there is one. Returns the bytes of the unreadable packs.
+    #[env::boxed]
     pub async fn load(
         &self,
         source: &dyn PackSource,

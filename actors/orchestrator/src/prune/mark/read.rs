@@ -5,7 +5,6 @@ use std::{
     ops::Range,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
@@ -33,7 +32,7 @@ const RANGE_BYTES_IN_FLIGHT: u32 = 32 << 20;
 const TAIL_LEN_GUESS: u64 = 2 << 10;
 
 /// The packs that a mark reads.
-#[async_trait]
+#[env::boxed]
 pub trait PackSource: Sync {
     /// A range of a pack. None if the pack is missing or cannot be read; an error if that is not known yet.
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure>;

@@ -6,7 +6,6 @@ use std::{
     },
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use control::prune::Indexed;
 use env::Disk as _;
@@ -49,7 +48,7 @@ struct Domain {
     downloaded: AtomicUsize,
 }
 
-#[async_trait]
+#[env::boxed]
 impl PackSource for Domain {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         let bytes = self.packs[&pack].slice(range.start as usize..range.end as usize);

@@ -72,6 +72,7 @@ pub(super) struct Dry {
 
 /// Reports what a backup of `sources` would store and exclude. `parents` has its series and the commits that it would
 /// build on, newest first, with their index: only they show that a directory has become empty.
+#[env::boxed]
 pub async fn dry_run(
     context: Context,
     sources: Vec<PathBuf>,

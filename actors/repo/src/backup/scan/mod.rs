@@ -53,6 +53,7 @@ use protocol::{
         content::{Piece, PieceList},
         tree::{Branch, Directory, Entry, Names},
     },
+    kernels::resize_zeroed,
     limits,
     path::{Path, PathBuf},
     system::System,
@@ -396,7 +397,7 @@ impl Scanner {
         let mut data = self.buffers.take();
         let len = self.batch_len_max();
         if data.len() != len {
-            data.resize(len, 0);
+            resize_zeroed(&mut data, len);
         }
         self.filling.data = data;
         self.filled = 0;

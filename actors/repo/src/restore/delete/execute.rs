@@ -38,6 +38,7 @@ impl DeletionOutcome {
 impl DeletionPlan {
     /// Deletes the planned paths. Returns `None`, and deletes nothing, if the restore had errors: an extra file may
     /// then be the only good copy.
+    #[env::boxed]
     pub async fn execute(
         self,
         context: &Context,

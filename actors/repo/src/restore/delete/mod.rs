@@ -153,6 +153,7 @@ impl DeletionPlan {
 
 /// Finds what is to be deleted after the restore `job`, and changes nothing. `mount_points` are relative to the target:
 /// a bind mount cannot be recognized by its device.
+#[env::boxed]
 pub async fn plan_deletion(
     context: Context,
     job: RestoreJob,

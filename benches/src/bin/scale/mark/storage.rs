@@ -13,7 +13,6 @@ use std::{
 };
 
 use actors_orchestrator::mark::PackSource;
-use async_trait::async_trait;
 use bytes::Bytes;
 use protocol::{
     failure::Failure,
@@ -81,7 +80,7 @@ impl Storage {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl PackSource for Storage {
     async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
         self.requests.fetch_add(1, Ordering::Relaxed);

@@ -115,6 +115,7 @@ fn line(issue: &ClusterIssue) -> String {
 }
 
 /// Runs all health checks of the cluster, without those of its clients. Also returns the storages.
+#[env::boxed]
 pub async fn check_cluster(session: &OperatorSession) -> Result<(Survey, Vec<Storage>), CliError> {
     let mut survey = session.operator.survey(&wording()).await?;
     let (domains, storages) = tokio::join!(domain::domains(session), storage::storages(session));

@@ -226,6 +226,7 @@ impl NewCopy {
 
     /// Tests the location and adds it. `home` is the operator's directory.
     #[cfg_attr(not(target_os = "linux"), allow(unused_variables, reason = "only a disk needs `home`"))]
+    #[env::boxed]
     pub async fn add(
         &self,
         session: &OperatorSession,

@@ -246,7 +246,7 @@ impl DiskService {
             return units.start_mount().await;
         }
         if self.mount.is_none() {
-            self.mount = Box::pin(Mount::of_copy(remote, point, Supervisor::Command)).await?;
+            self.mount = Mount::of_copy(remote, point, Supervisor::Command).await?;
         }
         Ok(())
     }

@@ -71,7 +71,7 @@ impl NewRemote {
             earlier.require_stopped().await?;
         }
         let mount_point = mounts.join(remote.address.file_name());
-        let mount = Box::pin(Mount::of_copy(&remote, &mount_point, Supervisor::Command)).await?;
+        let mount = Mount::of_copy(&remote, &mount_point, Supervisor::Command).await?;
         Ok((Disk { directory: mount_point.join(SUBDIRECTORY), mount_point, remote: Some(remote), options }, mount))
     }
 }

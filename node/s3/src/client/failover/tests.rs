@@ -3,7 +3,6 @@
 use std::{convert::Infallible, sync::atomic::AtomicU64};
 
 use ::env::store::StoreError;
-use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{Method, Request, Response, body::Incoming, server::conn::http1, service::service_fn};
@@ -129,7 +128,7 @@ struct SkippingClock {
     skipped_secs: AtomicU64,
 }
 
-#[async_trait]
+#[env::boxed]
 impl Clock for SkippingClock {
     fn now(&self) -> UnixMillis {
         self.clock.now()

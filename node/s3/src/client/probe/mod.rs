@@ -61,8 +61,9 @@ impl<'a> Probe<'a> {
     }
 
     /// Tries everything. An error means that the storage cannot be used at all.
-    pub async fn run(self) -> Result<Vec<ProbeResult>, StoreError> {
-        let settings = bucket::settings(&self).await?;
+    #[env::boxed]
+    pub async fn run(&self) -> Result<Vec<ProbeResult>, StoreError> {
+        let settings = bucket::settings(self).await?;
         let deletion = deletion::probe(self.store, &self.path()).await?;
         // The credential may not be allowed to read the bucket's settings.
         let keeps_versions = settings.keeps_versions || deletion == Deletion::Delayed;

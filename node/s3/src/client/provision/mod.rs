@@ -49,6 +49,7 @@ enum KeyApi {
 }
 
 /// See `S3Storages::provision`.
+#[env::boxed]
 pub async fn run(
     storages: &S3Storages,
     storage: &Storage,

@@ -17,7 +17,6 @@ use ::env::{
     Clock, Net as _, TicketedStore,
     store::{StoreError, Throttle},
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use hyper::Method;
@@ -196,6 +195,7 @@ impl Prober {
 
 impl S3Storages {
     /// Tests whether `host:port` leads to a storage's server. The error names the address and the cause.
+    #[env::boxed]
     pub async fn test_public_address(&self, storage: &Storage, address: &str) -> Result<(), String> {
         let location = BucketLocation::of(storage).map_err(|error| error.to_string())?;
         // A slow lookup would fail the one probe. Its answer is kept, and the probe reports any error.
@@ -204,7 +204,7 @@ impl S3Storages {
     }
 }
 
-#[async_trait]
+#[env::boxed]
 impl TicketedStore for RoamingStore {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError> {
         self.request(&ticket.path, |route| async move { route.store.put(ticket, body).await }).await

@@ -63,6 +63,7 @@ pub async fn set_escrow_key(
 }
 
 /// Sets a domain's recovery key, and deletes the prepared binding key.
+#[env::boxed]
 pub async fn set_recovery_key(
     session: &OperatorSession,
     domain: &DomainId,

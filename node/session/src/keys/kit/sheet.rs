@@ -46,6 +46,7 @@ pub struct Sheet {
 
 impl Sheet {
     /// Collects a client's sheet. `file` holds the kit if that is no longer on the client's disk.
+    #[env::boxed]
     pub async fn of(client: &mut Client, file: Option<&Path>, output: Output) -> Result<Self, CliError> {
         let kit = own_kit(client.profile(), file, output)?;
         client.link().try_for(ORCHESTRATOR_TIMEOUT);

@@ -16,7 +16,6 @@ use std::{
 };
 
 use actors_net::Link;
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Clock, ObjectStore, Storages, TicketedStore, store::StoreError};
 use node_session::error::CliError;
@@ -99,7 +98,7 @@ struct WatchedTicketedStore {
     moment: Arc<Moment>,
 }
 
-#[async_trait]
+#[env::boxed]
 impl TicketedStore for WatchedTicketedStore {
     async fn put(&self, ticket: &PutTicket, body: Bytes) -> Result<(), StoreError> {
         self.moment.before_upload(&ticket.path).await;

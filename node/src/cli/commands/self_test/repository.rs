@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use env::{Env, Files, Rng};
 use protocol::{
@@ -177,7 +176,7 @@ fn random_keys(rng: &dyn Rng) -> Result<Keys, RepoError> {
 #[derive(Default)]
 struct MemoryObjects(Mutex<BTreeMap<String, Bytes>>);
 
-#[async_trait]
+#[env::boxed]
 impl Objects for MemoryObjects {
     async fn put(&self, key: ObjectKey, body: Bytes) -> Result<(), RepoError> {
         self.0.lock().await.insert(key.to_string(), body);

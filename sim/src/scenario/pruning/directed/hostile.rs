@@ -11,7 +11,6 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use actors_net::{Endpoint, Pace, identity::Identity};
 use anyhow::{Context, bail, ensure};
-use async_trait::async_trait;
 use env::{
     Notifier,
     notifier::{Notice, SendError},
@@ -74,7 +73,7 @@ enum Forgery {
 /// Records the kinds of alerts, and which orchestrator sends one about its integrity check.
 struct Alerts(Node, Shared<Script>);
 
-#[async_trait]
+#[env::boxed]
 impl Notifier for Alerts {
     async fn send(&self, _: &Target, notice: &Notice) -> Result<(), SendError> {
         lock(&self.1).alerts.extend(notice.alerts.iter().map(|alert| alert.condition.issue.kind.to_string()));
