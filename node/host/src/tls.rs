@@ -10,14 +10,13 @@ use rustls::crypto::{
     },
 };
 
-/// The algorithms for dialing. They are those of `ring`, which is the only provider that Nuthatch links.
+/// The algorithms of `ring`, which is the only provider that Nuthatch links.
 pub fn provider() -> Arc<CryptoProvider> {
     with_groups(vec![X25519, SECP256R1, SECP384R1])
 }
 
-/// The algorithms for accepting. They lack the slow P-384, because rustls would choose it whenever a caller has it, even
-/// at the cost of a round trip. TLS 1.3 requires every caller to have P-256.
-pub fn server_provider() -> Arc<CryptoProvider> {
+/// The same without the slow key exchange P-384.
+pub fn quick_provider() -> Arc<CryptoProvider> {
     with_groups(vec![X25519, SECP256R1])
 }
 

@@ -11,5 +11,5 @@ pub mod server;
 pub mod server {
     mod tls;
 
-    pub use self::tls::TlsFiles;
+    pub use self::tls::{TlsAcceptor, TlsFiles};
 }

@@ -20,6 +20,7 @@ fn with_groups(groups: &[&'static dyn SupportedKxGroup]) -> Credentials {
     credentials
 }
 
+#[allow(deprecated, reason = "these flights are not encrypted, so they have no packet number space")]
 fn send_flight(sender: &mut Connection, receiver: &mut Connection) {
     let mut flight = Vec::new();
     sender.write_hs(&mut flight);

@@ -19,7 +19,12 @@ use hyper_util::{
     client::legacy::connect::{Connected, Connection},
     rt::TokioIo,
 };
-use rustls::{ClientConfig, NamedGroup, client::{KeyShareSelection, KeyShareSelector}, crypto::SupportedKxGroup, pki_types::ServerName};
+use rustls::{
+    ClientConfig, NamedGroup,
+    client::{KeyShareSelection, KeyShareSelector},
+    crypto::SupportedKxGroup,
+    pki_types::ServerName,
+};
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 

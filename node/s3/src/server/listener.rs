@@ -23,10 +23,9 @@ use tokio::{
     task::JoinSet,
     time::timeout,
 };
-use tokio_rustls::TlsAcceptor;
 
 use super::{
-    admission,
+    TlsAcceptor, admission,
     authorization::Authorized,
     connections::{Connection, Connections},
     trash,
@@ -58,6 +57,7 @@ pub struct Listener {
 
 impl Listener {
     /// Serves until it is to stop, then lets the connections finish for `grace`.
+    #[env::boxed]
     pub async fn serve(self, grace: Duration) {
         let Self { listener, tls, service, clock, mut stopping } = self;
         let all = Connections::new(clock.clone());

@@ -35,7 +35,12 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 #[cfg(fuzzing)]
 pub use self::admission::check as check_request;
-pub use self::{access::Access, capacity::capacity, directory_id::recognise, tls::TlsFiles};
+pub use self::{
+    access::Access,
+    capacity::capacity,
+    directory_id::recognise,
+    tls::{TlsAcceptor, TlsFiles},
+};
 use self::{directory::Directory, listener::Listener, trash::Trash};
 
 /// The time that running requests get to finish at shutdown.

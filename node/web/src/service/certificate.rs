@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use node_s3::server::TlsFiles;
+use node_s3::server::{TlsAcceptor, TlsFiles};
 use node_session::{error::CliError, terminal::input};
 use protocol::ids::Sha256;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
-use tokio_rustls::TlsAcceptor;
 use zeroize::Zeroizing;
 
 pub(super) const FILE: &str = "tls.pem";

@@ -23,6 +23,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
+use node_s3::server::TlsAcceptor;
 use node_session::{command, error::CliError};
 use repo::CancellationToken;
 use tokio::{
@@ -30,7 +31,6 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tokio_rustls::TlsAcceptor;
 
 use super::{certificate, settings::Settings};
 
