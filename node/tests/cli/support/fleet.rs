@@ -8,6 +8,16 @@ use std::{
     process::{Command, Stdio},
 };
 
+use actors_operator::Expect;
+use node_session::{
+    session::OperatorSession,
+    storage::{args::BucketArgs, location::read_storage},
+};
+use protocol::{
+    crypto::aead::Cipher,
+    ids::RepositoryId,
+    record::{StorageCredential, Trust},
+};
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::Process;
@@ -183,9 +193,34 @@ impl Fleet {
     pub fn ready() -> Self {
         let fleet = Self::waiting();
         fleet.init(&fleet.orchestrator.said[1]).well();
-        fleet.add_storage("main", &[]).well();
-        fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();
+        fleet.add_storage_and_domain();
         fleet
+    }
+
+    /// Does the work of `storage add` and `domain create`, without the probe of the storage, which costs more than all
+    /// other set-up.
+    pub fn add_storage_and_domain(&self) {
+        let submit = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(self.submit_storage_and_domain());
+        };
+        // The test's own thread may already run a runtime.
+        std::thread::scope(|scope| scope.spawn(submit).join()).unwrap();
+    }
+
+    #[env::boxed]
+    async fn submit_storage_and_domain(&self) {
+        let session = OperatorSession::open(&self.path("home")).await.unwrap();
+        let operator = &session.operator;
+        let address = format!("{}/bucket/fleet", self.storage.said[0]);
+        let options = BucketArgs { region: Some("us-east-1".into()), ..BucketArgs::default() };
+        let mut storage = read_storage(&address, &options, "main").unwrap();
+        storage.repository = RepositoryId(session.env().rng.array());
+        let credential = StorageCredential::new("the-access-key", "the-secret-key");
+        let storage = operator.add_storage(storage, &credential, Expect::Nothing).await.unwrap();
+        let secrets = operator.make_secrets(Cipher::Aes256Gcm);
+        operator.add_domain("laptops", &storage, Trust::Trusting, &secrets).await.unwrap();
+        session.close(Ok(())).await.unwrap();
     }
 
     /// Kills the storage, and starts it again.
