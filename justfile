@@ -10,8 +10,9 @@ format:
 lint:
     cargo clippy --workspace --all-targets -- -D warnings
 
+# The first tier and its variations, and as root also the rest of the second tier; needs jq.
 test:
-    cargo test --workspace
+    cargo test --workspace --config "target.'cfg(unix)'.runner = '.ci/tiers'"
 
 audit:
     cargo deny --offline check licenses bans sources

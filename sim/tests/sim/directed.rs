@@ -46,6 +46,7 @@ fn play_every_episode(scenario: &str) -> usize {
 }
 
 #[test]
+#[ignore = "variation"]
 fn every_accident_of_the_copies_passes() {
     let names = scenario::ALL.iter().map(|scenario| scenario.name).filter(|name| name.starts_with("copy-"));
     let accidents: usize = names.map(play_every_episode).sum();
@@ -53,21 +54,25 @@ fn every_accident_of_the_copies_passes() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn every_episode_of_prune_races_passes() {
     assert!(play_every_episode("prune-races") >= 9);
 }
 
 #[test]
+#[ignore = "variation"]
 fn every_episode_of_rewrite_races_passes() {
     assert!(play_every_episode("rewrite-races") >= 5);
 }
 
 #[test]
+#[ignore = "variation"]
 fn every_episode_of_repack_passes() {
     assert!(play_every_episode("repack") >= 4);
 }
 
 #[test]
+#[ignore = "variation"]
 fn every_episode_of_drops_passes() {
     assert!(play_every_episode("drops") >= 6);
 }

@@ -1,4 +1,4 @@
-//! Jobs beside the previous release, whose program `NUTHATCH_TEST_OLD_CLIENT` names.
+//! Jobs beside a release before 0.6.0, whose program `NUTHATCH_TEST_WITHOUT_JOBS` names.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use crate::support::{
 #[test]
 #[ignore = "needs an earlier release"]
 fn old_programs_back_up_restore_and_edit_under_a_policy_with_jobs() {
-    let program = std::env::var_os("NUTHATCH_TEST_OLD_CLIENT").expect("NUTHATCH_TEST_OLD_CLIENT is set");
+    let program = std::env::var_os("NUTHATCH_TEST_WITHOUT_JOBS").expect("NUTHATCH_TEST_WITHOUT_JOBS is set");
     let fleet = Fleet::ready().with_source(&["schedule=every 1h", "jitter=0s"]);
     let old = |args: &[&str], option: &str, directory: &str| {
         run(isolated(&program).args(args).args(["--json", option, &fleet.file(directory)])).well()
