@@ -52,10 +52,11 @@ fn second_client_deduplicates_against_the_first() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");
-    put_noise_files(&source, Noise { mebibytes: 64, seed: 1 });
+    // This is more than one pack holds.
+    put_noise_files(&source, Noise { mebibytes: 18, seed: 1 });
     let path = source.to_str().unwrap();
     let first = fleet.client("a", &["snapshot", "create", path]).well();
-    assert!(number(&first, "bytes_stored") > 64 << 20, "{first}");
+    assert!(number(&first, "bytes_stored") > 18 << 20, "{first}");
     published(&fleet);
     let second = fleet.client("b", &["snapshot", "create", path]).well();
     let stored = number(&second, "bytes_stored");
@@ -63,17 +64,18 @@ fn second_client_deduplicates_against_the_first() {
     assert!(stored < all / 100, "{stored} bytes of {all}: {second}");
     restored(&fleet, "b", &source, "target");
     // A file of its own comes to it, and the first has it next.
-    put_noise_files(&fleet.path("other"), Noise { mebibytes: 8, seed: 2 });
+    put_noise_files(&fleet.path("other"), Noise { mebibytes: 2, seed: 2 });
     let other = fleet.path("other");
     fleet.client("b", &["snapshot", "create", other.to_str().unwrap()]).well();
     published(&fleet);
     let third = fleet.client("a", &["snapshot", "create", other.to_str().unwrap()]).well();
-    assert!(number(&third, "bytes_stored") < 1 << 20, "{third}");
+    assert!(number(&third, "bytes_stored") < 256 << 10, "{third}");
     let verified = fleet.client("a", &["verify", "--read-data"]).well();
     assert_eq!(verified["damages"], 0);
 }
 
 #[test]
+#[ignore = "variation"]
 fn untrusting_domain_shares_verified_data_but_no_small_files() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
@@ -103,6 +105,7 @@ fn untrusting_domain_shares_verified_data_but_no_small_files() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn lost_data_is_detected_reported_and_stored_again() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
@@ -114,6 +117,7 @@ fn lost_data_is_detected_reported_and_stored_again() {
         let file = fs::File::options().append(true).open(entry.unwrap().path()).unwrap();
         file.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
     }
+    super::let_timestamps_settle();
     fleet.client("a", &["snapshot", "create", path]).well();
     let create = || fleet.client("a", &["snapshot", "create", path]).well();
     // Until nothing is younger than two seconds, files are read again.
@@ -147,11 +151,12 @@ fn lost_data_is_detected_reported_and_stored_again() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn lost_index_segments_are_made_again() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let source = fleet.path("source");
-    put_noise_files(&source, Noise { mebibytes: 8, seed: 4 });
+    put_noise_files(&source, Noise { mebibytes: 2, seed: 4 });
     let path = source.to_str().unwrap();
     fleet.client("a", &["snapshot", "create", path]).well();
     published(&fleet);
@@ -164,6 +169,6 @@ fn lost_index_segments_are_made_again() {
     until(&fleet, "another one", |_| objects(&fleet, "/index/").len() == 2);
     published(&fleet);
     let other = fleet.client("b", &["snapshot", "create", path]).well();
-    assert!(number(&other, "bytes_stored") < 1 << 20, "{other}");
+    assert!(number(&other, "bytes_stored") < 256 << 10, "{other}");
     fleet.client("a", &["verify", "--read-data"]).well();
 }

@@ -7,13 +7,19 @@ use rustix::fs::{CWD, FileType, Mode};
 use crate::support::fleet::{Fleet, run};
 
 #[test]
-fn sources_without_content_make_no_snapshot() {
+fn backups_without_content_are_refused_or_reported() {
     let fleet = Fleet::ready().with_source(&[]);
     fleet.enroll("c", &fleet.token(&[])).well();
+    rustix::fs::mknodat(CWD, fleet.path("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    sources_without_content_make_no_snapshot(&fleet);
+    empty_snapshot_does_not_make_a_client_healthy(&fleet);
+    pipe_beside_a_folder_is_only_reported(&fleet);
+}
+
+fn sources_without_content_make_no_snapshot(fleet: &Fleet) {
     let source = fleet.file("source");
     let pipe = fleet.file("pipe");
     let link = fleet.file("link");
-    rustix::fs::mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR, 0).unwrap();
     symlink(&source, &link).unwrap();
     let create = |args: &[&str]| fleet.client("c", &[&["snapshot", "create"], args].concat());
     for path in [&pipe, &link, "/dev/null"] {
@@ -23,15 +29,9 @@ fn sources_without_content_make_no_snapshot() {
     create(&["--stdin-from-command", "true"]).fails(1, "invalid", &["empty"]);
     create(&["--stdin-filename", "db.sql"]).fails(2, "usage", &["Add --stdin"]);
     assert_eq!(fleet.client("c", &["snapshot", "list"]).well()["snapshots"], serde_json::json!([]));
-
-    let mixed = run(&mut fleet.client_command("c", &["snapshot", "create", &source, &pipe]));
-    assert!(mixed.code == 0 && mixed.stderr.contains(&format!("{pipe} is a pipe")), "{mixed:?}");
 }
 
-#[test]
-fn empty_snapshot_does_not_make_a_client_healthy() {
-    let fleet = Fleet::ready().with_source(&[]);
-    fleet.enroll("c", &fleet.token(&[])).well();
+fn empty_snapshot_does_not_make_a_client_healthy(fleet: &Fleet) {
     let source = fleet.file("source");
     let empty = fleet.file("empty");
     fs::create_dir(&empty).unwrap();
@@ -46,4 +46,11 @@ fn empty_snapshot_does_not_make_a_client_healthy() {
         fleet.client("c", &[&["snapshot", "create"], args].concat()).well();
         assert_eq!(fleet.operator(&["client", "show", "c"]).well()["health"], health, "{args:?}");
     }
+}
+
+fn pipe_beside_a_folder_is_only_reported(fleet: &Fleet) {
+    let source = fleet.file("source");
+    let pipe = fleet.file("pipe");
+    let mixed = run(&mut fleet.client_command("c", &["snapshot", "create", &source, &pipe]));
+    assert!(mixed.code == 0 && mixed.stderr.contains(&format!("{pipe} is a pipe")), "{mixed:?}");
 }

@@ -25,3 +25,8 @@ pub mod series;
 pub mod sizes;
 pub mod source_coverage;
 pub mod sources;
+
+/// Waits until a backup trusts the timestamps of the files written so far. Polling for that costs a backup each time.
+fn let_timestamps_settle() {
+    std::thread::sleep(std::time::Duration::from_millis(2100));
+}

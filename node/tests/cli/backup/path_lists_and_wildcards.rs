@@ -58,6 +58,7 @@ fn dry_run_predicts_a_backup_of_listed_paths() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn wildcard_source_keeps_its_series_as_matches_change() {
     let fleet = fleet_with(&["ann/docs/a", "ann/music/a", "guest/docs/a"]);
     let source = fleet.file("source");

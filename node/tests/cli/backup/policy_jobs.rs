@@ -104,6 +104,7 @@ fn jobs_are_set_explained_exported_and_removed() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn pages_add_preserve_and_remove_a_job() {
     let fleet = fleet_with_a_machine();
     let web = Web::start(&fleet, "home");

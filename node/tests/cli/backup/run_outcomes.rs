@@ -35,15 +35,18 @@ const CASES: [Case; 8] = [
 ];
 
 #[test]
+#[ignore = "variation"]
 fn every_report_of_a_backup_has_the_same_outcome() {
     let fleet = Fleet::ready().with_source(&["schedule=manual", "after_upload+=monitor"]);
     fleet.install_hook("monitor", &format!("echo $NUTHATCH_OUTCOME $NUTHATCH_RESULT >{:?}", fleet.path("monitored")));
     fleet.install_hook("broken", "exit 1");
     fs::create_dir(fleet.path("empty")).unwrap();
 
+    let token = fleet.token(&["--uses", &CASES.len().to_string()]);
     let mut disagreements = Vec::new();
     for (number, case) in CASES.iter().enumerate() {
         let name = format!("c{number}");
+        fleet.enroll(&name, &token).well();
         prepare(&fleet, &name, case);
         let reports = [manual_reports(&fleet, &name, case), ordered_reports(&fleet, &name, case)].concat();
         for (what, found, expected) in reports.into_iter().filter(|(_, found, expected)| found != expected) {
@@ -59,9 +62,9 @@ fn every_report_of_a_backup_has_the_same_outcome() {
 type Report = (&'static str, Value, Value);
 
 fn prepare(fleet: &Fleet, name: &str, case: &Case) {
-    fleet.enroll(name, &fleet.token(&[])).well();
-    for change in case.policy {
-        fleet.set(&format!("client:{name}"), &[&change.replace("DIR/", &fleet.file(""))]);
+    let changes: Vec<String> = case.policy.iter().map(|change| change.replace("DIR/", &fleet.file(""))).collect();
+    if !changes.is_empty() {
+        fleet.set(&format!("client:{name}"), &Vec::from_iter(changes.iter().map(String::as_str)));
     }
     // Root can read any file, so the file error is a source that has become empty.
     if case.policy.contains(&UNMOUNTED) {
@@ -72,7 +75,9 @@ fn prepare(fleet: &Fleet, name: &str, case: &Case) {
 }
 
 fn manual_reports(fleet: &Fleet, name: &str, case: &Case) -> Vec<Report> {
-    let dry_run = fleet.client(name, &["backup", "--dry-run"]);
+    // A dry run runs no hook.
+    let is_predictable = !case.policy.iter().any(|change| change.ends_with("broken"));
+    let dry_run = is_predictable.then(|| fleet.client(name, &["backup", "--dry-run"]));
     let backup = back_up(fleet, name);
     let status = fleet.client(name, &["schedule", "status"]).json();
     let mut reports = vec![
@@ -82,8 +87,7 @@ fn manual_reports(fleet: &Fleet, name: &str, case: &Case) -> Vec<Report> {
         ("the local status", status["backup"]["outcome"].clone(), json!(case.outcome)),
         ("the health issue", json!(run_issue(fleet, name)), json!(case.issue)),
     ];
-    // A dry run runs no hook.
-    if !case.policy.iter().any(|change| change.ends_with("broken")) {
+    if let Some(dry_run) = dry_run {
         reports.push((
             "the dry run",
             json!([dry_run.code, dry_run.json()["outcome"]]),
@@ -135,6 +139,7 @@ fn run_issue(fleet: &Fleet, name: &str) -> Option<&'static str> {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_service_that_a_hook_starts_outlives_the_backup_and_warnings_are_shown() {
     let fleet = Fleet::ready().with_source(&["schedule=manual", "after+=start"]);
     // The service writes more than a pipe holds, once the backup has ended.

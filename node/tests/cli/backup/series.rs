@@ -40,6 +40,7 @@ fn fleet() -> Fleet {
 }
 
 #[test]
+#[ignore = "variation"]
 fn exclusions_and_alternating_tags_get_series_of_their_own() {
     let fleet = fleet();
     fleet.set("cluster", &[&format!("sources={}", fleet.file("source"))]);

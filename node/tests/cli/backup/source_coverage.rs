@@ -17,8 +17,27 @@ fn enrolled() -> Fleet {
 }
 
 #[test]
-fn folder_behind_a_new_link_reaches_the_verdict_from_a_backup_of_named_paths() {
+fn backup_reports_the_data_that_it_does_not_cover() {
     let fleet = enrolled();
+    keys_of_the_real_roles_are_not_backed_up(&fleet);
+    folder_behind_a_new_link_reaches_the_verdict_from_a_backup_of_named_paths(&fleet);
+    database_that_is_locked_for_writing_is_reported_unless_it_has_a_journal(&fleet);
+}
+
+fn keys_of_the_real_roles_are_not_backed_up(fleet: &Fleet) {
+    fleet.enroll("b", &fleet.token(&[])).well();
+    let listed = fleet.client("a", &["backup", "--dry-run", &fleet.file("")]);
+    let paths = |action: &str| -> Vec<String> {
+        let lines = listed.stdout.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        lines.filter(|line| line["action"] == action).map(|line| line["path"].as_str().unwrap().to_owned()).collect()
+    };
+    for key in ["/b/client", "/vault", "/admin.json"] {
+        let has_key = |action| paths(action).iter().any(|path| path.ends_with(key));
+        assert!(has_key("exclude") && !has_key("include"), "{key}: {listed:?}");
+    }
+}
+
+fn folder_behind_a_new_link_reaches_the_verdict_from_a_backup_of_named_paths(fleet: &Fleet) {
     put(&fleet.path("source/photos/one"), "photo");
     put(&fleet.path("source/note"), "note");
     let source = fleet.file("source");
@@ -33,35 +52,18 @@ fn folder_behind_a_new_link_reaches_the_verdict_from_a_backup_of_named_paths() {
     assert!(!has_issue());
 }
 
-#[test]
-fn database_that_is_locked_for_writing_is_reported_unless_it_has_a_journal() {
-    let fleet = enrolled();
-    let path = fleet.path("source/app.db");
-    fs::create_dir_all(fleet.path("source")).unwrap();
+fn database_that_is_locked_for_writing_is_reported_unless_it_has_a_journal(fleet: &Fleet) {
+    let path = fleet.path("databases/app.db");
+    fs::create_dir_all(fleet.path("databases")).unwrap();
     fs::write(&path, [&b"SQLite format 3\0"[..], &[0; 1008]].concat()).unwrap();
     let writer = File::options().write(true).open(&path).unwrap();
     fcntl_lock(&writer, FlockOperation::LockExclusive).unwrap();
 
-    let source = fleet.file("source");
+    let source = fleet.file("databases");
     let torn = fleet.client("a", &["backup", &source]);
     assert!(torn.code == 3 && torn.stdout.contains("writes no journal file"), "{torn:?}");
-    put(&fleet.path("source/app.db-journal"), "");
+    put(&fleet.path("databases/app.db-journal"), "");
     fleet.client("a", &["backup", &source]).well();
-}
-
-#[test]
-fn keys_of_the_real_roles_are_not_backed_up() {
-    let fleet = enrolled();
-    fleet.enroll("b", &fleet.token(&[])).well();
-    let listed = fleet.client("a", &["backup", "--dry-run", &fleet.file("")]);
-    let paths = |action: &str| -> Vec<String> {
-        let lines = listed.stdout.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
-        lines.filter(|line| line["action"] == action).map(|line| line["path"].as_str().unwrap().to_owned()).collect()
-    };
-    for key in ["/b/client", "/vault", "/admin.json"] {
-        let has_key = |action| paths(action).iter().any(|path| path.ends_with(key));
-        assert!(has_key("exclude") && !has_key("include"), "{key}: {listed:?}");
-    }
 }
 
 /// Runs a shell command when it is dropped.

@@ -35,9 +35,41 @@ fn piped(fleet: &Fleet, args: &[&str], input: &[u8]) -> Done {
 }
 
 #[test]
-fn excluded_paths_are_not_backed_up() {
+fn each_kind_of_source_is_backed_up() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();
+    streams_are_backed_up_only_if_they_end_without_an_error(&fleet);
+    excluded_paths_are_not_backed_up(&fleet);
+    symlink_sources_and_sparse_files_are_backed_up(&fleet);
+}
+
+fn streams_are_backed_up_only_if_they_end_without_an_error(fleet: &Fleet) {
+    let input: Vec<u8> =
+        (0..3_000_000u32).flat_map(|number| number.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
+    let made = piped(fleet, &["snapshot", "create", "--stdin", "--stdin-filename", "db.sql"], &input).well();
+    assert_eq!((&made["files"], &made["bytes_source"]), (&1.into(), &input.len().into()), "{made}");
+    let again = piped(fleet, &["snapshot", "create", "--stdin", "--stdin-filename", "db.sql"], &input).well();
+    assert!(again["bytes_new"].as_u64().unwrap() < 100_000, "{again}");
+    let target = fleet.path("restored-stream");
+    fleet.client("c", &["restore", "latest:/db.sql", target.to_str().unwrap()]).well();
+    assert!(fs::read(target.join("db.sql")).unwrap() == input);
+
+    let output_of = |script: &str| {
+        let mut command = nuthatch();
+        command.args(["snapshot", "create", "--json", "--data-dir"]).arg(fleet.path("c"));
+        run(command.args(["--stdin-filename", "out", "--stdin-from-command", "--", "sh", "-c", script]))
+    };
+    output_of("printf all").well();
+    assert_eq!(stored(fleet, Path::new("/")), ["out"]);
+    let count = || fleet.client("c", &["snapshot", "list"]).well()["snapshots"].as_array().unwrap().len();
+    let before = count();
+    output_of("printf half; exit 7").fails(1, "invalid", &["exit status: 7"]);
+    assert_eq!(count(), before, "half of an output is no snapshot");
+    fleet.client("c", &["snapshot", "create", "--stdin", "--stdin-filename", "a/b"]).fails(2, "usage", &["a/b"]);
+    fleet.client("c", &["snapshot", "create", "--stdin-from-command"]).fails(2, "usage", &["PATH"]);
+}
+
+fn excluded_paths_are_not_backed_up(fleet: &Fleet) {
     let source = fleet.path("source");
     let cache = "Signature: 8a477f597d28d172789f06886806bc55\n";
     for (path, text) in [
@@ -64,7 +96,7 @@ fn excluded_paths_are_not_backed_up() {
     assert_eq!((&made["excluded"], &made["files"]), (&5.into(), &6.into()), "{made}");
     let kept = ["/cache", "/cache/CACHEDIR.TAG", "/deep", "/deep/target", "/deep/target/kept", "/important.tmp"];
     let kept = [&kept[..], &["/kept.txt", "/own", "/own/.nuthatchignore", "/quiet", "/quiet/.nobackup"]].concat();
-    assert_eq!(stored(&fleet, &source), kept);
+    assert_eq!(stored(fleet, &source), kept);
     let shown = fleet.client("c", &["snapshot", "show", "latest"]).well();
     let excludes = [
         "*.tmp",
@@ -84,19 +116,16 @@ fn excluded_paths_are_not_backed_up() {
     );
 }
 
-#[test]
-fn symlink_sources_and_sparse_files_are_backed_up() {
-    let fleet = Fleet::ready();
-    fleet.enroll("c", &fleet.token(&[])).well();
+fn symlink_sources_and_sparse_files_are_backed_up(fleet: &Fleet) {
     let real = fleet.path("real");
     let link = fleet.path("link");
     put(&real.join("file"), "content");
     symlink(&real, &link).unwrap();
     let shown = run(fleet.client_command("c", &["snapshot", "create", "--allow-empty"]).arg(&link));
     assert!(shown.code == 0 && shown.stderr.contains("is a symbolic link"), "{shown:?}");
-    assert_eq!(stored(&fleet, &link), [""]);
+    assert_eq!(stored(fleet, &link), [""]);
     fleet.client("c", &["snapshot", "create", &format!("{}/", link.display())]).well();
-    assert_eq!(stored(&fleet, &real), ["/file"]);
+    assert_eq!(stored(fleet, &real), ["/file"]);
 
     let sparse = real.join("sparse");
     let file = fs::OpenOptions::new().create_new(true).write(true).open(&sparse).unwrap();
@@ -109,33 +138,4 @@ fn symlink_sources_and_sparse_files_are_backed_up() {
     fleet.client("c", &["restore", &format!("latest:{}", real.display()), target.to_str().unwrap()]).well();
     let restored = fs::metadata(target.join("sparse")).unwrap();
     assert_eq!((restored.len(), restored.blocks() < 100), (100 << 30, true));
-}
-
-#[test]
-fn streams_are_backed_up_only_if_they_end_without_an_error() {
-    let fleet = Fleet::ready();
-    fleet.enroll("c", &fleet.token(&[])).well();
-    let input: Vec<u8> =
-        (0..3_000_000u32).flat_map(|number| number.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
-    let made = piped(&fleet, &["snapshot", "create", "--stdin", "--stdin-filename", "db.sql"], &input).well();
-    assert_eq!((&made["files"], &made["bytes_source"]), (&1.into(), &input.len().into()), "{made}");
-    let again = piped(&fleet, &["snapshot", "create", "--stdin", "--stdin-filename", "db.sql"], &input).well();
-    assert!(again["bytes_new"].as_u64().unwrap() < 100_000, "{again}");
-    let target = fleet.path("target");
-    fleet.client("c", &["restore", "latest:/db.sql", target.to_str().unwrap()]).well();
-    assert!(fs::read(target.join("db.sql")).unwrap() == input);
-
-    let output_of = |script: &str| {
-        let mut command = nuthatch();
-        command.args(["snapshot", "create", "--json", "--data-dir"]).arg(fleet.path("c"));
-        run(command.args(["--stdin-filename", "out", "--stdin-from-command", "--", "sh", "-c", script]))
-    };
-    output_of("printf all").well();
-    assert_eq!(stored(&fleet, Path::new("/")), ["out"]);
-    let count = || fleet.client("c", &["snapshot", "list"]).well()["snapshots"].as_array().unwrap().len();
-    let before = count();
-    output_of("printf half; exit 7").fails(1, "invalid", &["exit status: 7"]);
-    assert_eq!(count(), before, "half of an output is no snapshot");
-    fleet.client("c", &["snapshot", "create", "--stdin", "--stdin-filename", "a/b"]).fails(2, "usage", &["a/b"]);
-    fleet.client("c", &["snapshot", "create", "--stdin-from-command"]).fails(2, "usage", &["PATH"]);
 }

@@ -1,7 +1,7 @@
 //! Snapshots of a real Btrfs file system.
 
 use super::Machine;
-use crate::support::agent::eventually;
+use crate::{backup::let_timestamps_settle, support::agent::eventually};
 
 /// Nested subvolumes, a hard link, an absolute symbolic link, and a bind mount of a part of a subvolume.
 const TREE: &str = r#"cd disk
@@ -55,6 +55,7 @@ fn snapshot_is_invisible_in_the_result() {
     let machine = Machine::with_disk("btrfs");
     machine.sh(TREE);
     // Files are read again until their timestamps can be trusted.
+    let_timestamps_settle();
     eventually(|| machine.back_up("--fs-snapshot off").well(), |made| made["bytes_read"] == 0);
     let listing = "find . -printf '%p %y %m %n %T@\\n' | sort";
     for options in ["", "--exclude $FLEET/disk/a/part", "--one-file-system"] {

@@ -13,8 +13,7 @@ const OVERFLOW: &str = r#"for image in snapshots/*; do
 done"#;
 
 fn machine_with(file_system: &str) -> Machine {
-    let machine = Machine::new();
-    machine.sh(&format!("truncate -s 320M disk.img; mkfs.{file_system} -q disk.img; mount -o loop disk.img disk"));
+    let machine = Machine::with_disk(file_system);
     machine.sh("echo old >disk/file");
     machine
 }
@@ -77,8 +76,32 @@ fn assert_busy_until_uploaded(machine: &Machine, method: &str) {
 
 #[test]
 #[ignore = "needs root and btrfs-progs"]
-fn btrfs_disk_cannot_be_unmounted_during_a_backup() {
-    assert_busy_until_uploaded(&machine_with("btrfs"), "btrfs");
+fn btrfs_disk_is_busy_only_while_a_backup_runs() {
+    let machine = machine_with("btrfs");
+    btrfs_disk_cannot_be_unmounted_while_its_snapshots_are_removed(&machine);
+    killed_backup_leaves_no_hidden_mount_of_a_btrfs_disk(&machine);
+    btrfs_disk_cannot_be_unmounted_during_a_backup(&machine);
+}
+
+fn btrfs_disk_cannot_be_unmounted_while_its_snapshots_are_removed(machine: &Machine) {
+    machine.install("btrfs", r#"[ $2 != delete ] || umount disk 2>refusal; exec btrfs "$@""#);
+    machine.back_up("").well();
+    assert!(machine.sh("cat refusal").contains("target is busy"));
+    machine.sh("rm bin/btrfs refusal");
+}
+
+fn killed_backup_leaves_no_hidden_mount_of_a_btrfs_disk(machine: &Machine) {
+    machine.set_hooks("rm armed 2>/dev/null && kill -9 $PPID; true");
+    machine.kill_and_recover(|| {
+        let done = machine.back_up("");
+        assert_eq!(machine.sh("findmnt -no TARGET $(findmnt -no SOURCE disk)"), machine.fleet.file("disk"));
+        done
+    });
+    machine.sh("rm hooks.log");
+}
+
+fn btrfs_disk_cannot_be_unmounted_during_a_backup(machine: &Machine) {
+    assert_busy_until_uploaded(machine, "btrfs");
 }
 
 #[test]
@@ -105,27 +128,6 @@ fn snapshots_of_a_killed_backup_are_removed_before_its_hook_unmounts_the_disk() 
     machine.install("report", "btrfs subvolume list disk >>left");
     machine.kill_and_recover(|| machine.back_up(""));
     assert_eq!(machine.sh("cat left refusal"), "");
-}
-
-#[test]
-#[ignore = "needs root and btrfs-progs"]
-fn btrfs_disk_cannot_be_unmounted_while_its_snapshots_are_removed() {
-    let machine = machine_with("btrfs");
-    machine.install("btrfs", r#"[ $2 != delete ] || umount disk 2>refusal; exec btrfs "$@""#);
-    machine.back_up("").well();
-    assert!(machine.sh("cat refusal").contains("target is busy"));
-}
-
-#[test]
-#[ignore = "needs root and btrfs-progs"]
-fn killed_backup_leaves_no_hidden_mount_of_a_btrfs_disk() {
-    let machine = machine_with("btrfs");
-    machine.set_hooks("rm armed 2>/dev/null && kill -9 $PPID; true");
-    machine.kill_and_recover(|| {
-        let done = machine.back_up("");
-        assert_eq!(machine.sh("findmnt -no TARGET $(findmnt -no SOURCE disk)"), machine.fleet.file("disk"));
-        done
-    });
 }
 
 #[test]
@@ -213,26 +215,30 @@ fn backup_that_loses_its_snapshots_twice_reads_live() {
 
 #[test]
 #[ignore = "needs root, python3 and xfsprogs"]
-fn overflow_of_a_required_snapshot_is_named_instead_of_its_read_error() {
+fn lack_of_space_for_an_lvm_snapshot_is_named() {
     let machine = machine_with_lvm("thick");
-    machine.set_hooks(OVERFLOW);
-    machine.back_up("--fs-snapshot required").fails(1, "invalid", &["vg0/data overflowed", "Run the backup again"]);
+    group_without_free_space_causes_no_warning(&machine);
+    filling_thin_pool_restarts_the_backup_without_its_snapshot(&machine);
+    overflow_of_a_required_snapshot_is_named_instead_of_its_read_error(&machine);
 }
 
-#[test]
-#[ignore = "needs root, python3 and xfsprogs"]
-fn filling_thin_pool_restarts_the_backup_without_its_snapshot() {
-    let machine = machine_with_lvm("thin");
+fn group_without_free_space_causes_no_warning(machine: &Machine) {
+    machine.sh("echo thick full >state");
+    assert_quietly_live(machine, "vg0 has too little free space");
+}
+
+fn filling_thin_pool_restarts_the_backup_without_its_snapshot(machine: &Machine) {
+    machine.sh("echo thin >state");
     machine.set_hooks("echo thin full >state");
-    let said = back_up(&machine);
+    let said = back_up(machine);
     assert!(said.contains("start again: the thin pool vg0/pool is over 95% full"), "{said}");
     assert_eq!(machine.readings(), ["disk=live"]);
 }
 
-#[test]
-#[ignore = "needs root, python3 and xfsprogs"]
-fn group_without_free_space_causes_no_warning() {
-    assert_quietly_live(&machine_with_lvm("thick full"), "vg0 has too little free space");
+fn overflow_of_a_required_snapshot_is_named_instead_of_its_read_error(machine: &Machine) {
+    machine.sh("echo thick >state");
+    machine.set_hooks(OVERFLOW);
+    machine.back_up("--fs-snapshot required").fails(1, "invalid", &["vg0/data overflowed", "Run the backup again"]);
 }
 
 #[test]

@@ -7,14 +7,29 @@ The listings also show other programs' snapshots, and an attempt to remove one l
 import getopt
 import json
 import os
-import subprocess
 import sys
-from pathlib import Path
 
-STATE = Path("state").read_text().split()
+
+def read(path):
+    with open(path) as file:
+        return file.read()
+
+
+STATE = read("state").split()
 THIN = "thin" in STATE
 FULL = "full" in STATE
 FREE_EXTENTS = 0 if FULL or THIN else 400 if "roomy" in STATE else 160
+
+
+def call(command):
+    return os.spawnvp(os.P_WAIT, command[0], command)
+
+
+def output(command):
+    # This import takes a third of the start-up time, and the frequent listings do not need it.
+    import subprocess
+
+    return subprocess.check_output(command, text=True).strip()
 
 
 def image(name):
@@ -32,15 +47,15 @@ def create(name, mount_point):
         os.remove("armed")
         os.kill(os.getppid(), 9)
     origin = "/dev/null" if "unmountable" in STATE else os.path.basename(mount_point) + ".img"
-    subprocess.check_call(["fsfreeze", "--freeze", mount_point])
-    subprocess.call(["cp", "--sparse=always", origin, image(name)])
-    subprocess.check_call(["fsfreeze", "--unfreeze", mount_point])
+    assert call(["fsfreeze", "--freeze", mount_point]) == 0
+    call(["cp", "--sparse=always", origin, image(name)])
+    assert call(["fsfreeze", "--unfreeze", mount_point]) == 0
 
 
 def remove(name):
     if name not in snapshots():
         open(image("wrongly removed " + name), "w").close()
-    elif subprocess.check_output(["losetup", "--associated", image(name)]):
+    elif output(["losetup", "--associated", image(name)]):
         sys.exit(name + " is in use")
     else:
         os.remove(image(name))
@@ -83,7 +98,7 @@ def lvs(arguments):
                 "origin": "data",
                 "pool_lv": pool,
                 "lv_dm_path": image(name),
-                "lv_tags": Path("tag-" + name).read_text(),
+                "lv_tags": read("tag-" + name),
             }
         )
     rows = [{column: str({**common, **row}[column]) for column in columns} for row in rows]
@@ -137,10 +152,10 @@ def mount(arguments):
     if arguments[:2] == ["-t", "zfs"]:
         arguments[1], arguments[source] = "ext4", image(arguments[source])
     # The device is writable, as an LVM snapshot is, because XFS replays its log. It is detached when it is unmounted.
-    device = subprocess.check_output(["losetup", "--find", "--show", arguments[source]], text=True).strip()
+    device = output(["losetup", "--find", "--show", arguments[source]])
     arguments[source] = device
-    status = subprocess.call(["mount"] + arguments)
-    subprocess.check_call(["losetup", "--detach", device])
+    status = call(["mount"] + arguments)
+    assert call(["losetup", "--detach", device]) == 0
     sys.exit(status)
 
 

@@ -8,7 +8,7 @@ const STAND_IN: &str = include_str!("stand_in.py");
 pub fn install(machine: &Machine, programs: &[&str]) {
     put(&machine.fleet.path("stand_in.py"), STAND_IN);
     // A version manager's wrapper can take longer to start than Python does.
-    let python = machine.sh("python3 -c 'import sys; print(sys.executable)'");
+    let python = machine.sh("python3 -S -c 'import sys; print(sys.executable)'");
     for program in programs {
         machine.install(program, &format!("exec '{python}' -S stand_in.py {program} \"$@\""));
     }
