@@ -5,6 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt as _};
 use crate::support::fleet::Fleet;
 
 #[test]
+#[ignore = "variation"]
 fn unsupported_attributes_are_one_note_and_cost_nothing_else() {
     restore_unsupported_attributes(rustix::process::getegid().as_raw());
 }

@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use protocol::time::UnixMillis;
 use serde_json::{Value, json};
 
-use crate::support::fleet::{Done, Fleet, nuthatch, put, run};
+use crate::support::fleet::{Done, Fleet, Node, nuthatch, put, run};
 
 /// A client with four snapshots, and their ids. The third has another source, and the others have `source`.
 fn four_snapshots() -> (Fleet, Vec<String>) {
@@ -37,8 +37,14 @@ fn lines(done: &Done) -> Vec<Value> {
 }
 
 #[test]
-fn snapshots_are_chosen_by_position_time_tag_and_source() {
-    let (fleet, all) = four_snapshots();
+fn snapshots_and_files_are_found() {
+    let (mut fleet, all) = four_snapshots();
+    snapshots_are_chosen_by_position_time_tag_and_source(&fleet, &all);
+    files_are_found_and_come_back_with_the_printed_command(&mut fleet, &all);
+    snapshot_forget_takes_the_ids_that_versions_prints(&fleet, &all);
+}
+
+fn snapshots_are_chosen_by_position_time_tag_and_source(fleet: &Fleet, all: &[String]) {
     let show = |args: &[&str]| fleet.client("a", &[&["snapshot", "show"], args].concat());
     let source = fleet.file("source");
     assert_eq!(show(&["latest~1"]).well()["id"], all[1]);
@@ -92,9 +98,7 @@ fn snapshots_are_chosen_by_position_time_tag_and_source() {
     fleet.client("a", &["ls", "latest~1", &other]).fails(1, "not_found", &["only one", &all[1][..8]]);
 }
 
-#[test]
-fn files_are_found_and_come_back_with_the_printed_command() {
-    let (mut fleet, all) = four_snapshots();
+fn files_are_found_and_come_back_with_the_printed_command(fleet: &mut Fleet, all: &[String]) {
     let notes = fleet.file("source/notes.txt");
     let found = lines(&fleet.client("a", &["find", "*.txt"]));
     let summary: Vec<Value> = found[..3].iter().map(|it| json!([it["path"], it["snapshots"]])).collect();
@@ -135,11 +139,10 @@ fn files_are_found_and_come_back_with_the_printed_command() {
     assert_eq!(from_storage(fleet.dir.path(), &["find", "*.txt"])["versions"], 3);
     let relative = from_storage(&fleet.path("source"), &["versions", "notes.txt"]);
     assert_eq!(relative["versions"][1]["snapshots"], versions[1]["snapshots"]);
+    fleet.orchestrator = Node::start(&fleet.path("orchestrator.toml"), &["listening on "]);
 }
 
-#[test]
-fn snapshot_forget_takes_the_ids_that_versions_prints() {
-    let (fleet, all) = four_snapshots();
+fn snapshot_forget_takes_the_ids_that_versions_prints(fleet: &Fleet, all: &[String]) {
     let notes = fleet.file("source/notes.txt");
     let printed = run(&mut fleet.client_command("a", &["versions", &notes, "--ids"]));
     let found: Vec<&str> = printed.stdout.lines().collect();

@@ -53,10 +53,20 @@ fn values(items: &Value, key: &str) -> Value {
     items.as_array().unwrap().iter().map(|item| item[key].clone()).collect()
 }
 
+fn listed_jobs(fleet: &Fleet, client: &str, more: &[&str]) -> Value {
+    values(&fleet.client(client, &[&["snapshots"], more].concat()).well()["snapshots"], "job")
+}
+
 #[test]
-fn snapshots_are_chosen_listed_and_forgotten_by_job() {
-    let (fleet, [main, old, usb, wiki, _]) = machine_with_jobs();
-    keep(&fleet, "a", "kit");
+fn snapshots_are_chosen_recovered_and_forgotten_by_job() {
+    let (fleet, ids) = machine_with_jobs();
+    let kit = keep(&fleet, "a", "kit");
+    snapshots_are_chosen_and_listed_by_job(&fleet, &ids);
+    recovery_restores_or_names_the_newest_of_each_job(&fleet, &ids, &kit);
+    snapshots_are_forgotten_by_job(&fleet, &ids);
+}
+
+fn snapshots_are_chosen_and_listed_by_job(fleet: &Fleet, [main, old, usb, wiki, _]: &[String; 5]) {
     let out = fleet.file("out");
     let chosen = |done: Done| (done.well()["snapshot"].clone(), done.well()["cautions"].clone());
     let planned =
@@ -70,7 +80,7 @@ fn snapshots_are_chosen_listed_and_forgotten_by_job() {
     assert_eq!((partly.code, &partly.json()["snapshot"]), (3, &json!(main)), "{partly:?}");
     let cautions = partly.json()["cautions"].clone();
     assert_eq!(values(&cautions, "kind"), json!(["part_in_other_job", "part_in_other_job"]));
-    for (position, (id, name)) in [(&usb, "usb"), (&old, "attic")].into_iter().enumerate() {
+    for (position, (id, name)) in [(usb, "usb"), (old, "attic")].into_iter().enumerate() {
         let message = cautions[position]["message"].as_str().unwrap();
         assert!(message.contains(&id[..8]) && !message.contains("letters"), "{message}");
         let unquoted = message.split('`').nth(1).unwrap().replace('\'', "");
@@ -81,14 +91,12 @@ fn snapshots_are_chosen_listed_and_forgotten_by_job() {
     }
     fleet.client("a", &["restore", &folder, &out, "--job", "main", "--dry-run"]).well();
 
-    assert_eq!(chosen(by_kit(&fleet, &["restore", "latest", &out, "--job", "wiki"])), (json!(wiki), json!([])));
+    assert_eq!(chosen(by_kit(fleet, &["restore", "latest", &out, "--job", "wiki"])), (json!(wiki), json!([])));
     assert_eq!(fs::read_to_string(fleet.path("out/stdin")).unwrap(), "pages");
-    by_kit(&fleet, &["find", "x", "--job", "wikki"]).fails(1, "not_found", &["wikki", "main, old, shop, usb, wiki"]);
+    by_kit(fleet, &["find", "x", "--job", "wikki"]).fails(1, "not_found", &["wikki", "main, old, shop, usb, wiki"]);
 
-    let listed =
-        |more: &[&str]| values(&fleet.client("a", &[&["snapshots"], more].concat()).well()["snapshots"], "job");
-    assert_eq!(listed(&[]), json!(["main", "old", "usb", "wiki", "shop"]));
-    assert_eq!(listed(&["--job", "main"]), json!(["main"]));
+    assert_eq!(listed_jobs(fleet, "a", &[]), json!(["main", "old", "usb", "wiki", "shop"]));
+    assert_eq!(listed_jobs(fleet, "a", &["--job", "main"]), json!(["main"]));
     let table = run(&mut fleet.client_command("a", &["snapshots"])).stdout;
     assert!(table.contains("JOB") && !table.contains("TAGS"), "{table}");
 
@@ -97,24 +105,13 @@ fn snapshots_are_chosen_listed_and_forgotten_by_job() {
     assert_eq!(values(&reviewed["snapshots"], "job"), json!(["main", null, "usb", "wiki", "shop"]));
     let shown = fleet.operator(&["client", "show", "a"]).well();
     assert_eq!(values(&shown["jobs"], "name"), json!(["main", "shop", "usb", "wiki"]));
-    let page = Web::start(&fleet, "home").get(&format!("/fleet/{}", shown["client"].as_str().unwrap()));
+    let page = Web::start(fleet, "home").get(&format!("/fleet/{}", shown["client"].as_str().unwrap()));
     page.is(200, &["<h2>Jobs</h2>", "<th scope=\"row\">usb</th>", "<td>wiki</td>"]);
-
-    let forget = |more: &[&str]| fleet.operator(&[&["snapshot", "forget", "--client", "a", "--yes"], more].concat());
-    forget(&["--job", "older"]).fails(1, "not_found", &["older", "shop, usb, wiki", "no longer in the policy"]);
-    forget(&["--job", "old", &main]).fails(1, "invalid", &["does not belong"]);
-    assert_eq!(fleet.operator(&["snapshot", "forget", "--all-clients", "--job", "old", "--yes"]).code, 2);
-    assert_eq!(values(&forget(&["--job", "old"]).well()["snapshots"], "id"), json!([old]));
-    assert_eq!(listed(&["--forgotten", "--job", "old"]), json!(["old"]));
-    assert_eq!(listed(&[]), json!(["main", "usb", "wiki", "shop"]));
 }
 
-#[test]
-fn recovery_restores_or_names_the_newest_of_each_job() {
-    let (fleet, [_, old, usb, wiki, _]) = machine_with_jobs();
-    let kit = keep(&fleet, "a", "kit");
+fn recovery_restores_or_names_the_newest_of_each_job(fleet: &Fleet, [_, old, usb, wiki, _]: &[String; 5], kit: &str) {
     let recover_to = |target: &str, more: &[&str]| {
-        recover(&fleet, "new", &kit, &[&["--to", &fleet.file(target), "--yes"], more].concat())
+        recover(fleet, "new", kit, &[&["--to", &fleet.file(target), "--yes"], more].concat())
     };
     let has = |target: &str, path: &str| restored_path(&fleet.path(path), &fleet.path(target)).exists();
 
@@ -138,4 +135,14 @@ fn recovery_restores_or_names_the_newest_of_each_job() {
     let done = recover_to("all", &["--with-job", "usb", "--with-job", "old"]).well();
     assert_eq!(values(&done["cautions"], "kind"), json!(["same_stream"]));
     assert!(has("all", "usb/file") && has("all", "attic/file"));
+}
+
+fn snapshots_are_forgotten_by_job(fleet: &Fleet, [main, old, ..]: &[String; 5]) {
+    let forget = |more: &[&str]| fleet.operator(&[&["snapshot", "forget", "--client", "a", "--yes"], more].concat());
+    forget(&["--job", "older"]).fails(1, "not_found", &["older", "shop, usb, wiki", "no longer in the policy"]);
+    forget(&["--job", "old", main]).fails(1, "invalid", &["does not belong"]);
+    assert_eq!(fleet.operator(&["snapshot", "forget", "--all-clients", "--job", "old", "--yes"]).code, 2);
+    assert_eq!(values(&forget(&["--job", "old"]).well()["snapshots"], "id"), json!([old]));
+    assert_eq!(listed_jobs(fleet, "new", &["--forgotten", "--job", "old"]), json!(["old"]));
+    assert_eq!(listed_jobs(fleet, "new", &[]), json!(["main", "usb", "wiki", "shop"]));
 }

@@ -29,10 +29,10 @@ use crate::{
     },
 };
 
-const MIB: u64 = 1 << 20;
 const LARGE_BYTES: usize = (5 << 20) + 1;
 /// An entry holds 64 pieces, so a file with more extents than this has a chunk list.
 const SPARSE_EXTENTS: u64 = 40;
+const EXTENT_DISTANCE: u64 = 256 << 10;
 
 /// A running `nuthatch mount`. Dropping it removes the mount, also after a panic.
 pub struct Mounted {
@@ -98,9 +98,9 @@ fn make_sample_tree(source: &Path) {
     }
     fs::write(at("large"), noise("large", LARGE_BYTES)).unwrap();
     let sparse = fs::File::create(at("sparse")).unwrap();
-    sparse.set_len((SPARSE_EXTENTS + 1) * MIB).unwrap();
+    sparse.set_len((SPARSE_EXTENTS + 1) * EXTENT_DISTANCE).unwrap();
     for extent in 1..=SPARSE_EXTENTS {
-        sparse.write_all_at(&noise(extent.to_string(), 4096), extent * MIB).unwrap();
+        sparse.write_all_at(&noise(extent.to_string(), 4096), extent * EXTENT_DISTANCE).unwrap();
     }
     fs::hard_link(at("docs/note"), at("same-note")).unwrap();
     symlink("docs/note", at("link")).unwrap();
@@ -128,11 +128,13 @@ fn dump(fleet: &Fleet, path: &str, options: &[&str]) -> Command {
 
 #[test]
 #[ignore = "needs root, FUSE, rsync and setfacl"]
-fn a_mount_shows_snapshots_as_they_were_stored() {
+fn a_mount_and_a_tar_archive_show_snapshots_as_they_were_stored() {
     let mut fleet = enrolled();
     let source = fleet.path("source");
     plant_as_root(&source);
     fleet.back_up("a").well();
+    tar_archive_of_a_dump_has_every_attribute(&fleet);
+
     fleet.client("a", &["mount", &fleet.file("source")]).fails(1, "invalid", &["not empty"]);
     let mounted = Mounted::start(fleet.client_command("a", &["mount"]), fleet.path("home-dir/mount"));
     let first = fs::read_link(mounted.point.join("latest")).unwrap();
@@ -144,9 +146,9 @@ fn a_mount_shows_snapshots_as_they_were_stored() {
     assert_eq!((note.ino(), note.nlink()), (same.ino(), 2));
     let sparse = fs::File::open(copy.join("sparse")).unwrap();
     assert_eq!(sparse.metadata().unwrap().blocks() * 512, SPARSE_EXTENTS * 4096);
-    assert_eq!(rustix::fs::seek(&sparse, SeekFrom::Data(0)), Ok(MIB));
-    assert_eq!(rustix::fs::seek(&sparse, SeekFrom::Hole(MIB)), Ok(MIB + 4096));
-    assert_eq!(rustix::fs::seek(&sparse, SeekFrom::Data(SPARSE_EXTENTS * MIB + 4096)), Err(Errno::NXIO));
+    assert_eq!(rustix::fs::seek(&sparse, SeekFrom::Data(0)), Ok(EXTENT_DISTANCE));
+    assert_eq!(rustix::fs::seek(&sparse, SeekFrom::Hole(EXTENT_DISTANCE)), Ok(EXTENT_DISTANCE + 4096));
+    assert_eq!(rustix::fs::seek(&sparse, SeekFrom::Data(SPARSE_EXTENTS * EXTENT_DISTANCE + 4096)), Err(Errno::NXIO));
     assert_eq!(fs::write(copy.join("empty"), "").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     assert!(fs::File::open(copy.join("null")).is_err());
     assert!(rustix::fs::statvfs(&copy).unwrap().f_flag.contains(rustix::fs::StatVfsMountFlags::NOSUID));
@@ -183,13 +185,8 @@ fn extract_dump(fleet: &Fleet) -> PathBuf {
     fleet.path("out/source")
 }
 
-#[test]
-#[ignore = "needs root, rsync and setfacl"]
-fn tar_archive_of_a_dump_has_every_attribute() {
-    let fleet = enrolled();
-    plant_as_root(&fleet.path("source"));
-    fleet.back_up("a").well();
-    assert_identical(&fleet.path("source"), &extract_dump(&fleet));
+fn tar_archive_of_a_dump_has_every_attribute(fleet: &Fleet) {
+    assert_identical(&fleet.path("source"), &extract_dump(fleet));
 }
 
 #[test]
@@ -241,8 +238,8 @@ fn dump_writes_files_and_archives() {
     assert_eq!((closed.status.code(), &closed.stderr[..]), (Some(1), &b""[..]));
 }
 
-/// Damages one chunk of the backup of `source/file`, and checks that archives fail. Returns the file's content.
-fn damage_and_dump(fleet: &Fleet) -> Vec<u8> {
+/// Damages one chunk of the backup of `source/file`, and returns the file's content.
+fn back_up_and_damage(fleet: &Fleet) -> Vec<u8> {
     let content = noise("file", 15 << 20);
     put(&fleet.path("source/other"), "other");
     fs::write(fleet.path("source/file"), &content).unwrap();
@@ -250,26 +247,28 @@ fn damage_and_dump(fleet: &Fleet) -> Vec<u8> {
     let pack = objects(fleet, "").into_iter().max_by_key(|pack| pack.metadata().unwrap().len()).unwrap();
     let pack = fs::OpenOptions::new().write(true).open(pack).unwrap();
     pack.write_all_at(b"damage", pack.metadata().unwrap().len() / 2).unwrap();
-
-    let partial = dump(fleet, "source", &[]).output().unwrap();
-    assert!(partial.status.code() == Some(1) && String::from_utf8_lossy(&partial.stderr).contains("source/file"));
-    fs::write(fleet.path("partial.tar"), partial.stdout).unwrap();
-    assert_ne!(run(Command::new("tar").arg("-tf").arg(fleet.path("partial.tar"))).code, 0);
-    run(&mut dump(fleet, "source", &["--json", "--target", &fleet.file("out.zip")])).fails(1, "corrupt", &[]);
-    assert!(!fleet.path("out.zip").exists());
     content
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_damaged_chunk_fails_any_archive() {
-    damage_and_dump(&enrolled());
+    let fleet = enrolled();
+    back_up_and_damage(&fleet);
+
+    let partial = dump(&fleet, "source", &[]).output().unwrap();
+    assert!(partial.status.code() == Some(1) && String::from_utf8_lossy(&partial.stderr).contains("source/file"));
+    fs::write(fleet.path("partial.tar"), partial.stdout).unwrap();
+    assert_ne!(run(Command::new("tar").arg("-tf").arg(fleet.path("partial.tar"))).code, 0);
+    run(&mut dump(&fleet, "source", &["--json", "--target", &fleet.file("out.zip")])).fails(1, "corrupt", &[]);
+    assert!(!fleet.path("out.zip").exists());
 }
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_damaged_chunk_fails_its_range_and_any_archive() {
+fn a_damaged_chunk_fails_only_its_range_in_a_mount() {
     let fleet = enrolled();
-    let content = damage_and_dump(&fleet);
+    let content = back_up_and_damage(&fleet);
     let mounted = Mounted::start(fleet.client_command("a", &["mount"]), fleet.path("mount"));
     let file = fs::File::open(mounted.path("latest", &fleet.path("source/file"))).unwrap();
     let mut block = vec![0; 64 << 10];

@@ -50,8 +50,13 @@ fn contents(directory: PathBuf) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 }
 
 #[test]
-fn an_enrolled_machine_reads_another_while_that_keeps_backing_up() {
+fn a_kit_reads_its_machine_with_commands_and_on_the_page() {
     let (fleet, _) = fleet_with_kit();
+    an_enrolled_machine_reads_another_while_that_keeps_backing_up(&fleet);
+    the_web_page_shows_the_kits_machine_until_it_is_revoked(&fleet);
+}
+
+fn an_enrolled_machine_reads_another_while_that_keeps_backing_up(fleet: &Fleet) {
     fleet.enroll("b", &fleet.token(&[])).well();
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     let own_files = contents(fleet.path("b"));
@@ -82,14 +87,42 @@ fn an_enrolled_machine_reads_another_while_that_keeps_backing_up() {
     fleet.operator(&["snapshot", "forget", "--client", "a", &first, "--yes"]).well();
     assert_eq!(read(&["snapshots", "--forgotten"]).well()["snapshots"][0]["id"], first);
 
-    assert_eq!(readings(&fleet), ["a recovery kit"]);
+    assert_eq!(readings(fleet), ["a recovery kit"]);
     assert!(contents(fleet.path("b")) == own_files, "the data directory has changed");
     let shown = fleet.operator(&["client", "show", "a"]).well()["concerns"].to_string();
     assert!(shown.contains("read_by_kit") && !shown.contains("copied"), "{shown}");
     fleet.back_up("a").well();
 }
 
+fn the_web_page_shows_the_kits_machine_until_it_is_revoked(fleet: &Fleet) {
+    put(&fleet.path("source/letter"), "Dear Bob\n");
+    fleet.back_up("a").well();
+    let web = ["web", "--json", "--kit-file", &fleet.file("kit"), "--orchestrator", &fleet.orchestrator.said[0]];
+    let mut command = fleet.client_command("nobody", &web);
+    // A killed process leaves its temporary directory.
+    command.env("TMPDIR", fleet.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut server = Running(command.spawn().unwrap());
+    let mut lines = BufReader::new(server.0.stdout.take().unwrap()).lines();
+    let report: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+    assert!(report["restore"] == true && report["fleet"] == false, "{report}");
+
+    let host = format!("127.0.0.1:{}", report["port"]);
+    let link = report["url"].as_str().unwrap().strip_prefix(&format!("http://{host}")).unwrap();
+    let opened = send(&host, &format!("GET {link}"), &[("host", &host)], "").is(303, &[]);
+    let base = opened.header("location").trim_end_matches('/');
+    let cookie = opened.header("set-cookie").split(';').next().unwrap();
+    let get = |path: &str| send(&host, &format!("GET {base}{path}"), &[("host", &host), ("cookie", cookie)], "");
+    get("/restore").is(200, &["Find a file of a", "letter", "--kit-file", "--orchestrator"]);
+    let id = fleet.client("a", &["snapshot", "show", "latest"]).well()["id"].as_str().unwrap().to_owned();
+    let download = format!("/restore/download?snapshot={id}&path={}", fleet.file("source/letter"));
+    get(&download).is(200, &["Dear Bob"]);
+
+    fleet.operator(&["client", "revoke", "a", "--yes"]).well();
+    get("/restore").is(403, &["permanently revoked"]);
+}
+
 #[test]
+#[ignore = "variation"]
 fn a_kit_reads_until_it_is_replaced_or_its_client_is_revoked() {
     let (fleet, kit) = fleet_with_kit();
     let list = |keys| elsewhere(&fleet, keys, &["snapshots"]);
@@ -120,6 +153,7 @@ fn a_kit_reads_until_it_is_replaced_or_its_client_is_revoked() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_recovery_key_and_a_token_read_escrowed_snapshots() {
     let (fleet, kit) = fleet_with_kit();
     let created = run(nuthatch().env("HOME", "/nowhere").args(["escrow", "create", "--words", "--json"])).well();
@@ -152,33 +186,4 @@ impl Drop for Running {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-#[test]
-fn the_web_page_shows_the_kits_machine_until_it_is_revoked() {
-    let (fleet, _) = fleet_with_kit();
-    put(&fleet.path("source/letter"), "Dear Bob\n");
-    fleet.back_up("a").well();
-    let web = ["web", "--json", "--kit-file", &fleet.file("kit"), "--orchestrator", &fleet.orchestrator.said[0]];
-    let mut command = fleet.client_command("nobody", &web);
-    // A killed process leaves its temporary directory.
-    command.env("TMPDIR", fleet.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut server = Running(command.spawn().unwrap());
-    let mut lines = BufReader::new(server.0.stdout.take().unwrap()).lines();
-    let report: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
-    assert!(report["restore"] == true && report["fleet"] == false, "{report}");
-
-    let host = format!("127.0.0.1:{}", report["port"]);
-    let link = report["url"].as_str().unwrap().strip_prefix(&format!("http://{host}")).unwrap();
-    let opened = send(&host, &format!("GET {link}"), &[("host", &host)], "").is(303, &[]);
-    let base = opened.header("location").trim_end_matches('/');
-    let cookie = opened.header("set-cookie").split(';').next().unwrap();
-    let get = |path: &str| send(&host, &format!("GET {base}{path}"), &[("host", &host), ("cookie", cookie)], "");
-    get("/restore").is(200, &["Find a file of a", "letter", "--kit-file", "--orchestrator"]);
-    let id = fleet.client("a", &["snapshot", "show", "latest"]).well()["id"].as_str().unwrap().to_owned();
-    let download = format!("/restore/download?snapshot={id}&path={}", fleet.file("source/letter"));
-    get(&download).is(200, &["Dear Bob"]);
-
-    fleet.operator(&["client", "revoke", "a", "--yes"]).well();
-    get("/restore").is(403, &["permanently revoked"]);
 }

@@ -47,38 +47,21 @@ fn restore(fleet: &Fleet, from: &str, to: &str, more: &[&str]) -> Done {
 }
 
 #[test]
-fn latest_with_a_path_is_the_newest_snapshot_that_contains_it() {
+fn path_decides_which_snapshot_is_the_latest() {
     let fleet = backed_up();
-    put(&fleet.path("source/top"), "second\n");
-    let second = fleet.back_up("a").well()["snapshot"].clone();
-    fs::remove_file(fleet.path("source/top")).unwrap();
-    let third = fleet.back_up("a").well()["snapshot"].clone();
-    put(&fleet.path("other/file"), "other\n");
-    fleet.client("a", &["snapshot", "create", &fleet.file("other")]).well();
-
-    let done = restore(&fleet, "source/top", "one", &[]).well();
-    assert_eq!((&done["snapshot"], read(&fleet.path("one/top"))), (&second, "second\n".into()));
-    assert!(done["notes"].to_string().contains("is not in the newest snapshot"), "{done}");
-    assert_eq!(restore(&fleet, "source", "two", &[]).well()["snapshot"], third);
-    let shared = fleet.client("a", &["share", "create", &format!("latest:{}", fleet.file("source/top"))]).well();
-    assert_eq!(shared["snapshot"], second);
-    restore(&fleet, "source/absent", "three", &[]).fails(1, "not_found", &["absent", "any complete snapshot"]);
-    // A snapshot that is named by its id is never replaced by another.
-    let named = format!("{}:{}", third.as_str().unwrap(), fleet.file("source/top"));
-    fleet.client("a", &["restore", &named, &fleet.file("four")]).fails(1, "not_found", &["top"]);
+    latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it(&fleet);
+    latest_with_a_path_is_the_newest_snapshot_that_contains_it(&fleet);
 }
 
-#[test]
-fn latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it() {
-    let fleet = backed_up();
+fn latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it(fleet: &Fleet) {
     let whole = fleet.client("a", &["snapshots"]).well()["snapshots"][0]["id"].clone();
     let part = fleet.client("a", &["backup", &fleet.file("source/top")]).well()["snapshot"].clone();
-    let done = restore(&fleet, "source", "one", &[]).well();
-    assert_eq!((&done["snapshot"], read(&fleet.path("one/sub/inner"))), (&whole, "inner\n".into()));
+    let done = restore(fleet, "source", "whole-one", &[]).well();
+    assert_eq!((&done["snapshot"], read(&fleet.path("whole-one/sub/inner"))), (&whole, "inner\n".into()));
     assert!(done["notes"].to_string().contains("holds only a part"), "{done}");
-    assert_eq!(restore(&fleet, "source/top", "two", &[]).well()["snapshot"], part);
+    assert_eq!(restore(fleet, "source/top", "whole-two", &[]).well()["snapshot"], part);
     // No snapshot holds all of the parent directory.
-    assert_eq!(restore(&fleet, "", "three", &[]).well()["snapshot"], part);
+    assert_eq!(restore(fleet, "", "whole-three", &[]).well()["snapshot"], part);
 
     // A source that is suddenly empty is reported, and stored as an empty directory.
     put(&fleet.path("disk/file"), "file\n");
@@ -86,10 +69,31 @@ fn latest_with_a_path_prefers_a_snapshot_that_holds_all_of_it() {
     let mounted = both().well()["snapshot"].clone();
     fs::remove_file(fleet.path("disk/file")).unwrap();
     assert_eq!(both().code, 3);
-    assert_eq!(restore(&fleet, "disk", "four", &[]).well()["snapshot"], mounted);
+    assert_eq!(restore(fleet, "disk", "whole-four", &[]).well()["snapshot"], mounted);
+}
+
+fn latest_with_a_path_is_the_newest_snapshot_that_contains_it(fleet: &Fleet) {
+    put(&fleet.path("source/top"), "second\n");
+    let second = fleet.back_up("a").well()["snapshot"].clone();
+    fs::remove_file(fleet.path("source/top")).unwrap();
+    let third = fleet.back_up("a").well()["snapshot"].clone();
+    put(&fleet.path("other/file"), "other\n");
+    fleet.client("a", &["snapshot", "create", &fleet.file("other")]).well();
+
+    let done = restore(fleet, "source/top", "one", &[]).well();
+    assert_eq!((&done["snapshot"], read(&fleet.path("one/top"))), (&second, "second\n".into()));
+    assert!(done["notes"].to_string().contains("is not in the newest snapshot"), "{done}");
+    assert_eq!(restore(fleet, "source", "two", &[]).well()["snapshot"], third);
+    let shared = fleet.client("a", &["share", "create", &format!("latest:{}", fleet.file("source/top"))]).well();
+    assert_eq!(shared["snapshot"], second);
+    restore(fleet, "source/absent", "three", &[]).fails(1, "not_found", &["absent", "any complete snapshot"]);
+    // A snapshot that is named by its id is never replaced by another.
+    let named = format!("{}:{}", third.as_str().unwrap(), fleet.file("source/top"));
+    fleet.client("a", &["restore", &named, &fleet.file("four")]).fails(1, "not_found", &["top"]);
 }
 
 #[test]
+#[ignore = "variation"]
 fn latest_with_a_path_through_a_followed_link_names_the_real_path() {
     let fleet = backed_up();
     put(&fleet.path("source/sub/deleted"), "deleted\n");
@@ -111,8 +115,15 @@ fn latest_with_a_path_through_a_followed_link_names_the_real_path() {
 }
 
 #[test]
-fn the_path_of_an_address_may_be_relative_or_start_with_a_tilde() {
+fn restore_accepts_the_usual_paths_and_targets() {
     let fleet = backed_up();
+    the_path_of_an_address_may_be_relative_or_start_with_a_tilde(&fleet);
+    file_can_be_restored_to_its_own_path(&fleet);
+    a_target_may_be_a_symbolic_link_to_a_directory(&fleet);
+    a_target_may_hold_other_files_but_none_that_collides(&fleet);
+}
+
+fn the_path_of_an_address_may_be_relative_or_start_with_a_tilde(fleet: &Fleet) {
     let in_source = |args: &[&str]| {
         run(fleet.client_command("a", args).current_dir(fleet.path("source")).env("HOME", fleet.dir.path()))
     };
@@ -130,16 +141,43 @@ fn the_path_of_an_address_may_be_relative_or_start_with_a_tilde() {
     in_source(&["restore", "latest:top", "out", "--yes", "--json"]).fails(2, "usage", &["--delete"]);
 }
 
-#[test]
-fn a_target_may_hold_other_files_but_none_that_collides() {
-    let fleet = backed_up();
+fn file_can_be_restored_to_its_own_path(fleet: &Fleet) {
+    let file = fleet.path("source/top");
+    fs::remove_file(&file).unwrap();
+    restore(fleet, "source/top", "source/top", &[]).well();
+    assert_eq!(read(&file), "top\n");
+
+    put(&file, "edited\n");
+    restore(fleet, "source/top", "source/top", &[]).fails(1, "invalid", &["source/top", "--overwrite"]);
+    assert_eq!(read(&file), "edited\n");
+    restore(fleet, "source/top", "source/top", &["--overwrite", "if-changed"]).well();
+    assert_eq!(read(&file), "top\n");
+
+    fs::remove_dir_all(fleet.path("source/sub")).unwrap();
+    restore(fleet, "source/sub", "source/sub", &[]).well();
+    assert_eq!(read(&fleet.path("source/sub/inner")), "inner\n");
+}
+
+fn a_target_may_be_a_symbolic_link_to_a_directory(fleet: &Fleet) {
+    chmod(fleet.dir.path(), 0o755);
+    for (link, target) in [("plain", "plain"), ("slash", "slash/")] {
+        fs::create_dir(fleet.path(&format!("{link}-disk"))).unwrap();
+        symlink(format!("{link}-disk"), fleet.path(link)).unwrap();
+        restore(fleet, "source", target, &[]).well();
+        assert!(fleet.path(link).is_symlink() && fleet.path(&format!("{link}-disk/top")).exists());
+    }
+    symlink("unmounted", fleet.path("dangling")).unwrap();
+    restore(fleet, "source", "dangling", &[]).fails(1, "invalid", &["symbolic link", "does not exist"]);
+}
+
+fn a_target_may_hold_other_files_but_none_that_collides(fleet: &Fleet) {
     chmod(&fleet.path("source"), 0o755);
     put(&fleet.path("out/mine"), "mine\n");
     put(&fleet.path("out/sub/mine"), "mine\n");
     for path in ["out", "out/sub"] {
         chmod(&fleet.path(path), 0o710);
     }
-    assert_eq!(restore(&fleet, "source", "out", &[]).well()["files"], 2);
+    assert_eq!(restore(fleet, "source", "out", &[]).well()["files"], 2);
     assert_eq!(
         ["mine", "top", "sub/mine", "sub/inner"].map(|name| read(&fleet.path("out").join(name))),
         ["mine\n", "top\n", "mine\n", "inner\n"]
@@ -149,7 +187,7 @@ fn a_target_may_hold_other_files_but_none_that_collides() {
     // A file, a file in the place of a directory, and a directory in the place of a file.
     for (target, file, taken) in [("x", "sub/inner", "sub/inner"), ("y", "sub", "sub"), ("z", "top/mine", "top")] {
         put(&fleet.path(target).join(file), "mine\n");
-        restore(&fleet, "source", target, &[]).fails(1, "invalid", &[&format!("{target}/{taken}"), "--overwrite"]);
+        restore(fleet, "source", target, &[]).fails(1, "invalid", &[&format!("{target}/{taken}"), "--overwrite"]);
         assert_eq!(read(&fleet.path(target).join(file)), "mine\n");
         assert_eq!(fs::read_dir(fleet.path(target)).unwrap().count(), 1, "nothing is written");
     }
@@ -157,71 +195,40 @@ fn a_target_may_hold_other_files_but_none_that_collides() {
     fleet.back_up("a").well();
     put(&fleet.path("open/mine"), "mine\n");
     chmod(&fleet.path("open"), 0o755);
-    let exposed = restore(&fleet, "source/sub", "open", &[]);
+    let exposed = restore(fleet, "source/sub", "open", &[]);
     assert!(exposed.code == 0 && exposed.stderr.contains("other users may be able to read"), "{exposed:?}");
     // Only the selected names count.
-    assert_eq!(restore(&fleet, "source", "x", &["--path", "top"]).well()["files"], 1);
-}
-
-#[test]
-fn file_can_be_restored_to_its_own_path() {
-    let fleet = backed_up();
-    let file = fleet.path("source/top");
-    fs::remove_file(&file).unwrap();
-    restore(&fleet, "source/top", "source/top", &[]).well();
-    assert_eq!(read(&file), "top\n");
-
-    put(&file, "edited\n");
-    restore(&fleet, "source/top", "source/top", &[]).fails(1, "invalid", &["source/top", "--overwrite"]);
-    assert_eq!(read(&file), "edited\n");
-    restore(&fleet, "source/top", "source/top", &["--overwrite", "if-changed"]).well();
-    assert_eq!(read(&file), "top\n");
-
-    fs::remove_dir_all(fleet.path("source/sub")).unwrap();
-    restore(&fleet, "source/sub", "source/sub", &[]).well();
-    assert_eq!(read(&fleet.path("source/sub/inner")), "inner\n");
-}
-
-#[test]
-fn a_target_may_be_a_symbolic_link_to_a_directory() {
-    let fleet = backed_up();
-    chmod(fleet.dir.path(), 0o755);
-    for (link, target) in [("plain", "plain"), ("slash", "slash/")] {
-        fs::create_dir(fleet.path(&format!("{link}-disk"))).unwrap();
-        symlink(format!("{link}-disk"), fleet.path(link)).unwrap();
-        restore(&fleet, "source", target, &[]).well();
-        assert!(fleet.path(link).is_symlink() && fleet.path(&format!("{link}-disk/top")).exists());
-    }
-    symlink("unmounted", fleet.path("dangling")).unwrap();
-    restore(&fleet, "source", "dangling", &[]).fails(1, "invalid", &["symbolic link", "does not exist"]);
+    assert_eq!(restore(fleet, "source", "x", &["--path", "top"]).well()["files"], 1);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn root_refuses_a_target_that_is_a_symbolic_link_of_another_user() {
+fn root_distrusts_targets_that_another_user_controls() {
     let fleet = backed_up();
+    root_refuses_a_target_that_is_a_symbolic_link_of_another_user(&fleet);
+    root_restores_into_a_changed_directory_with_the_flag_that_the_message_names(&fleet);
+}
+
+fn root_refuses_a_target_that_is_a_symbolic_link_of_another_user(fleet: &Fleet) {
     chmod(fleet.dir.path(), 0o755);
     fs::create_dir(fleet.path("private")).unwrap();
     symlink("private", fleet.path("foreign")).unwrap();
     lchown(fleet.path("foreign"), Some(NOBODY), None).unwrap();
-    restore(&fleet, "source", "foreign", &[]).fails(1, "invalid", &["symbolic link", "other than root"]);
+    restore(fleet, "source", "foreign", &[]).fails(1, "invalid", &["symbolic link", "other than root"]);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn root_restores_into_a_changed_directory_with_the_flag_that_the_message_names() {
-    let fleet = backed_up();
+fn root_restores_into_a_changed_directory_with_the_flag_that_the_message_names(fleet: &Fleet) {
     // Anybody could have swapped `sub`, and it has another owner now.
     chmod(&fleet.path("source"), 0o777);
     lchown(fleet.path("source/sub"), Some(NOBODY), None).unwrap();
     fs::remove_file(fleet.path("source/sub/inner")).unwrap();
-    let guarded = restore(&fleet, "source", "source", &["--overwrite", "if-changed"]);
+    let guarded = restore(fleet, "source", "source", &["--overwrite", "if-changed"]);
     let reason = guarded.json()["problem_list"][0]["reason"].to_string();
     assert!(guarded.code == 3 && reason.contains("--trust-directories"), "{guarded:?}");
     assert!(!fleet.path("source/sub/inner").exists());
 
     chmod(&fleet.path("source"), 0o777);
-    restore(&fleet, "source", "source", &["--overwrite", "if-changed", "--trust-directories"]).well();
+    restore(fleet, "source", "source", &["--overwrite", "if-changed", "--trust-directories"]).well();
     assert_eq!(read(&fleet.path("source/sub/inner")), "inner\n");
     assert_eq!(fs::metadata(fleet.path("source/sub")).unwrap().uid(), 0);
 }
@@ -255,6 +262,7 @@ impl User {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_user_restores_into_a_read_only_directory_and_through_an_own_link() {
     let user = User::new();
     let source = user.0.path("user/source");

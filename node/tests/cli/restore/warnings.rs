@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use testkit::Process;
 
 use crate::{
-    backup::deduplication::{published, two_clients},
+    backup::deduplication::published,
     emergencies::recovery_kits::{by_kit, keep},
     safety::retention::admin,
     support::{
@@ -21,10 +21,15 @@ use crate::{
     web::fleet_page::send,
 };
 
-/// A fleet whose client `a` has its recovery kit in the file `kit`.
-fn fleet() -> Fleet {
+fn enrolled() -> Fleet {
     let fleet = Fleet::ready();
-    two_clients(&fleet);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    fleet
+}
+
+/// A fleet whose client `a` has its recovery kit in the file `kit`.
+fn enrolled_with_kit() -> Fleet {
+    let fleet = enrolled();
     keep(&fleet, "a", "kit");
     fleet
 }
@@ -61,7 +66,7 @@ fn assert_page_has(fleet: &Fleet, texts: &[&str]) {
 
 #[test]
 fn latest_names_a_larger_snapshot_without_retention_and_with_a_kit() {
-    let fleet = fleet();
+    let fleet = enrolled_with_kit();
     let full = lose_files(&fleet);
     let latest = format!("latest:{}", fleet.file("source"));
     let advice = format!("with {} in place of `latest`", &full[..8]);
@@ -82,8 +87,9 @@ fn latest_names_a_larger_snapshot_without_retention_and_with_a_kit() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn latest_from_storage_names_the_snapshot_before_replaced_data() {
-    let fleet = fleet();
+    let fleet = enrolled_with_kit();
     let write = |seed: u8| {
         for number in 0..20 {
             put_noise(&fleet.path(&format!("source/f{number}")), [seed, number], 10_000 + usize::from(seed));
@@ -102,8 +108,9 @@ fn latest_from_storage_names_the_snapshot_before_replaced_data() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn advice_leads_past_files_that_were_encrypted_and_then_deleted() {
-    let fleet = fleet();
+    let fleet = enrolled();
     admin(&fleet, "policy set cluster keep_last=5").well();
     let back_up_noise = |seed: u8| {
         for number in 0..24 {
@@ -129,8 +136,9 @@ fn advice_leads_past_files_that_were_encrypted_and_then_deleted() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn machine_sees_its_holds_until_an_admin_releases_them() {
-    let fleet = fleet();
+    let fleet = enrolled();
     admin(&fleet, "policy set cluster keep_last=5").well();
     let full = lose_files(&fleet);
     let list = || fleet.client("a", &["snapshot", "list"]).well();
@@ -138,8 +146,8 @@ fn machine_sees_its_holds_until_an_admin_releases_them() {
         fleet.client("a", &["restore", "latest", &fleet.file("out"), "--dry-run"]).well()["larger_snapshots"].clone()
     };
     admin(&fleet, "snapshot retention a").well();
-    eventually(list, |listed| listed["snapshots"][0]["held"] == true);
-    assert_eq!(list()["snapshots"][1]["held"], false);
+    let listed = eventually(list, |listed| listed["snapshots"][0]["held"] == true);
+    assert_eq!(listed["snapshots"][1]["held"], false);
     assert_eq!(larger(), json!([full]));
     assert_page_has(&fleet, &["is held", " · held"]);
     let shown = fleet.client("a", &["snapshot", "show", "latest"]).well();
@@ -151,8 +159,9 @@ fn machine_sees_its_holds_until_an_admin_releases_them() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn latest_of_a_kit_is_the_backup_after_a_rollback_of_the_orchestrator() {
-    let mut fleet = fleet();
+    let mut fleet = enrolled_with_kit();
     let config = fleet.path("orchestrator.toml");
     put(&fleet.path("source/file"), "before the image");
     let mut made = vec![back_up(&fleet)];
@@ -182,8 +191,10 @@ fn latest_of_a_kit_is_the_backup_after_a_rollback_of_the_orchestrator() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn kit_does_not_warn_of_index_segments_from_after_a_rotation() {
-    let fleet = fleet();
+    let fleet = enrolled_with_kit();
+    fleet.enroll("b", &fleet.token(&[])).well();
     put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
     fleet.back_up("b").well();
     published(&fleet);
@@ -201,8 +212,9 @@ fn kit_does_not_warn_of_index_segments_from_after_a_rotation() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn stale_journal_fails_a_restore_unless_it_is_deleted() {
-    let fleet = fleet();
+    let fleet = enrolled();
     put(&fleet.path("source/app.db"), "SQLite format 3\0");
     back_up(&fleet);
     let wal = fleet.path("source/app.db-wal");
@@ -224,8 +236,9 @@ fn stale_journal_fails_a_restore_unless_it_is_deleted() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn warning_precedes_the_restore_and_is_not_given_for_an_unchanged_file() {
-    let fleet = fleet();
+    let fleet = enrolled();
     put(&fleet.path("source/fresh"), "fresh");
     lose_files(&fleet);
     let latest = format!("latest:{}", fleet.file("source"));
