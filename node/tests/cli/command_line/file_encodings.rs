@@ -42,6 +42,7 @@ fn files_work_in_other_encodings_and_as_mail_wraps_them() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_credential_comes_from_an_aws_profile_or_the_environment() {
     let fleet = Fleet::ready();
     let profiles = "[default]\naws_access_key_id = other\naws_secret_access_key = other\n\

@@ -9,17 +9,30 @@ use crate::support::{
     host::split_line,
 };
 
-fn backed_up() -> Fleet {
+#[test]
+fn output_serves_scripts_pipes_and_terminals() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
     put(&fleet.path("source/file"), "content\n");
     fleet.back_up("a").well();
-    fleet
+    notes_are_in_the_last_json_object(&fleet);
+    a_failed_write_is_an_error_and_a_closed_pipe_is_not(&fleet);
+    names_are_escaped_in_text_and_unchanged_in_json(&fleet);
 }
 
-#[test]
-fn a_failed_write_is_an_error_and_a_closed_pipe_is_not() {
-    let fleet = backed_up();
+fn notes_are_in_the_last_json_object(fleet: &Fleet) {
+    // This note is made after the result. Progress lines are not notes.
+    let done = fleet.back_up("a");
+    let notes = done.well()["notes"].as_array().unwrap().clone();
+    assert!(notes.iter().any(|note| note.as_str().unwrap().contains("nuthatch key export")), "{done:?}");
+    assert!(!notes.contains(&"backing up".into()) && done.stdout.lines().count() == 1, "{done:?}");
+    assert!(!done.stderr.contains("nuthatch key export"), "{done:?}");
+
+    let listing = fleet.client("a", &["restore", "latest", &fleet.file("nowhere"), "--dry-run"]);
+    assert!(listing.well()["notes"].is_array() && listing.stdout.matches("\"notes\"").count() == 1, "{listing:?}");
+}
+
+fn a_failed_write_is_an_error_and_a_closed_pipe_is_not(fleet: &Fleet) {
     for line in [
         "snapshot ls latest / --recursive",
         "snapshot list --json",
@@ -39,24 +52,8 @@ fn a_failed_write_is_an_error_and_a_closed_pipe_is_not() {
     }
 }
 
-#[test]
-fn notes_are_in_the_last_json_object() {
-    let fleet = backed_up();
-    // This note is made after the result. Progress lines are not notes.
-    let done = fleet.back_up("a");
-    let notes = done.well()["notes"].as_array().unwrap().clone();
-    assert!(notes.iter().any(|note| note.as_str().unwrap().contains("nuthatch key export")), "{done:?}");
-    assert!(!notes.contains(&"backing up".into()) && done.stdout.lines().count() == 1, "{done:?}");
-    assert!(!done.stderr.contains("nuthatch key export"), "{done:?}");
-
-    let listing = fleet.client("a", &["restore", "latest", &fleet.file("nowhere"), "--dry-run"]);
-    assert!(listing.well()["notes"].is_array() && listing.stdout.matches("\"notes\"").count() == 1, "{listing:?}");
-}
-
-#[test]
-fn names_are_escaped_in_text_and_unchanged_in_json() {
+fn names_are_escaped_in_text_and_unchanged_in_json(fleet: &Fleet) {
     const NAME: &str = "s\x1b[31m\u{9b}\u{202e}\r";
-    let fleet = backed_up();
     let source = fleet.file(NAME);
     let gone = fleet.file("gone\x1b[1m");
     for name in [&b"red\x1b[31m"[..], b"two\nlines", b"\xfe", b"\xff"] {
