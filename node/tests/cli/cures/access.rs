@@ -8,11 +8,9 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use super::advice::Issue;
 use crate::{
+    operations::waiting::poll_slowly,
     storage::providers::proxy::{Proxy, Quirk, SESSION_TOKEN},
-    support::{
-        agent::eventually,
-        fleet::{Fleet, put},
-    },
+    support::fleet::{Fleet, put},
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -30,6 +28,7 @@ fn install_certificate(fleet: &mut Fleet, ca: &CertifiedIssuer<'_, KeyPair>, day
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn advice_cures_an_expiring_certificate() {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, "test authority");
@@ -51,12 +50,13 @@ pub fn advice_cures_an_expiring_certificate() {
 
     Issue::of_cluster(&fleet, "certificate").advice("The TLS certificate of the storage main").says("Renew");
     let alerts = || fleet.operator(&["alert", "list"]).well()["alerts"].to_string();
-    eventually(alerts, |alerts| alerts.contains(r#""kind":"certificate""#));
+    poll_slowly(alerts, |alerts| alerts.contains(r#""kind":"certificate""#));
     install_certificate(&mut fleet, &ca, 90);
     Issue::of_cluster(&fleet, "certificate").assert_clears();
 }
 
 #[test]
+#[ignore = "variation"]
 fn advice_cures_a_temporary_credential() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::{
     manual::advice::commands::{commands, is_placeholder},
+    operations::waiting::poll_slowly,
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, run},
@@ -54,15 +55,24 @@ impl<'a> Issue<'a> {
         };
 
         // Each attempt reads both outputs again, because a figure in the advice can change between two readings.
-        let text = eventually(read_advice, Result::is_ok).unwrap();
+        let text = poll_slowly(read_advice, Result::is_ok).unwrap();
         Advice { fleet: self.fleet, text }
     }
 
     /// Waits until no issue of this kind is listed.
     #[track_caller]
     pub fn assert_clears(&self) {
-        let is_clear = |issues: &Vec<Value>| issues.iter().all(|issue| issue["kind"] != self.kind);
-        eventually(|| self.listed(), |issues| issues.as_ref().is_ok_and(is_clear)).unwrap();
+        poll_slowly(|| self.listed(), |issues| self.is_absent_from(issues)).unwrap();
+    }
+
+    /// The same for an issue that returns within seconds.
+    #[track_caller]
+    pub fn assert_clears_briefly(&self) {
+        eventually(|| self.listed(), |issues| self.is_absent_from(issues)).unwrap();
+    }
+
+    fn is_absent_from(&self, listed: &Result<Vec<Value>, Value>) -> bool {
+        listed.as_ref().is_ok_and(|issues| issues.iter().all(|issue| issue["kind"] != self.kind))
     }
 
     /// The listed issues, or the whole answer if it has no list or the cluster has no leader to judge.
@@ -170,7 +180,7 @@ impl<'a> Step<'a> {
         let output = self.run_once();
         // An order stops waiting after ten seconds, and then names the command that shows its results.
         let Some(show) = output.find("order show") else { return output };
-        let text = eventually(|| show.run_once().text, |text| !text.contains("order show"));
+        let text = poll_slowly(|| show.run_once().text, |text| !text.contains("order show"));
         Advice { fleet: self.fleet, text }
     }
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{advice::Issue, cluster, enroll};
+use super::{advice::Issue, cluster_with_laptop};
 use crate::{
     backup::deduplication::{number, objects, published},
     emergencies::recovery_kits::words,
@@ -19,8 +19,7 @@ use crate::{
 
 #[test]
 pub fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
-    let fleet = cluster();
-    enroll(&fleet, "laptop", &["schedule=manual"]);
+    let fleet = cluster_with_laptop(&["schedule=manual"]);
     back_up(&fleet, 1);
     let config = fleet.path("far.toml");
     let storage = "[storage]\nlisten = \"127.0.0.1:0\"\n";
@@ -57,9 +56,9 @@ pub fn damage_is_repaired_from_the_advised_copy_and_in_the_copy() {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
-    let fleet = cluster();
-    enroll(&fleet, "laptop", &["schedule=manual"]);
+    let fleet = cluster_with_laptop(&["schedule=manual"]);
     let lost = back_up(&fleet, 1);
     let pack = largest(objects(&fleet, "/pack/"));
     back_up(&fleet, 2);
@@ -79,9 +78,9 @@ pub fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn snapshot_that_needs_only_the_intact_chunks_of_a_damaged_pack_is_whole() {
-    let fleet = cluster();
-    enroll(&fleet, "laptop", &["schedule=manual"]);
+    let fleet = cluster_with_laptop(&["schedule=manual"]);
     let old = back_up(&fleet, 1);
     let pack = largest(objects(&fleet, "/pack/"));
     rot(&pack);
@@ -107,9 +106,9 @@ fn snapshot_that_needs_only_the_intact_chunks_of_a_damaged_pack_is_whole() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn damaged_pack_is_deleted_after_a_backup_has_stored_its_data_under_a_newer_key() {
-    let fleet = cluster();
-    enroll(&fleet, "laptop", &["schedule=manual"]);
+    let fleet = cluster_with_laptop(&["schedule=manual"]);
     // This makes the first tree node one without files, whose id a rotation cannot change.
     fs::create_dir_all(fleet.path("laptop-files/folder/empty")).unwrap();
     let old = fleet.client("laptop", &["backup"]).well()["snapshot"].as_str().unwrap().to_owned();

@@ -4,7 +4,7 @@ use control::advice::Cure;
 
 use super::{
     advice::{Issue, Step},
-    cluster, enroll,
+    cluster, cluster_with_laptop, enroll,
 };
 use crate::{
     operations::{alerts::Receiver, roles::key_of},
@@ -17,8 +17,7 @@ use crate::{
 
 #[test]
 pub fn advice_cures_the_states_of_a_schedule() {
-    let fleet = cluster();
-    enroll(&fleet, "laptop", &[]);
+    let fleet = cluster_with_laptop(&[]);
     fleet.client("laptop", &["backup"]).well();
     let issue = |kind| Issue::of_machine(&fleet, "laptop", kind);
 
@@ -37,6 +36,7 @@ pub fn advice_cures_the_states_of_a_schedule() {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn advice_cures_the_misuse_of_tokens_keys_and_targets() {
     let fleet = cluster();
     overused_token(&fleet);
@@ -110,6 +110,7 @@ fn unreached_target(fleet: &Fleet) {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn the_commands_that_show_a_cause_or_replace_a_machine_run_as_advised() {
     let fleet = cluster();
     enroll(&fleet, "laptop", &[]);

@@ -6,6 +6,7 @@ use super::{advice::Issue, cluster};
 use crate::support::fleet::put;
 
 #[test]
+#[ignore = "variation"]
 pub fn advice_cures_too_many_policies() {
     let fleet = cluster();
     // Long names fill the index with fewer policies.

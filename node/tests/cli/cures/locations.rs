@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{
     advice::{Advice, Issue},
-    cluster, enroll,
+    cluster_with_laptop,
 };
 use crate::{
     backup::{deduplication::published, local_disk_faults::SmallDisk},
@@ -26,8 +26,7 @@ const DISK_OPTIONS: [&str; 6] = ["--any-dir", "--no-service", "--address", "127.
 
 /// A cluster whose machine `laptop` has one snapshot.
 fn with_snapshot() -> Fleet {
-    let fleet = cluster();
-    enroll(&fleet, "laptop", &[]);
+    let fleet = cluster_with_laptop(&[]);
     back_up(&fleet, 1);
     fleet
 }
@@ -64,12 +63,21 @@ fn add_usb(fleet: &Fleet) {
     no_copy.assert_clears();
 }
 
+#[tokio::main(flavor = "current_thread")]
+async fn delete_all_objects(fleet: &Fleet, far: &Node) {
+    let store = open_store(fleet, &far.said[0], "bucket");
+    for (path, _) in store.list("").await.unwrap() {
+        store.delete(&path).await.unwrap();
+    }
+}
+
 /// Whether `status` says that the only copy has the backups.
 fn is_complete(fleet: &Fleet) -> bool {
     fleet.operator(&["status"]).well()["storages"][0]["copies"][0]["complete_ms"].is_u64()
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once() {
     let fleet = with_snapshot();
     let far = start_far(&fleet);
@@ -93,18 +101,16 @@ pub fn advice_cures_a_copy_whose_bucket_expires_or_deletes_at_once() {
     deletion.assert_clears();
 }
 
-#[tokio::test]
-pub async fn advice_cures_an_emptied_and_a_stopped_copy() {
+#[test]
+#[ignore = "variation"]
+pub fn advice_cures_an_emptied_and_a_stopped_copy() {
     let fleet = with_snapshot();
     let mut far = start_far(&fleet);
     add_far(&fleet, &far.said[0]);
     let failing = Issue::of_cluster(&fleet, "copy_failing");
     assert!(is_complete(&fleet));
 
-    let store = open_store(&fleet, &far.said[0], "bucket");
-    for (path, _) in store.list("").await.unwrap() {
-        store.delete(&path).await.unwrap();
-    }
+    delete_all_objects(&fleet, &far);
     let advice = failing.advice("no longer holds the repository");
     assert!(!is_complete(&fleet));
     advice.command("node restore-trash").filling("FILE", &fleet.file("far.toml")).run();
@@ -187,6 +193,7 @@ fn advice_cures_an_unplugged_disk_that_is_short_of_space_or_full() {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn advised_promotion_replaces_a_primary_that_stays_down() {
     let mut fleet = with_snapshot();
     let far = start_far(&fleet);

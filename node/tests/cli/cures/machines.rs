@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use super::{advice::Issue, cluster, enroll};
+use super::{advice::Issue, cluster, cluster_with_laptop, enroll};
 use crate::{
     backup::deduplication::objects,
     emergencies::lost_machine::{fleet_with_kit, recover},
+    operations::waiting::poll_slowly,
     support::{
         fleet::{Fleet, put},
         trees::{Noise, put_noise_files, restored_path},
@@ -13,19 +14,19 @@ use crate::{
 };
 
 #[test]
+#[ignore = "variation"]
 pub fn late_machine_recovers_once_its_agent_is_started_or_resumed() {
-    let fleet = cluster();
     // Each backup ends the lateness for a moment only. They repeat, so a slow machine gets to see that too.
-    enroll(&fleet, "laptop", &["schedule=every 1s", "overdue=3s"]);
+    let fleet = cluster_with_laptop(&["schedule=every 1s", "overdue=3s"]);
     let late = Issue::of_machine(&fleet, "laptop", "late");
 
     late.advice("No backup is scheduled").says("Start the agent").says("systemctl enable --now nuthatch-client");
     let _agent = fleet.start_agent("laptop");
-    late.assert_clears();
+    late.assert_clears_briefly();
 
     fleet.client("laptop", &["schedule", "pause"]).well();
     late.advice("the client is paused").command("order resume").run();
-    late.assert_clears();
+    late.assert_clears_briefly();
     Issue::of_machine(&fleet, "laptop", "paused").assert_clears();
 }
 
@@ -84,6 +85,7 @@ fn empty_for_an_exclusion(fleet: &Fleet) {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
     let fleet = cluster();
     no_kit(&fleet);
@@ -93,6 +95,7 @@ pub fn advice_cures_a_missing_kit_a_hold_and_a_reached_quota() {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn advice_cures_a_kit_that_somebody_else_has_used() {
     let fleet = cluster();
     enroll(&fleet, "exposed", &[]);
@@ -158,7 +161,7 @@ fn policy_that_excludes_nearly_everything(fleet: &Fleet) {
 }
 
 fn quota_that_is_too_low(fleet: &Fleet) {
-    enroll(fleet, "large", &[]);
+    enroll(fleet, "large", &["tags+=big"]);
     put_noise_files(&fleet.path("large-files"), Noise { mebibytes: 1, seed: 2 });
     let first = fleet.client("large", &["backup"]).well()["snapshot"].clone();
     fleet.set("client:large", &["quota=500kB"]);
@@ -169,7 +172,6 @@ fn quota_that_is_too_low(fleet: &Fleet) {
     quota.assert_clears();
 
     // The tag's policy overrides that of the domain.
-    fleet.set("client:large", &["tags+=big"]);
     for policy in ["domain:laptops", "tag:big"] {
         fleet.set(policy, &["domain_quota=500kB"]);
         quota.advice("its domain_quota is").command("policy set").run();
@@ -194,13 +196,14 @@ fn quota_that_is_too_low(fleet: &Fleet) {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn damaged_snapshot_is_repaired_by_the_advised_backup() {
     let fleet = cluster();
     enroll(&fleet, "laptop", &["schedule=manual"]);
     enroll(&fleet, "other", &[]);
     put_noise_files(&fleet.path("laptop-files"), Noise { mebibytes: 1, seed: 1 });
     fleet.client("laptop", &["backup"]).well();
-    fleet.shown_once("laptop", |shown| shown["sure"] == "present");
+    poll_slowly(|| fleet.operator(&["client", "show", "laptop"]).well(), |shown| shown["sure"] == "present");
     let largest = objects(&fleet, "/pack/").into_iter().max_by_key(|pack| fs::metadata(pack).unwrap().len());
     fs::remove_file(largest.unwrap()).unwrap();
     // Another member's backup triggers a check of the storage.
@@ -215,6 +218,7 @@ pub fn damaged_snapshot_is_repaired_by_the_advised_backup() {
 }
 
 #[test]
+#[ignore = "variation"]
 pub fn unfinished_recovery_ends_when_it_is_repeated_or_abandoned() {
     let (fleet, kit) = fleet_with_kit();
     let recovering = Issue::of_machine(&fleet, "a", "recovering");

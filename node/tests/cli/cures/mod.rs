@@ -26,6 +26,17 @@ fn cluster() -> Fleet {
     Fleet::ready().with_source(&[])
 }
 
+/// A cluster with only the machine `laptop`. Its policy has the settings of `cluster`, unless `settings` has others.
+fn cluster_with_laptop(settings: &[&str]) -> Fleet {
+    let mut settings = [settings, &["on_battery=run"]].concat();
+    if !settings.iter().any(|setting| setting.starts_with("verify=")) {
+        settings.push("verify=manual");
+    }
+    let fleet = Fleet::ready();
+    enroll(&fleet, "laptop", &settings);
+    fleet
+}
+
 /// Enrolls a machine with these policy settings. Its source is the directory `NAME-files`, which has one file.
 fn enroll(fleet: &Fleet, name: &str, settings: &[&str]) {
     fleet.enroll(name, &fleet.token(&[])).well();

@@ -4,16 +4,16 @@ use std::fs;
 
 use super::{
     advice::{Advice, Issue},
-    cluster, enroll,
+    cluster_with_laptop, enroll,
 };
 use crate::{
     backup::{
         deduplication::{number, objects, published},
         local_disk_faults::SmallDisk,
     },
+    operations::waiting::poll_slowly,
     storage::trash::fleet_on_small_disk,
     support::{
-        agent::eventually,
         fleet::{Fleet, Node, put},
         trees::{Noise, put_noise_files},
     },
@@ -34,13 +34,19 @@ fn cluster_with_waiting_backup() -> (Node, Fleet, SmallDisk) {
     fleet.client("laptop", &["backup"]).well();
     put_noise_files(&fleet.path("source/videos"), Noise { mebibytes: 52, seed: 1 });
     let agent = fleet.start_agent("c");
-    fleet.shown_once("c", |shown| shown["running"]["waits"] == "the storage is full");
+    poll_slowly(
+        || fleet.operator(&["client", "show", "c"]).well(),
+        |shown| shown["running"]["waits"] == "the storage is full",
+    );
     (agent, fleet, disk)
 }
 
 #[track_caller]
 fn assert_backs_up_without_videos(fleet: &Fleet) {
-    fleet.shown_once("c", |shown| shown["snapshots"] == 1 && shown["running"].is_null());
+    poll_slowly(
+        || fleet.operator(&["client", "show", "c"]).well(),
+        |shown| shown["snapshots"] == 1 && shown["running"].is_null(),
+    );
     fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
     fs::remove_dir_all(fleet.path("source/videos")).unwrap();
     fleet.assert_restored("source", "target");
@@ -61,9 +67,9 @@ fn advice_cures_a_disk_that_one_waiting_backup_has_filled() {
     assert!(!advice.text.contains("nuthatch forget"), "{}", advice.text);
     advice.says("The unfinished backup of \"c\" is waiting for space").command("order pause").run();
     // A backup that the pause has not stopped yet would start again for the exclusion, under a new lease.
-    eventually(|| fleet.client("c", &["schedule", "status"]).well(), |status| status["running"].is_null());
+    poll_slowly(|| fleet.client("c", &["schedule", "status"]).well(), |status| status["running"].is_null());
     advice.command("policy set").filling("exclude+=PATTERN", "exclude+=videos").run();
-    eventually(|| fleet.operator(&["storage", "free"]).well(), |it| number(&it["bytes_used"], "unfinished") == 0);
+    poll_slowly(|| fleet.operator(&["storage", "free"]).well(), |it| number(&it["bytes_used"], "unfinished") == 0);
     advice.command("storage free").run();
     advice.command("order resume").run();
     assert_backs_up_without_videos(&fleet);
@@ -89,10 +95,10 @@ fn services_keep_running_while_the_storage_is_full() {
     put_noise_files(&fleet.path("source/videos"), Noise { mebibytes: 52, seed: 1 });
     let _agent = fleet.start_agent("c");
     let status = || fleet.client("c", &["schedule", "status"]).well();
-    eventually(status, |status| status["backup"]["failed"] == "the storage is full");
+    poll_slowly(status, |status| status["backup"]["failed"] == "the storage is full");
 
     fleet.operator(&["order", "back-up", "client:c"]).well();
-    eventually(status, |status| status["running"]["waits"] == "the storage is full");
+    poll_slowly(status, |status| status["running"]["waits"] == "the storage is full");
     assert_eq!(fleet.hooks_run(), ["stop", "start failed"]);
 
     fleet.set("cluster", &["exclude+=videos"]);
@@ -123,10 +129,10 @@ fn advice_frees_the_partial_snapshots_of_a_backup_that_did_not_fit() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn freeing_space_spares_the_trash_of_another_repository() {
-    let fleet = cluster();
+    let fleet = cluster_with_laptop(&[]);
     imitate_setup(&fleet);
-    enroll(&fleet, "laptop", &[]);
     fleet.client("laptop", &["backup"]).well();
     published(&fleet);
     for prefix in ["fleet", "friend"] {

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink, process::Command};
 
-use super::{advice::Issue, cluster, enroll};
+use super::{advice::Issue, cluster, cluster_with_laptop, enroll};
 use crate::{
     backup::deduplication::published,
     storage::trash::fleet_on_small_disk,
@@ -14,8 +14,7 @@ use crate::{
 
 #[test]
 pub fn advice_cures_a_full_and_an_unreachable_storage() {
-    let mut fleet = cluster();
-    enroll(&fleet, "laptop", &[]);
+    let mut fleet = cluster_with_laptop(&[]);
     put_noise_files(&fleet.path("laptop-files"), Noise { mebibytes: 1, seed: 1 });
     fleet.client("laptop", &["backup"]).well();
     published(&fleet);

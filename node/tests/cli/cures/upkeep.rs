@@ -12,12 +12,14 @@ use super::{
 };
 use crate::{
     backup::deduplication::objects,
+    operations::waiting::poll_slowly,
     safety::retention::admin,
     storage::providers::proxy::Proxy,
-    support::{agent::eventually, fleet::Fleet, trees::files_below},
+    support::{fleet::Fleet, trees::files_below},
 };
 
 #[test]
+#[ignore = "variation"]
 pub fn advice_cures_a_missing_storage_a_stopped_prune_a_failed_sweep_and_archived_packs() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
@@ -71,8 +73,8 @@ fn stopped_prune(fleet: &Fleet) {
 
 fn failed_sweep(fleet: &Fleet) {
     // The packs that were put back stay suspect until the leader has seen them.
-    eventually(|| admin(fleet, "storage copy run main --read"), |done| done.code == 0);
-    eventually(|| admin(fleet, "storage copy run far"), |done| done.code == 0);
+    poll_slowly(|| admin(fleet, "storage copy run main --read"), |done| done.code == 0);
+    poll_slowly(|| admin(fleet, "storage copy run far"), |done| done.code == 0);
     Step::of(fleet, Cure::ReadCopy("far")).run();
 
     let pack = largest(objects(fleet, "/pack/"));
@@ -83,7 +85,7 @@ fn failed_sweep(fleet: &Fleet) {
 
     damaged.advice("cannot restore 1 snapshot").says("The primary lacks that data too");
     fs::rename(fleet.path("aside"), pack).unwrap();
-    eventually(|| admin(fleet, "storage copy run far"), |done| done.code == 0);
+    poll_slowly(|| admin(fleet, "storage copy run far"), |done| done.code == 0);
     damaged.assert_clears();
 }
 

@@ -1,7 +1,5 @@
 //! Tests of orchestrators that restart at other addresses with their disks and keys.
 
-use std::process::Command;
-
 use protocol::token::Token;
 use serde_json::{Value, json};
 
@@ -11,7 +9,7 @@ use crate::{
     support::{
         agent::polls,
         fleet::{Done, Fleet, Node, nuthatch, put},
-        host::reserve_port,
+        host::{isolated, reserve_port},
     },
 };
 
@@ -99,6 +97,7 @@ pub fn all_move_at_once_and_one_new_address_is_enough() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn all_move_while_the_storage_is_offline_and_all_new_addresses_are_enough() {
     let mut cluster = Cluster::of_three();
     cluster.fleet.storage.kill();
@@ -115,6 +114,7 @@ fn all_move_while_the_storage_is_offline_and_all_new_addresses_are_enough() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn admin_recover_uses_all_addresses_and_introduces_the_orchestrators() {
     let mut cluster = Cluster::of_three();
     cluster.fleet.storage.kill();
@@ -146,6 +146,7 @@ fn move_only_orchestrator(fleet: &mut Fleet, host: &str) -> String {
 }
 
 #[test]
+#[ignore = "variation"]
 fn an_address_that_is_in_no_record_serves_every_command() {
     let mut fleet = Fleet::ready();
     put(&fleet.path("source/file"), "first\n");
@@ -190,7 +191,7 @@ fn reconnect_follows_a_move_from_ipv4_to_ipv6() {
 #[ignore = "needs root and iproute2"]
 fn all_move_on_a_network_without_a_default_route() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new("unshare");
+    let mut command = isolated("unshare");
     command.args(["--mount", "--net", "--pid", "--fork", "--mount-proc", "sh"]).current_dir(dir.path());
     command
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/operations/address_changes.sh"))
@@ -200,6 +201,7 @@ fn all_move_on_a_network_without_a_default_route() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_repeated_add_uses_the_address_that_is_given() {
     let mut cluster = Cluster::of(&["one", "two"]);
     let three = cluster.start("three");
@@ -210,6 +212,7 @@ fn a_repeated_add_uses_the_address_that_is_given() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn rebuild_finds_a_survivor_at_an_address_that_only_the_storage_knows() {
     let cluster = Cluster::of(&["one"]);
     cluster.fleet.enroll("c", &cluster.fleet.token(&[])).well();

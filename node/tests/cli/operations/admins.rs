@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::support::{
-    agent::polls,
+    agent::eventually,
     fleet::{Done, Fleet, nuthatch, put, run},
 };
 
@@ -65,16 +65,17 @@ fn signed_changes_stay_in_force_after_their_admin_is_removed() {
     // All of it is in the audit trail, with what was replaced since, and who did it.
     let said = |entry: &Value| [&entry["who"], &entry["act"]].map(|part| part.as_str().unwrap().to_owned()).join(" ");
     let trail = || fleet.operator(&["audit"]).well()["entries"].as_array().unwrap().clone();
-    let has = |wanted: &str| polls().any(|()| trail().iter().any(|entry| said(entry) == wanted));
-    for act in ["domain made", "index key given", "token made", "client revoked"] {
-        assert!(has(&format!("bob {act}")), "{act}: {:?}", trail());
-    }
-    let entries = trail();
+    let acts = ["bob domain made", "bob index key given", "bob token made", "bob client revoked"];
+    let revocations = |entries: &[Value]| entries.iter().filter(|entry| entry["act"] == "client revoked").count();
+    let count = |entries: &[Value], act: &str| entries.iter().filter(|entry| said(entry) == act).count();
+    let entries = eventually(trail, |entries| {
+        let has_removal = count(entries, "root keyset signed") >= 2 && revocations(entries) >= 2;
+        has_removal && acts.iter().all(|act| count(entries, act) > 0)
+    });
     assert!(entries.iter().all(|entry| entry["verified"].is_null() || entry["verified"] == true), "{entries:?}");
-    assert_eq!(entries.iter().filter(|entry| said(entry) == "root keyset signed").count(), 2);
-    assert_eq!(entries.iter().filter(|entry| said(entry) == "the log voters are").count(), 1);
-    let revoked = entries.iter().filter(|entry| entry["act"] == "client revoked").count();
-    assert_eq!(revoked, 2, "by bob, and signed again when bob left: {entries:?}");
+    assert_eq!(count(&entries, "root keyset signed"), 2);
+    assert_eq!(count(&entries, "the log voters are"), 1);
+    assert_eq!(revocations(&entries), 2, "by bob, and signed again when bob left: {entries:?}");
     assert!(entries.windows(2).all(|pair| pair[0]["at_ms"].as_u64() <= pair[1]["at_ms"].as_u64()));
     let table = run(nuthatch().arg("audit").arg("--home").arg(fleet.path("home"))).stdout;
     let voters = table.lines().find(|line| line.contains("voters changed")).unwrap();
@@ -82,6 +83,5 @@ fn signed_changes_stay_in_force_after_their_admin_is_removed() {
     assert!(table.lines().any(|line| line.contains("client revoked") && line.contains(" b (")), "{table}");
     assert!(table.lines().any(|line| line.contains("credential stored") && line.contains(" main (")), "{table}");
     // An admin cannot remove their own key, because another admin must sign the records again.
-    let me = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
-    fleet.rooted(&["admin", "remove", &me, "--yes"]).fails(1, "invalid", &["another admin"]);
+    fleet.rooted(&["admin", "remove", me, "--yes"]).fails(1, "invalid", &["another admin"]);
 }

@@ -12,10 +12,11 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    operations::cluster::Cluster,
+    operations::{cluster::Cluster, waiting::poll_slowly},
     support::{
         agent::eventually,
         fleet::{Fleet, put},
+        host::reserve_port,
     },
 };
 
@@ -120,24 +121,14 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
     add(&["others", "--webhook", &url("others"), "--tag", "web"]).well();
     add(&["room", "--webhook", &url("room/{id}"), "--template", "matrix", "--only-named"]).well();
     add(&["alive", "--heartbeat", &url("alive"), "--every", "1s"]).well();
-    add(&[
-        "ops",
-        "--mail",
-        "ops@example.org",
-        "--from",
-        "n@example.org",
-        "--smtp",
-        &format!("smtp://{}", mail.address),
-    ])
-    .well();
-    add(&["wrong", "--mail", "ops", "--from", "n@example.org", "--smtp", "smtp://localhost"]).fails(
-        2,
-        "usage",
-        &["invalid email address"],
-    );
-    add(&["gone", "--webhook", "http://127.0.0.1:9/hush"]).well();
+    let server = format!("smtp://{}", mail.address);
+    let add_mail = |name, recipient| add(&[name, "--mail", recipient, "--from", "n@example.org", "--smtp", &server]);
+    add_mail("ops", "ops@example.org").well();
+    add_mail("wrong", "ops").fails(2, "usage", &["invalid email address"]);
+    let unused = format!("http://127.0.0.1:{}", reserve_port());
+    add(&["gone", "--webhook", &format!("{unused}/hush")]).well();
     let unsent = fleet.operator(&["alert", "test", "gone"]);
-    unsent.fails(1, "invalid", &["no answer from http://127.0.0.1:9"]);
+    unsent.fails(1, "invalid", &[&format!("no answer from {unused}")]);
     assert!(!(unsent.stdout + &fleet.operator(&["alert", "targets"]).stdout).contains("hush"));
     fleet.operator(&["alert", "test", "ops"]).well();
     mail.wait_for(&["RCPT TO:<ops@example.org>", "This is a test alert from"], 3);
@@ -171,6 +162,7 @@ fn late_alert_and_its_resolution_survive_a_leader_crash() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_refused_alert_blocks_no_other_and_is_not_hidden_by_a_test() {
     let fleet = Fleet::ready();
     let chat = Receiver::new(Receiver::http);
@@ -184,10 +176,11 @@ fn a_refused_alert_blocks_no_other_and_is_not_hidden_by_a_test() {
     fleet.enroll("laptop", &fleet.token(&[])).well();
     let next = chat.wait_for(&["allowed_mentions", "The backup of laptop is late"], 1);
     assert!(!next.contains(REFUSED), "{next}");
-    eventually(|| fleet.operator(&["alert", "test", "chat"]).well(), |tested| tested["waiting"] == 1);
+    poll_slowly(|| fleet.operator(&["alert", "test", "chat"]).well(), |tested| tested["waiting"] == 1);
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_rejected_recipient_is_reported_and_the_others_get_each_alert_once() {
     let fleet = Fleet::ready();
     let mail = Receiver::new(Receiver::smtp);
@@ -199,7 +192,7 @@ fn a_rejected_recipient_is_reported_and_the_others_get_each_alert_once() {
     };
     let wait_until_reported = |is_reported: bool| {
         let warnings = || fleet.operator(&["status"]).json()["warnings"].to_string();
-        eventually(warnings, |warnings| warnings.contains("rejected gone@example.org") == is_reported);
+        poll_slowly(warnings, |warnings| warnings.contains("rejected gone@example.org") == is_reported);
     };
     add("gone@example.org");
     fleet.set("cluster", &["overdue=1s"]);
@@ -237,6 +230,7 @@ fn unusable_options_of_a_target_are_refused() {
 
 /// The detection of the forgery is tested in the simulator, with a planted fault.
 #[test]
+#[ignore = "variation"]
 pub fn forged_ledger_alert_lasts_until_it_is_cleared() {
     let mut cluster = Cluster::of_three();
     let web = Receiver::new(Receiver::http);

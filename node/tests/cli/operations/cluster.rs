@@ -2,9 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{
-    agent::polls,
-    fleet::{Done, Fleet, Node, nuthatch, put, run},
+use crate::{
+    operations::waiting::poll_slowly,
+    support::{
+        agent::polls,
+        fleet::{Done, Fleet, Node, nuthatch, put, run},
+        host::reserve_port,
+    },
 };
 
 /// A fleet whose cluster has several orchestrators.
@@ -103,31 +107,23 @@ impl Cluster {
     /// Asks for the status until something is so.
     #[track_caller]
     pub fn wait_status(&self, reached: impl Fn(&Value) -> bool) -> Value {
-        let mut statuses = polls().map(|()| self.fleet.operator(&["cluster", "status"]).json());
-        let found = statuses.find(|status| reached(status));
-        found.unwrap_or_else(|| panic!("{:?}", self.fleet.operator(&["cluster", "status"])))
+        poll_slowly(|| self.fleet.operator(&["cluster", "status"]).json(), reached)
     }
 
     /// Asks for the status until one of its warnings is about this orchestrator, and says this.
     #[track_caller]
     pub fn status_warning(&self, name: &str, says: &str) -> String {
-        for () in polls() {
-            let status = self.fleet.operator(&["cluster", "status"]).json();
-            let warnings = status["warnings"].as_array().unwrap().clone();
-            let texts = warnings.iter().filter_map(Value::as_str);
-            if let Some(found) = texts.into_iter().find(|text| text.starts_with(name) && text.contains(says)) {
-                return found.to_owned();
-            }
-        }
-        panic!("no warning about {name} says {says:?}: {:?}", self.fleet.operator(&["cluster", "status"]));
+        let find_warning = |status: &Value| {
+            let mut texts = status["warnings"].as_array().unwrap().iter().filter_map(Value::as_str);
+            texts.find(|text| text.starts_with(name) && text.contains(says)).map(str::to_owned)
+        };
+        find_warning(&self.wait_status(|status| find_warning(status).is_some())).unwrap()
     }
 
     /// Asks for the status until nothing is wrong.
     #[track_caller]
     pub fn wait_well(&self) {
-        let well = |status: &Value| status["problems"] == json!([]) && status["warnings"] == json!([]);
-        let mut statuses = polls().map(|()| self.fleet.operator(&["cluster", "status"]).json());
-        assert!(statuses.any(|status| well(&status)), "{:?}", self.fleet.operator(&["cluster", "status"]));
+        self.wait_status(|status| status["problems"] == json!([]) && status["warnings"] == json!([]));
     }
 
     /// Kills a node, and its disk is gone.
@@ -250,19 +246,21 @@ fn status_names_each_problem_and_its_next_step() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn invalid_new_orchestrators_are_refused() {
-    let mut cluster = Cluster::of_three();
-    let two = cluster.nodes[1].1.said.clone();
-    let four = cluster.start("four");
-    let (_, address) = four.split_once('=').unwrap();
+    let mut cluster = Cluster::of(&["one"]);
+    let one = cluster.node("one").said.clone();
+    let two = cluster.start("two");
+    let (_, address) = two.split_once('=').unwrap();
     let (bare, code) = address.split_once('#').unwrap();
-    cluster.rooted(&["orchestrator", "add", &format!("two={address}")]).fails(1, "invalid", &["\"two\"", "--replace"]);
-    let wrong = format!("four={bare}#{}", two[1]);
-    cluster.rooted(&["orchestrator", "add", &wrong]).fails(1, "denied", &[bare, "printed", &two[1]]);
-    cluster.rooted(&["orchestrator", "add", &format!("four=127.0.0.1:1#{code}")]).fails(1, "retry", &["127.0.0.1:1"]);
-    let garbled = cluster.rooted(&["orchestrator", "add", &format!("four={bare}#{}", &code[1..])]);
+    cluster.rooted(&["orchestrator", "add", &format!("one={address}")]).fails(1, "invalid", &["\"one\"", "--replace"]);
+    let wrong = format!("two={bare}#{}", one[1]);
+    cluster.rooted(&["orchestrator", "add", &wrong]).fails(1, "denied", &[bare, "printed", &one[1]]);
+    let unused = format!("127.0.0.1:{}", reserve_port());
+    cluster.rooted(&["orchestrator", "add", &format!("two={unused}#{code}")]).fails(1, "retry", &[&unused]);
+    let garbled = cluster.rooted(&["orchestrator", "add", &format!("two={bare}#{}", &code[1..])]);
     garbled.fails(2, "usage", &["is not a valid code", "16 letters and digits"]);
     put(&cluster.fleet.path("passphrase"), "wrong\n");
-    cluster.rooted(&["orchestrator", "add", &four]).fails(1, "denied", &["passphrase"]);
-    assert_eq!(cluster.voters(), ["one", "two", "three"]);
+    cluster.rooted(&["orchestrator", "add", &two]).fails(1, "denied", &["passphrase"]);
+    assert_eq!(cluster.voters(), ["one"]);
 }

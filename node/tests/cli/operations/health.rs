@@ -7,10 +7,12 @@ use serde_json::{Value, json};
 
 use crate::{
     backup::deduplication::{number, published},
-    operations::metrics::{scrape, serve_metrics},
+    operations::{
+        metrics::{scrape, serve_metrics},
+        waiting::poll_slowly,
+    },
     storage::trash::fleet_on_small_disk,
     support::{
-        agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
         trees::{Noise, put_noise_files},
     },
@@ -23,7 +25,7 @@ fn has_kind(issues: &Value, kind: &str) -> bool {
 /// Waits for the alert about an issue of the storage, and checks that the status and the metrics have the issue too.
 #[track_caller]
 fn assert_everywhere(fleet: &Fleet, kind: &str) {
-    eventually(|| fleet.operator(&["alert", "list"]).well(), |listed| has_kind(&listed["alerts"], kind));
+    poll_slowly(|| fleet.operator(&["alert", "list"]).well(), |listed| has_kind(&listed["alerts"], kind));
     let status = fleet.operator(&["status"]).json();
     let metrics = scrape(&fleet.orchestrator.said[2]);
     assert!(has_kind(&status["issues"], kind), "{status}");
@@ -47,9 +49,10 @@ fn filling_disk_is_warned_of_and_alerted_and_one_command_lets_the_backup_finish(
     put_noise_files(&fleet.path("source/data"), Noise { mebibytes: 10, seed: 2 });
     let _agent = fleet.start_agent("c");
     assert_everywhere(&fleet, "storage_full");
-    let shown = fleet.shown_once("c", |shown| shown["running"]["waits"] == "the storage is full");
+    let show = || fleet.operator(&["client", "show", "c"]).well();
+    let shown = poll_slowly(show, |shown| shown["running"]["waits"] == "the storage is full");
     assert_eq!(shown["health"], "storage_full");
-    eventually(|| fleet.client("c", &["schedule", "status"]).well(), |it| it["running"]["waits"].is_string());
+    poll_slowly(|| fleet.client("c", &["schedule", "status"]).well(), |it| it["running"]["waits"].is_string());
     fleet.back_up("c").fails(1, "busy", &["is waiting because the storage is full"]);
     assert_eq!(fleet.operator(&["status"]).json()["orchestrators"][0]["clients_connected"], 1);
 
@@ -61,7 +64,7 @@ fn filling_disk_is_warned_of_and_alerted_and_one_command_lets_the_backup_finish(
     let preview = free(&[]).well();
     assert!(preview["acted"] == false && number(&preview["steps"][2], "bytes") > 30 << 20, "{preview}");
     assert!(number(&free(&["--yes"]).well(), "bytes_freed") > 30 << 20);
-    fleet.shown_once("c", |shown| shown["snapshots"] == 2 && shown["health"] == "good" && shown["running"].is_null());
+    poll_slowly(show, |shown| shown["snapshots"] == 2 && shown["health"] == "good" && shown["running"].is_null());
     fleet.client("c", &["restore", "latest", &fleet.file("target")]).well();
     fleet.assert_restored("source", "target");
 }

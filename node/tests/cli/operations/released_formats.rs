@@ -168,21 +168,31 @@ fn the_current_format_has_a_sample() {
 }
 
 #[test]
-fn format_2_restores_from_the_storage_with_the_kit_or_the_keys() {
-    assert_kit_and_keys_restore(&Sample::unpack(2));
-}
-
-#[test]
 #[ignore = "needs extended attributes"]
 fn every_sample_restores_its_extended_attributes() {
-    assert_import_restores(&Sample::unpack(1).with_xattrs());
-    assert_kit_and_keys_restore(&Sample::unpack(2).with_xattrs());
-    for release in ["release-0.3.0", "release-0.4.0", "release-0.5.0", "release-0.6.0"] {
-        assert_kit_restores_from_storage_and_copy(&Sample::named(release).with_xattrs());
+    let sample = Sample::unpack(1).with_xattrs();
+    let fleet = new_cluster();
+    import(&fleet, &sample, &[&sample.file("storage")]).well();
+    let imported = listed(&fleet);
+    assert_eq!(imported.len(), 2, "{imported:?}");
+    for (number, snapshot) in imported.iter().enumerate() {
+        let id = snapshot["id"].as_str().unwrap();
+        fleet.client("a", &["restore", id, &fleet.file(id)]).well();
+        sample.assert_restored(number, &fleet.path(id));
+    }
+
+    // The second snapshot has all attributes of the first, on both changed and unchanged files.
+    for name in ["format-2", "release-0.3.0", "release-0.4.0", "release-0.5.0", "release-0.6.0"] {
+        let sample = Sample::named(name).with_xattrs();
+        let id = sample.snapshots[1]["id"].as_str().unwrap();
+        sample.run(&format!("restore {id} restored --from-storage storage --kit-file kit")).well();
+        sample.assert_restored(1, &sample.dir.path().join("restored"));
     }
 }
 
-fn assert_kit_and_keys_restore(sample: &Sample) {
+#[test]
+fn format_2_restores_from_the_storage_with_the_kit_or_the_keys() {
+    let sample = Sample::unpack(2);
     for (number, keys) in ["--kit-file kit", "--data-dir client"].into_iter().enumerate() {
         let id = sample.snapshots[number]["id"].as_str().unwrap();
         sample.run(&format!("restore {id} {number} --from-storage storage {keys}")).well();
@@ -347,20 +357,17 @@ fn listed(fleet: &Fleet) -> Vec<Value> {
 
 #[test]
 fn format_1_is_imported_and_restores_identically() {
-    assert_import_restores(&Sample::unpack(1));
-}
-
-fn assert_import_restores(sample: &Sample) {
+    let sample = Sample::unpack(1);
     let fleet = new_cluster();
     sample.run("snapshot list --data-dir client").fails(1, "corrupt", &["nuthatch import nuthatch-v1"]);
     let storage = sample.start_storage("127.0.0.1:0");
     let address = format!("{}/bucket/fleet", storage.said[0]);
     let access = sample.file("access");
     let secret = sample.file("secret");
-    import(&fleet, sample, &[&address, "--access-key-file", &access, "--secret-key-file", &secret]).well();
+    import(&fleet, &sample, &[&address, "--access-key-file", &access, "--secret-key-file", &secret]).well();
     drop(storage);
     // A second run finds nothing new, also by another way to the same objects.
-    import(&fleet, sample, &[&sample.file("storage")]).well();
+    import(&fleet, &sample, &[&sample.file("storage")]).well();
 
     let imported = listed(&fleet);
     assert_eq!(imported.len(), 2, "{imported:?}");

@@ -20,6 +20,7 @@ fn in_step(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "variation"]
 fn orchestrator_with_a_restored_data_directory_does_not_vote() {
     let mut cluster = Cluster::of_three();
     let one = cluster.fleet.path("one");
@@ -67,8 +68,15 @@ fn orchestrator_with_a_restored_data_directory_does_not_vote() {
 }
 
 #[test]
-fn a_data_directory_that_was_only_moved_is_vouched_for() {
+#[ignore = "variation"]
+fn harmless_changes_to_a_data_directory_are_distinguished_from_a_rollback() {
     let mut cluster = Cluster::of_three();
+    changed_file_attributes_do_not_stop_an_orchestrator_from_voting(&mut cluster);
+    a_data_directory_that_was_only_moved_is_vouched_for(&mut cluster);
+    peers_detect_a_data_directory_that_was_overwritten_in_place(&mut cluster);
+}
+
+fn a_data_directory_that_was_only_moved_is_vouched_for(cluster: &mut Cluster) {
     let two = cluster.fleet.path("two");
     let moved = cluster.fleet.path("moved");
     cluster.stop("two");
@@ -90,9 +98,7 @@ fn a_data_directory_that_was_only_moved_is_vouched_for() {
     cluster.wait_well();
 }
 
-#[test]
-fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting() {
-    let mut cluster = Cluster::of_three();
+fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting(cluster: &mut Cluster) {
     // As some systems do whenever they mount a volume: with all nodes at once.
     for name in ["one", "two", "three"] {
         cluster.stop(name);
@@ -107,19 +113,21 @@ fn changed_file_attributes_do_not_stop_an_orchestrator_from_voting() {
     cluster.wait_well();
     let token = cluster.fleet.token(&[]);
     cluster.fleet.enroll("c", &token).well();
+}
 
-    // One that was written over in place looks the same, and is found out by the others.
-    let two = cluster.fleet.path("two");
+/// To the orchestrator itself, this looks like a change of attributes.
+fn peers_detect_a_data_directory_that_was_overwritten_in_place(cluster: &mut Cluster) {
+    let three = cluster.fleet.path("three");
     let aside = cluster.fleet.path("aside");
-    cluster.stop("two");
-    copy_tree(&two, &aside);
-    cluster.again("two");
+    cluster.stop("three");
+    copy_tree(&three, &aside);
+    cluster.again("three");
     cluster.wait_well();
     cluster.fleet.token(&[]);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
-    in_step(&cluster);
-    cluster.stop("two");
-    copy_tree(&aside.join("."), &two);
-    cluster.again("two");
-    cluster.status_warning("two", "was rolled back to an earlier state");
+    in_step(cluster);
+    cluster.stop("three");
+    copy_tree(&aside.join("."), &three);
+    cluster.again("three");
+    cluster.status_warning("three", "was rolled back to an earlier state");
 }

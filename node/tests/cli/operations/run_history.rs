@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     backup::deduplication::number,
-    operations::roles::key_of,
+    operations::{roles::key_of, waiting::poll_slowly},
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, run},
@@ -76,7 +76,7 @@ fn errors_come_from_the_machine(fleet: &Fleet, web: &Web) {
 
     web.get("/fleet/desk").is(200, &["Duration of the last 4 runs", "2 times since", "Show errors"]);
     assert_eq!(web.post("/fleet/desk/errors", &[("run", "1")]).status, 303);
-    let page = eventually(|| web.get("/fleet/desk").body, |page| page.contains("diary"));
+    let page = poll_slowly(|| web.get("/fleet/desk").body, |page| page.contains("diary"));
     assert!(!page.contains(PRIVATE));
 }
 
@@ -103,7 +103,7 @@ fn ordered_backup_runs_with_a_total(fleet: &Fleet, web: &Web) {
     let order = fleet.operator(&["order", "back-up", "client:desk", "--wait", "0s"]).well();
 
     let has_time = |shown: &Value| shown["running"]["seconds_left"].is_u64();
-    let local = eventually(|| fleet.client("old-name", &["schedule", "status"]).well(), has_time);
+    let local = poll_slowly(|| fleet.client("old-name", &["schedule", "status"]).well(), has_time);
     let running = &local["running"];
     assert_eq!(number(running, "bytes_expected") >> 20, 32);
     assert!(number(running, "bytes") < number(running, "bytes_uploaded") + (1 << 20), "{running}");

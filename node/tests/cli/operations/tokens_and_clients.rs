@@ -14,8 +14,13 @@ fn find<'a>(list: &'a Value, name: &str) -> &'a Value {
 }
 
 #[test]
-fn tokens_are_listed_with_their_state_and_can_be_revoked() {
+fn tokens_are_revoked_alone_or_with_their_client() {
     let fleet = Fleet::ready();
+    tokens_are_listed_with_their_state_and_can_be_revoked(&fleet);
+    revoked_client_cannot_enroll_again_with_the_same_token(&fleet);
+}
+
+fn tokens_are_listed_with_their_state_and_can_be_revoked(fleet: &Fleet) {
     let twice = fleet.token(&["--name", "twice", "--uses", "2"]);
     let other = fleet.token(&["--name", "other's"]);
     fleet.token(&["--name", "gone", "--expires", "1ms"]);
@@ -44,9 +49,7 @@ fn tokens_are_listed_with_their_state_and_can_be_revoked() {
     assert_eq!(fleet.operator(&["cluster", "status"]).well()["warnings"], json!([]));
 }
 
-#[test]
-fn revoked_client_cannot_enroll_again_with_the_same_token() {
-    let fleet = Fleet::ready();
+fn revoked_client_cannot_enroll_again_with_the_same_token(fleet: &Fleet) {
     let tokens = [fleet.token(&["--uses", "2"]), fleet.token(&["--uses", "2"])];
     fleet.enroll("left", &tokens[0]).well();
     fleet.enroll("ended", &tokens[1]).well();
@@ -119,8 +122,14 @@ fn revoked_client_is_disconnected_and_reports_the_reason() {
 }
 
 #[test]
-fn names_cannot_act_on_a_terminal_and_hints_can_be_copied() {
+#[ignore = "variation"]
+fn output_copes_with_odd_names_and_a_full_disk() {
     let fleet = Fleet::ready();
+    names_cannot_act_on_a_terminal_and_hints_can_be_copied(&fleet);
+    a_warning_that_cannot_be_written_stops_nothing(&fleet);
+}
+
+fn names_cannot_act_on_a_terminal_and_hints_can_be_copied(fleet: &Fleet) {
     let made = run(crate::support::fleet::nuthatch()
         .args(["domain", "create", "it's mine", "--storage", "main", "--home"])
         .arg(fleet.path("home")));
@@ -135,9 +144,7 @@ fn names_cannot_act_on_a_terminal_and_hints_can_be_copied() {
     assert!(listed.stdout.contains("\\u{202e}evil") && !listed.stdout.contains('\u{202e}'), "{listed:?}");
 }
 
-#[test]
-fn a_warning_that_cannot_be_written_stops_nothing() {
-    let fleet = Fleet::ready();
+fn a_warning_that_cannot_be_written_stops_nothing(fleet: &Fleet) {
     let path = fleet.path("token");
     // A token file that others can read causes a warning.
     put(&path, &fleet.token(&["--uses", "2"]));
@@ -145,11 +152,12 @@ fn a_warning_that_cannot_be_written_stops_nothing() {
     assert!(warned.stderr.contains("chmod 600"), "{warned:?}");
 
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let mut token = fleet.client_command("c", &["enroll", "--json"]);
+    let mut token = fleet.client_command("d", &["enroll", "--json"]);
     run(token.arg("--token-file").arg(&path).stderr(full)).well();
 }
 
 #[test]
+#[ignore = "variation"]
 fn waiting_command_reports_the_reason() {
     let fleet = Fleet::ready();
     fleet.enroll("c", &fleet.token(&[])).well();

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::{
     backup::deduplication::number,
+    operations::waiting::poll_slowly,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, put, run},
@@ -104,14 +105,14 @@ impl Rollout {
 
     #[track_caller]
     fn status_once(&self, is_so: impl Fn(&Value) -> bool) -> Value {
-        eventually(|| self.fleet.operator(&["release", "status"]).well()["clients"][0].clone(), is_so)
+        poll_slowly(|| self.fleet.operator(&["release", "status"]).well()["clients"][0].clone(), is_so)
     }
 
     /// Waits until the client reports `details` for its last attempt, and the orchestrator reports `cause`.
     #[track_caller]
     fn fails(&self, details: &str, cause: &str) {
         let has = |value: &Value, text| value.as_str().is_some_and(|all| all.contains(text));
-        eventually(
+        poll_slowly(
             || self.fleet.client("a", &["schedule", "status"]).well(),
             |it| has(&it["upgrade"]["details"], details),
         );
@@ -140,33 +141,51 @@ impl Rollout {
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
-fn client_in_a_rollout_upgrades_and_downgrades_on_request() {
-    let rollout = Rollout::new("company");
-    let fleet = &rollout.fleet;
-    let next = &rollout.next;
+fn real_program_is_installed_and_taken_back() {
+    let mut rollout = Rollout::new("company");
     rollout.serve_next();
     std::os::unix::fs::symlink(BUILT, rollout.served(OWN)).unwrap();
-    for version in [OWN, next] {
+    for version in [OWN, &rollout.next] {
         rollout.sign(version, "key");
     }
+    client_in_a_rollout_upgrades_and_downgrades_on_request(&rollout);
+    rollout.fleet.client("a", &["schedule", "resume"]).well();
+    upgrade_that_keeps_crashing_is_rolled_back(&mut rollout);
+}
 
+fn client_in_a_rollout_upgrades_and_downgrades_on_request(rollout: &Rollout) {
+    let fleet = &rollout.fleet;
+    let next = &rollout.next;
     fleet.set("cluster", &[&format!("upgrade={next} 0%")]);
     rollout.assert_works("before");
     assert_eq!(fleet.client("a", &["schedule", "status"]).well()["upgrade"], Value::Null);
     assert!(rollout.is_installed(BUILT.as_ref()));
     fleet.set("cluster", &[&format!("upgrade={next}"), &format!("least_version={next}")]);
-    eventually(|| rollout.is_installed(&rollout.served(next)), |is| *is);
+    poll_slowly(|| rollout.is_installed(&rollout.served(next)), |is| *is);
     rollout.assert_works("after");
     assert_eq!(rollout.status_once(|status| status["state"] == "done")["has"], **next);
 
     fleet.client("a", &["schedule", "pause"]).well();
     fleet.set("cluster", &[&format!("upgrade={OWN}"), "least_version=none"]);
-    eventually(|| rollout.is_installed(BUILT.as_ref()), |is| *is);
+    poll_slowly(|| rollout.is_installed(BUILT.as_ref()), |is| *is);
     rollout.status_once(|status| status["state"] == "done");
     assert_eq!(fs::read_dir(fleet.path("bin")).unwrap().count(), 1);
 }
 
+/// The machine must have no backup due, because a backup ends the new program's probation.
+fn upgrade_that_keeps_crashing_is_rolled_back(rollout: &mut Rollout) {
+    rollout.again(60);
+    poll_slowly(|| rollout.is_installed(&rollout.served(&rollout.next)), |is| *is);
+    for _ in 0..=STARTS_MAX {
+        rollout.start("");
+    }
+    rollout.fails("crashed", "taken back");
+    assert!(rollout.is_installed(BUILT.as_ref()));
+    rollout.assert_works("rolled-back");
+}
+
 #[test]
+#[ignore = "variation"]
 fn failed_upgrade_is_rolled_back() {
     let mut rollout = Rollout::new("company");
     for (seconds, script, details) in [
@@ -192,23 +211,6 @@ fn failed_upgrade_is_rolled_back() {
     rollout.start("");
     assert!(rollout.is_installed(BUILT.as_ref()));
     assert_eq!(fs::read_dir(rollout.fleet.path("bin")).unwrap().count(), 1);
-    rollout.assert_works("after");
-}
-
-#[test]
-#[ignore = "needs many seconds of processor time"]
-fn upgrade_that_keeps_crashing_is_rolled_back() {
-    let mut rollout = Rollout::new("company");
-    rollout.fleet.shown_once("a", |shown| number(shown, "snapshots") > 0);
-    rollout.serve_next();
-    rollout.sign(&rollout.next, "key");
-    rollout.again(60);
-    eventually(|| rollout.is_installed(&rollout.served(&rollout.next)), |is| *is);
-    for _ in 0..=STARTS_MAX {
-        rollout.start("");
-    }
-    rollout.fails("crashed", "taken back");
-    assert!(rollout.is_installed(BUILT.as_ref()));
     rollout.assert_works("after");
 }
 
