@@ -1,6 +1,9 @@
 //! Checks that relative links in Markdown files lead to existing files and headings.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
@@ -40,13 +43,17 @@ fn anchors(page: &str) -> BTreeSet<String> {
     anchors
 }
 
+/// The anchors of the pages that have been parsed.
+type AnchorCache = BTreeMap<PathBuf, BTreeSet<String>>;
+
 /// The relative links of a file that lead nowhere. External links are not followed.
-fn broken_links(file: &Path) -> Vec<String> {
+fn broken_links(file: &Path, cache: &mut AnchorCache) -> Vec<String> {
     let is_broken = |link: &String| {
         let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
         let target = if path.is_empty() { file.to_path_buf() } else { file.with_file_name(path) };
         let needs_heading = !anchor.is_empty() && target.extension().is_some_and(|extension| extension == "md");
-        !target.exists() || needs_heading && !anchors(&read(&target)).contains(anchor)
+        let Ok(target) = target.canonicalize() else { return true };
+        needs_heading && !cache.entry(target).or_insert_with_key(|page| anchors(&read(page))).contains(anchor)
     };
     let is_relative = |link: &String| !link.contains("://") && !link.starts_with("mailto:");
     links(&read(file)).into_iter().filter(is_relative).filter(is_broken).collect()
@@ -56,8 +63,11 @@ fn broken_links(file: &Path) -> Vec<String> {
 fn every_relative_link_resolves() {
     let files = markdown_files();
     assert!(files.contains(&root().join("docs/restore.md")), "{files:?}");
-    let report = |file| broken_links(file).into_iter().map(move |link| format!("{}: {link}", Path::display(file)));
-    let broken: Vec<String> = files.iter().map(|file| file.as_path()).flat_map(report).collect();
+    let mut cache = AnchorCache::new();
+    let mut broken = Vec::new();
+    for file in &files {
+        broken.extend(broken_links(file, &mut cache).iter().map(|link| format!("{}: {link}", file.display())));
+    }
     assert!(broken.is_empty(), "These links are broken:\n{}", broken.join("\n"));
 }
 
@@ -71,7 +81,7 @@ fn missing_files_and_headings_are_found() {
         "# Top\n[a](#top) [b](../other.md#the---json-flags-use) [c](../other.md#twice-1) [d](https://example.org/x)\n\
          `[e](code.md)` [f](other.md) [g](#bottom) [h](../other.md#comment)\n",
     );
-    assert_eq!(broken_links(&page), ["other.md", "#bottom", "../other.md#comment"]);
+    assert_eq!(broken_links(&page, &mut AnchorCache::new()), ["other.md", "#bottom", "../other.md#comment"]);
 }
 
 #[test]

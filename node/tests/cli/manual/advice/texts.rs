@@ -45,6 +45,9 @@ fn product_files(extension: &str) -> Vec<PathBuf> {
 
 fn texts_of(file: &Path, find: fn(&str) -> Vec<Found>) -> Vec<Text> {
     let source = read(file);
+    if !source.contains("nuthatch") && !source.contains("--") {
+        return Vec::new();
+    }
     let path = file.strip_prefix(root()).unwrap().display();
     let locate = |(offset, content): Found| {
         let line = source[..offset].matches('\n').count() + 1;
@@ -87,7 +90,9 @@ pub fn string_literals(source: &str) -> Vec<Found> {
     let mut offset = 0;
     while let Some(letter) = source[offset..].chars().next() {
         let rest = &source[offset..];
-        offset += if rest.starts_with("//") {
+        offset += if !matches!(letter, '/' | '\'' | '"' | 'r') {
+            letter.len_utf8()
+        } else if rest.starts_with("//") {
             rest.find('\n').unwrap_or(rest.len())
         } else if let Some(skipped) = ["'\"'", "'\\\"'"].iter().find(|quote| rest.starts_with(**quote)) {
             skipped.len()
