@@ -21,16 +21,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The messages that Chromium can send ahead of the test.
 const MESSAGES_MAX: usize = 1024;
 
-const FLAGS: [&str; 9] = [
+const FLAGS: &[&str] = &[
     "--headless",
     "--remote-debugging-pipe",
     "--window-size=1280,900",
+    "--screen-info={1280x900}",
     "--disable-gpu",
     "--disable-quic",
     "--no-first-run",
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    // Animations, spare processes and the browser's own interface cost more processor time than the pages do.
+    "--force-prefers-reduced-motion",
+    "--kiosk",
+    "--no-startup-window",
+    "--disable-extensions",
+    "--disable-component-extensions-with-background-pages",
+    "--disable-field-trial-config",
+    "--disable-features=InitialWebUI,WebUIReloadButton,WebUIOmniboxPopup,WebUIOmniboxAimPopup,PreloadTopChromeWebUI,\
+     SpareRendererForSitePerProcess,RenderDocument,OptimizationHints,Translate",
 ];
 
 /// The browser that `NUTHATCH_TEST_CHROMIUM` names, or else one on the `PATH`.
@@ -63,7 +75,6 @@ impl Browser {
         if geteuid().is_root() {
             command.arg("--no-sandbox");
         }
-        command.arg("about:blank");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(&log).unwrap());
         let mut child = command.process_group(0).spawn().unwrap();
         let (sender, messages) = sync_channel(MESSAGES_MAX);
@@ -74,7 +85,9 @@ impl Browser {
         let mut browser = Self { child, messages, last_id: 0, session: None, log };
         let downloads = json!({ "behavior": "allow", "downloadPath": directory.join("downloads") });
         browser.call("Browser.setDownloadBehavior", downloads);
-        let tab = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
+        // A full screen has no tabs and no toolbar to draw.
+        let window = json!({ "url": "about:blank", "newWindow": true, "windowState": "fullscreen" });
+        let tab = browser.call("Target.createTarget", window);
         let attached = browser.call("Target.attachToTarget", json!({ "targetId": tab["targetId"], "flatten": true }));
         browser.session = attached["sessionId"].as_str().map(str::to_owned);
         browser

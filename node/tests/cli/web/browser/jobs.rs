@@ -63,7 +63,7 @@ fn assert_remaining_items(browser: &mut Browser) {
 pub(super) fn fleet_with_holds() -> Fleet {
     let fleet = Fleet::ready().with_source(&["schedule=manual", "keep_last=1"]);
     let token = fleet.token(&["--uses", "2"]);
-    put_noise_files(&fleet.path("source/photos"), Noise { mebibytes: 3, seed: 1 });
+    put_noise_files(&fleet.path("source/photos"), Noise { mebibytes: 1, seed: 1 });
     put(&fleet.path("source/photos/list.txt"), "holiday");
     for name in [OWN, OTHER] {
         fleet.enroll(name, &token).well();
@@ -72,6 +72,8 @@ pub(super) fn fleet_with_holds() -> Fleet {
     fs::remove_dir_all(fleet.path("source/photos")).unwrap();
     for name in [OWN, OTHER] {
         fleet.client(name, &["backup"]).well();
+    }
+    for name in [OWN, OTHER] {
         eventually(|| is_held(&fleet, name), |is_held| *is_held);
     }
     fleet

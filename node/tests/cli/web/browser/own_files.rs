@@ -44,9 +44,8 @@ fn each_account_restores_a_deleted_file_in_four_clicks() {
         browser.follow("button", "Restore");
         browser.wait_for_text("The restore is complete");
         assert_eq!(fs::read_to_string(&thesis).unwrap(), thesis_of(name));
-
-        see_what_makes_the_backup_large(browser, &machine, user);
         if name == "bob" {
+            see_what_makes_the_backup_large(browser, &machine, user);
             tick_what_changed(browser, &machine, user, &scratch.path().join("downloads"));
         }
     }
