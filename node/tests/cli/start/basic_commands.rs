@@ -17,7 +17,11 @@ use crate::support::{
 
 #[test]
 fn backup_is_encrypted_and_restores_identically() {
-    let fleet = Fleet::ready();
+    // `Fleet::ready` does not run the commands that add a storage and a domain.
+    let fleet = Fleet::waiting();
+    fleet.init(&fleet.orchestrator.said[1]).well();
+    fleet.add_storage("main", &[]).well();
+    fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();
     let token = fleet.path("token");
     fleet.operator(&["token", "create", "--domain", "laptops", "--output", token.to_str().unwrap()]).well();
     assert_eq!(fs::metadata(&token).unwrap().permissions().mode() & 0o777, 0o600);
@@ -152,6 +156,17 @@ fn any_file_has(path: &Path, words: &[&str]) -> bool {
     files_below(path).iter().any(|path| {
         let mut bytes = Vec::new();
         fs::OpenOptions::new().read(true).open(path).unwrap().read_to_end(&mut bytes).unwrap();
-        words.iter().any(|word| bytes.windows(word.len()).any(|window| window == word.as_bytes()))
+        words.iter().any(|word| contains_bytes(&bytes, word.as_bytes()))
     })
+}
+
+/// Searches with the standard library's `memchr`, because `windows` is slow for a database in a debug build.
+pub fn contains_bytes(mut haystack: &[u8], needle: &[u8]) -> bool {
+    assert!(needle.len() > 1);
+    while haystack.skip_until(needle[0]).unwrap() > 0 {
+        if haystack.starts_with(&needle[1..]) {
+            return true;
+        }
+    }
+    false
 }

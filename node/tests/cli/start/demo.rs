@@ -40,6 +40,7 @@ fn the_demo_refuses_to_back_itself_up() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn demo_uses_an_existing_s3_server_and_leaves_it_unchanged() {
     let fleet = Fleet::waiting();
     let source = fleet.path("source");

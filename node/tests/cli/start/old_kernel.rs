@@ -23,7 +23,7 @@ os.execv(sys.argv[1], sys.argv[1:])
 const TESTS: [&str; 3] = [
     "start::setup::setup_and_enroll_are_enough_for_a_scheduled_backup",
     "backup::container::policies_and_snapshots_have_the_paths_of_the_host",
-    "web::service::a_session_is_refused_after_thirty_days_without_use",
+    "web::service::sessions_and_logins_have_limits",
 ];
 
 #[test]
@@ -31,6 +31,6 @@ const TESTS: [&str; 3] = [
 fn every_role_works_without_the_system_calls_of_later_kernels() {
     let mut tests = Command::new("python3");
     tests.args(["-c", AS_LINUX_4_4]).arg(std::env::current_exe().unwrap());
-    let done = run(tests.args(["--exact", "--test-threads", "1"]).args(TESTS));
+    let done = run(tests.args(["--include-ignored", "--exact", "--test-threads", "1"]).args(TESTS));
     assert!(done.code == 0 && done.stdout.contains(&format!("ok. {} passed", TESTS.len())), "{done:?}");
 }

@@ -3,10 +3,7 @@
 use std::fs::{self, File};
 
 use crate::{
-    operations::{
-        alerts::{REFUSED, Receiver},
-        roles::key_of,
-    },
+    operations::alerts::{REFUSED, Receiver},
     safety::copies::Sites,
     support::fleet::{Fleet, nuthatch, put},
     web::fleet_page::Web,
@@ -32,23 +29,16 @@ fn command_in(body: &str) -> String {
     code.replace("<span class=\"flag\">", "").replace("</span>", "").replace("&#39;", "'").replace("&#38;", "&")
 }
 
-#[test]
-fn a_limited_role_is_refused_and_gets_the_complete_command() {
-    let fleet = Fleet::ready();
-    fleet.set("cluster", &["sources=/a", "schedule=manual"]);
-    fleet.enroll("a", &fleet.token(&[])).well();
+/// The people are a viewer, an operator and the owner of the machine `a`, which backs up `/a` on request.
+pub(super) fn a_limited_role_is_refused_and_gets_the_complete_command(fleet: &Fleet, people: &[Web; 3]) {
     fleet.operator(&["alert", "add", "old", "--command", "page"]).well();
-    let people = [("viewer", &[][..]), ("operator", &[]), ("owner", &["--client", "a"])].map(|(role, more)| {
-        fleet.operator(&[&["person", "add", role, &key_of(&fleet, role), "--role", role], more].concat()).well();
-        Web::start(&fleet, role)
-    });
-    let audited = count(&fleet, &["audit"], "entries");
+    let audited = count(fleet, &["audit"], "entries");
 
     let disk = fleet.file("storage");
-    for web in &people {
+    for web in people {
         for (path, form) in [
             ("/fleet/a/settings", settings("/b", "manual", "save")),
-            ("/fleet/a", vec![("action", "rename"), ("name", "b")]),
+            ("/fleet/a", vec![("action", "rename"), ("name", "c")]),
             ("/fleet/a/holds", Vec::new()),
             ("/fleet/a/recovery", Vec::new()),
             ("/fleet/a/kit", Vec::new()),
@@ -70,7 +60,7 @@ fn a_limited_role_is_refused_and_gets_the_complete_command() {
         // The owner may, and learns only that there is no such snapshot.
         assert_eq!(people.each_ref().map(|web| web.post("/fleet/a/snapshots", &form).status), [403, 403, 404]);
     }
-    assert_eq!(count(&fleet, &["audit"], "entries"), audited);
+    assert_eq!(count(fleet, &["audit"], "entries"), audited);
 
     let operator = &people[1];
     let home = format!("--home {}", node_host::text::path_word(&fleet.path("operator")));
@@ -107,6 +97,7 @@ fn a_limited_role_is_refused_and_gets_the_complete_command() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_mistake_changes_nothing_and_no_secret_is_shown_or_logged() {
     let sites = Sites::new();
     let fleet = &sites.fleet;

@@ -129,10 +129,29 @@ fn every_route_needs_a_session_that_survives_restarts_until_it_is_revoked() {
 }
 
 #[test]
-fn the_login_checks_its_origin_size_and_return_path_and_counts_only_wrong_passwords() {
+fn without_a_proxy_a_forwarded_address_does_not_avoid_the_delay() {
+    let fleet = Fleet::ready();
+    let url = "http://localhost:8600";
+    let files = ["--dir", &fleet.file("web"), "--password-file", &password_file(&fleet, PASSWORD)];
+    fleet.operator(&[&["web", "init", url, "--listen", "127.0.0.1:0"][..], &files].concat()).well();
+    let service = Service::start(&fleet);
+    let statuses = [1, 2, 3, 4, 5, 6].map(|number| {
+        let headers = [("host", "localhost:8600"), ("origin", url), ("x-forwarded-for", &format!("192.0.2.{number}"))];
+        send(&service.socket, "POST /login", &headers, "password=wrong").status
+    });
+    assert_eq!(statuses, [401, 401, 401, 401, 401, 429]);
+}
+
+#[test]
+fn sessions_and_logins_have_limits() {
     let fleet = Fleet::ready();
     init(&fleet, &["--password-file", &password_file(&fleet, PASSWORD)]).well();
     let service = Service::start(&fleet);
+    a_session_is_refused_after_thirty_days_without_use(&fleet, &service);
+    the_login_checks_its_origin_size_and_return_path_and_counts_only_wrong_passwords(&service);
+}
+
+fn the_login_checks_its_origin_size_and_return_path_and_counts_only_wrong_passwords(service: &Service) {
     let form = format!("password={PASSWORD}");
     let foreign = [("host", "fleet.test"), ("origin", "https://other.test")];
     send(&service.socket, "POST /login", &foreign, &form).is(403, &["another web site"]);
@@ -148,20 +167,6 @@ fn the_login_checks_its_origin_size_and_return_path_and_counts_only_wrong_passwo
     }
 }
 
-#[test]
-fn without_a_proxy_a_forwarded_address_does_not_avoid_the_delay() {
-    let fleet = Fleet::ready();
-    let url = "http://localhost:8600";
-    let files = ["--dir", &fleet.file("web"), "--password-file", &password_file(&fleet, PASSWORD)];
-    fleet.operator(&[&["web", "init", url, "--listen", "127.0.0.1:0"][..], &files].concat()).well();
-    let service = Service::start(&fleet);
-    let statuses = [1, 2, 3, 4, 5, 6].map(|number| {
-        let headers = [("host", "localhost:8600"), ("origin", url), ("x-forwarded-for", &format!("192.0.2.{number}"))];
-        send(&service.socket, "POST /login", &headers, "password=wrong").status
-    });
-    assert_eq!(statuses, [401, 401, 401, 401, 401, 429]);
-}
-
 /// Moves the dates of the stored sessions into the past, as if so many days had passed.
 fn age_sessions(fleet: &Fleet, days: u64) {
     let path = fleet.path("web/login.json");
@@ -174,38 +179,28 @@ fn age_sessions(fleet: &Fleet, days: u64) {
     put(&path, &logins.to_string());
 }
 
-#[test]
-fn a_session_is_refused_after_thirty_days_without_use() {
-    let fleet = Fleet::ready();
-    init(&fleet, &["--password-file", &password_file(&fleet, PASSWORD)]).well();
-    let service = Service::start(&fleet);
+fn a_session_is_refused_after_thirty_days_without_use(fleet: &Fleet, service: &Service) {
     let [used, idle] = [(); 2].map(|()| service.log_in(PASSWORD));
-    age_sessions(&fleet, 29);
+    age_sessions(fleet, 29);
     assert!(service.admits(&used));
 
-    age_sessions(&fleet, 2);
+    age_sessions(fleet, 2);
     for request in ["GET /fleet", "POST /sessions", "GET /sessions"] {
         service.send(request, &idle, "").is(401, &["Sign in"]);
     }
     assert!(service.admits(&used), "a request extends its session");
-    assert_eq!(manage(&fleet, &["sessions"]).well()["sessions"].as_array().unwrap().len(), 1);
+    assert_eq!(manage(fleet, &["sessions"]).well()["sessions"].as_array().unwrap().len(), 1);
 }
 
-#[test]
-fn a_repeated_init_keeps_the_role_and_the_settings_also_of_a_viewer() {
-    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
-    fleet.enroll("a", &fleet.token(&[])).well();
-    init(&fleet, &["--password-file", &password_file(&fleet, PASSWORD)]).well();
-    let service = Service::start(&fleet);
-    let cookie = service.log_in(PASSWORD);
+fn a_repeated_init_keeps_the_role_and_the_settings_also_of_a_viewer(fleet: &Fleet, service: &Service, cookie: &str) {
     for (role, status_of_order) in [("operator", 303), ("viewer", 403)] {
-        let first = init(&fleet, &["--role", role]).well();
-        assert_eq!(first["role"], role);
+        let first = init(fleet, &["--role", role]).well();
+        assert_eq!([&first["role"], &first["listen"]], [role, "127.0.0.1:0"]);
         assert_eq!(fleet.operator(&["web", "init", URL, "--dir", &fleet.file("web")]).well(), first);
         let people = fleet.operator(&["person", "list"]).well();
         let roles: Vec<&Value> = people["people"].as_array().unwrap().iter().map(|person| &person["role"]).collect();
         assert_eq!(roles, [role]);
-        service.send("POST /fleet/a", &cookie, "action=backup").is(status_of_order, &[]);
+        service.send("POST /fleet/a", cookie, "action=backup").is(status_of_order, &[]);
     }
 }
 
@@ -224,10 +219,8 @@ fn the_service_never_has_the_rights_of_an_admin() {
     let service = Service::start(&fleet);
     let cookie = service.log_in(PASSWORD);
     service.send("POST /fleet/a", &cookie, "action=backup").is(403, &[]);
+    a_repeated_init_keeps_the_role_and_the_settings_also_of_a_viewer(&fleet, &service, &cookie);
     init(&fleet, &["--role", "operator"]).well();
-    let repeated = init_at(URL, "web").well();
-    assert_eq!(repeated["role"], "operator");
-    assert_eq!(repeated["listen"], "127.0.0.1:0");
     service.send("GET /fleet/a", &cookie, "").is(200, &["value=\"backup\"", "nuthatch client revoke a"]);
     service.send("POST /fleet/a", &cookie, "action=backup").is(303, &[]);
     service.send("GET /restore", &cookie, "").is(404, &[]);

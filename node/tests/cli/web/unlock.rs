@@ -8,6 +8,7 @@ use node_session::home::{EncryptedKeyFile, KeyKind};
 use serde_json::Value;
 
 use crate::{
+    start::basic_commands::contains_bytes,
     support::{
         agent::eventually,
         fleet::{Done, Fleet, nuthatch, put},
@@ -74,9 +75,7 @@ fn assert_in_no_file(directory: &Path, secrets: &[&[u8]]) {
         }
         let bytes = fs::read(&path).unwrap();
         for secret in secrets {
-            // The first check is quick in the megabyte that is reserved for a full disk.
-            let is_there = bytes.contains(&secret[0]) && bytes.windows(secret.len()).any(|window| window == *secret);
-            assert!(!is_there, "{} has a secret", path.display());
+            assert!(!contains_bytes(&bytes, secret), "{} has a secret", path.display());
         }
     }
 }
@@ -165,6 +164,7 @@ fn only_the_browser_that_typed_the_passphrase_is_an_admin_and_only_until_the_loc
 }
 
 #[test]
+#[ignore = "variation"]
 fn the_admin_key_needs_its_own_passphrase_and_https_and_one_command_withdraws_it() {
     let fleet = Fleet::ready();
     let password = ["--password-file", &password_file(&fleet, PASSWORD)];

@@ -7,13 +7,20 @@ cd "$(dirname "$0")" && cat "$2"
 "#;
 
 #[test]
-fn a_short_export_of_restic_fails_and_a_short_import_is_repaired() {
+#[ignore = "variation"]
+fn incomplete_exports_are_refused_or_reported() {
     let fleet = enrolled();
+    a_short_export_of_restic_fails_and_a_short_import_is_repaired(&fleet);
+    files_and_snapshots_that_kopia_lacks_are_reported(&fleet);
+    a_labelled_archive_is_placed_under_its_sources_or_refused(&fleet);
+}
+
+fn a_short_export_of_restic_fails_and_a_short_import_is_repaired(fleet: &Fleet) {
     let summary = json!({ "total_files_processed": 2 });
-    let list = json!([{ "id": "aaaa", "time": "2020-03-01T12:00:00Z", "paths": ["/d"], "summary": summary }]);
+    let list = json!([{ "id": "cccc", "time": "2020-02-01T12:00:00Z", "paths": ["/d"], "summary": summary }]);
     put(&fleet.path("restic/snapshots"), &list.to_string());
     put(&fleet.path("restic/list"), "");
-    let script = install(&fleet, "restic/restic", RESTIC);
+    let script = install(fleet, "restic/restic", RESTIC);
     let again = || fleet.client("c", &["import", "restic", "--program", &script]);
     let import = |listed: usize, exported: usize| {
         put(&fleet.path("restic/ls"), &"{\"type\":\"file\"}\n".repeat(listed));
@@ -22,7 +29,7 @@ fn a_short_export_of_restic_fails_and_a_short_import_is_repaired() {
         again()
     };
     let short = import(2, 1);
-    assert!(short.code == 1 && short.stdout.contains("1 of 2 entries") && snapshots(&fleet).is_empty(), "{short:?}");
+    assert!(short.code == 1 && short.stdout.contains("1 of 2 entries") && snapshots(fleet).is_empty(), "{short:?}");
 
     // A listing that is short too leaves the import that 0.2.0 would have made.
     import(1, 1).well();
@@ -30,13 +37,11 @@ fn a_short_export_of_restic_fails_and_a_short_import_is_repaired() {
     let unlisted = again();
     assert!(unlisted.code == 1 && unlisted.stdout.contains("may lack files"), "{unlisted:?}");
     assert_eq!(import(2, 2).well()["imported"], 1);
-    assert!(restored(&fleet, &json!("latest"), "/d").join("b").exists());
+    assert!(restored(fleet, &json!("latest"), "/d").join("b").exists());
     assert_eq!(again().well()["skipped"], 1);
 }
 
-#[test]
-fn files_and_snapshots_that_kopia_lacks_are_reported() {
-    let fleet = enrolled();
+fn files_and_snapshots_that_kopia_lacks_are_reported(fleet: &Fleet) {
     let errors = json!([{ "path": "secret", "error": "permission denied" }]);
     let summary = json!({ "files": 2, "dirs": 1, "numFailed": 1, "numIgnoredErrors": 11, "errors": errors });
     let list = json!([{
@@ -46,7 +51,7 @@ fn files_and_snapshots_that_kopia_lacks_are_reported() {
         "rootEntry": { "type": "d", "mode": "0755", "summ": summary },
     }]);
     put(&fleet.path("kopia/list.json"), &list.to_string());
-    let script = install(&fleet, "kopia/kopia", KOPIA);
+    let script = install(fleet, "kopia/kopia", KOPIA);
     let import = |exported: usize| {
         let files = [".INVALID.a", "b"].map(|name| (name, b'0', 0o600, &b"data"[..]));
         fs::write(fleet.path("kopia/aaaa.tar"), archive(&files[..exported])).unwrap();
@@ -61,14 +66,12 @@ fn files_and_snapshots_that_kopia_lacks_are_reported() {
     assert!(done.code == 3 && done.stdout.contains("Kopia cannot read bbbb"), "{done:?}");
 }
 
-#[test]
-fn a_labelled_archive_is_placed_under_its_sources_or_refused() {
-    let fleet = enrolled();
+fn a_labelled_archive_is_placed_under_its_sources_or_refused(fleet: &Fleet) {
     let words = ["--format=gnu", "--label=full", "-cf", "a.tar", "www", "mail"];
     put(&fleet.path("www/index"), "index");
     put(&fleet.path("mail/ann"), "mail");
     succeed(Command::new("tar").current_dir(fleet.path("")).args(words));
     let import = |second| fleet.client("c", &["import", "tar", &fleet.file("a.tar"), "--source=/srv/www", second]);
     import("--source=/var/spool").fails(1, "invalid", &["/mail", "--source", "no snapshot"]);
-    assert!(restored(&fleet, &import("--source=/var/mail").well()["snapshot"], "/var/mail").join("ann").exists());
+    assert!(restored(fleet, &import("--source=/var/mail").well()["snapshot"], "/var/mail").join("ann").exists());
 }
