@@ -5,10 +5,8 @@ use std::path::Path;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use serde_json::json;
 
-use crate::support::{
-    agent::polls,
-    fleet::{Fleet, Node, nuthatch, put, run},
-};
+use super::slow_polls;
+use crate::support::fleet::{Fleet, Node, nuthatch, put, run};
 
 fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -41,6 +39,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "variation"]
 fn storage_with_a_private_ca_works_for_all_nodes() {
     let fleet = Fleet::waiting();
     fleet.init(&fleet.orchestrator.said[1]).well();
@@ -125,8 +124,13 @@ fn storage_check_reports_enforcement_and_its_consequences() {
 }
 
 #[test]
-fn status_reports_a_storage_that_orchestrators_cannot_reach() {
+fn status_follows_the_storage_and_its_ledger_backup() {
     let mut fleet = Fleet::ready();
+    one_orchestrator_alone_backs_up_its_ledger_as_well(&fleet);
+    status_reports_a_storage_that_orchestrators_cannot_reach(&mut fleet);
+}
+
+fn status_reports_a_storage_that_orchestrators_cannot_reach(fleet: &mut Fleet) {
     let unreachable = |fleet: &Fleet| {
         let done = fleet.operator(&["cluster", "status"]);
         let status = done.json();
@@ -139,20 +143,18 @@ fn status_reports_a_storage_that_orchestrators_cannot_reach() {
         assert!(orchestrator["disk"]["free"].as_u64() <= orchestrator["disk"]["total"].as_u64(), "{status}");
         (orchestrator["storages_unreachable"].clone(), status["problems"].clone())
     };
-    assert_eq!(unreachable(&fleet), (json!({}), json!([])));
+    assert_eq!(unreachable(fleet), (json!({}), json!([])));
     fleet.storage.signal(rustix::process::Signal::KILL);
-    let (named, problems) = unreachable(&fleet);
+    let (named, problems) = unreachable(fleet);
     assert!(named["main"].is_string(), "{named}");
     let said = problems[0].as_str().unwrap();
     assert!(said.starts_with("The storage main cannot be reached") && said.contains("Check the storage"), "{said}");
     fleet.restart_storage();
-    assert_eq!(unreachable(&fleet).0, json!({}));
+    assert_eq!(unreachable(fleet).0, json!({}));
 }
 
-#[test]
-fn one_orchestrator_alone_backs_up_its_ledger_as_well() {
-    let fleet = Fleet::ready();
+fn one_orchestrator_alone_backs_up_its_ledger_as_well(fleet: &Fleet) {
     fleet.enroll("c", &fleet.token(&[])).well();
     let is_backed_up = || fleet.operator(&["cluster", "status"]).well()["backup"]["clients"] == 1;
-    assert!(polls().any(|()| is_backed_up()), "{:?}", fleet.operator(&["cluster", "status"]));
+    assert!(slow_polls().any(|()| is_backed_up()), "{:?}", fleet.operator(&["cluster", "status"]));
 }

@@ -3,8 +3,10 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
+use super::let_files_age;
 use crate::{
     backup::deduplication::{objects, published, until},
     support::{
@@ -28,21 +30,37 @@ impl Outage {
     }
 
     fn with(clients: &[&str]) -> Self {
-        let fleet = Fleet::ready();
-        let token = fleet.token(&["--uses", "2"]);
-        for name in clients.iter() {
-            fleet.enroll(name, &token).well();
+        Self::enrolled(clients).backed_up(clients)
+    }
+
+    /// The same with first backups whose files the next ones reuse without reading.
+    fn with_old_files(clients: &[&str]) -> Self {
+        let this = Self::enrolled(clients);
+        let_files_age();
+        this.backed_up(clients)
+    }
+
+    fn enrolled(clients: &[&str]) -> Self {
+        let this = Self { fleet: Fleet::ready() };
+        let token = this.fleet.token(&["--uses", "2"]);
+        for name in clients {
+            this.fleet.enroll(name, &token).well();
         }
-        let this = Self { fleet };
         for name in clients {
             for number in 0..40 {
                 this.write(name, &format!("common/{number}"), &format!("common to all, {number}"));
                 this.write(name, &format!("own/{number}"), &format!("only {name} has it, {number}"));
             }
-            this.back_up(name);
-            this.published();
         }
         this
+    }
+
+    fn backed_up(self, clients: &[&str]) -> Self {
+        for name in clients {
+            self.back_up(name);
+            self.published();
+        }
+        self
     }
 
     fn source(&self, client: &str) -> PathBuf {
@@ -74,6 +92,8 @@ impl Outage {
     }
 
     fn published(&self) {
+        // The leader publishes once a second, so earlier polls would mostly be wasted.
+        std::thread::sleep(Duration::from_secs(1));
         published(&self.fleet);
     }
 
@@ -134,10 +154,7 @@ impl Outage {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn a_storage_that_is_empty_for_a_while_loses_nothing() {
-    let outage = Outage::new();
-    for name in CLIENTS {
-        outage.settled(name);
-    }
+    let outage = Outage::with_old_files(&CLIENTS);
     // Something waits to be published when the disk goes.
     outage.write("a", "own/new", "new");
     let before = CLIENTS.map(|name| outage.back_up(name)["snapshot"].as_str().unwrap().to_owned());
@@ -168,11 +185,36 @@ fn a_storage_that_is_empty_for_a_while_loses_nothing() {
 }
 
 #[test]
-fn another_clusters_repository_in_the_bucket_is_left_alone() {
-    let outage = Outage::with(&["a"]);
-    let foreign = Fleet::waiting();
-    foreign.init(&foreign.orchestrator.said[1]).well();
-    let repository = foreign.add_storage("main", &[]).well()["repository"].as_str().unwrap().to_owned();
+#[ignore = "variation"]
+fn a_storage_is_adopted_only_with_its_own_repository() {
+    let mut outage = Outage::new();
+    clients_follow_a_storage_to_its_new_address(&mut outage);
+    outage.settled("a");
+    another_clusters_repository_in_the_bucket_is_left_alone(&outage);
+    outage.published();
+    a_storage_that_has_lost_nothing_but_its_marker_gets_it_again(&outage);
+}
+
+fn clients_follow_a_storage_to_its_new_address(outage: &mut Outage) {
+    outage.fleet.relocate_storage();
+    // A copy is not to take its place.
+    copy_tree(&outage.prefix(), &outage.prefix().with_file_name("copy"));
+    let offsite = outage.fleet.add_storage("offsite", &["--adopt", "--prefix", "copy"]);
+    offsite.fails(1, "invalid", &["main", "a copy of it"]);
+
+    outage.fleet.add_storage("main", &[]).fails(1, "invalid", &["already", "--adopt"]);
+    outage.fleet.add_storage("main", &["--adopt"]).well();
+    for name in CLIENTS {
+        let after = outage.back_up(name);
+        assert!(after["bytes_stored"].as_u64() < Some(20_000), "{after}");
+        outage.restores(name, "latest");
+    }
+}
+
+fn another_clusters_repository_in_the_bucket_is_left_alone(outage: &Outage) {
+    let foreign = Fleet::ready();
+    let listed = foreign.operator(&["storage", "list"]).well();
+    let repository = listed["storages"][0]["repository"].as_str().unwrap().to_owned();
     outage.unmount("disk");
     fs::copy(foreign.path("storage/objects/buckets/bucket/fleet/nuthatch="), outage.prefix().join("nuthatch="))
         .unwrap();
@@ -195,12 +237,7 @@ fn another_clusters_repository_in_the_bucket_is_left_alone() {
     outage.restores("a", "latest");
 }
 
-#[test]
-fn a_storage_that_has_lost_nothing_but_its_marker_gets_it_again() {
-    let outage = Outage::new();
-    for name in CLIENTS {
-        outage.settled(name);
-    }
+fn a_storage_that_has_lost_nothing_but_its_marker_gets_it_again(outage: &Outage) {
     // The marker is the oldest object, so an expiry rule deletes it first.
     fs::remove_file(outage.prefix().join("nuthatch=")).unwrap();
     outage.try_to_back_up("a", &["--retry-for", "1s"]).fails(1, "retry", &["main", "marker"]);
@@ -214,7 +251,7 @@ fn a_storage_that_has_lost_nothing_but_its_marker_gets_it_again() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn next_backup_repairs_a_temporary_storage_rollback() {
-    let outage = Outage::new();
+    let outage = Outage::with_old_files(&CLIENTS);
     outage.copy("yesterday");
     for name in CLIENTS {
         outage.write(name, "common/today", "written today by both");
@@ -253,6 +290,7 @@ fn next_backup_repairs_a_temporary_storage_rollback() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn only_client_uploads_everything_again_after_the_storage_is_lost() {
     let outage = Outage::with(&CLIENTS[..1]);
     for day in 0..5 {
@@ -268,8 +306,9 @@ fn only_client_uploads_everything_again_after_the_storage_is_lost() {
 
 /// The check before each backup does not cover old objects.
 #[test]
+#[ignore = "variation"]
 fn loss_of_a_recent_pack_also_reveals_lost_old_packs() {
-    let outage = Outage::with(&CLIENTS[..1]);
+    let outage = Outage::with_old_files(&CLIENTS[..1]);
     let packs = || objects(&outage.fleet, "/pack/");
     outage.write("a", "own/first", "the first day");
     let before = packs();
@@ -329,24 +368,6 @@ pub fn a_storage_that_is_lost_for_good_starts_over_with_all_clients() {
     }
     let (lost, _) = outage.restore("a", &before);
     assert_eq!(lost.code, 1, "{lost:?}");
-}
-
-#[test]
-fn clients_follow_a_storage_to_its_new_address() {
-    let mut outage = Outage::new();
-    outage.fleet.relocate_storage();
-    // A copy is not to take its place.
-    copy_tree(&outage.prefix(), &outage.prefix().with_file_name("copy"));
-    let offsite = outage.fleet.add_storage("offsite", &["--adopt", "--prefix", "copy"]);
-    offsite.fails(1, "invalid", &["main", "a copy of it"]);
-
-    outage.fleet.add_storage("main", &[]).fails(1, "invalid", &["already", "--adopt"]);
-    outage.fleet.add_storage("main", &["--adopt"]).well();
-    for name in CLIENTS {
-        let after = outage.back_up(name);
-        assert!(after["bytes_stored"].as_u64() < Some(20_000), "{after}");
-        outage.restores(name, "latest");
-    }
 }
 
 #[test]

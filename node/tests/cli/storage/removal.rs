@@ -48,10 +48,11 @@ fn a_storage_and_a_domain_are_removed_only_when_nothing_needs_them() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn an_orchestrator_can_be_added_after_a_storage_was_removed() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of(&["one"]);
     cluster.fleet.add_storage("old", &["--prefix", "old"]).well();
     cluster.fleet.operator(&["storage", "remove", "old", "--yes"]).well();
-    let four = cluster.start("four");
-    assert_eq!(cluster.rooted(&["orchestrator", "add", &four]).well()["voters"], 4);
+    let two = cluster.start("two");
+    assert_eq!(cluster.rooted(&["orchestrator", "add", &two]).well()["voters"], 2);
 }

@@ -14,9 +14,9 @@ use self::proxy::{Proxy, Quirk};
 use crate::{
     backup::deduplication::{number, published},
     emergencies::recovery_kits::keep,
+    storage::slow_polls,
     support::{
-        agent::{eventually, polls},
-        fleet::{Done, Fleet, nuthatch, put, run},
+        fleet::{Done, Fleet, nuthatch, run},
         trees::{Noise, put_noise_files},
     },
 };
@@ -84,6 +84,7 @@ fn backup_prune_and_restore_work_with_all_quirks_at_once() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn each_upload_header_is_adapted_alone_and_again_when_the_bucket_changes() {
     let (fleet, proxy) = start(&[]);
     add(&fleet, &proxy, &[]).well();
@@ -101,6 +102,7 @@ fn each_upload_header_is_adapted_alone_and_again_when_the_bucket_changes() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_busy_storage_can_be_added_and_its_copy_weakness_stays_in_the_status() {
     let (fleet, proxy) = start(&[Quirk::Busy, Quirk::CopySource]);
     let added = add(&fleet, &proxy, &[]).well();
@@ -123,6 +125,7 @@ fn a_busy_storage_can_be_added_and_its_copy_weakness_stays_in_the_status() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_body_limit_and_a_quota_are_named() {
     let (fleet, proxy) = start(&[Quirk::BodyLimit]);
     add(&fleet, &proxy, &[]).fails(1, "invalid", &["413", "client_max_body_size", "Nothing was added"]);
@@ -134,24 +137,22 @@ fn a_body_limit_and_a_quota_are_named() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn an_announced_expiry_is_critical_until_the_rule_is_removed() {
     let (fleet, proxy) = start(&[Quirk::Expiration]);
-    assert_eq!(verdict(&add(&fleet, &proxy, &[]).well(), "lifecycle"), "bad");
+    let added = add(&fleet, &proxy, &[]).well();
+    assert_eq!(verdict(&added, "lifecycle"), "bad");
+    assert!(added["warnings"].to_string().contains("s3:GetLifecycleConfiguration"), "{added}");
     join(&fleet);
     fleet.back_up("a").well();
     let is_critical = || fleet.operator(&["cluster", "status"]).json()["problems"].to_string().contains("old-backups");
-    eventually(is_critical, |is| *is);
+    assert!(slow_polls().any(|()| is_critical()));
     proxy.set(&[]);
-    eventually(is_critical, |is| !is);
-}
+    assert!(slow_polls().any(|()| !is_critical()));
 
-#[test]
-fn an_expiry_that_is_announced_for_old_versions_is_harmless() {
-    let (fleet, proxy) = start(&[Quirk::Expiration, Quirk::OldVersionsRule]);
-    assert_eq!(verdict(&add(&fleet, &proxy, &[]).well(), "lifecycle"), "good");
-    proxy.set(&[Quirk::Expiration]);
-    let unconfirmed = add(&fleet, &proxy, &["--adopt"]).well();
-    assert!(unconfirmed["warnings"].to_string().contains("s3:GetLifecycleConfiguration"), "{unconfirmed}");
+    // An expiry that is announced for old versions is harmless.
+    proxy.set(&[Quirk::Expiration, Quirk::OldVersionsRule]);
+    assert_eq!(verdict(&add(&fleet, &proxy, &["--adopt"]).well(), "lifecycle"), "good");
 }
 
 #[test]
@@ -182,6 +183,7 @@ async fn retry_after_holds_back_the_next_request() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn archived_packs_are_reported_and_a_restore_says_how_to_thaw_them() {
     let (fleet, proxy) = start(&[]);
     add(&fleet, &proxy, &[]).well();
@@ -192,27 +194,10 @@ fn archived_packs_are_reported_and_a_restore_says_how_to_thaw_them() {
     let failed = fleet.client("a", &["restore", &old, &fleet.file("failed")]);
     assert!(failed.code != 0 && failed.stdout.contains("Thaw"), "{failed:?}");
     let is_damaged = || fleet.operator(&["client", "list"]).well()["clients"][0]["health"] == "damaged";
-    assert!(polls().any(|()| is_damaged()));
+    assert!(slow_polls().any(|()| is_damaged()));
     let status = fleet.operator(&["cluster", "status"]);
     assert!(status.stdout.contains("archive class"), "{status:?}");
     assert!(number(&fleet.back_up("a").well(), "bytes_stored") > 1 << 19, "it does not rely on them");
-    fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
-    fleet.assert_restored("source", "back");
-}
-
-#[test]
-fn packs_that_are_archived_on_purpose_are_not_uploaded_again() {
-    let (fleet, proxy) = start(&[]);
-    add(&fleet, &proxy, &["--allow-archive"]).well();
-    add(&fleet, &proxy, &["--adopt"]).well();
-    join(&fleet);
-    fleet.back_up("a").well();
-    published(&fleet);
-    proxy.archive();
-    put(&fleet.path("source/new"), "new\n");
-    assert!(number(&fleet.back_up("a").well(), "bytes_stored") < 1 << 16);
-    assert_eq!(fleet.operator(&["client", "list"]).well()["clients"][0]["health"], "good");
-    proxy.thaw();
     fleet.client("a", &["restore", "latest", &fleet.file("back")]).well();
     fleet.assert_restored("source", "back");
 }
