@@ -72,17 +72,16 @@ fn every_entry_point_shows_the_same_effects() {
     // A dry run that saved the change would leave no effects for the run after it.
     let kinds = json!(EFFECTS.map(|(kind, _)| kind));
     let mut failures = Vec::new();
-    // The commands share their rendering, so only the first one combines each format with each mode.
-    let forms = [("--dry-run", "would"), ("--json", "will"), ("--dry-run --json", "would"), ("", "will")];
-    for (line, forms) in [
-        ("policy set client:a schedule=manual storage=branch", &forms[..]),
-        ("policy edit client:a", &forms[..2]),
-        ("policy apply exported", &forms[2..]),
-        ("policy apply exported --yes", &forms[..2]),
-        (&format!("policy rollback {moved}"), &forms[2..]),
-        ("client tag a --add branch", &forms[..2]),
+    for line in [
+        "policy set client:a schedule=manual storage=branch",
+        "policy edit client:a",
+        "policy apply exported",
+        "policy apply exported --yes",
+        &format!("policy rollback {moved}"),
+        "client tag a --add branch",
     ] {
-        for &(options, verb) in forms {
+        for (options, verb) in [("--dry-run", "would"), ("--dry-run --json", "would"), ("", "will"), ("--json", "will")]
+        {
             let done = admin(&fleet, &format!("{line} {options}"));
             let names_machine = if options.contains("--json") {
                 let report = done.json();

@@ -2,9 +2,6 @@
 //!
 //! One machine goes through the states in turn. Root is also its local user, because many containers let only root
 //! open `/dev/fuse`.
-//!
-//! All commands get their cautions from one session. Each source and each kind of caution therefore meets all commands
-//! at least once, and their other combinations meet a sample.
 
 mod readings;
 
@@ -13,10 +10,7 @@ use std::{fs, os::unix::fs::chown, path::PathBuf, process::Command};
 use nix::unistd::User;
 use tempfile::TempDir;
 
-use self::readings::{
-    Commands::{self, All, Sample},
-    Expected,
-};
+use self::readings::Expected;
 use crate::{
     backup::deduplication::{objects, published},
     emergencies::{lost_machine::recover, recovery_kits::keep},
@@ -127,9 +121,9 @@ impl Machine {
         command
     }
 
-    fn expect(&mut self, sources: &[(Source, Commands)], expected: &Expected<'_>) {
-        for &(source, commands) in sources {
-            let faults = readings::faults(self, source, commands, expected);
+    fn expect(&mut self, sources: &[Source], expected: &Expected<'_>) {
+        for source in sources {
+            let faults = readings::faults(self, *source, expected);
             self.faults.extend(faults);
         }
     }
@@ -159,31 +153,28 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     machine.back_up_and_copy();
     let good_file = fs::read(machine.file(0)).unwrap();
     machine.fleet().client("a", &["share", "create", "latest", "--output", &machine.fleet().file("share")]).well();
-    machine.expect(
-        &[(Keys, Sample), (Agent, Sample), (CopyByKit, Sample), (StorageByKit, Sample), (Share, All)],
-        &Expected::default(),
-    );
+    machine.expect(&[Keys, Agent, CopyByKit, StorageByKit, Share], &Expected::default());
 
     // The newest snapshot has a file of another account. The copy lacks it, and then its commit is damaged.
     let foreign = machine.folder.path().join("foreign");
     put(&foreign, "of somebody else");
     chown(&foreign, Some(4321), None).unwrap();
     let newest = machine.back_up_and_copy();
-    machine.expect(&[(Agent, All)], &Expected { has_withheld: true, ..Expected::default() });
+    machine.expect(&[Agent], &Expected { has_withheld: true, ..Expected::default() });
     let outdated = Expected { kinds: &["newer_unreadable"], exit_of_latest: 3, ..Expected::default() };
     let commit = objects(machine.fleet(), &newest).remove(0);
     let bytes = fs::read(&commit).unwrap();
     let in_copy =
         commit.to_str().unwrap().replace("storage/objects/buckets/bucket/fleet", "far/objects/buckets/nuthatch/copy");
     fs::remove_file(&in_copy).unwrap();
-    machine.expect(&[(Copy, Sample), (CopyByKit, All)], &outdated);
+    machine.expect(&[Copy, CopyByKit], &outdated);
     fs::write(&in_copy, &bytes).unwrap();
     // The leader's jobs must not meet the damage, so the readers get a duplicate of the storage.
     let duplicate = machine.fleet().file("duplicate");
     let primary = std::mem::replace(&mut machine.storage, duplicate.clone());
     assert_eq!(run(Command::new("cp").args(["-a", &primary, &duplicate])).code, 0);
     fs::write(commit.to_str().unwrap().replace(&primary, &duplicate), vec![0; bytes.len()]).unwrap();
-    machine.expect(&[(Storage, All), (StorageByKit, Sample)], &Expected { is_damaged: true, ..outdated });
+    machine.expect(&[Storage, StorageByKit], &Expected { is_damaged: true, ..outdated });
     machine.storage = primary;
 
     // Ransomware replaces every file.
@@ -192,8 +183,8 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     let encrypted = machine.back_up_and_copy();
     admin(machine.fleet(), "snapshot retention a").well();
     eventually(|| machine.fleet().client("a", &["snapshots"]).json(), |listed| listed["snapshots"][2]["held"] == true);
-    machine.expect(&[(Keys, All), (Kit, All), (Agent, Sample), (Copy, Sample)], &Expected::loss(&["held"], &newest));
-    machine.expect(&[(Storage, Sample), (StorageByKit, Sample)], &Expected::loss(&["replaced"], &newest));
+    machine.expect(&[Keys, Kit, Agent, Copy], &Expected::loss(&["held"], &newest));
+    machine.expect(&[Storage, StorageByKit], &Expected::loss(&["replaced"], &newest));
     for source in [Keys, CopyByKit, StorageByKit] {
         assert!(machine.follow_advice(source) == good_file, "{source:?}");
     }
@@ -205,8 +196,8 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     }
     put(&machine.file(0), "");
     machine.back_up_and_copy();
-    machine.expect(&[(Keys, Sample), (Kit, Sample), (Copy, All)], &Expected::loss(&["shrank"], &encrypted));
-    machine.expect(&[(Storage, Sample), (StorageByKit, All)], &Expected::loss(&["shrank", "replaced"], &encrypted));
+    machine.expect(&[Keys, Kit, Copy], &Expected::loss(&["shrank"], &encrypted));
+    machine.expect(&[Storage, StorageByKit], &Expected::loss(&["shrank", "replaced"], &encrypted));
 
     // A replacement takes over with a new kit, and backs up.
     let fleet = machine.fleet();
@@ -216,7 +207,7 @@ fn every_command_and_page_shows_every_caution_from_every_source() {
     fleet.client("new", &["backup"]).well();
     let kinds = &["newer_unreadable", "shrank", "replaced"];
     machine.expect(
-        &[(StorageByKit, All)],
+        &[StorageByKit],
         &Expected { exit_of_latest: 1, is_damaged: true, ..Expected::loss(kinds, &encrypted) },
     );
 
@@ -237,9 +228,6 @@ fn every_command_and_page_reads_without_a_quorum_and_says_so() {
     machine.back_up_and_copy();
 
     second.kill();
-    machine.expect(
-        &[(Source::Keys, All), (Source::Agent, Sample)],
-        &Expected { kinds: &["no_quorum"], ..Expected::default() },
-    );
+    machine.expect(&[Source::Keys, Source::Agent], &Expected { kinds: &["no_quorum"], ..Expected::default() });
     assert!(machine.faults.is_empty(), "{}", machine.faults.join("\n\n"));
 }

@@ -28,16 +28,6 @@ const COMMANDS: [&str; 14] = [
     "versions FILE",
 ];
 
-/// One command for each question to the reader's session: a selection and an overview, with and without a path.
-const SAMPLE: [&str; 4] = ["restore latest:FOLDER OUT", "snapshot show latest", "snapshots", "versions FILE"];
-
-/// The commands to run. The pages are read in either case.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Commands {
-    All,
-    Sample,
-}
-
 /// The readings that copy the whole folder, and so leave out the files of other accounts.
 const OF_WHOLE_FOLDER: [&str; 5] = [COMMANDS[0], COMMANDS[1], COMMANDS[3], PAGES[5], JOB];
 
@@ -99,20 +89,17 @@ impl<'a> Expected<'a> {
     }
 }
 
-/// Runs the readings that a source offers, and describes those that differ from the expectation.
-pub fn faults(machine: &Machine, source: Source, selected: Commands, expected: &Expected<'_>) -> Vec<String> {
+/// Runs every reading that a source offers, and describes those that differ from the expectation.
+pub fn faults(machine: &Machine, source: Source, expected: &Expected<'_>) -> Vec<String> {
     let is_offered = |command: &&&str| match command.split(' ').next() {
         Some("share" | "verify") if expected.kinds.contains(&"no_quorum") => false,
         Some("share") => source == Source::Keys,
         Some("verify") => !matches!(source, Source::Agent | Source::Share),
         _ => true,
     };
-    let commands = if selected == Commands::All { &COMMANDS[..] } else { &SAMPLE[..] };
-    let commands = commands.iter().filter(is_offered);
+    let commands = COMMANDS.iter().filter(is_offered);
     let mut faults: Vec<String> = commands.filter_map(|line| command_fault(machine, source, expected, line)).collect();
-    if selected == Commands::All {
-        faults.extend(mount_fault(machine, source, expected));
-    }
+    faults.extend(mount_fault(machine, source, expected));
     if matches!(source, Source::Keys | Source::Kit | Source::Agent) {
         faults.extend(page_faults(machine, source, expected));
     }
