@@ -34,8 +34,7 @@ impl Cluster {
             args.extend(["--orchestrator", name]);
         }
         cluster.fleet.operator(&args).well();
-        cluster.fleet.add_storage("main", &[]).well();
-        cluster.fleet.operator(&["domain", "create", "laptops", "--storage", "main"]).well();
+        cluster.fleet.add_storage_and_domain();
         cluster
     }
 
