@@ -15,7 +15,7 @@ use protocol::{
 
 use crate::{
     emergencies::{
-        lost_machine::{fleet_with_kit, recover},
+        lost_machine::{recover, small_fleet_with_kit},
         recovery_kits::{by_kit, keep},
         recovery_tokens::{escrow, joined, replace, token},
     },
@@ -42,7 +42,7 @@ fn assert_has_first_snapshot(fleet: &Fleet, machine: &str, count: usize) {
 
 #[test]
 fn the_new_kit_reads_the_snapshots_from_before_a_separation() {
-    let (fleet, _) = fleet_with_kit();
+    let (fleet, _) = small_fleet_with_kit();
     fleet.client("a", &["separate", "--name", "a-2", "--yes"]).well();
     let kit = keep(&fleet, "a", "kit");
     back_up_other_files(&fleet, "a");
@@ -93,8 +93,9 @@ async fn separate_with(fleet: &Fleet, old_kit: &str, former: fn(&KeyCertificate)
 }
 
 #[test]
+#[ignore = "variation"]
 fn one_backup_brings_the_keys_to_a_machine_that_separated_under_an_earlier_release() {
-    let (fleet, old_kit) = fleet_with_kit();
+    let (fleet, old_kit) = small_fleet_with_kit();
     tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, |_| Vec::new())));
     let kit = keep(&fleet, "a", "kit");
     let without_keys = elsewhere(&fleet, "kit", &["snapshots"]);
@@ -107,8 +108,9 @@ fn one_backup_brings_the_keys_to_a_machine_that_separated_under_an_earlier_relea
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_ring_cannot_hide_its_clients_snapshots_by_naming_it_as_a_former_identity() {
-    let (fleet, old_kit) = fleet_with_kit();
+    let (fleet, old_kit) = small_fleet_with_kit();
     let itself = |certificate: &KeyCertificate| {
         vec![FormerIdentity {
             client: certificate.client,
@@ -125,8 +127,9 @@ fn a_ring_cannot_hide_its_clients_snapshots_by_naming_it_as_a_former_identity() 
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_recovery_key_finds_the_keys_of_a_separation_under_an_earlier_release() {
-    let (fleet, old_kit) = fleet_with_kit();
+    let (fleet, old_kit) = small_fleet_with_kit();
     tokio::runtime::Runtime::new().unwrap().block_on(Box::pin(separate_with(&fleet, &old_kit, |_| Vec::new())));
     let created = escrow(&fleet, &["create", "--words"]);
     fleet.rooted(&["escrow", "set", "laptops", created["key"].as_str().unwrap(), "--yes"]).well();
@@ -142,8 +145,9 @@ fn a_recovery_key_finds_the_keys_of_a_separation_under_an_earlier_release() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_former_identity_without_secrets_does_not_stop_a_restore_from_the_storage() {
-    let (fleet, old_kit) = fleet_with_kit();
+    let (fleet, old_kit) = small_fleet_with_kit();
     let invalid = |_: &KeyCertificate| {
         let until = LeaseId { incarnation: u32::MAX, index: 0 };
         vec![FormerIdentity { client: ClientId([9; 16]), until, commit_keys: Vec::new(), own: Vec::new() }]

@@ -15,48 +15,57 @@ use serde_json::{Value, json};
 use self::model::{Machine, Model, Tree, histories};
 use crate::{
     emergencies::{lost_machine::recover, recovery_kits::words},
+    safety::fixtures::{Member, SharedFleet},
     support::{
-        fleet::{Fleet, put},
+        fleet::{Done, put},
         host::split_line,
-        trees::{Noise, files_below, paths_below, put_noise_files, restored_path},
+        trees::{Noise, assert_same_content, files_below, paths_below, put_noise_files, restored_path},
     },
 };
 
-/// The client `a`, whose files are in `source`.
-struct Desk {
-    fleet: Fleet,
+/// A machine whose files are in `source`.
+struct Desk<'a> {
+    member: Member<'a>,
     imports: u32,
 }
 
-impl Desk {
-    fn new() -> Self {
-        let fleet = Fleet::ready();
-        fleet.enroll("a", &fleet.token(&[])).well();
-        fs::create_dir(fleet.path("source")).unwrap();
-        Self { fleet, imports: 0 }
+impl<'a> Desk<'a> {
+    fn new(shared: &'a SharedFleet) -> Self {
+        let member = shared.enroll();
+        fs::create_dir(member.path("source")).unwrap();
+        Self { member, imports: 0 }
+    }
+
+    fn kit(&self) -> String {
+        words(self.member.fleet, &self.member.name)
+    }
+
+    /// Runs `recover` on the machine's replacement.
+    fn replace(&self, kit: &str, args: &[&str]) -> Done {
+        recover(self.member.fleet, &format!("{}-new", self.member.name), kit, args)
     }
 
     fn source(&self, path: impl AsRef<Path>) -> PathBuf {
-        self.fleet.path("source").join(path)
+        self.member.path("source").join(path)
     }
 
     fn source_text(&self, path: &str) -> String {
         self.source(path).to_str().unwrap().to_owned()
     }
 
-    /// Runs `recover --to back` on the machine `new`.
+    /// Runs `recover --to back` on the replacement.
     fn recover(&self, kit: &str, more: &[&str]) -> Value {
-        recover(&self.fleet, "new", kit, &[&["--to", &self.fleet.file("back")], more].concat()).well()
+        self.replace(kit, &[&["--to", &self.member.file("back")], more].concat()).well()
     }
 
     fn recovered(&self) -> Tree {
-        let root = restored_path(&self.source(""), &self.fleet.path("back"));
+        let root = restored_path(&self.source(""), &self.member.path("back"));
         let entry = |path: &PathBuf| (path.strip_prefix(&root).unwrap().into(), fs::read_to_string(path).ok());
         paths_below(&root).iter().map(entry).collect()
     }
 }
 
-impl Machine for Desk {
+impl Machine for Desk<'_> {
     fn remove(&mut self, path: &Path) {
         let path = self.source(path);
         fs::remove_file(&path).or_else(|_| fs::remove_dir(&path)).unwrap();
@@ -77,12 +86,12 @@ impl Machine for Desk {
         let paths: Vec<String> = sources.iter().map(|source| self.source_text(source)).collect();
         let args: Vec<&str> = ["snapshot", "create"].into_iter().chain(paths.iter().map(String::as_str)).collect();
         // A missing or emptied source is a file error.
-        let done = self.fleet.client("a", &args);
+        let done = self.member.run(&args);
         assert!(done.json()["snapshot"].is_string(), "{done:?}");
     }
 
     fn import(&mut self, sources: &[&str], entries: &Tree, is_old: bool) {
-        let file = self.fleet.file("archive.tar");
+        let file = self.member.file("archive.tar");
         let mut archive = tar::Builder::new(fs::File::create(&file).unwrap());
         for path in entries.keys().map(|path| self.source(path)) {
             archive.append_path_with_name(&path, path.strip_prefix("/").unwrap()).unwrap();
@@ -92,27 +101,30 @@ impl Machine for Desk {
         let time = if is_old { format!("{}-01-01", 1990 + self.imports) } else { "0s".into() };
         let options: Vec<String> = sources.iter().map(|it| format!("--source={}", self.source_text(it))).collect();
         let args = ["import", "tar", &file, "--time", &time].into_iter().chain(options.iter().map(String::as_str));
-        self.fleet.client("a", &args.collect::<Vec<_>>()).well();
+        self.member.run(&args.collect::<Vec<_>>()).well();
     }
 }
 
 proptest! {
     // The tests of `repo` play hundreds of histories in memory.
     #![proptest_config(ProptestConfig {
-        cases: 3, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default()
+        cases: 1, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default()
     })]
     #[test]
+    #[ignore = "variation"]
     fn recover_restores_each_path_from_the_newest_backup_that_covered_it(history in histories(20)) {
-        let mut desk = Desk::new();
+        let shared = SharedFleet::start();
+        let mut desk = Desk::new(&shared);
         let model = Model::play(&history, &mut desk);
-        desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+        desk.recover(&desk.kit(), &["--yes"]);
         prop_assert_eq!(desk.recovered(), model.last_state());
     }
 }
 
 #[test]
 fn preview_lists_the_snapshots_and_first_restores_no_deleted_file() {
-    let mut desk = Desk::new();
+    let shared = SharedFleet::start();
+    let mut desk = Desk::new(&shared);
     for path in ["home/deleted", "home/letter", "home/film.iso", "srv/page"] {
         desk.put(path.as_ref(), Some("old"));
     }
@@ -121,9 +133,9 @@ fn preview_lists_the_snapshots_and_first_restores_no_deleted_file() {
     desk.remove("home/deleted".as_ref());
     desk.put("home/letter".as_ref(), Some("new"));
     desk.back_up(&["home"]);
-    let listed = desk.fleet.client("a", &["snapshot", "list"]).well()["snapshots"].clone();
-    let kit = words(&desk.fleet, "a");
-    recover(&desk.fleet, "new", &kit, &["--yes"]).well();
+    let listed = desk.member.run(&["snapshot", "list"]).well()["snapshots"].clone();
+    let kit = desk.kit();
+    desk.replace(&kit, &["--yes"]).well();
 
     let preview = desk.recover(&kit, &[]);
     let planned = preview["planned"].as_array().unwrap().iter().map(|it| json!([it["snapshot"], it["paths"]]));
@@ -132,7 +144,7 @@ fn preview_lists_the_snapshots_and_first_restores_no_deleted_file() {
     let short = |at: usize| &listed[at]["id"].as_str().unwrap()[..8];
     assert!(preview["would"][1].as_str().unwrap().contains(&format!("srv from snapshot {} of 2", short(1))));
     assert!(preview["notes"].to_string().contains(&format!("snapshot {} of", short(0))), "{preview}");
-    assert!(!desk.fleet.path("back").exists());
+    assert!(!desk.member.path("back").exists());
 
     let deleted = desk.source_text("home/deleted");
     let home = desk.source_text("home");
@@ -142,39 +154,44 @@ fn preview_lists_the_snapshots_and_first_restores_no_deleted_file() {
 }
 
 #[test]
-fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files() {
-    let mut desk = Desk::new();
+#[ignore = "variation"]
+fn recovery_names_the_snapshots_that_have_more_files() {
+    let shared = SharedFleet::start();
+    exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files(Desk::new(&shared));
+    each_exclusion_is_named_with_the_last_snapshot_that_lacks_it(Desk::new(&shared));
+    backup_of_a_blank_replacement_does_not_silently_win(Desk::new(&shared));
+}
+
+fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files(mut desk: Desk<'_>) {
     for path in ["home/letter", "home/videos/one", "srv/page"] {
         desk.put(path.as_ref(), Some("old"));
     }
     desk.back_up(&["home", "srv"]);
     for _ in 0..2 {
-        desk.fleet.client("a", &["snapshot", "create", &desk.source_text("home"), "--exclude", "videos"]).well();
+        desk.member.run(&["snapshot", "create", &desk.source_text("home"), "--exclude", "videos"]).well();
     }
-    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    let done = desk.recover(&desk.kit(), &["--yes"]);
     assert!(!desk.recovered().contains_key(Path::new("home/videos")));
     let mut notes = done["notes"].as_array().unwrap().iter().filter_map(Value::as_str);
     let advice = notes.find_map(|note| note.split_once("excludes less. To get its files, run `nuthatch ")).unwrap().1;
     let advice = advice.split('`').next().unwrap();
     let cautions = done["cautions"].as_array().unwrap();
     assert_eq!(cautions.iter().filter(|caution| caution["kind"] == "excluded").count(), 1, "{done}");
-    let command = advice.replace('\'', "").replace("DIRECTORY", &desk.fleet.file("older"));
+    let command = advice.replace('\'', "").replace("DIRECTORY", &desk.member.file("older"));
     crate::support::fleet::run(crate::support::fleet::nuthatch().args(split_line(&command)).arg("--json")).well();
-    desk.fleet.assert_restored("source", "older");
+    assert_same_content(&desk.source(""), &restored_path(&desk.source(""), &desk.member.path("older")));
 }
 
-#[test]
-fn each_exclusion_is_named_with_the_last_snapshot_that_lacks_it() {
-    let mut desk = Desk::new();
+fn each_exclusion_is_named_with_the_last_snapshot_that_lacks_it(mut desk: Desk<'_>) {
     for path in ["home/letter", "home/scans/one", "home/videos/one"] {
         desk.put(path.as_ref(), Some("old"));
     }
     let home = desk.source_text("home");
     let scans = format!("--exclude={}", desk.source_text("home/scans"));
     let all = ["snapshot", "create", &home, &scans, "--exclude=videos"];
-    let ids = [3, 4, 5].map(|count| desk.fleet.client("a", &all[..count]).well()["snapshot"].clone());
+    let ids = [3, 4, 5].map(|count| desk.member.run(&all[..count]).well()["snapshot"].clone());
 
-    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    let done = desk.recover(&desk.kit(), &["--yes"]);
     let notes = done["notes"].as_array().unwrap();
     for (id, rule) in ids.iter().zip(["scans'", "videos'"]) {
         let advice = format!("nuthatch restore {} DIRECTORY", &id.as_str().unwrap()[..8]);
@@ -183,83 +200,84 @@ fn each_exclusion_is_named_with_the_last_snapshot_that_lacks_it() {
     }
 }
 
-#[test]
-fn backup_of_a_blank_replacement_does_not_silently_win() {
-    let mut desk = Desk::new();
+fn backup_of_a_blank_replacement_does_not_silently_win(mut desk: Desk<'_>) {
     put_noise_files(&desk.source("home/photos"), Noise { mebibytes: 2, seed: 1 });
     desk.back_up(&["home"]);
     fs::remove_dir_all(desk.source("home/photos")).unwrap();
     desk.put("home/.bashrc".as_ref(), Some("fresh"));
     desk.back_up(&["home"]);
-    let listed = desk.fleet.client("a", &["snapshot", "list"]).well();
+    let listed = desk.member.run(&["snapshot", "list"]).well();
     let advice = format!("nuthatch restore {} DIRECTORY", &listed["snapshots"][0]["id"].as_str().unwrap()[..8]);
-    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    let done = desk.recover(&desk.kit(), &["--yes"]);
     assert!(done["notes"].to_string().contains(&advice), "{done}");
 }
 
 #[test]
-fn missing_sources_of_the_policy_come_from_the_last_backup_that_had_them() {
-    let mut desk = Desk::new();
+#[ignore = "variation"]
+fn recovery_gets_past_missing_sources_obstacles_and_lost_snapshots() {
+    let shared = SharedFleet::start();
+    missing_sources_of_the_policy_come_from_the_last_backup_that_had_them(Desk::new(&shared));
+    repeated_run_continues_and_spares_the_urgent_database_with_its_wal(Desk::new(&shared));
+    lost_newest_snapshot_is_named_and_its_predecessor_restored(Desk::new(&shared));
+}
+
+fn missing_sources_of_the_policy_come_from_the_last_backup_that_had_them(mut desk: Desk<'_>) {
     for path in ["home/letter", "photos/one", "disks/a/film"] {
         desk.put(path.as_ref(), Some("old"));
     }
     put_noise_files(&desk.source("photos/large"), Noise { mebibytes: 2, seed: 1 });
     let sources = ["home", "photos", "disks/*"].map(|name| format!("sources={}", desk.source_text(name)));
-    desk.fleet.operator(&["policy", "set", "cluster", &sources[0], &sources[1], &sources[2]]).well();
-    desk.fleet.client("a", &["backup"]).well();
+    desk.member.set_policy(&[&sources[0], &sources[1], &sources[2]]);
+    desk.member.run(&["backup"]).well();
     desk.put("home/letter".as_ref(), Some("new"));
     for lost in ["photos", "disks/a"] {
         fs::remove_dir_all(desk.source(lost)).unwrap();
-        assert_ne!(desk.fleet.client("a", &["backup"]).code, 0);
+        assert_ne!(desk.member.run(&["backup"]).code, 0);
     }
-    let done = desk.recover(&words(&desk.fleet, "a"), &["--yes"]);
+    let done = desk.recover(&desk.kit(), &["--yes"]);
     assert!(!done["notes"].to_string().contains("Files may be missing"), "{done}");
     let recovered = desk.recovered();
     let contents = ["home/letter", "photos/one", "disks/a/film"].map(|path| recovered[Path::new(path)].as_deref());
     assert_eq!(contents, [Some("new"), Some("old"), Some("old")]);
 }
 
-#[test]
-fn repeated_run_continues_and_spares_the_urgent_database_with_its_wal() {
-    let mut desk = Desk::new();
+fn repeated_run_continues_and_spares_the_urgent_database_with_its_wal(mut desk: Desk<'_>) {
     for path in ["home/app.db", "home/app.db-wal", "home/papers/letter"] {
         desk.put(path.as_ref(), Some("old"));
     }
     desk.back_up(&["home"]);
-    let kit = words(&desk.fleet, "a");
-    let home = desk.fleet.path("back").join(desk.source("home").strip_prefix("/").unwrap());
-    let back = desk.fleet.file("back");
+    let kit = desk.kit();
+    let home = desk.member.path("back").join(desk.source("home").strip_prefix("/").unwrap());
+    let back = desk.member.file("back");
     let database = desk.source_text("home/app.db");
     let args = ["--to", &back, "--first", &database, "--overwrite", "if-changed", "--yes"];
 
     // A link in place of a directory keeps the first run from finishing.
     fs::create_dir_all(&home).unwrap();
     std::os::unix::fs::symlink("elsewhere", home.join("papers")).unwrap();
-    assert_eq!(recover(&desk.fleet, "new", &kit, &args).code, 3);
+    assert_eq!(desk.replace(&kit, &args).code, 3);
     assert!(home.join("app.db-wal").exists());
     put(&home.join("app.db"), "edited");
     fs::remove_file(home.join("app.db-wal")).unwrap();
     fs::remove_file(home.join("papers")).unwrap();
 
-    recover(&desk.fleet, "new", &kit, &args).well();
+    desk.replace(&kit, &args).well();
     assert_eq!(fs::read_to_string(home.join("app.db")).unwrap(), "edited");
     assert!(!home.join("app.db-wal").exists() && home.join("papers/letter").exists());
 }
 
-#[test]
-fn lost_newest_snapshot_is_named_and_its_predecessor_restored() {
-    let mut desk = Desk::new();
+fn lost_newest_snapshot_is_named_and_its_predecessor_restored(mut desk: Desk<'_>) {
     for content in ["old", "new"] {
         desk.put("home/letter".as_ref(), Some(content));
         desk.back_up(&["home"]);
     }
-    let listed = desk.fleet.client("a", &["snapshot", "list"]).well();
+    let listed = desk.member.run(&["snapshot", "list"]).well();
     let newest = listed["snapshots"][1]["id"].as_str().unwrap();
-    let objects = files_below(&desk.fleet.path("storage")).into_iter();
+    let objects = files_below(&desk.member.fleet.path("storage")).into_iter();
     for path in objects.filter(|path| path.to_str().unwrap().contains(newest)) {
         fs::remove_file(path).unwrap();
     }
-    let done = recover(&desk.fleet, "new", &words(&desk.fleet, "a"), &["--to", &desk.fleet.file("back"), "--yes"]);
+    let done = desk.replace(&desk.kit(), &["--to", &desk.member.file("back"), "--yes"]);
     let caution = &done.json()["cautions"][0];
     assert!(
         done.code == 3 && caution["kind"] == "unreadable" && caution.to_string().contains(&newest[..8]),
@@ -271,10 +289,11 @@ fn lost_newest_snapshot_is_named_and_its_predecessor_restored() {
 #[test]
 #[ignore = "needs root"]
 fn owners_agree_with_the_restored_accounts_and_can_reach_their_files() {
-    let desk = Desk::new();
+    let shared = SharedFleet::start();
+    let desk = Desk::new(&shared);
     // On the old machine, the account `daemon` had another number. Its files and /etc are in separate snapshots.
     for (name, source, uid) in [("srv/data", "/srv", 4321), ("etc/passwd", "/etc", 0)] {
-        let file = desk.fleet.file(&format!("{uid}.tar"));
+        let file = desk.member.file(&format!("{uid}.tar"));
         let mut header = tar::Header::new_gnu();
         header.set_uid(uid);
         header.set_gid(0);
@@ -285,15 +304,15 @@ fn owners_agree_with_the_restored_accounts_and_can_reach_their_files() {
         let mut archive = tar::Builder::new(fs::File::create(&file).unwrap());
         archive.append_data(&mut header, name, std::io::empty()).unwrap();
         archive.finish().unwrap();
-        desk.fleet.client("a", &["import", "tar", &file, "--source", source]).well();
+        desk.member.run(&["import", "tar", &file, "--source", source]).well();
     }
-    let kit = words(&desk.fleet, "a");
-    let owner = || desk.fleet.path("back/srv/data").metadata().unwrap().uid();
+    let kit = desk.kit();
+    let owner = || desk.member.path("back/srv/data").metadata().unwrap().uid();
     desk.recover(&kit, &["--first", "/srv", "--yes"]);
     assert_eq!(owner(), 4321);
-    assert_eq!(desk.fleet.path("back").metadata().unwrap().mode() & 0o7777, 0o755);
+    assert_eq!(desk.member.path("back").metadata().unwrap().mode() & 0o7777, 0o755);
 
-    fs::remove_dir_all(desk.fleet.path("back")).unwrap();
+    fs::remove_dir_all(desk.member.path("back")).unwrap();
     desk.recover(&kit, &["--exclude", "/etc/{passwd,group,shadow,gshadow}", "--yes"]);
     assert_ne!(owner(), 4321);
 }

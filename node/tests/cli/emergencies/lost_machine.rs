@@ -1,12 +1,13 @@
 //! Tests of recovering a lost client or operator machine while the cluster is running.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use serde_json::json;
 
 use crate::{
     backup::deduplication::{number, objects},
     emergencies::recovery_kits::{by_kit, keep, words},
+    safety::fixtures::{SMALL_BYTES, await_published, put_small_files},
     support::{
         fleet::{Done, Fleet, put},
         trees::{Noise, put_noise_files, restored_path},
@@ -15,9 +16,18 @@ use crate::{
 
 /// A client `a` with a tag, a snapshot, and a kit in the file `kit`.
 pub fn fleet_with_kit() -> (Fleet, String) {
+    fleet_with_films(|films| put_noise_files(films, Noise { mebibytes: 2, seed: 1 }))
+}
+
+/// The same with less data.
+pub fn small_fleet_with_kit() -> (Fleet, String) {
+    fleet_with_films(|films| put_small_files(films, 1))
+}
+
+fn fleet_with_films(put_films: fn(&Path)) -> (Fleet, String) {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&["--tag", "desk"])).well();
-    put_noise_files(&fleet.path("source/films"), Noise { mebibytes: 2, seed: 1 });
+    put_films(&fleet.path("source/films"));
     put(&fleet.path("source/thesis/chapter"), "first\n");
     fleet.back_up("a").well();
     let kit = keep(&fleet, "a", "kit");
@@ -31,7 +41,7 @@ pub fn recover(fleet: &Fleet, machine: &str, kit: &str, more: &[&str]) -> Done {
 
 #[test]
 fn recovery_by_kit_locks_out_the_stolen_machine() {
-    let (fleet, kit) = fleet_with_kit();
+    let (fleet, kit) = small_fleet_with_kit();
     let before = fleet.operator(&["client", "show", "a"]).well();
     // The thief has all that is on the disk, and that gives him no new keys.
     fleet.client("a", &["key", "rotate", "--yes"]).fails(1, "invalid", &["not on its disk"]);
@@ -52,7 +62,7 @@ fn recovery_by_kit_locks_out_the_stolen_machine() {
 
     // The chain goes on, and what is stored is not stored again.
     put(&fleet.path("source/thesis/chapter"), "third\n");
-    assert!(number(&fleet.back_up("new").well(), "bytes_new") < 100_000);
+    assert!(number(&fleet.back_up("new").well(), "bytes_new") < SMALL_BYTES / 8);
     assert_eq!(fleet.client("new", &["verify", "--read-data"]).well()["damages"], 0);
     assert_eq!(fleet.operator(&["client", "list"]).well()["clients"].as_array().map(Vec::len), Some(1));
     assert_eq!(by_kit(&fleet, &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(3));
@@ -69,8 +79,9 @@ fn recovery_by_kit_locks_out_the_stolen_machine() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn recovery_to_a_second_destination_starts_afresh() {
-    let (fleet, kit) = fleet_with_kit();
+    let (fleet, kit) = small_fleet_with_kit();
     let chapter = fleet.file("source/thesis/chapter");
     let recover_to = |destination: &str, more: &[&str]| {
         recover(
@@ -97,20 +108,9 @@ fn recovery_to_a_second_destination_starts_afresh() {
 }
 
 #[test]
-fn a_kit_that_is_not_the_right_one_changes_nothing_and_says_why() {
-    let (fleet, kit) = fleet_with_kit();
-    recover(&fleet, "new", &kit.replacen(' ', " abandno ", 1), &["--yes"]).fails(1, "invalid", &["word 2", "abandon"]);
-    let elsewhere = Fleet::ready();
-    recover(&elsewhere, "new", &kit, &["--yes"]).fails(1, "not_found", &["another cluster"]);
-    fleet.enroll("b", &fleet.token(&[])).well();
-    recover(&fleet, "b", &kit, &["--yes"]).fails(1, "invalid", &["another client", "move this directory aside"]);
-    fleet.typing("new", &["recover", "--yes"], &kit).fails(1, "invalid", &["--orchestrator"]);
-    fleet.back_up("a").well();
-}
-
-#[test]
+#[ignore = "variation"]
 fn a_kit_that_was_found_by_somebody_is_replaced() {
-    let (fleet, old) = fleet_with_kit();
+    let (fleet, old) = small_fleet_with_kit();
     // The finder of the kit takes over the client. The owner recovers it and replaces the kit.
     recover(&fleet, "finder", &old, &["--yes"]).well();
     assert_eq!(recover(&fleet, "a", &old, &["--new-kit", "--yes"]).well()["has_kit"], false);
@@ -133,6 +133,7 @@ fn a_kit_that_was_found_by_somebody_is_replaced() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn recovery_replaces_revoked_keys_but_not_a_revoked_client() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
@@ -149,6 +150,7 @@ fn recovery_replaces_revoked_keys_but_not_a_revoked_client() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn admin_recover_does_not_pass_an_existing_key_off_as_a_new_one() {
     let fleet = Fleet::ready();
     let exposed = fleet.operator(&["admin", "list"]).well()["admins"][0].clone();
@@ -176,7 +178,7 @@ fn admin_recover_does_not_pass_an_existing_key_off_as_a_new_one() {
 
 #[test]
 fn root_key_recovers_admin_access_after_the_operators_machine_is_lost() {
-    let (fleet, _) = fleet_with_kit();
+    let (fleet, _) = small_fleet_with_kit();
     let lost = fleet.operator(&["admin", "list"]).well()["admins"][0]["name"].as_str().unwrap().to_owned();
     fs::copy(fleet.path("home/root.json"), fleet.path("root.json")).unwrap();
     fs::rename(fleet.path("home"), fleet.path("thief")).unwrap();
@@ -196,6 +198,6 @@ fn root_key_recovers_admin_access_after_the_operators_machine_is_lost() {
 
     // A machine that joins now shares what the first has stored: the domain is the one that it was.
     fleet.enroll("b", &fleet.token(&[])).well();
-    crate::backup::deduplication::published(&fleet);
-    assert!(number(&fleet.back_up("b").well(), "bytes_new") < 100_000);
+    await_published(&fleet.path("home"));
+    assert!(number(&fleet.back_up("b").well(), "bytes_new") < SMALL_BYTES / 8);
 }

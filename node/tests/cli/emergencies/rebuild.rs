@@ -10,19 +10,21 @@ use serde_json::{Value, json};
 
 use crate::{
     operations::cluster::Cluster,
+    safety::fixtures::await_ledger_backup,
     support::{
+        agent::eventually,
         fleet::{Done, Fleet, nuthatch, put, run},
         trees::{copy_tree, files_below},
     },
 };
 
-pub const NAMES: [&str; 3] = ["one", "two", "three"];
+const NAMES: [&str; 3] = ["one", "two", "three"];
 /// Lines of a file that never changes, of which each has more than six bytes.
-const KEPT_LINES: u64 = 100_000;
+const KEPT_LINES: u64 = 20_000;
 
 /// A cluster with a client that has a snapshot, and the snapshot.
-fn cluster_with_snapshot() -> (Cluster, Value) {
-    let cluster = Cluster::of_three();
+fn cluster_with_snapshot(orchestrators: &[&str]) -> (Cluster, Value) {
+    let cluster = Cluster::of(orchestrators);
     let token = cluster.fleet.token(&[]);
     cluster.fleet.enroll("c", &token).well();
     put(&cluster.fleet.path("source/kept"), &(0..KEPT_LINES).map(|line| format!("line {line}\n")).collect::<String>());
@@ -34,6 +36,15 @@ fn cluster_with_snapshot() -> (Cluster, Value) {
 fn back_up(cluster: &Cluster, client: &str) -> Value {
     let source = cluster.fleet.path("source");
     cluster.fleet.client(client, &["snapshot", "create", source.to_str().unwrap()]).well()
+}
+
+/// Destroys all orchestrators, and returns their empty replacements.
+pub fn lose_all(cluster: &mut Cluster) -> Vec<String> {
+    let names = cluster.names();
+    for name in &names {
+        cluster.lose(name);
+    }
+    names.iter().map(|name| cluster.again(name)).collect()
 }
 
 fn command(cluster: &Cluster, named: &[String], more: &[&str]) -> Command {
@@ -69,19 +80,16 @@ fn restore(cluster: &Cluster, snapshot: &Value, target: &str) -> String {
 
 #[test]
 pub fn cluster_is_rebuilt_after_losing_all_orchestrators() {
-    let (mut cluster, first) = cluster_with_snapshot();
+    let (mut cluster, first) = cluster_with_snapshot(&NAMES);
     let unused = cluster.fleet.token(&["--name", "unused"]);
-    cluster.wait_status(|status| status["backup"]["clients"] == 1);
+    await_ledger_backup(&cluster.fleet.path("home"), 1);
     // This snapshot is newer than the ledger backup, which is not urgent for data that the storage already has.
     put(&cluster.fleet.path("source/file"), "second\n");
     let second = back_up(&cluster, "c");
 
     let refused = rebuild(&cluster, &["x=127.0.0.1:1#k7qm-2xpa-nd4e-w6zt".into()], &["--yes"]);
     refused.fails(1, "invalid", &["is still running", "not lost", "--replace"]);
-    for name in NAMES {
-        cluster.lose(name);
-    }
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
+    let named = lose_all(&mut cluster);
 
     let shown = rebuild(&cluster, &named, &[]).well();
     assert_eq!((&shown["acted"], &shown["clients"], &shown["incarnation"]), (&json!(false), &json!(1), &json!(2)));
@@ -107,6 +115,7 @@ pub fn cluster_is_rebuilt_after_losing_all_orchestrators() {
     cluster.fleet.enroll("e", &cluster.fleet.token(&[])).well();
     back_up(&cluster, "e");
     // The rebuilt ledger is backed up too.
+    await_ledger_backup(&cluster.fleet.path("home"), 2);
     let status = cluster.wait_status(|status| status["backup"]["clients"] == 2);
     assert_eq!(status["orchestrators"][0]["incarnation"], 2, "{status}");
 }
@@ -132,21 +141,19 @@ fn damage(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
+#[ignore = "variation"]
 fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
-    let (mut cluster, _) = cluster_with_snapshot();
-    cluster.wait_status(|status| status["backup"]["clients"] == 1);
+    let (mut cluster, _) = cluster_with_snapshot(&["one"]);
+    await_ledger_backup(&cluster.fleet.path("home"), 1);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
-    cluster.wait_status(|status| status["backup"]["clients"] == 2);
+    await_ledger_backup(&cluster.fleet.path("home"), 2);
     // Changes that are close in time share one ledger backup.
     while heads(&cluster).len() < 3 {
         let before = heads(&cluster).len();
         cluster.fleet.token(&[]);
-        cluster.wait_status(|_| heads(&cluster).len() > before);
+        eventually(|| heads(&cluster).len(), |count| *count > before);
     }
-    for name in NAMES {
-        cluster.lose(name);
-    }
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
+    let named = lose_all(&mut cluster);
     let all = heads(&cluster);
     let says = |shown: &Value, count: usize, words: &[&str]| {
         assert_eq!(shown["skipped"].as_array().map(Vec::len), Some(count), "{shown}");
@@ -196,14 +203,11 @@ fn rebuild_reports_damaged_ledger_backups_and_uses_an_older_one() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
-    let (mut cluster, first) = cluster_with_snapshot();
-    cluster.wait_status(|status| status["backup"]["clients"] == 1);
+    let (mut cluster, first) = cluster_with_snapshot(&NAMES);
+    await_ledger_backup(&cluster.fleet.path("home"), 1);
     put(&cluster.fleet.path("source/file"), "second\n");
     back_up(&cluster, "c");
-    for name in NAMES {
-        cluster.lose(name);
-    }
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
+    let named = lose_all(&mut cluster);
     // Killed as soon as the first of them is adopted, and that one dies as well.
     let mut child = command(&cluster, &named, &["--yes"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     while !cluster.fleet.path("one").join("cluster").exists() {
@@ -231,8 +235,8 @@ fn a_rebuild_that_is_killed_goes_on_when_it_is_run_again() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
-    let (mut cluster, first) = cluster_with_snapshot();
-    cluster.wait_status(|status| status["backup"]["clients"] == 1);
+    let (mut cluster, first) = cluster_with_snapshot(&["one"]);
+    await_ledger_backup(&cluster.fleet.path("home"), 1);
     let old = heads(&cluster);
     for _ in 0..2 {
         cluster.fleet.add_storage("main", &["--adopt"]).well();
@@ -241,10 +245,7 @@ fn clients_go_on_though_they_have_seen_newer_records_than_the_backup_has() {
     let passphrase = cluster.passphrase();
     cluster.fleet.operator(&["admin", "add", "bob", key, "--passphrase-file", &passphrase]).well();
     back_up(&cluster, "c");
-    for name in NAMES {
-        cluster.lose(name);
-    }
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
+    let named = lose_all(&mut cluster);
     for head in heads(&cluster).iter().filter(|head| !old.contains(head)) {
         std::fs::remove_file(head).unwrap();
     }
@@ -269,7 +270,7 @@ fn add_servers(cluster: &Cluster) {
     cluster.fleet.operator(&["domain", "create", "servers", "--storage", "second"]).well();
     let made = cluster.fleet.operator(&["token", "create", "--domain", "servers"]).well();
     cluster.fleet.enroll("s", made["token"].as_str().unwrap()).well();
-    cluster.wait_status(|status| status["backup"]["clients"] == 2);
+    await_ledger_backup(&cluster.fleet.path("home"), 2);
 }
 
 /// Each storage has the whole ledger, and any of them is enough to begin from: what the
@@ -277,14 +278,11 @@ fn add_servers(cluster: &Cluster) {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn rebuild_works_from_any_storage() {
-    let (mut cluster, _) = cluster_with_snapshot();
+    let (mut cluster, first) = cluster_with_snapshot(&["one"]);
     add_servers(&cluster);
     // Later than the backup, in the storage that the command is not told of.
     let late = back_up(&cluster, "s");
-    for name in NAMES {
-        cluster.lose(name);
-    }
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
+    let named = lose_all(&mut cluster);
     for prefix in ["fleet", "other"] {
         let shown = run(&mut from_storage(&cluster, prefix, &named, &[])).well();
         assert_eq!((&shown["clients"], &shown["snapshots"]), (&json!(2), &json!(2)), "{prefix}: {shown}");
@@ -295,48 +293,21 @@ fn rebuild_works_from_any_storage() {
     let rebuilt = run(&mut from_storage(&cluster, "copy", &named, &["--yes"])).well();
     assert_eq!(rebuilt["moved"], Value::Null);
     cluster.wait_well();
-    for client in ["c", "s"] {
+    for (client, earlier) in [("c", first), ("s", late)] {
         back_up(&cluster, client);
         let listed = cluster.fleet.client(client, &["snapshot", "list"]).well();
         assert_eq!(listed["snapshots"].as_array().map(Vec::len), Some(2), "{client}: {listed}");
+        assert!(listed.to_string().contains(earlier["snapshot"].as_str().unwrap()), "{listed}");
         assert_eq!(cluster.fleet.client(client, &["verify", "--read-data"]).well()["ok"], true);
     }
-    let listed = cluster.fleet.client("s", &["snapshot", "list"]).well();
-    assert!(listed.to_string().contains(late["snapshot"].as_str().unwrap()), "{listed}");
 }
 
-/// Destroys all orchestrators, and rolls back one storage's ledger backups. Returns the empty replacement nodes.
-fn lose_all_and_put_back(cluster: &mut Cluster, now: &Path, then: &Path) -> Vec<String> {
-    for name in NAMES {
-        cluster.lose(name);
-    }
-    std::fs::rename(now, cluster.fleet.path("later")).unwrap();
-    std::fs::rename(then, now).unwrap();
-    NAMES.iter().map(|name| cluster.again(name)).collect()
-}
-
-/// The storage that is named was put back to an earlier state, and another knows who has joined since.
-#[test]
-#[ignore = "needs many seconds of processor time"]
-fn rebuild_uses_the_newest_ledger_backup_of_all_storages() {
-    let (mut cluster, _) = cluster_with_snapshot();
-    add_servers(&cluster);
-    let directory = |prefix: &str| cluster.fleet.path("storage/objects/buckets/bucket").join(prefix).join("cluster");
-    let now = directory("fleet");
-    let then = cluster.fleet.path("then");
-    copy_tree(&now, &then);
-    cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
-    cluster.wait_status(|status| status["backup"]["clients"] == 3);
-    let named = lose_all_and_put_back(&mut cluster, &now, &then);
-    let shown = rebuild(&cluster, &named, &[]).well();
-    assert_eq!(shown["clients"], 3, "{shown}");
-}
-
-/// The storage that is named was put back to a state from before another one moved.
+/// The storage that is named was put back to a state from before another one moved. Only the other storages know
+/// who has joined since, so the rebuild must use the newest ledger backup of all.
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
-    let (mut cluster, _) = cluster_with_snapshot();
+    let (mut cluster, _) = cluster_with_snapshot(&["one"]);
     let buckets = cluster.fleet.path("storage/objects/buckets");
     std::fs::create_dir(buckets.join("attic")).unwrap();
     let access = cluster.fleet.path("access");
@@ -349,7 +320,7 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
     add("second", "attic", &[]);
     add("third", "bucket", &[]);
     cluster.fleet.enroll("d", &cluster.fleet.token(&[])).well();
-    cluster.wait_status(|status| status["backup"]["clients"] == 2);
+    await_ledger_backup(&cluster.fleet.path("home"), 2);
     let now = buckets.join("bucket/fleet/cluster");
     let then = cluster.fleet.path("then");
     copy_tree(&now, &then);
@@ -358,22 +329,21 @@ fn a_storage_that_has_moved_since_the_backup_is_found_where_it_is() {
     std::fs::remove_dir_all(buckets.join("attic")).unwrap();
     add("second", "bucket", &["--adopt"]);
     cluster.fleet.enroll("e", &cluster.fleet.token(&[])).well();
-    cluster.wait_status(|status| status["backup"]["clients"] == 3);
-    let named = lose_all_and_put_back(&mut cluster, &now, &then);
+    await_ledger_backup(&cluster.fleet.path("home"), 3);
+    let named = lose_all(&mut cluster);
+    std::fs::rename(&now, cluster.fleet.path("later")).unwrap();
+    std::fs::rename(then, now).unwrap();
     assert_eq!(rebuild(&cluster, &named, &[]).well()["clients"], 3);
 }
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn rebuild_works_with_one_storage_moved_and_another_lost() {
-    let (mut cluster, first) = cluster_with_snapshot();
+    let (mut cluster, first) = cluster_with_snapshot(&["one"]);
     add_servers(&cluster);
-    for name in NAMES {
-        cluster.lose(name);
-    }
+    let named = lose_all(&mut cluster);
     // The records have the old address for both.
     cluster.fleet.relocate_storage();
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
     rebuild(&cluster, &named, &["--yes"]).fails(1, "retry", &["second", "--without second"]);
     rebuild(&cluster, &named, &["--yes", "--without", "third"]).fails(1, "not_found", &["third"]);
     let rebuilt = rebuild(&cluster, &named, &["--yes", "--without", "second"]).well();

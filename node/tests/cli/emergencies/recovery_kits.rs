@@ -6,10 +6,8 @@ use serde_json::Value;
 
 use crate::{
     backup::deduplication::two_clients,
-    support::{
-        fleet::{Done, Fleet, nuthatch, put, run},
-        trees::{Noise, put_noise_files},
-    },
+    safety::fixtures::put_small_files,
+    support::fleet::{Done, Fleet, nuthatch, put, run},
 };
 
 /// The words of a client's kit, in a line.
@@ -49,7 +47,7 @@ fn kit_and_storage_restore_a_lost_machine() {
     let source = fleet.path("source");
     let path = source.to_str().unwrap().to_owned();
     let backup = |client: &str| fleet.client(client, &["snapshot", "create", &path]).well();
-    put_noise_files(&source, Noise { mebibytes: 8, seed: 3 });
+    put_small_files(&source, 3);
     backup("b");
     assert_eq!(backup("a")["has_kit"], false);
 

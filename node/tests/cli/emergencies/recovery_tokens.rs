@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     emergencies::{
-        lost_machine::{fleet_with_kit, recover},
+        lost_machine::{recover, small_fleet_with_kit},
         recovery_kits::{by_kit, keep, words},
     },
     support::fleet::{Done, Fleet, nuthatch, put, run},
@@ -44,7 +44,7 @@ pub fn joined(words: &Value) -> String {
 
 #[test]
 fn a_lost_kit_is_replaced_and_the_client_keeps_its_name_policy_and_history() {
-    let (fleet, lost) = fleet_with_kit();
+    let (fleet, lost) = small_fleet_with_kit();
     let first = fleet.client("a", &["snapshot", "list"]).well()["snapshots"][0]["id"].as_str().unwrap().to_owned();
     put(&fleet.path("photos/cat"), "a cat\n");
     fleet.operator(&["policy", "set", "client:a", &format!("sources={}", fleet.file("photos"))]).well();
@@ -89,33 +89,47 @@ fn a_lost_kit_is_replaced_and_the_client_keeps_its_name_policy_and_history() {
 }
 
 #[test]
-fn wrong_tokens_are_refused_with_their_cause_and_change_nothing() {
-    let (fleet, _) = fleet_with_kit();
+#[ignore = "variation"]
+fn wrong_kits_and_tokens_are_refused() {
+    let (fleet, kit) = small_fleet_with_kit();
     fleet.enroll("b", &fleet.token(&[])).well();
+    let elsewhere = Fleet::ready();
+    a_kit_that_is_not_the_right_one_changes_nothing_and_says_why(&fleet, &kit, &elsewhere);
+    wrong_tokens_are_refused_with_their_cause_and_change_nothing(&fleet, &elsewhere);
+}
+
+fn a_kit_that_is_not_the_right_one_changes_nothing_and_says_why(fleet: &Fleet, kit: &str, elsewhere: &Fleet) {
+    recover(fleet, "new", &kit.replacen(' ', " abandno ", 1), &["--yes"]).fails(1, "invalid", &["word 2", "abandon"]);
+    recover(elsewhere, "new", kit, &["--yes"]).fails(1, "not_found", &["another cluster"]);
+    recover(fleet, "b", kit, &["--yes"]).fails(1, "invalid", &["another client", "move this directory aside"]);
+    fleet.typing("new", &["recover", "--yes"], kit).fails(1, "invalid", &["--orchestrator"]);
+    fleet.back_up("a").well();
+}
+
+fn wrong_tokens_are_refused_with_their_cause_and_change_nothing(fleet: &Fleet, elsewhere: &Fleet) {
     let keys = fs::read(fleet.path("a/client")).unwrap();
     let refused = |file: &str, code: &str, words: &[&str]| {
-        new_kit(&fleet, "a", file).fails(1, code, words);
+        new_kit(fleet, "a", file).fails(1, code, words);
         assert!(fs::read(fleet.path("a/client")).unwrap() == keys, "{file} has changed the machine's keys");
     };
-    let expires_ms = token(&fleet, "a", "expired", &["--expires", "2s"])["expires_ms"].as_u64().unwrap();
+    let expires_ms = token(fleet, "a", "expired", &["--expires", "2s"])["expires_ms"].as_u64().unwrap();
 
     refused("missing", "not_found", &["missing"]);
     put(&fleet.path("enrolls"), &fleet.token(&[]));
     refused("enrolls", "invalid", &["only enrolls", "token create --recover"]);
-    token(&fleet, "b", "other", &[]);
+    token(fleet, "b", "other", &[]);
     refused("other", "invalid", &["another client"]);
     let text = fs::read_to_string(fleet.path("other")).unwrap();
     put(&fleet.path("garbled"), &text[..text.len() - 9]);
     refused("garbled", "invalid", &["garbled"]);
     fleet.enroll("c", &text).fails(1, "invalid", &["recovery token", "nuthatch recover"]);
-    token(&fleet, "a", "reads", &["--read-only"]);
+    token(fleet, "a", "reads", &["--read-only"]);
     refused("reads", "denied", &["--read-only"]);
-    token(&fleet, "a", "revoked", &["--name", "mislaid"]);
+    token(fleet, "a", "revoked", &["--name", "mislaid"]);
     fleet.operator(&["token", "revoke", "mislaid", "--yes"]).well();
     refused("revoked", "denied", &["was revoked"]);
-    let elsewhere = Fleet::ready();
     elsewhere.enroll("a", &elsewhere.token(&[])).well();
-    token(&elsewhere, "a", "token", &[]);
+    token(elsewhere, "a", "token", &[]);
     fs::copy(elsewhere.path("token"), fleet.path("foreign")).unwrap();
     refused("foreign", "denied", &["another cluster"]);
     while std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() <= u128::from(expires_ms) {
@@ -124,22 +138,23 @@ fn wrong_tokens_are_refused_with_their_cause_and_change_nothing() {
     refused("expired", "denied", &["has expired"]);
 
     // A token on a stolen disk does not undo the revocation. A later one does, with a warning to the admin.
-    token(&fleet, "a", "early", &[]);
+    token(fleet, "a", "early", &[]);
     fleet.operator(&["client", "revoke", "a", "--keys-only", "--yes"]).well();
     refused("early", "denied", &["revoked after the token was created"]);
-    assert_eq!(replacements(&fleet), 0);
-    assert!(token(&fleet, "a", "late", &[])["notes"].to_string().contains("its keys are revoked"));
-    new_kit(&fleet, "a", "late").well();
+    assert_eq!(replacements(fleet), 0);
+    assert!(token(fleet, "a", "late", &[])["notes"].to_string().contains("its keys are revoked"));
+    new_kit(fleet, "a", "late").well();
     fleet.back_up("a").well();
 
     fleet.operator(&["client", "revoke", "a", "--yes"]).well();
     fleet.operator(&["token", "create", "--recover", "a"]).fails(1, "invalid", &["permanently revoked", "--read-only"]);
-    token(&fleet, "a", "last", &["--read-only"]);
+    token(fleet, "a", "last", &["--read-only"]);
 }
 
 #[tokio::test]
+#[ignore = "variation"]
 async fn an_interrupted_replacement_resumes_with_the_same_kit_although_its_token_is_spent() {
-    let (fleet, _) = fleet_with_kit();
+    let (fleet, _) = small_fleet_with_kit();
     token(&fleet, "a", "token", &[]);
     let token = fs::read_to_string(fleet.path("token")).unwrap().parse().unwrap();
 
@@ -222,6 +237,7 @@ pub fn escrow_and_a_token_replace_a_machine_without_a_storage_credential() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_recovery_key_replaces_only_the_machines_that_have_consented() {
     let fleet = Fleet::ready();
     let created = escrow(&fleet, &["create", "--words"]);

@@ -2,14 +2,14 @@
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
-use rustix::process::Signal;
 use serde_json::json;
 
 use crate::{
-    backup::deduplication::{number, objects, published, two_clients},
+    backup::deduplication::{number, objects, two_clients},
+    safety::fixtures::{SMALL_BYTES, await_published, put_small_files},
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
-        trees::{Noise, assert_same_content, put_noise_files, restored_path},
+        trees::{assert_same_content, put_noise, restored_path},
     },
 };
 
@@ -54,9 +54,14 @@ fn restore_from_the_storage_needs_no_orchestrator() {
     two_clients(&fleet);
     let source = fleet.path("source");
     let path = source.to_str().unwrap().to_owned();
-    put_noise_files(&source, Noise { mebibytes: 20, seed: 5 });
-    fleet.client("a", &["snapshot", "create", &path]).well();
-    published(&fleet);
+    put_small_files(&source, 5);
+    fleet.back_up("a").well();
+    wrong_storage_location_or_keys_are_reported(&fleet);
+
+    // A second backup adds another pack, with a file of several chunks.
+    put_noise(&source.join("large"), "large", 5 << 20);
+    fleet.back_up("a").well();
+    await_published(&fleet.path("home"));
     // Nearly all that it needs lies in packs of the other.
     put(&source.join("own"), "only the second has this\n");
     fs::hard_link(source.join("own"), source.join("other name")).unwrap();
@@ -66,7 +71,7 @@ fn restore_from_the_storage_needs_no_orchestrator() {
         fleet.client("b", &["snapshot", "create", &path]).well()
     };
     let made = ["first", "second", "third"].map(backup);
-    assert!(number(&made[0], "bytes_stored") < 1 << 20, "{}", made[0]);
+    assert!(number(&made[0], "bytes_stored") < SMALL_BYTES / 2, "{}", made[0]);
 
     copy_keys(&fleet, "b");
     fleet.orchestrator.kill();
@@ -109,23 +114,19 @@ fn restore_from_the_storage_needs_no_orchestrator() {
     read(&fleet, "fleet", &["verify"]).fails(1, "corrupt", &["1 damaged or missing object found"]);
 }
 
-#[test]
-fn wrong_storage_location_or_keys_are_reported() {
-    let fleet = Fleet::ready();
-    two_clients(&fleet);
-    put(&fleet.path("source/file"), "words\n");
-    fleet.client("a", &["snapshot", "create", fleet.path("source").to_str().unwrap()]).well();
-    read(&fleet, "fleet", &["snapshot", "list"]).fails(1, "not_found", &["keys", KEYS, "--data-dir"]);
+/// Expects that `a` has one snapshot, and `b` has none.
+fn wrong_storage_location_or_keys_are_reported(fleet: &Fleet) {
+    read(fleet, "fleet", &["snapshot", "list"]).fails(1, "not_found", &["keys", KEYS, "--data-dir"]);
     fs::create_dir(fleet.path(KEYS)).unwrap();
-    read(&fleet, "fleet", &["snapshot", "list"]).fails(1, "invalid", &["keys", KEYS, "`client`"]);
-    copy_keys(&fleet, "b");
-    read(&fleet, "fleet", &["snapshot", "list"]).fails(1, "not_found", &["bucket/fleet", "no snapshot of client"]);
-    copy_keys(&fleet, "a");
-    read(&fleet, "other", &["snapshot", "list"]).fails(1, "not_found", &["bucket/other", "no repository"]);
-    assert_eq!(read(&fleet, "fleet", &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(1));
+    read(fleet, "fleet", &["snapshot", "list"]).fails(1, "invalid", &["keys", KEYS, "`client`"]);
+    copy_keys(fleet, "b");
+    read(fleet, "fleet", &["snapshot", "list"]).fails(1, "not_found", &["bucket/fleet", "no snapshot of client"]);
+    copy_keys(fleet, "a");
+    read(fleet, "other", &["snapshot", "list"]).fails(1, "not_found", &["bucket/other", "no repository"]);
+    assert_eq!(read(fleet, "fleet", &["snapshot", "list"]).well()["snapshots"].as_array().map(Vec::len), Some(1));
     put(&fleet.path("secret"), "another\n");
-    read(&fleet, "fleet", &["snapshot", "list"]).fails(1, "denied", &["refused"]);
-    fleet.storage.signal(Signal::KILL);
+    read(fleet, "fleet", &["snapshot", "list"]).fails(1, "denied", &["refused"]);
+    put(&fleet.path("secret"), "the-secret-key\n");
     let args = ["snapshot", "list", "--json", "--access-key-file", "a", "--secret-key-file", "b"];
     let unused = run(&mut fleet.client_command("a", &args));
     unused.fails(2, "usage", &["--from-storage"]);

@@ -65,9 +65,10 @@ fn last_orchestrator_serves_restores_and_nothing_else() {
     // The newest snapshot is forgotten, which must not count as one that the survivor lacks.
     let forgotten = back_up(fleet, "forgotten");
     fleet.operator(&["snapshot", "forget", "--client", "c", &forgotten, "--yes"]).well();
-    fleet.enroll("revoked", &fleet.token(&[])).well();
+    let token = fleet.token(&["--uses", "2"]);
+    fleet.enroll("revoked", &token).well();
     fleet.operator(&["client", "revoke", "revoked", "--yes"]).well();
-    fleet.enroll("stolen", &fleet.token(&[])).well();
+    fleet.enroll("stolen", &token).well();
     let recover = ["recover", "--orchestrator", &cluster.node("one").said[0], "--yes"];
     fleet.typing("replacement", &recover, &words(fleet, "stolen")).well();
     replicate(&cluster);

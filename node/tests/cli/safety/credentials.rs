@@ -31,6 +31,7 @@ use protocol::{
 use crate::{
     emergencies::{lost_machine::recover, recovery_kits::keep},
     operations::cluster::Cluster,
+    safety::fixtures::bare_cluster,
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
         trees::{files_below, noise},
@@ -134,14 +135,28 @@ impl Wanted {
         }
     }
 
+    /// Looking up every position is slow in a debug build. Wherever a piece lies, one of its pairs of adjacent bytes
+    /// starts at a multiple of `STRIDE`, so only the surroundings of such pairs are searched.
     fn found_in<'a>(&self, all: impl IntoIterator<Item = &'a Vec<u8>>) -> BTreeSet<&str> {
-        let mut begins = vec![false; 1 << 16];
-        let beginning = |bytes: &[u8]| usize::from(bytes[0]) << 8 | usize::from(bytes[1]);
+        const STRIDE: usize = PIECE - 1;
+        let pair_at = |bytes: &[u8], offset: usize| usize::from(bytes[offset]) << 8 | usize::from(bytes[offset + 1]);
+        let mut is_wanted_pair = vec![false; 1 << 16];
         for piece in self.0.keys() {
-            begins[beginning(piece)] = true;
+            for offset in 0..STRIDE {
+                is_wanted_pair[pair_at(piece, offset)] = true;
+            }
         }
-        let pieces = all.into_iter().flat_map(|bytes| bytes.windows(PIECE)).filter(|piece| begins[beginning(piece)]);
-        pieces.filter_map(|piece| self.0.get(piece)).map(String::as_str).collect()
+
+        let mut found = BTreeSet::new();
+        for bytes in all {
+            for offset in (0..bytes.len().saturating_sub(1)).step_by(STRIDE) {
+                if is_wanted_pair[pair_at(bytes, offset)] {
+                    let around = &bytes[offset.saturating_sub(STRIDE)..bytes.len().min(offset + PIECE)];
+                    found.extend(around.windows(PIECE).filter_map(|piece| self.0.get(piece)).map(String::as_str));
+                }
+            }
+        }
+        found
     }
 }
 
@@ -241,19 +256,24 @@ async fn orchestrators_and_storage_hold_no_key_to_a_backup() {
 }
 
 #[tokio::test]
-async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
-    let fleet = Fleet::ready();
+async fn forged_commits_do_not_mislead_a_kit() {
+    let fleet = bare_cluster();
     let bucket = Bucket::of(&fleet);
-    let token = token(&fleet, 2);
+    let token = token(&fleet, 3);
+    storage_writer_cannot_forge_files_or_keys_for_a_kit(&fleet, &bucket, &token).await;
+    forged_key_ring_from_old_keys_breaks_no_later_snapshot(&fleet, &bucket, &token).await;
+}
+
+async fn storage_writer_cannot_forge_files_or_keys_for_a_kit(fleet: &Fleet, bucket: &Bucket, token: &str) {
     for machine in ["member", "a"] {
         put(&fleet.path("source/file"), &format!("that of {machine}\n").repeat(1000));
-        fleet.enroll(machine, &token).well();
+        fleet.enroll(machine, token).well();
         fleet.back_up(machine).well();
     }
-    let kit = keep(&fleet, "a", "kit");
-    let client = profile(&fleet, "a").client();
+    let kit = keep(fleet, "a", "kit");
+    let client = profile(fleet, "a").client();
     let mut commits = Vec::new();
-    let member = profile(&fleet, "member").client();
+    let member = profile(fleet, "member").client();
     for whose in [client, member] {
         let bytes = bucket.objects(&format!("client/{whose}")).await.remove(0).1;
         commits.push((CommitBody::with_key_certificate(&bytes, &whose).unwrap(), bytes));
@@ -267,7 +287,7 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
         CommitBody { sequence: 2, manifest: members.manifest.clone(), nodes: members.nodes.clone(), ..own.clone() };
     let signed = thiefs_kit.authorize_next(key_certificate, thief.public(), &thiefs_kit);
     let later = KeyCertificate::open(&signed).unwrap();
-    let ring = profile(&fleet, "member").present().author();
+    let ring = profile(fleet, "member").present().author();
     let ring =
         KeyCertificate::open(&members.key_certificate).unwrap().open_ring(&ring.ring_key, &members.ring.0).unwrap();
     let ring = Blob(later.wrap_ring(&thiefs_kit.ring_key(&later).unwrap(), &ring));
@@ -284,32 +304,29 @@ async fn storage_writer_cannot_forge_files_or_keys_for_a_kit() {
         }
     }
 
-    let listed = bucket.command(&fleet, &["snapshot", "list", "--kit-file", &fleet.file("kit"), "--from-storage"]);
+    let listed = bucket.command(fleet, &["snapshot", "list", "--kit-file", &fleet.file("kit"), "--from-storage"]);
     assert_eq!(listed.well()["snapshots"].as_array().map(Vec::len), Some(1), "{listed:?}");
     let id = listed.well()["snapshots"][0]["id"].as_str().unwrap()[..8].to_owned();
     let restore = |snapshot: &str| {
         let by_kit = ["restore", snapshot, &fleet.file("read"), "--kit-file", &fleet.file("kit"), "--from-storage"];
-        bucket.command(&fleet, &by_kit)
+        bucket.command(fleet, &by_kit)
     };
     // The kit cannot tell the thief's certificate from that of its own successor, so it names the real snapshot.
     let latest = restore("latest");
     assert!(latest.code == 1 && latest.stdout.contains(&format!("that this kit opens is {id}")), "{latest:?}");
     restore(&id).well();
-    recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
+    recover(fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
     for target in ["read", "back"] {
         fleet.assert_restored("source", target);
     }
 }
 
-#[tokio::test]
-async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot() {
-    let fleet = Fleet::ready();
-    let bucket = Bucket::of(&fleet);
+async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot(fleet: &Fleet, bucket: &Bucket, token: &str) {
     put(&fleet.path("source/file"), &"before\n".repeat(1000));
-    fleet.enroll("a", &token(&fleet, 1)).well();
-    fleet.back_up("a").well();
-    let kit = keep(&fleet, "a", "kit");
-    let stolen = profile(&fleet, "a");
+    fleet.enroll("stolen", token).well();
+    fleet.back_up("stolen").well();
+    let kit = keep(fleet, "stolen", "kit");
+    let stolen = profile(fleet, "stolen");
     let client = stolen.client();
     let thief = stolen.present().author();
 
@@ -327,11 +344,11 @@ async fn forged_key_ring_from_old_keys_breaks_no_later_snapshot() {
     let name = ObjectName { lease: commit.lease, hash: Sha256::of(&bytes) };
     bucket.store.put_new(&ObjectPrefix::Snapshot(client).object(name).to_string(), bytes.into()).await.unwrap();
 
-    recover(&fleet, "new", &kit, &["--yes"]).well();
+    recover(fleet, "spare", &kit, &["--yes"]).well();
     fleet.operator(&["domain", "rotate", "office", "--yes"]).well();
     put(&fleet.path("source/file"), &"after\n".repeat(1000));
-    fleet.back_up("new").well();
-    let by_kit = ["restore", "latest", &fleet.file("read"), "--kit-file", &fleet.file("kit"), "--from-storage"];
-    bucket.command(&fleet, &by_kit).well();
-    fleet.assert_restored("source", "read");
+    fleet.back_up("spare").well();
+    let by_kit = ["restore", "latest", &fleet.file("later"), "--kit-file", &fleet.file("kit"), "--from-storage"];
+    bucket.command(fleet, &by_kit).well();
+    fleet.assert_restored("source", "later");
 }

@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
-use crate::support::{
-    fleet::{Done, Fleet, Node, nuthatch, put, run},
-    trees::{Noise, put_noise_files},
+use crate::{
+    safety::fixtures::put_small_files,
+    support::fleet::{Done, Fleet, Node, nuthatch, put, run},
 };
 
 const FILE: &str = "NUTHATCH_PASSPHRASE_FILE";
@@ -37,7 +37,7 @@ fn encrypted_keys_require_their_passphrase() {
     put(&fleet.path("two"), "battery staple\n");
     let source = fleet.path("source");
     let data = fleet.path("a");
-    put_noise_files(&source, Noise { mebibytes: 1, seed: 9 });
+    put_small_files(&source, 9);
     let create = ["snapshot", "create", source.to_str().unwrap(), "--json"];
     let at = ["--data-dir", data.to_str().unwrap()];
     assert_eq!(change(&fleet, &at, "one", None).well()["files"], 1);

@@ -7,17 +7,15 @@ use node_host::DataDir;
 use serde_json::json;
 
 use crate::{
-    backup::deduplication::{number, published},
+    backup::deduplication::number,
     emergencies::{
-        lost_machine::{fleet_with_kit, recover},
+        lost_machine::{recover, small_fleet_with_kit},
         rebuild::{keep_ledger_backups, ledger_backups},
         recovery_kits::{by_kit, keep},
     },
     operations::cluster::Cluster,
-    support::{
-        fleet::{Fleet, put},
-        trees::{Noise, put_noise_files},
-    },
+    safety::fixtures::{SMALL_BYTES, await_published, bare_cluster, put_small_files},
+    support::fleet::{Fleet, put},
 };
 
 /// The newest generation of which a machine has the secret.
@@ -27,36 +25,38 @@ fn generation(fleet: &Fleet, machine: &str) -> u32 {
 
 #[test]
 fn former_member_does_not_get_the_rotated_domain_secret() {
-    let (fleet, kit) = fleet_with_kit();
+    let (fleet, kit) = small_fleet_with_kit();
     let token = fleet.token(&["--uses", "3"]);
     for name in ["away", "left"] {
         fleet.enroll(name, &token).well();
     }
     fleet.operator(&["client", "revoke", "left", "--yes"]).well();
     let explained = || fleet.operator(&["domain", "explain", "laptops"]).well();
-    assert_eq!((&explained()["exposed"], &explained()["no_kit"]), (&json!(["left"]), &json!(["away"])));
+    let domain = explained();
+    assert_eq!((&domain["exposed"], &domain["no_kit"]), (&json!(["left"]), &json!(["away"])));
     let first = generation(&fleet, "a");
     // Recent files would be read again and encrypted with the newest secret.
     std::thread::sleep(std::time::Duration::from_millis(2100));
     fleet.back_up("a").well();
     for round in 1..=2_u8 {
         assert_eq!(fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well()["members"], 2);
-        put_noise_files(&fleet.path(&format!("source/{round}")), Noise { mebibytes: 1, seed: 10 + u64::from(round) });
+        put_small_files(&fleet.path(&format!("source/{round}")), 10 + u64::from(round));
         assert!(
-            number(&fleet.back_up("a").well(), "bytes_new") < u64::from(round) * 1_200_000,
+            number(&fleet.back_up("a").well(), "bytes_new") < u64::from(round) * SMALL_BYTES * 8 / 7,
             "what has not changed is stored again"
         );
     }
-    assert_eq!((&explained()["exposed"], &explained()["behind"]), (&json!([]), &json!(["away"])));
+    let domain = explained();
+    assert_eq!((&domain["exposed"], &domain["behind"]), (&json!([]), &json!(["away"])));
     fleet.enroll("late", &token).fails(1, "denied", &["revoked"]);
     fleet.back_up("left").fails(1, "denied", &["revoked"]);
 
     // Offline and new members deduplicate against data stored with the newest secret.
     fleet.enroll("joined", &fleet.token(&[])).well();
-    published(&fleet);
+    await_published(&fleet.path("home"));
     for machine in ["away", "joined"] {
         let made = fleet.client(machine, &["snapshot", "create", &fleet.file("source/2")]).well();
-        assert!(number(&made, "bytes_new") < 100_000, "{machine}: {made}");
+        assert!(number(&made, "bytes_new") < SMALL_BYTES / 8, "{machine}: {made}");
     }
     assert_eq!(["a", "away", "joined", "left"].map(|machine| generation(&fleet, machine) - first), [2, 2, 2, 0]);
 
@@ -70,7 +70,7 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
 
 #[test]
 fn replaced_root_key_grants_no_access() {
-    let (fleet, kit) = fleet_with_kit();
+    let (fleet, kit) = small_fleet_with_kit();
     let early = fleet.token(&[]);
     let at = fleet.orchestrator.said[0].clone();
     fs::copy(fleet.path("home/root.json"), fleet.path("old.json")).unwrap();
@@ -87,7 +87,7 @@ fn replaced_root_key_grants_no_access() {
     };
     regain("thief", "old.json", "old").fails(1, "denied", &["root key"]);
     regain("home", "old.json", "old").fails(1, "denied", &["root key"]);
-    let foreign = Fleet::ready();
+    let foreign = bare_cluster();
     fs::copy(foreign.path("home/root.json"), fleet.path("foreign.json")).unwrap();
     regain("home", "foreign.json", "old").fails(1, "invalid", &["already holds the keys"]);
     assert_eq!(regain("ada", "foreign.json", "old").code, 1);
@@ -134,7 +134,7 @@ fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     fleet.enroll("a", &fleet.token(&[])).well();
     let kit = keep(fleet, "a", "kit");
     let made = fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well()["generation"].as_u64().unwrap();
-    put_noise_files(&fleet.path("source/first"), Noise { mebibytes: 1, seed: 1 });
+    put_small_files(&fleet.path("source/first"), 1);
     fleet.back_up("a").well();
     burn_and_rebuild(&mut cluster);
 
@@ -142,7 +142,7 @@ fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
     let next = fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     assert!(next["generation"].as_u64() > Some(made + 1) && next["members"] == 1, "{next}");
     fleet.rooted(&["cluster", "rotate-root", "--new-passphrase-file", &fleet.file("passphrase"), "--yes"]).well();
-    put_noise_files(&fleet.path("source/second"), Noise { mebibytes: 1, seed: 2 });
+    put_small_files(&fleet.path("source/second"), 2);
     fleet.back_up("a").well();
     burn_and_rebuild(&mut cluster);
 
@@ -159,16 +159,16 @@ fn rotation_survives_the_immediate_loss_of_all_orchestrators() {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn a_rebuild_finishes_a_rotation_of_which_the_backup_has_the_beginning() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of(&["one"]);
     let fleet = &cluster.fleet;
     fleet.enroll("a", &fleet.token(&[])).well();
     let kit = keep(fleet, "a", "kit");
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     // The next backup comes five seconds after the one that the command has waited for.
     let early = ledger_backups(fleet);
-    put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
+    put_small_files(&fleet.path("source"), 1);
     fleet.back_up("a").well();
-    published(fleet);
+    await_published(&fleet.path("home"));
     let names = cluster.names();
     for name in names.iter() {
         cluster.stop(name);

@@ -5,6 +5,7 @@ pub mod credentials;
 pub mod dropped_records;
 pub mod encrypted_keys;
 pub mod escrow;
+pub mod fixtures;
 pub mod holds;
 pub mod key_rotation;
 pub mod prune_accidents;

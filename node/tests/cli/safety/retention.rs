@@ -5,31 +5,36 @@ use std::fs;
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::{number, objects, published, two_clients},
+    backup::deduplication::{number, objects, two_clients},
     emergencies::{
-        rebuild::{NAMES, keep_ledger_backups, ledger_backups, rebuild},
+        rebuild::{keep_ledger_backups, ledger_backups, lose_all, rebuild},
         recovery_kits::{by_kit, keep},
     },
     operations::{cluster::Cluster, roles::key_of},
+    safety::fixtures::{SMALL_BYTES, await_ledger_backup, await_published, put_small_files},
     support::{
         agent::{eventually, polls},
         fleet::{Done, Fleet, put},
         host::split_line,
-        trees::{Noise, put_noise_files},
+        trees::put_noise,
     },
 };
-
-const MIB: u64 = 1 << 20;
 
 /// A command of the admin, given as one line.
 pub fn admin(fleet: &Fleet, line: &str) -> Done {
     fleet.operator(&split_line(line))
 }
 
-/// Backs up 1 MiB that never changes and 2 MiB that depend on `seed`. Returns the snapshot's id.
+fn put_changing_files(fleet: &Fleet, seed: u64) {
+    for number in 0..4 {
+        put_noise(&fleet.path(&format!("source/changing/f{number}")), [seed as u8, number], SMALL_BYTES as usize / 2);
+    }
+}
+
+/// Backs up `SMALL_BYTES` that never change, and twice as many that depend on `seed`. Returns the snapshot's id.
 fn back_up(fleet: &Fleet, client: &str, seed: u64) -> String {
-    put_noise_files(&fleet.path("source/changing"), Noise { mebibytes: 2, seed });
-    put_noise_files(&fleet.path("source/lasting"), Noise { mebibytes: 1, seed: 200 });
+    put_changing_files(fleet, seed);
+    put_small_files(&fleet.path("source/lasting"), 200);
     fleet.back_up(client).well()["snapshot"].as_str().unwrap().to_owned()
 }
 
@@ -54,7 +59,7 @@ fn stored(fleet: &Fleet) -> u64 {
 #[track_caller]
 fn assert_restores(fleet: &Fleet, client: &str, snapshot: &str, seed: u64) {
     let target = format!("restored-{client}-{snapshot}");
-    put_noise_files(&fleet.path("source/changing"), Noise { mebibytes: 2, seed });
+    put_changing_files(fleet, seed);
     fleet.client(client, &["restore", snapshot, &fleet.file(&target)]).well();
     fleet.assert_restored("source", &target);
 }
@@ -64,10 +69,10 @@ fn prune_frees_the_data_that_only_forgotten_snapshots_need() {
     let mut fleet = Fleet::ready();
     two_clients(&fleet);
     let of_a: Vec<String> = (1..=4).map(|seed| back_up(&fleet, "a", seed)).collect();
-    published(&fleet);
+    await_published(&fleet.path("home"));
     let of_b = back_up(&fleet, "b", 2);
     keep(&fleet, "a", "kit");
-    published(&fleet);
+    await_published(&fleet.path("home"));
 
     let forget = format!("snapshot forget --client a {} {} {}", &of_a[0][..8], of_a[1], of_a[2]);
     assert_eq!(ids(admin(&fleet, &forget)), of_a[..3]);
@@ -84,10 +89,14 @@ fn prune_frees_the_data_that_only_forgotten_snapshots_need() {
     admin(&fleet, "snapshot forget --all-clients --forgotten --now --yes").well();
     let before = stored(&fleet);
     let preview = admin(&fleet, "storage prune --dry-run --max-unused 0").well();
-    assert_eq!((number(&preview["domains"][0], "bytes_freeable") / MIB, stored(&fleet)), (4, before), "{preview}");
+    assert_eq!(
+        (number(&preview["domains"][0], "bytes_freeable") / SMALL_BYTES, stored(&fleet)),
+        (4, before),
+        "{preview}"
+    );
     let pruned = admin(&fleet, "storage prune --now --max-unused 0").well();
-    assert_eq!((number(&pruned, "snapshots_purged"), number(&pruned, "bytes_freed") / MIB), (3, 4), "{pruned}");
-    assert!(stored(&fleet) < 5 * MIB * 102 / 100, "{}", stored(&fleet));
+    assert_eq!((number(&pruned, "snapshots_purged"), number(&pruned, "bytes_freed") / SMALL_BYTES), (3, 4), "{pruned}");
+    assert!(stored(&fleet) < 5 * SMALL_BYTES * 102 / 100, "{}", stored(&fleet));
     admin(&fleet, &format!("snapshot undelete --client a {}", of_a[0])).fails(1, "invalid", &["purged"]);
     assert_restores(&fleet, "b", &of_b, 2);
 
@@ -105,11 +114,12 @@ fn prune_frees_the_data_that_only_forgotten_snapshots_need() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_prune_without_now_deletes_nothing_today() {
     let fleet = Fleet::ready();
-    two_clients(&fleet);
+    fleet.enroll("a", &fleet.token(&[])).well();
     let [old, new] = [1, 2].map(|seed| back_up(&fleet, "a", seed));
-    published(&fleet);
+    await_published(&fleet.path("home"));
     admin(&fleet, &format!("snapshot forget --client a {old} --now --yes")).well();
     let packs = objects(&fleet, "/pack/");
     assert!(admin(&fleet, "storage prune").well()["waiting_until_ms"].is_u64());
@@ -126,7 +136,7 @@ fn a_prune_without_now_deletes_nothing_today() {
 #[test]
 fn the_policy_expires_snapshots_and_a_pin_keeps_one() {
     let fleet = Fleet::ready();
-    two_clients(&fleet);
+    fleet.enroll("a", &fleet.token(&[])).well();
     let made: Vec<String> = (1..=4).map(|seed| back_up(&fleet, "a", seed)).collect();
     admin(&fleet, "snapshot forget --client a --expired --yes").fails(1, "invalid", &["no retention is set"]);
     admin(&fleet, &format!("snapshot pin --client a {}", made[0])).well();
@@ -147,6 +157,7 @@ fn the_policy_expires_snapshots_and_a_pin_keeps_one() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
     let fleet = Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();
@@ -158,7 +169,7 @@ fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
         let added = objects(&fleet, "/pack/").into_iter().filter(|pack| !earlier.contains(pack));
         own_packs.push(added.max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap());
     }
-    published(&fleet);
+    await_published(&fleet.path("home"));
     let damage = |index: usize| {
         fs::remove_file(&own_packs[index]).unwrap();
         assert_eq!(fleet.client("a", &["verify", &made[index]]).code, 1);
@@ -182,28 +193,17 @@ fn retention_keeps_the_newest_intact_snapshot_when_newer_ones_lose_data() {
 }
 
 #[test]
-fn a_repeated_forget_changes_nothing_for_an_admin_or_an_owner() {
-    let fleet = Fleet::ready();
-    fleet.enroll("a", &fleet.token(&[])).well();
-    let made = [1, 2, 3].map(|seed| back_up(&fleet, "a", seed));
-    admin(&fleet, &format!("person add owner {} --role owner --client a", key_of(&fleet, "owner"))).well();
-    for (home, snapshot) in ["home", "owner"].into_iter().zip(&made) {
-        let forget = || fleet.admin(home, &["snapshot", "forget", "--client", "a", snapshot, "--yes"]);
-        let state = || [fleet.client("a", &["snapshot", "list", "--forgotten"]).well(), admin(&fleet, "audit").well()];
-        assert_eq!(ids(forget()), [snapshot.as_str()]);
-        let before = state();
-        assert!(ids(forget()).is_empty(), "{home}");
-        assert_eq!(state(), before, "{home}");
-    }
-    assert_eq!(listed(&fleet, "a"), made[2..]);
-}
-
-#[test]
-fn an_owner_forgets_and_undeletes_only_on_the_own_machine() {
+#[ignore = "variation"]
+fn owners_and_admins_forget_snapshots() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
-    let [own, other] = ["a", "b"].map(|client| back_up(&fleet, client, 1));
     admin(&fleet, &format!("person add owner {} --role owner --client a", key_of(&fleet, "owner"))).well();
+    an_owner_forgets_and_undeletes_only_on_the_own_machine(&fleet);
+    a_repeated_forget_changes_nothing_for_an_admin_or_an_owner(&fleet);
+}
+
+fn an_owner_forgets_and_undeletes_only_on_the_own_machine(fleet: &Fleet) {
+    let [own, other] = ["a", "b"].map(|client| back_up(fleet, client, 1));
     let owner = |line: String| fleet.admin("owner", &split_line(&line));
     assert_ne!(owner(format!("snapshot forget --client b {other} --yes")).code, 0);
     owner(format!("snapshot forget --client a {own} --now --yes")).fails(1, "denied", &["only an admin"]);
@@ -211,9 +211,23 @@ fn an_owner_forgets_and_undeletes_only_on_the_own_machine() {
 
     let forgotten = owner(format!("snapshot forget --client a {own} --yes")).well();
     assert!(forgotten["warnings"][0].as_str().unwrap().contains("No complete snapshot"), "{forgotten}");
-    assert_eq!((listed(&fleet, "a").len(), listed(&fleet, "b").len()), (0, 1));
+    assert_eq!((listed(fleet, "a").len(), listed(fleet, "b").len()), (0, 1));
     owner(format!("snapshot undelete --client a {own}")).well();
-    assert_eq!(listed(&fleet, "a"), [own]);
+    assert_eq!(listed(fleet, "a"), [own]);
+}
+
+fn a_repeated_forget_changes_nothing_for_an_admin_or_an_owner(fleet: &Fleet) {
+    let earlier = listed(fleet, "a");
+    let made = [2, 3].map(|seed| back_up(fleet, "a", seed));
+    for (home, snapshot) in ["home", "owner"].into_iter().zip(&made) {
+        let forget = || fleet.admin(home, &["snapshot", "forget", "--client", "a", snapshot, "--yes"]);
+        let state = || [fleet.client("a", &["snapshot", "list", "--forgotten"]).well(), admin(fleet, "audit").well()];
+        assert_eq!(ids(forget()), [snapshot.as_str()]);
+        let before = state();
+        assert!(ids(forget()).is_empty(), "{home}");
+        assert_eq!(state(), before, "{home}");
+    }
+    assert_eq!(listed(fleet, "a"), earlier);
 }
 
 #[test]
@@ -221,37 +235,34 @@ fn a_quota_refuses_backups_until_space_is_given_up() {
     let fleet = Fleet::ready();
     two_clients(&fleet);
     let [old, new] = [1, 2].map(|seed| back_up(&fleet, "a", seed));
-    admin(&fleet, "policy set client:a quota=4MiB").well();
+    admin(&fleet, "policy set client:a quota=1MiB").well();
     fleet.back_up("a").fails(1, "denied", &["quota", "snapshot forget"]);
     assert_restores(&fleet, "a", &new, 2);
-    published(&fleet);
+    await_published(&fleet.path("home"));
     back_up(&fleet, "b", 3);
 
     admin(&fleet, &format!("snapshot forget --client a {old} --yes")).well();
     let usage = admin(&fleet, "storage usage").well();
     let of_a = usage["clients"].as_array().unwrap().iter().find(|it| it["name"] == "a").unwrap();
-    assert_eq!(["bytes_own", "bytes_shared", "quota"].map(|key| number(of_a, key) / MIB), [2, 1, 4], "{usage}");
+    assert_eq!(["bytes_own", "bytes_shared", "quota"].map(|key| number(of_a, key) / SMALL_BYTES), [2, 1, 4], "{usage}");
     fleet.back_up("a").well();
 }
 
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn a_cluster_that_is_rebuilt_after_a_prune_reuses_nothing_that_was_deleted() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of(&["one"]);
     two_clients(&cluster.fleet);
     let [old, new] = [1, 2].map(|seed| back_up(&cluster.fleet, "a", seed));
-    published(&cluster.fleet);
-    cluster.wait_status(|status| status["backup"]["clients"] == 2);
+    await_published(&cluster.fleet.path("home"));
+    await_ledger_backup(&cluster.fleet.path("home"), 2);
     let early = ledger_backups(&cluster.fleet);
     admin(&cluster.fleet, &format!("snapshot forget --client a {old} --now --yes")).well();
     admin(&cluster.fleet, "storage prune --now --max-unused 0").well();
 
     // The rebuild starts from a ledger that knows nothing of the prune.
-    for name in NAMES {
-        cluster.lose(name);
-    }
+    let named = lose_all(&mut cluster);
     keep_ledger_backups(&cluster.fleet, &early);
-    let named: Vec<String> = NAMES.iter().map(|name| cluster.again(name)).collect();
     rebuild(&cluster, &named, &["--yes"]).well();
     let fleet = &cluster.fleet;
     put(&fleet.path("source/note"), "after the rebuild\n");

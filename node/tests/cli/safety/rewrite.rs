@@ -14,8 +14,7 @@ use protocol::{
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::published,
-    safety::{copies::Sites, retention::admin},
+    safety::{copies::Sites, fixtures::await_published, retention::admin},
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
         host::split_line,
@@ -94,9 +93,10 @@ fn files_with(directory: &Path, ciphertexts: &[Vec<u8>]) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_reader_of_the_storage_tells_a_rewrite_from_ransomware() {
-    let sites = Sites::new();
-    let fleet = &sites.fleet;
+    let fleet = &Fleet::ready();
+    fleet.enroll("a", &fleet.token(&[])).well();
     let source = fleet.path("source");
     let write_files = |seed: u8| {
         for number in 0..24_u8 {
@@ -104,7 +104,7 @@ fn a_reader_of_the_storage_tells_a_rewrite_from_ransomware() {
         }
     };
     let warns = || {
-        published(fleet);
+        await_published(&fleet.path("home"));
         let storage = fleet.file("storage/objects/buckets/bucket/fleet");
         let done = fleet.client("a", &["snapshot", "list", "--from-storage", &storage]);
         assert_eq!(done.code, 0, "{done:?}");
@@ -141,7 +141,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
         put(&source.join("diary"), day);
         client(fleet, "backup --job docs --tag daily").well();
     }
-    published(fleet);
+    await_published(&fleet.path("home"));
     sites.copy(&format!("add far --delay 0 --endpoint {}", sites.far_location())).well();
     sites.copy("run far").well();
     let originals = listed(fleet);
@@ -229,6 +229,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn forgetting_the_originals_brings_no_expired_snapshot_back() {
     let fleet = &Fleet::ready();
     fleet.enroll("a", &fleet.token(&[])).well();

@@ -1,7 +1,7 @@
 //! Tests of shares, which let somebody else read a part of a snapshot.
 
 use crate::{
-    emergencies::lost_machine::{fleet_with_kit, recover},
+    emergencies::lost_machine::{recover, small_fleet_with_kit},
     support::fleet::{Done, Fleet, nuthatch, put, run},
 };
 
@@ -16,44 +16,47 @@ fn share(fleet: &Fleet, path: &str, file: &str, more: &[&str]) -> String {
 }
 
 #[test]
-fn guest_reads_only_the_shared_path() {
-    let (fleet, kit) = fleet_with_kit();
-    share(&fleet, "source/films", "once", &[]);
-    let following = share(&fleet, "source/films", "following", &["--follow"]);
-    guest(&fleet, "once", &["restore", "latest", &fleet.file("first")]).well();
+fn shares_are_created_read_and_ended() {
+    let (fleet, kit) = small_fleet_with_kit();
+    invalid_shares_and_share_requests_are_refused(&fleet);
+    guest_reads_only_the_shared_path(&fleet, &kit);
+}
+
+fn guest_reads_only_the_shared_path(fleet: &Fleet, kit: &str) {
+    share(fleet, "source/films", "once", &[]);
+    let following = share(fleet, "source/films", "following", &["--follow"]);
+    guest(fleet, "once", &["restore", "latest", &fleet.file("first")]).well();
     fleet.assert_restored("source/films", "first");
-    let listed = guest(&fleet, "once", &["snapshot", "ls", "latest", &fleet.file("source")]);
+    let listed = guest(fleet, "once", &["snapshot", "ls", "latest", &fleet.file("source")]);
     assert!(listed.stdout.contains("films") && !listed.stdout.contains("thesis"), "{listed:?}");
     let beside = format!("latest:{}", fleet.file("source/thesis"));
-    guest(&fleet, "once", &["restore", &beside, &fleet.file("beside")]).fails(1, "not_found", &[]);
+    guest(fleet, "once", &["restore", &beside, &fleet.file("beside")]).fails(1, "not_found", &[]);
 
     put(&fleet.path("source/films/new"), &"a later one\n".repeat(1000));
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     fleet.back_up("a").well();
-    guest(&fleet, "following", &["restore", "latest", &fleet.file("second")]).well();
+    guest(fleet, "following", &["restore", "latest", &fleet.file("second")]).well();
     fleet.assert_restored("source/films", "second");
-    assert_eq!(guest(&fleet, "once", &["restore", "latest", &fleet.file("third")]).well()["files"], 4);
+    assert_eq!(guest(fleet, "once", &["restore", "latest", &fleet.file("third")]).well()["files"], 4);
 
     let ended = run(&mut fleet.client_command("a", &["share", "end", &following[..8]]));
     assert!(ended.stdout.contains("no later snapshot") && ended.stderr.contains("cannot be taken back"), "{ended:?}");
-    guest(&fleet, "following", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
-    guest(&fleet, "once", &["snapshot", "show", "latest"]).well();
+    guest(fleet, "following", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
+    guest(fleet, "once", &["snapshot", "show", "latest"]).well();
     // A thief of the machine may have made it.
-    recover(&fleet, "new", &kit, &["--yes"]).well();
-    guest(&fleet, "once", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
+    recover(fleet, "new", kit, &["--yes"]).well();
+    guest(fleet, "once", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
 }
 
-#[test]
-fn invalid_shares_and_share_requests_are_refused() {
-    let (fleet, _) = fleet_with_kit();
+fn invalid_shares_and_share_requests_are_refused(fleet: &Fleet) {
     fleet.client("a", &["share", "create", "latest:/nowhere"]).fails(1, "not_found", &["nowhere"]);
     assert_eq!(fleet.client("a", &["share", "list"]).well()["shares"], serde_json::json!([]));
     put(&fleet.path("token"), &fleet.token(&[]));
-    guest(&fleet, "token", &["snapshot", "ls", "latest"]).fails(1, "invalid", &["not a valid share"]);
+    guest(fleet, "token", &["snapshot", "ls", "latest"]).fails(1, "invalid", &["not a valid share"]);
     // One file, and all of a snapshot.
-    share(&fleet, "source/thesis/chapter", "file", &[]);
-    assert_eq!(guest(&fleet, "file", &["restore", "latest", &fleet.file("one")]).well()["files"], 1);
+    share(fleet, "source/thesis/chapter", "file", &[]);
+    assert_eq!(guest(fleet, "file", &["restore", "latest", &fleet.file("one")]).well()["files"], 1);
     fleet.client("a", &["share", "create", "latest", "--output", &fleet.file("all")]).well();
-    guest(&fleet, "all", &["restore", "latest", &fleet.file("whole")]).well();
+    guest(fleet, "all", &["restore", "latest", &fleet.file("whole")]).well();
     fleet.assert_restored("source", "whole");
 }

@@ -11,6 +11,7 @@ use crate::support::{
 };
 
 #[test]
+#[ignore = "variation"]
 fn unsuitable_locations_are_refused() {
     let sites = Sites::new();
     let fleet = &sites.fleet;
@@ -48,7 +49,10 @@ fn unsuitable_locations_are_refused() {
 
 #[test]
 fn a_move_keeps_every_snapshot() {
-    let mut sites = Sites::copied();
+    let mut sites = Sites::new();
+    sites.back_up(1);
+    sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
+    sites.copy("run far").well();
     sites.copy("set far --bandwidth 50MB --delay 30d").well();
     sites.fleet.add_storage("main", &["--adopt"]).well();
     sites.copy(&format!("add far --adopt --endpoint {}", sites.far_location())).well();

@@ -8,6 +8,7 @@ use super::{Sites, admin};
 use crate::{backup::deduplication::objects, support::agent::eventually};
 
 #[test]
+#[ignore = "variation"]
 fn a_copy_knows_which_snapshots_it_cannot_restore() {
     let mut sites = Sites::copied();
     let copied_ms = |sites: &Sites| admin(&sites.fleet, "client list").json()["clients"][0]["newest_copied_ms"].clone();

@@ -12,15 +12,19 @@ mod upkeep;
 
 use std::fs;
 
+use node_session::storage::{args::BucketArgs, location::read_location, storages};
+use protocol::{record::LocationSettings, replicated::CopyRequest};
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::published,
-    safety::retention::admin,
+    safety::{
+        fixtures::{await_published, put_small_files, with_session},
+        retention::admin,
+    },
     support::{
         fleet::{Done, Fleet, Node, put},
         host::split_line,
-        trees::{Noise, files_below as files, put_noise_files},
+        trees::files_below as files,
     },
 };
 
@@ -45,9 +49,22 @@ impl Sites {
     fn copied() -> Self {
         let sites = Self::new();
         sites.back_up(1);
-        sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
-        sites.copy("run far").well();
+        sites.fill_copy();
         sites
+    }
+
+    /// Does the work of `storage copy add far` and `storage copy run far`, without the costly probe of the location.
+    fn fill_copy(&self) {
+        let address = format!("{}/nuthatch/copy", self.far.said[0]);
+        let mut options = BucketArgs { region: Some("us-east-1".into()), ..BucketArgs::default() };
+        options.credential.credentials_file = Some(self.fleet.path("far/objects/access/credentials"));
+        with_session(&self.fleet.path("home"), async |session| {
+            let (mut copy, credential) = read_location(&address, &options, "far").await.unwrap();
+            let repository = storages(session).await.unwrap()[0].repository;
+            copy.repository = repository;
+            let location = session.operator.add_copy(copy, &credential, LocationSettings::default()).await.unwrap();
+            session.operator.run_copy(repository, location.slot, CopyRequest::default(), |_| ()).await.unwrap();
+        });
     }
 
     /// The address of the copy, followed by the option for its credential.
@@ -62,9 +79,9 @@ impl Sites {
 
     /// Backs up files that depend on `seed`, and returns the snapshot's id.
     fn back_up(&self, seed: u64) -> Value {
-        put_noise_files(&self.fleet.path("source"), Noise { mebibytes: 1, seed });
+        put_small_files(&self.fleet.path("source"), seed);
         let id = self.fleet.back_up("a").well()["snapshot"].clone();
-        published(&self.fleet);
+        await_published(&self.fleet.path("home"));
         id
     }
 
@@ -79,7 +96,7 @@ impl Sites {
         let args: Vec<&str> = ["restore", "latest", &target].into_iter().chain(split_line(options)).collect();
         let done = fleet.client("a", &args);
         done.well();
-        put_noise_files(&fleet.path("source"), Noise { mebibytes: 1, seed });
+        put_small_files(&fleet.path("source"), seed);
         fleet.assert_restored("source", "target");
         done
     }

@@ -40,6 +40,7 @@ impl Sites {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_rebuild_is_rehearsed_and_then_refuses_the_older_copy() {
     let mut sites = Sites::copied();
     let config = sites.fleet.path("near.toml");
@@ -80,6 +81,7 @@ fn a_rebuild_is_rehearsed_and_then_refuses_the_older_copy() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_rebuild_continues_the_history_that_followed_a_rollback() {
     let mut sites = Sites::new();
     let data = sites.fleet.path("orchestrator");

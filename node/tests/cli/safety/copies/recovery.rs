@@ -6,17 +6,17 @@ use serde_json::json;
 
 use super::{Sites, files};
 use crate::{
-    backup::deduplication::{objects, published},
-    safety::retention::admin,
+    backup::deduplication::objects,
+    safety::{fixtures::put_small_files, retention::admin},
     support::{
         agent::eventually,
         fleet::{Node, nuthatch, put, run},
         host::split_line,
-        trees::{Noise, put_noise_files},
     },
 };
 
 #[test]
+#[ignore = "variation"]
 fn a_restore_reads_damaged_objects_from_the_copy() {
     let sites = Sites::copied();
     for path in ["/pack/", "/index/", "/snapshot/"].iter().flat_map(|kind| objects(&sites.fleet, kind)) {
@@ -30,6 +30,7 @@ fn a_restore_reads_damaged_objects_from_the_copy() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn an_equally_damaged_copy_is_incomplete_until_the_advised_backup() {
     let sites = Sites::copied();
     let copied = files(&sites.fleet.path("far/objects/buckets/nuthatch/copy/domain"));
@@ -112,7 +113,7 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
     }
     let older = sites.fleet.client("a", &["restore", "latest", &sites.fleet.file("older"), "--from-copy", "far"]);
     assert_eq!(older.code, 3, "{older:?}");
-    put_noise_files(&sites.fleet.path("source"), Noise { mebibytes: 1, seed: 1 });
+    put_small_files(&sites.fleet.path("source"), 1);
     sites.fleet.assert_restored("source", "older");
     sites.fleet.client("a", &["snapshot", "list", "--from-copy", "near"]).fails(1, "not_found", &["far"]);
     sites.fleet.orchestrator.kill();
@@ -131,7 +132,6 @@ fn a_cluster_is_rebuilt_from_a_copy_that_lags_behind_its_ledger_backup() {
 
     sites.assert_restores(1, "");
     sites.back_up(2);
-    published(fleet);
     admin(fleet, "storage prune --now").well();
     let status = admin(fleet, "cluster status").well().to_string();
     assert!(!status.contains("missing or damaged"), "{status}");

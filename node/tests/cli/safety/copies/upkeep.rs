@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use super::{Sites, admin, files};
-use crate::support::trees::{Noise, put_noise_files};
+use crate::safety::fixtures::put_small_files;
 
 /// The live objects of one kind in the data directory of a built-in storage, in the same order for both storages.
 fn objects(sites: &Sites, node: &str, kind: &str) -> Vec<PathBuf> {
@@ -31,13 +31,13 @@ fn each_side_is_repaired_from_the_other() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn the_commits_of_purged_snapshots_are_copied_and_repaired_too() {
     let sites = Sites::new();
     let ids = [1, 2, 3, 4].map(|seed| sites.back_up(seed).as_str().unwrap().to_owned());
     admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", ids[..3].join(" "))).well();
     admin(&sites.fleet, "storage prune --now").well();
-    sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
-    sites.copy("run far").well();
+    sites.fill_copy();
     let commits =
         |node| -> Vec<PathBuf> { BTreeSet::from_iter(objects(&sites, node, "snapshot")).into_iter().collect() };
     let contents = |node| -> Vec<Vec<u8>> { commits(node).iter().map(|path| fs::read(path).unwrap()).collect() };
@@ -79,13 +79,14 @@ fn pruned_packs_leave_the_copy_only_after_the_delay() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn a_restore_from_the_copy_finds_the_pruned_pack_that_a_sweep_has_kept() {
     let sites = Sites::new();
     let packs = |node: &str| -> BTreeSet<PathBuf> {
         objects(&sites, node, "pack").iter().map(|path| path.file_name().unwrap().into()).collect()
     };
     let unneeded = sites.back_up(1);
-    put_noise_files(&sites.fleet.path("source/lasting"), Noise { mebibytes: 1, seed: 200 });
+    put_small_files(&sites.fleet.path("source/lasting"), 200);
     let partly_needed = sites.back_up(2);
     sites.back_up(3);
     sites.copy(&format!("add far --delay 0 --endpoint {}", sites.far_location())).well();
@@ -93,9 +94,8 @@ fn a_restore_from_the_copy_finds_the_pruned_pack_that_a_sweep_has_kept() {
 
     // The prune moves the lasting files into a new pack, which both locations lose after a round has copied it.
     let before_prune = objects(&sites, "storage", "pack");
-    for id in [unneeded, partly_needed] {
-        admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", id.as_str().unwrap())).well();
-    }
+    let ids = [&unneeded, &partly_needed].map(|id| id.as_str().unwrap()).join(" ");
+    admin(&sites.fleet, &format!("snapshot forget --client a {ids} --now --yes")).well();
     admin(&sites.fleet, "storage prune --now --max-unused 0").well();
     let mut repacked = objects(&sites, "storage", "pack");
     repacked.retain(|pack| !before_prune.contains(pack));
@@ -121,8 +121,7 @@ fn check_of_a_copy_says_how_to_give_up_a_forgotten_snapshot_that_is_lost() {
     let lost = sites.back_up(1);
     let lost = lost.as_str().unwrap();
     let trees = |node| objects(&sites, node, "pack").into_iter().min_by_key(|pack| pack.metadata().unwrap().len());
-    sites.copy(&format!("add far --endpoint {}", sites.far_location())).well();
-    sites.copy("run far").well();
+    sites.fill_copy();
     let packs = ["storage", "far"].map(|node| trees(node).unwrap());
     sites.back_up(2);
     admin(&sites.fleet, &format!("snapshot forget --client a {lost} --yes")).well();

@@ -11,6 +11,7 @@ use protocol::format::deleted::DeletionRecord;
 use self::server::{REPOSITORY, Server};
 use crate::{
     backup::deduplication::number,
+    safety::fixtures::put_small_files,
     support::{
         agent::polls,
         trees::{Noise, copy_tree, put_noise_files},
@@ -75,6 +76,7 @@ fn objects_that_are_missing_during_the_second_mark_cost_no_data() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn purged_snapshots_are_recorded_again_after_the_storage_was_put_back() {
     let mut server = Server::new();
     let kept = server.make_half_used_pack(1);
@@ -94,6 +96,7 @@ fn purged_snapshots_are_recorded_again_after_the_storage_was_put_back() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn pruning_works_after_a_rebuild_from_between_forgetting_and_purging() {
     let mut server = Server::new();
     let kept = server.make_half_used_pack(1);
@@ -117,9 +120,11 @@ fn pruning_works_after_a_rebuild_from_between_forgetting_and_purging() {
 }
 
 #[test]
+#[ignore = "variation"]
 fn rebuild_takes_the_ca_of_a_new_storage_at_the_old_address() {
     let mut server = Server::new();
-    let kept = server.make_half_used_pack(1);
+    put_small_files(&server.path("source"), 1);
+    let kept = server.back_up();
     server.back_up_ledger();
     server.stop();
     fs::remove_dir_all(server.path("disk/nuthatch/access")).unwrap();

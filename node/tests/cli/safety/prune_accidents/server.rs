@@ -6,8 +6,8 @@ use tempfile::TempDir;
 
 use crate::{
     backup::local_disk_faults::SmallDisk,
+    safety::fixtures::{await_ledger_backup, await_published},
     support::{
-        agent::polls,
         fleet::{Done, Node, nuthatch, put, run},
         host::{setup_ports, split_line},
         trees::{Noise, assert_same_content, files_below, put_noise_files},
@@ -85,13 +85,13 @@ impl Server {
     /// Waits for a ledger backup that has everything up to now. A second client serves as the sign.
     pub fn back_up_ledger(&self) {
         self.run("enroll --token-file token --name b --no-start --data-dir b").well();
-        assert!(polls().any(|()| self.run("cluster status").json()["backup"]["clients"] == 2));
+        await_ledger_backup(&self.path("home"), 2);
     }
 
     /// Backs up `source`, waits until its index is published, and returns the snapshot's id.
     pub fn back_up(&self) -> String {
         let id = self.run("snapshot create source --retry-for 30s").well()["snapshot"].as_str().unwrap().to_owned();
-        assert!(polls().any(|()| self.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
+        await_published(&self.path("home"));
         id
     }
 

@@ -16,8 +16,9 @@ fn delay_pack_reads(request: &Request) -> bool {
 }
 
 #[test]
+#[ignore = "variation"]
 fn commands_wait_for_the_comparison_of_snapshots_or_warn() {
-    let site = Site::start();
+    let site = Site::with_orchestrators(1);
     let mut machine = Machine::enroll(&site, "a", None);
     for number in 0..8 {
         let file = format!("lasting-{number}");

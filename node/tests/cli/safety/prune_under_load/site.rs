@@ -1,4 +1,4 @@
-//! Three orchestrators whose storage is behind the proxy, and commands that run in the background.
+//! Orchestrators whose storage is behind the proxy, and commands that run in the background.
 
 use std::{
     env::var,
@@ -46,8 +46,12 @@ pub struct Site {
 }
 
 impl Site {
-    /// Uses the S3 of `.ci/rgw start` if `NUTHATCH_TEST_S3` is set, and the built-in storage otherwise.
     pub fn start() -> Self {
+        Self::with_orchestrators(ORCHESTRATORS.len())
+    }
+
+    /// Uses the S3 of `.ci/rgw start` if `NUTHATCH_TEST_S3` is set, and the built-in storage otherwise.
+    pub fn with_orchestrators(count: usize) -> Self {
         let mut fleet = Fleet::waiting();
         fleet.orchestrator.kill();
         let (endpoint, bucket) = match var("NUTHATCH_TEST_S3") {
@@ -56,7 +60,7 @@ impl Site {
         };
         let mut site = Self { orchestrators: Vec::new(), proxy: Proxy::start(&endpoint), bucket, fleet };
         let mut init = "cluster init --name test".to_owned();
-        for name in ORCHESTRATORS {
+        for name in &ORCHESTRATORS[..count] {
             let config = site.config(name);
             let data = site.fleet.path(name);
             put(&config, &format!("data_dir = {data:?}\nroles = [\"orchestrator\"]\nlisten = \"127.0.0.1:0\"\n"));

@@ -11,7 +11,7 @@ use std::{env, fs, process::Command};
 use serde_json::Value;
 
 use crate::{
-    backup::deduplication::published,
+    safety::fixtures::await_published,
     support::{
         fleet::{Done, Fleet, nuthatch, run},
         host::reserve_port,
@@ -37,7 +37,7 @@ impl Household {
     fn back_up(&self, noise: Noise) {
         put_noise_files(&self.fleet.path("source"), noise);
         self.fleet.back_up("a").well();
-        published(&self.fleet);
+        await_published(&self.fleet.path("home"));
     }
 
     fn copy(&self, args: &[&str]) -> Done {
