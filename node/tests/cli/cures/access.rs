@@ -8,9 +8,11 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use super::advice::Issue;
 use crate::{
-    operations::waiting::poll_slowly,
     storage::providers::proxy::{Proxy, Quirk, SESSION_TOKEN},
-    support::fleet::{Fleet, put},
+    support::{
+        fleet::{Fleet, put},
+        waits::poll_slowly,
+    },
 };
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use crate::{
     manual::advice::commands::{commands, is_placeholder},
-    operations::waiting::poll_slowly,
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, run},
+        waits::poll_slowly,
     },
 };
 

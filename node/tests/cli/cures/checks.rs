@@ -8,14 +8,12 @@ use super::{
 };
 use crate::{
     backup::deduplication::{number, objects},
-    operations::{
-        metrics::{scrape, serve_metrics},
-        waiting::poll_slowly,
-    },
+    operations::metrics::{scrape, serve_metrics},
     support::{
         agent::eventually,
         fleet::{Fleet, put, run},
         trees::{Noise, noise, put_noise, put_noise_files},
+        waits::poll_slowly,
     },
 };
 

@@ -6,10 +6,10 @@ use super::{advice::Issue, cluster, cluster_with_laptop, enroll};
 use crate::{
     backup::deduplication::objects,
     emergencies::lost_machine::{fleet_with_kit, recover},
-    operations::waiting::poll_slowly,
     support::{
         fleet::{Fleet, put},
         trees::{Noise, put_noise_files, restored_path},
+        waits::poll_slowly,
     },
 };
 

@@ -11,11 +11,11 @@ use crate::{
         deduplication::{number, objects, published},
         local_disk_faults::SmallDisk,
     },
-    operations::waiting::poll_slowly,
     storage::trash::fleet_on_small_disk,
     support::{
         fleet::{Fleet, Node, put},
         trees::{Noise, put_noise_files},
+        waits::poll_slowly,
     },
 };
 

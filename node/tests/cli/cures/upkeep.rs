@@ -12,10 +12,9 @@ use super::{
 };
 use crate::{
     backup::deduplication::objects,
-    operations::waiting::poll_slowly,
     safety::retention::admin,
     storage::providers::proxy::Proxy,
-    support::{fleet::Fleet, trees::files_below},
+    support::{fleet::Fleet, trees::files_below, waits::poll_slowly},
 };
 
 #[test]

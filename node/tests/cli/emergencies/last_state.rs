@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use self::model::{Machine, Model, Tree, histories};
 use crate::{
     emergencies::{lost_machine::recover, recovery_kits::words},
-    safety::fixtures::{Member, SharedFleet},
     support::{
         fleet::{Done, put},
         host::split_line,
+        shared_fleet::{Member, SharedFleet},
         trees::{Noise, assert_same_content, files_below, paths_below, put_noise_files, restored_path},
     },
 };
@@ -108,7 +108,7 @@ impl Machine for Desk<'_> {
 proptest! {
     // The tests of `repo` play hundreds of histories in memory.
     #![proptest_config(ProptestConfig {
-        cases: 1, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default()
+        cases: 3, max_shrink_iters: 0, failure_persistence: None, ..ProptestConfig::default()
     })]
     #[test]
     #[ignore = "variation"]

@@ -7,10 +7,10 @@ use serde_json::json;
 use crate::{
     backup::deduplication::{number, objects},
     emergencies::recovery_kits::{by_kit, keep, words},
-    safety::fixtures::{SMALL_BYTES, await_published, put_small_files},
     support::{
         fleet::{Done, Fleet, put},
-        trees::{Noise, put_noise_files, restored_path},
+        trees::{Noise, SMALL_BYTES, put_noise_files, put_small_files, restored_path},
+        waits::await_published,
     },
 };
 

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use crate::{
     operations::cluster::Cluster,
-    safety::fixtures::await_ledger_backup,
     support::{
         agent::eventually,
         fleet::{Done, Fleet, nuthatch, put, run},
         trees::{copy_tree, files_below},
+        waits::await_ledger_backup,
     },
 };
 

@@ -6,8 +6,10 @@ use serde_json::Value;
 
 use crate::{
     backup::deduplication::two_clients,
-    safety::fixtures::put_small_files,
-    support::fleet::{Done, Fleet, nuthatch, put, run},
+    support::{
+        fleet::{Done, Fleet, nuthatch, put, run},
+        trees::put_small_files,
+    },
 };
 
 /// The words of a client's kit, in a line.

@@ -6,9 +6,8 @@ use rustix::process::Signal;
 
 use crate::{
     emergencies::{lost_machine::recover, recovery_kits::words, recovery_tokens::token},
-    safety::fixtures::bare_cluster,
     support::{
-        fleet::{Fleet, Node, put},
+        fleet::{Fleet, Node, bare_cluster, put},
         trees::copy_tree,
     },
 };

@@ -6,10 +6,10 @@ use serde_json::json;
 
 use crate::{
     backup::deduplication::{number, objects, two_clients},
-    safety::fixtures::{SMALL_BYTES, await_published, put_small_files},
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
-        trees::{assert_same_content, put_noise, restored_path},
+        trees::{SMALL_BYTES, assert_same_content, put_noise, put_small_files, restored_path},
+        waits::await_published,
     },
 };
 

@@ -12,11 +12,12 @@ use std::{
 use serde_json::Value;
 
 use crate::{
-    operations::{cluster::Cluster, waiting::poll_slowly},
+    operations::cluster::Cluster,
     support::{
         agent::eventually,
         fleet::{Fleet, put},
         host::reserve_port,
+        waits::poll_slowly,
     },
 };
 

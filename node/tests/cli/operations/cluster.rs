@@ -2,13 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::{
-    operations::waiting::poll_slowly,
-    support::{
-        agent::polls,
-        fleet::{Done, Fleet, Node, nuthatch, put, run},
-        host::reserve_port,
-    },
+use crate::support::{
+    agent::polls,
+    fleet::{Done, Fleet, Node, nuthatch, put, run},
+    host::reserve_port,
+    waits::poll_slowly,
 };
 
 /// A fleet whose cluster has several orchestrators.

@@ -7,14 +7,12 @@ use serde_json::{Value, json};
 
 use crate::{
     backup::deduplication::{number, published},
-    operations::{
-        metrics::{scrape, serve_metrics},
-        waiting::poll_slowly,
-    },
+    operations::metrics::{scrape, serve_metrics},
     storage::trash::fleet_on_small_disk,
     support::{
         fleet::{Fleet, nuthatch, put, run},
         trees::{Noise, put_noise_files},
+        waits::poll_slowly,
     },
 };
 

@@ -14,8 +14,11 @@ use crate::{
         rebuild::{keep_ledger_backups, ledger_backups},
         recovery_kits::{by_kit, keep},
     },
-    operations::{roles::key_of, waiting::poll_slowly},
-    support::fleet::{Done, Fleet, Node, put},
+    operations::roles::key_of,
+    support::{
+        fleet::{Done, Fleet, Node, put},
+        waits::poll_slowly,
+    },
 };
 
 /// A user other than the one who runs the agent.

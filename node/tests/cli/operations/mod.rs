@@ -22,4 +22,3 @@ pub mod run_history;
 pub mod tokens_and_clients;
 pub mod upgrades;
 pub mod verdict;
-pub mod waiting;

@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 
 use crate::{
     backup::deduplication::number,
-    operations::waiting::poll_slowly,
     support::{
         agent::eventually,
         fleet::Fleet,
         trees::{Noise, put_noise_files},
+        waits::poll_slowly,
     },
 };
 

@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 
 use crate::{
     backup::deduplication::number,
-    operations::{roles::key_of, waiting::poll_slowly},
+    operations::roles::key_of,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, run},
         trees::{Noise, put_noise_files},
+        waits::poll_slowly,
     },
     web::fleet_page::Web,
 };

@@ -2,7 +2,9 @@
 
 use std::{
     fs,
-    io::{self, BufRead as _, BufReader, Write as _},
+    io::{
+        BufRead as _, BufReader, Write as _, {self},
+    },
     net::{TcpListener, TcpStream},
     path::{Path, PathBuf},
     process::Command,
@@ -14,11 +16,11 @@ use serde_json::Value;
 
 use crate::{
     backup::deduplication::number,
-    operations::waiting::poll_slowly,
     support::{
         agent::eventually,
         fleet::{Fleet, Node, nuthatch, put, run},
         host::isolated,
+        waits::poll_slowly,
     },
 };
 

@@ -5,16 +5,14 @@ use std::{fs, time::Duration};
 use serde_json::{Value, json};
 
 use crate::{
-    operations::{
-        metrics::{scrape, serve_metrics},
-        waiting::poll_slowly,
-    },
+    operations::metrics::{scrape, serve_metrics},
     restore::my_backups::{SOCKET, start_agent, user_command},
     support::{
         agent::{eventually, polls_every},
         fleet::{Done, Fleet, Node, nuthatch, run},
         host::split_line,
         trees::put_noise,
+        waits::poll_slowly,
     },
     web::fleet_page::Web,
 };

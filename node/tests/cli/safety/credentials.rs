@@ -16,7 +16,10 @@ use env::{ObjectStore, Storages as _};
 use node_host::{DataDir, SystemClock, ThreadPool};
 use node_s3::client::S3Storages;
 use protocol::{
-    codec::{self, blob::Blob},
+    codec::{
+        blob::Blob,
+        {self},
+    },
     crypto::sign::Signer,
     format::{
         commit::{CommitBody, CommitObject},
@@ -31,9 +34,8 @@ use protocol::{
 use crate::{
     emergencies::{lost_machine::recover, recovery_kits::keep},
     operations::cluster::Cluster,
-    safety::fixtures::bare_cluster,
     support::{
-        fleet::{Done, Fleet, nuthatch, put, run},
+        fleet::{Done, Fleet, bare_cluster, nuthatch, put, run},
         trees::{files_below, noise},
     },
 };

@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
-use crate::{
-    safety::fixtures::put_small_files,
-    support::fleet::{Done, Fleet, Node, nuthatch, put, run},
+use crate::support::{
+    fleet::{Done, Fleet, Node, nuthatch, put, run},
+    trees::put_small_files,
 };
 
 const FILE: &str = "NUTHATCH_PASSPHRASE_FILE";

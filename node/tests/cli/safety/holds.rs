@@ -5,14 +5,12 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 use serde_json::{Value, json};
 
 use crate::{
-    safety::{
-        fixtures::{Member, SharedFleet, put_small_files},
-        retention::admin,
-    },
+    safety::retention::admin,
     support::{
         agent::eventually,
         fleet::{Fleet, nuthatch, put, run},
-        trees::{Noise, put_noise, put_noise_files},
+        shared_fleet::{Member, SharedFleet},
+        trees::{Noise, put_noise, put_noise_files, put_small_files},
     },
 };
 

@@ -14,8 +14,11 @@ use crate::{
         recovery_kits::{by_kit, keep},
     },
     operations::cluster::Cluster,
-    safety::fixtures::{SMALL_BYTES, await_published, bare_cluster, put_small_files},
-    support::fleet::{Fleet, put},
+    support::{
+        fleet::{Fleet, bare_cluster, put},
+        trees::{SMALL_BYTES, put_small_files},
+        waits::await_published,
+    },
 };
 
 /// The newest generation of which a machine has the secret.

@@ -5,7 +5,6 @@ pub mod credentials;
 pub mod dropped_records;
 pub mod encrypted_keys;
 pub mod escrow;
-pub mod fixtures;
 pub mod holds;
 pub mod key_rotation;
 pub mod prune_accidents;

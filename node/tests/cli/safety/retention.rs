@@ -11,12 +11,12 @@ use crate::{
         recovery_kits::{by_kit, keep},
     },
     operations::{cluster::Cluster, roles::key_of},
-    safety::fixtures::{SMALL_BYTES, await_ledger_backup, await_published, put_small_files},
     support::{
         agent::{eventually, polls},
         fleet::{Done, Fleet, put},
         host::split_line,
-        trees::put_noise,
+        trees::{SMALL_BYTES, put_noise, put_small_files},
+        waits::{await_ledger_backup, await_published},
     },
 };
 

@@ -14,11 +14,12 @@ use protocol::{
 use serde_json::Value;
 
 use crate::{
-    safety::{copies::Sites, fixtures::await_published, retention::admin},
+    safety::{copies::Sites, retention::admin},
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
         host::split_line,
         trees::{assert_same_content_except, files_below, put_noise, restored_path},
+        waits::await_published,
     },
 };
 

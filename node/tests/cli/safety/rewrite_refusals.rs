@@ -5,12 +5,12 @@ use std::fs;
 use serde_json::Value;
 
 use crate::{
-    safety::{fixtures::put_small_files, retention::admin},
+    safety::retention::admin,
     support::{
         agent::eventually,
         fleet::{Done, Fleet, put},
         host::split_line,
-        trees::{Noise, files_below, put_noise, put_noise_files},
+        trees::{Noise, files_below, put_noise, put_noise_files, put_small_files},
     },
 };
 

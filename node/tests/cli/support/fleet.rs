@@ -191,8 +191,7 @@ impl Fleet {
 
     /// A cluster with a storage and a domain.
     pub fn ready() -> Self {
-        let fleet = Self::waiting();
-        fleet.init(&fleet.orchestrator.said[1]).well();
+        let fleet = bare_cluster();
         fleet.add_storage_and_domain();
         fleet
     }
@@ -329,6 +328,13 @@ impl Fleet {
             stderr: String::from_utf8(output.stderr).unwrap(),
         }
     }
+}
+
+/// A cluster that has neither a storage nor a domain.
+pub fn bare_cluster() -> Fleet {
+    let fleet = Fleet::waiting();
+    fleet.init(&fleet.orchestrator.said[1]).well();
+    fleet
 }
 
 /// Replaces port 0 in a node's configuration by a reserved port, so that restarts keep the address.

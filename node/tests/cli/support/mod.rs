@@ -3,4 +3,6 @@
 pub mod agent;
 pub mod fleet;
 pub mod host;
+pub mod shared_fleet;
 pub mod trees;
+pub mod waits;

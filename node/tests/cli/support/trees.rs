@@ -34,6 +34,16 @@ pub fn put_noise_files(root: &Path, Noise { mebibytes, seed }: Noise) {
     }
 }
 
+/// The bytes that `put_small_files` writes. Their loss is large enough for a hold.
+pub const SMALL_BYTES: u64 = 256 << 10;
+
+/// Divides `SMALL_BYTES` of noise among the files `f0` to `f3`.
+pub fn put_small_files(root: &Path, seed: u64) {
+    for number in 0..4 {
+        put_noise(&root.join(format!("f{number}")), [seed as u8, number], SMALL_BYTES as usize / 4);
+    }
+}
+
 /// All paths below a directory, in order and without following links. A missing directory counts as empty, because
 /// running nodes create and remove theirs at any time.
 pub fn paths_below(root: &Path) -> Vec<PathBuf> {

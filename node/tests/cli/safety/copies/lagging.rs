@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Sites, admin, files};
-use crate::safety::fixtures::put_small_files;
+use crate::support::trees::put_small_files;
 
 #[test]
 #[ignore = "variation"]

@@ -17,14 +17,12 @@ use protocol::{record::LocationSettings, replicated::CopyRequest};
 use serde_json::Value;
 
 use crate::{
-    safety::{
-        fixtures::{await_published, put_small_files, with_session},
-        retention::admin,
-    },
+    safety::retention::admin,
     support::{
         fleet::{Done, Fleet, Node, put},
         host::split_line,
-        trees::files_below as files,
+        trees::{files_below as files, put_small_files},
+        waits::{await_published, with_session},
     },
 };
 

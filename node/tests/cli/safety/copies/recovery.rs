@@ -7,11 +7,12 @@ use serde_json::json;
 use super::{Sites, files};
 use crate::{
     backup::deduplication::objects,
-    safety::{fixtures::put_small_files, retention::admin},
+    safety::retention::admin,
     support::{
         agent::eventually,
         fleet::{Node, nuthatch, put, run},
         host::split_line,
+        trees::put_small_files,
     },
 };
 

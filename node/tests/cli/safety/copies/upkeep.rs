@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use super::{Sites, admin, files};
-use crate::safety::fixtures::put_small_files;
+use crate::support::trees::put_small_files;
 
 /// The live objects of one kind in the data directory of a built-in storage, in the same order for both storages.
 fn objects(sites: &Sites, node: &str, kind: &str) -> Vec<PathBuf> {

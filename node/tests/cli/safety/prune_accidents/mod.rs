@@ -11,10 +11,9 @@ use protocol::format::deleted::DeletionRecord;
 use self::server::{REPOSITORY, Server};
 use crate::{
     backup::deduplication::number,
-    safety::fixtures::put_small_files,
     support::{
         agent::polls,
-        trees::{Noise, copy_tree, put_noise_files},
+        trees::{Noise, copy_tree, put_noise_files, put_small_files},
     },
 };
 

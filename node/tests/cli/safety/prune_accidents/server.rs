@@ -6,11 +6,11 @@ use tempfile::TempDir;
 
 use crate::{
     backup::local_disk_faults::SmallDisk,
-    safety::fixtures::{await_ledger_backup, await_published},
     support::{
         fleet::{Done, Node, nuthatch, put, run},
         host::{setup_ports, split_line},
         trees::{Noise, assert_same_content, files_below, put_noise_files},
+        waits::{await_ledger_backup, await_published},
     },
 };
 

@@ -10,13 +10,11 @@ use std::{env, fs, process::Command};
 
 use serde_json::Value;
 
-use crate::{
-    safety::fixtures::await_published,
-    support::{
-        fleet::{Done, Fleet, nuthatch, run},
-        host::reserve_port,
-        trees::{Noise, put_noise_files},
-    },
+use crate::support::{
+    fleet::{Done, Fleet, nuthatch, run},
+    host::reserve_port,
+    trees::{Noise, put_noise_files},
+    waits::await_published,
 };
 
 /// A cluster with the client `a` and its kit. The remote keeps its files in the directory `far`.
