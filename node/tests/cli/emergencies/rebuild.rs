@@ -278,7 +278,7 @@ fn add_servers(cluster: &Cluster) {
 #[test]
 #[ignore = "needs many seconds of processor time"]
 fn rebuild_works_from_any_storage() {
-    let (mut cluster, first) = cluster_with_snapshot(&["one"]);
+    let (mut cluster, first) = cluster_with_snapshot(&NAMES);
     add_servers(&cluster);
     // Later than the backup, in the storage that the command is not told of.
     let late = back_up(&cluster, "s");

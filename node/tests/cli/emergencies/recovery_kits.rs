@@ -8,7 +8,7 @@ use crate::{
     backup::deduplication::two_clients,
     support::{
         fleet::{Done, Fleet, nuthatch, put, run},
-        trees::put_small_files,
+        trees::{Noise, put_noise_files},
     },
 };
 
@@ -49,7 +49,7 @@ fn kit_and_storage_restore_a_lost_machine() {
     let source = fleet.path("source");
     let path = source.to_str().unwrap().to_owned();
     let backup = |client: &str| fleet.client(client, &["snapshot", "create", &path]).well();
-    put_small_files(&source, 3);
+    put_noise_files(&source, Noise { mebibytes: 8, seed: 3 });
     backup("b");
     assert_eq!(backup("a")["has_kit"], false);
 

@@ -1,6 +1,9 @@
 //! Puts one machine into each state, and finds the same verdict on every screen.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 
@@ -136,9 +139,9 @@ fn exit_code(screen: &'static str, done: &Done, state: &State) -> Reading {
 
 /// Reads some screens until they agree, and returns those that never do. The agent and the pages reuse an answer for a
 /// few seconds.
-fn lasting_disagreements(read: impl Fn() -> Vec<Reading>) -> Vec<Reading> {
+fn lasting_disagreements(deadline: Instant, read: impl Fn() -> Vec<Reading>) -> Vec<Reading> {
     let mut readings = Vec::new();
-    for () in polls_every(Duration::from_secs(2), Duration::from_secs(30)) {
+    for () in polls_every(Duration::from_secs(2), deadline.saturating_duration_since(Instant::now())) {
         readings = read();
         readings.retain(|(_, found, expected)| !found.contains(expected));
         if readings.is_empty() {
@@ -264,13 +267,14 @@ impl Screens {
         let mut newest_first = shown["snapshot_list"].as_array().unwrap().iter().rev();
         let last_good = newest_first.nth(usize::from(state.word == "held")).map_or(&Value::Null, |it| &it["taken_ms"]);
 
+        let deadline = Instant::now() + Duration::from_secs(30);
         [
-            lasting_disagreements(|| self.metrics(state, last_good)),
-            lasting_disagreements(|| self.admins_commands(state, last_good)),
-            lasting_disagreements(|| self.users_json(state, last_good)),
-            lasting_disagreements(|| self.users_texts(state)),
-            lasting_disagreements(|| self.roots_status(state, last_good)),
-            lasting_disagreements(|| self.fleet_pages(state)),
+            lasting_disagreements(deadline, || self.metrics(state, last_good)),
+            lasting_disagreements(deadline, || self.admins_commands(state, last_good)),
+            lasting_disagreements(deadline, || self.users_json(state, last_good)),
+            lasting_disagreements(deadline, || self.users_texts(state)),
+            lasting_disagreements(deadline, || self.roots_status(state, last_good)),
+            lasting_disagreements(deadline, || self.fleet_pages(state)),
         ]
         .concat()
     }

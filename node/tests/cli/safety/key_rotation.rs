@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     backup::deduplication::number,
     emergencies::{
-        lost_machine::{recover, small_fleet_with_kit},
+        lost_machine::{fleet_with_kit, recover},
         rebuild::{keep_ledger_backups, ledger_backups},
         recovery_kits::{by_kit, keep},
     },
@@ -28,7 +28,7 @@ fn generation(fleet: &Fleet, machine: &str) -> u32 {
 
 #[test]
 fn former_member_does_not_get_the_rotated_domain_secret() {
-    let (fleet, kit) = small_fleet_with_kit();
+    let (fleet, kit) = fleet_with_kit();
     let token = fleet.token(&["--uses", "3"]);
     for name in ["away", "left"] {
         fleet.enroll(name, &token).well();
@@ -73,7 +73,7 @@ fn former_member_does_not_get_the_rotated_domain_secret() {
 
 #[test]
 fn replaced_root_key_grants_no_access() {
-    let (fleet, kit) = small_fleet_with_kit();
+    let (fleet, kit) = fleet_with_kit();
     let early = fleet.token(&[]);
     let at = fleet.orchestrator.said[0].clone();
     fs::copy(fleet.path("home/root.json"), fleet.path("old.json")).unwrap();

@@ -2,7 +2,10 @@
 
 use crate::{
     emergencies::lost_machine::{recover, small_fleet_with_kit},
-    support::fleet::{Done, Fleet, nuthatch, put, run},
+    support::{
+        fleet::{Done, Fleet, nuthatch, put, run},
+        trees::put_noise,
+    },
 };
 
 /// A command of whoever has the file `share`, and nothing else.
@@ -33,6 +36,7 @@ fn guest_reads_only_the_shared_path(fleet: &Fleet, kit: &str) {
     guest(fleet, "once", &["restore", &beside, &fleet.file("beside")]).fails(1, "not_found", &[]);
 
     put(&fleet.path("source/films/new"), &"a later one\n".repeat(1000));
+    put_noise(&fleet.path("source/films/several chunks"), "film", 5 << 20);
     fleet.operator(&["domain", "rotate", "laptops", "--yes"]).well();
     fleet.back_up("a").well();
     guest(fleet, "following", &["restore", "latest", &fleet.file("second")]).well();

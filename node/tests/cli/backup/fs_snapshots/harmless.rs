@@ -230,7 +230,10 @@ fn group_without_free_space_causes_no_warning(machine: &Machine) {
 fn filling_thin_pool_restarts_the_backup_without_its_snapshot(machine: &Machine) {
     machine.sh("echo thin >state");
     machine.set_hooks("echo thin full >state");
+    let latest = || machine.fleet.client("c", &["snapshot", "show", "latest"]).well()["id"].clone();
+    let before = latest();
     let said = back_up(machine);
+    assert_ne!(latest(), before);
     assert!(said.contains("start again: the thin pool vg0/pool is over 95% full"), "{said}");
     assert_eq!(machine.readings(), ["disk=live"]);
 }
