@@ -19,6 +19,8 @@
 //! - Level 10: policies with jobs. Retention follows the job of each series, and a job's failure marks its day.
 //!   `RecordFindings`. `CopyStep::Corrupt`, `Checked` and `Returned` record what a copy lacks.
 //!   The ledger keeps the history of each client's runs, and the audit trail has the orders to pause and resume.
+//! - Level 11: an admin's statement can link a rewritten snapshot to its original. Holds can be released for one series,
+//!   and a policy can exclude a pattern from the job `main` alone.
 
 use std::fmt;
 
@@ -64,6 +66,10 @@ pub const REWRITES: u8 = 10;
 pub const LOCK_RENEWAL: u8 = 10;
 /// The level from which the ledger keeps the history of runs, and pauses are audited.
 pub const RUNS: u8 = 10;
+/// The level from which the ledger records which original a rewritten snapshot replaces.
+pub const REPLACEMENTS: u8 = 11;
+/// The level from which a release of holds or an exclusion can apply to one series or job alone.
+pub const SEPARATE_JOBS: u8 = 11;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,7 +82,7 @@ pub struct ClusterVersions {
 
 impl ClusterVersions {
     /// Those of this program.
-    pub const OWN: Self = Self { first: FIRST, last: JOBS };
+    pub const OWN: Self = Self { first: FIRST, last: REPLACEMENTS };
 
     /// Whether this level is one of them.
     pub const fn speaks(&self, level: u8) -> bool {
