@@ -6,7 +6,7 @@ use crate::{
     backup::deduplication::number,
     support::{
         agent::eventually,
-        fleet::{Fleet, put, run},
+        fleet::{Fleet, nuthatch, put, run},
     },
 };
 
@@ -75,6 +75,12 @@ fn job_of_cron_reports_each_failure_until_its_own_next_run() {
 
     assert_eq!(fleet.client("a", &["backup", "--job", "shop", &fleet.file("never-written.sql")]).code, 1);
     assert!(failure().is_some());
+
+    // The table lists every job, so only one that has failed gets rows above it.
+    let mut command = nuthatch();
+    command.arg("status").env_remove("XDG_CONFIG_HOME").env("HOME", fleet.path("nobody"));
+    let status = run(command.env_remove("NUTHATCH_HOME").env("NUTHATCH_DATA_DIR", fleet.path("a"))).stdout;
+    assert!(status.contains("Job shop") && !status.contains("Job main"), "{status}");
 }
 
 #[test]
