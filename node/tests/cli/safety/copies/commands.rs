@@ -56,6 +56,8 @@ fn a_move_keeps_every_snapshot() {
     sites.copy("set far --bandwidth 50MB --delay 30d").well();
     sites.fleet.add_storage("main", &["--adopt"]).well();
     sites.copy(&format!("add far --adopt --endpoint {}", sites.far_location())).well();
+    let empty = sites.far_location().replacen("/nuthatch/copy ", "/nuthatch/moved ", 1);
+    sites.copy(&format!("add far --adopt --endpoint {empty}")).well();
     let listed = sites.copy("list --sheet").well();
     assert_eq!(listed["copies"][0]["bandwidth"], 50_000_000, "new credentials keep the copy and its settings");
     assert!(listed["sheet"].as_str().unwrap().contains(&sites.far.said[0]), "{listed}");
@@ -95,6 +97,10 @@ fn a_disk_is_updated_while_it_is_mounted_and_restores_with_the_kit() {
     sites.copy("run usb").fails(1, "not_found", &["not mounted"]);
     fs::rename(fleet.path("drawer"), &usb).unwrap();
     assert_eq!(sites.copy("run usb --prune").well()["check"]["snapshots"], 2);
+
+    // Unlike a remote, a directory may be empty when the copy moves there.
+    fs::create_dir(fleet.path("empty")).unwrap();
+    sites.copy(&format!("add usb --adopt --dir {} --any-dir --no-service", fleet.file("empty"))).well();
     sites.copy("remove usb --yes").well();
     sites.assert_restores(2, &by_kit);
 }
