@@ -183,17 +183,17 @@ fn exclusion_of_a_newer_series_is_named_with_the_snapshot_that_has_the_files(mut
 }
 
 fn each_exclusion_is_named_with_the_last_snapshot_that_lacks_it(mut desk: Desk<'_>) {
-    for path in ["home/letter", "home/scans/one", "home/videos/one"] {
+    for path in ["home/letter", "home/scans/one", "home/music/one", "home/videos/one"] {
         desk.put(path.as_ref(), Some("old"));
     }
     let home = desk.source_text("home");
     let scans = format!("--exclude={}", desk.source_text("home/scans"));
-    let all = ["snapshot", "create", &home, &scans, "--exclude=videos"];
-    let ids = [3, 4, 5].map(|count| desk.member.run(&all[..count]).well()["snapshot"].clone());
+    let all = ["snapshot", "create", &home, &scans, "--exclude=music", "--exclude=videos"];
+    let ids = [3, 5, 6].map(|count| desk.member.run(&all[..count]).well()["snapshot"].clone());
 
     let done = desk.recover(&desk.kit(), &["--yes"]);
     let notes = done["notes"].as_array().unwrap();
-    for (id, rule) in ids.iter().zip(["scans'", "videos'"]) {
+    for (id, rule) in [(&ids[0], "scans'"), (&ids[0], "music'"), (&ids[1], "videos'")] {
         let advice = format!("nuthatch restore {} DIRECTORY", &id.as_str().unwrap()[..8]);
         let mut notes = notes.iter().filter_map(Value::as_str);
         assert!(notes.any(|note| note.contains(rule) && note.contains(&advice)), "{done}");
