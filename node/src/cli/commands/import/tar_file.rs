@@ -9,6 +9,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use actors_client::{Client, Reader as _};
 use node_formats::tar_reader::{Archive, decompressor};
 use node_host::{host_name, human, text::safe_path};
 use node_session::{
@@ -20,7 +21,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::time::UnixMillis;
-use repo::{CancellationToken, ImportOrigin};
+use repo::{CancellationToken, ImportOrigin, Kind, Snapshot};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -28,6 +29,9 @@ use super::{
     program::Running,
     store::{Import, store, until_stopped},
 };
+
+/// The start of the origin that a snapshot records. The archive's path follows.
+const ORIGIN_PREFIX: &str = "tar archive ";
 
 /// Store a tar archive as a snapshot.
 ///
@@ -106,7 +110,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     };
     let origin = ImportOrigin {
         taken_at,
-        name: format!("tar archive {}", safe_path(&args.file)),
+        name: format!("{ORIGIN_PREFIX}{}", safe_path(&args.file)),
         // Archives of unknown sources may have nothing in common, so retention must not keep one in place of another.
         series: if sources.is_empty() { format!("tar {}", now.0) } else { "tar".into() },
     };
@@ -123,6 +127,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         description,
         bytes: None,
     };
+    if let Err(error) = Box::pin(require_not_rewritten(&mut session.client, &import)).await {
+        return session.close(Err(error)).await;
+    }
     let done =
         until_stopped(output, &cancel, Box::pin(store(&mut session.client, clock, import, &cancel, output))).await;
     let name = if args.file == Path::new("-") { "standard input".into() } else { safe_path(&args.file) };
@@ -158,6 +165,36 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         ));
     }
     Ok(finish(&outcome.problems, "could not be imported completely", output))
+}
+
+/// Refuses an archive from whose earlier import a rewrite has removed files.
+async fn require_not_rewritten(client: &mut Client, import: &Import) -> Result<(), CliError> {
+    let mut records = client.snapshots().await?;
+    records.retain(|record| record.imported() == Some(import.origin.taken_at));
+    for shown in client.show_all(&records).await? {
+        let snapshot = match shown {
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => continue,
+            shown => shown?,
+        };
+        if snapshot.manifest.original().is_some() && is_same_archive(&snapshot, import) {
+            return Err(CliError::invalid(format!(
+                "snapshot {} is this archive without some erased files, which another import would bring back",
+                snapshot.id.short()
+            ))
+            .hint("To import the archive anyway, give it another --time."));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a snapshot of the same time came from this archive. An archive has no id, and may have moved to another
+/// directory, so its file name and its sources decide.
+fn is_same_archive(snapshot: &Snapshot, import: &Import) -> bool {
+    let file_name = |origin: &str| Some(Path::new(origin.strip_prefix(ORIGIN_PREFIX)?).file_name()?.to_owned());
+    let has_same_name =
+        ImportOrigin::name_in(&snapshot.manifest.program).and_then(file_name) == file_name(&import.origin.name);
+    let has_same_sources = import.sources.is_empty() || repo::sources(snapshot).any(|it| import.sources.contains(&it));
+    has_same_name && has_same_sources && snapshot.manifest.host == import.host
 }
 
 /// Opens the archive, and returns its modification time if it is a regular file.

@@ -1,4 +1,4 @@
-//! Imports that lack something must not pass for complete.
+//! Imports that lack something must not pass for complete, unless a rewrite has removed it.
 
 use super::*;
 
@@ -11,6 +11,7 @@ cd "$(dirname "$0")" && cat "$2"
 fn incomplete_exports_are_refused_or_reported() {
     let fleet = enrolled();
     a_short_export_of_restic_fails_and_a_short_import_is_repaired(&fleet);
+    an_erased_file_is_not_imported_again(&fleet);
     files_and_snapshots_that_kopia_lacks_are_reported(&fleet);
     a_labelled_archive_is_placed_under_its_sources_or_refused(&fleet);
 }
@@ -39,6 +40,32 @@ fn a_short_export_of_restic_fails_and_a_short_import_is_repaired(fleet: &Fleet) 
     assert_eq!(import(2, 2).well()["imported"], 1);
     assert!(restored(fleet, &json!("latest"), "/d").join("b").exists());
     assert_eq!(again().well()["skipped"], 1);
+}
+
+/// Continues with the history of restic, whose last export also serves as a tar archive.
+fn an_erased_file_is_not_imported_again(fleet: &Fleet) {
+    let import_tar = |name: &str| fleet.client("c", &["import", "tar", &fleet.file(name), "--time", "2020-01-01"]);
+    import_tar("restic/dump").well();
+    let rewritten = fleet.client("c", &["snapshot", "rewrite", "--remove", "/d/b", "--yes"]).well();
+    assert_eq!(rewritten["rewritten"], 2);
+
+    let assert_nothing_is_imported = || {
+        assert_eq!(
+            fleet.client("c", &["import", "restic", "--program", &fleet.file("restic/restic")]).well()["skipped"],
+            1
+        );
+        import_tar("restic/dump").fails(1, "invalid", &["erased files", "--time"]);
+    };
+    assert_nothing_is_imported();
+    for original in rewritten["snapshots"].as_array().unwrap() {
+        let id = original["id"].as_str().unwrap();
+        fleet.operator(&["snapshot", "forget", "--client", "c", id, "--now", "--yes"]).well();
+    }
+    fleet.operator(&["storage", "prune", "main", "--now"]).well();
+    assert_nothing_is_imported();
+
+    fs::copy(fleet.path("restic/dump"), fleet.path("other.tar")).unwrap();
+    import_tar("other.tar").well();
 }
 
 fn files_and_snapshots_that_kopia_lacks_are_reported(fleet: &Fleet) {

@@ -217,6 +217,10 @@ impl Driver<'_> {
     /// Plans to import a snapshot again if its earlier import is incomplete.
     async fn recheck(&self, item: &mut Item) {
         let State::Present(earlier) = &item.state else { return };
+        // It lacks files on purpose, and another import would bring them back.
+        if earlier.is_rewritten {
+            return;
+        }
         let import = format!("the import {} of {}", earlier.id.short(), safe(&item.snapshot.name));
         match self.history.is_whole(&self.env, &item.snapshot, earlier).await {
             Ok(true) => {}

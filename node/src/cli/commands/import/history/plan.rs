@@ -42,6 +42,8 @@ pub struct EarlierImport {
     pub stats: Stats,
     /// Whether its export was compared with a listing, which releases before 0.3.0 did not do.
     pub was_compared: bool,
+    /// Whether a rewrite has removed files from it.
+    pub is_rewritten: bool,
 }
 
 /// The client's complete imports.
@@ -65,8 +67,11 @@ pub async fn earlier_imports(client: &mut Client) -> Result<EarlierImports, CliE
                 let stats = snapshot.manifest.stats;
                 let Some(origin) = ImportOrigin::name_in(program) else { continue };
                 let was_compared = !["nuthatch/0.1.", "nuthatch/0.2."].iter().any(|old| program.starts_with(old));
-                // The records are oldest first, so a repeated import replaces the one that it has mended.
-                earlier.by_origin.insert(origin.to_owned(), EarlierImport { id: record.id, stats, was_compared });
+                let is_rewritten = snapshot.manifest.original().is_some();
+                // The records are oldest first, so a repeated import replaces the one that it has mended, and a
+                // replacement its original.
+                let import = EarlierImport { id: record.id, stats, was_compared, is_rewritten };
+                earlier.by_origin.insert(origin.to_owned(), import);
             }
             // It cannot be restored either, so its original is imported again.
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
@@ -183,7 +188,12 @@ mod tests {
     fn snapshots_of_the_same_time_are_distinguished() {
         let states = |are_named| {
             let mut earlier = EarlierImports::default();
-            let import = EarlierImport { id: SnapshotId([1; 32]), stats: Stats::default(), was_compared: true };
+            let import = EarlierImport {
+                id: SnapshotId([1; 32]),
+                stats: Stats::default(),
+                was_compared: true,
+                is_rewritten: false,
+            };
             earlier.by_origin.insert("restic snapshot b".into(), import);
             earlier.forgotten.insert(UnixMillis(5), vec![SnapshotId([2; 32])]);
             compare("restic", ["a", "b", "c"].map(|id| snapshot(id, "web", 5)).to_vec(), earlier, are_named)
