@@ -73,7 +73,7 @@ pub use restore::{
     hard_links::{Links as HardLinks, Relation as LinkRelation},
     is_device_path, plan_deletion, restore, restore_size, restore_with_total, withdraw,
 };
-pub use rewrite::{Removal, Replacement, Rewriter};
+pub use rewrite::{OtherName, OtherNameSearch, Removal, Replacement, Rewriter};
 pub use sizes::{Largest, Size, Sizes};
 pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
 pub use tokio_util::sync::CancellationToken;

@@ -1,5 +1,7 @@
 //! Compares paths without regard to case, and finds the spelling that a path has on disk or in a snapshot.
 
+use std::collections::BTreeMap;
+
 use env::{
     Files,
     files::{Directory, Name, Names},
@@ -21,11 +23,20 @@ use crate::{
     },
 };
 
+fn folded(name: &str) -> impl Iterator<Item = char> {
+    name.nfd().flat_map(char::to_uppercase)
+}
+
+/// A key that is equal for names that are alike.
+fn folded_key(name: &Blob) -> Vec<u8> {
+    match std::str::from_utf8(&name.0) {
+        Ok(text) if !text.is_ascii() => folded(text).collect::<String>().into_bytes(),
+        _ => name.0.to_ascii_uppercase(),
+    }
+}
+
 /// Whether two names differ at most in case and Unicode normalization.
 pub fn is_alike(one: &[u8], other: &[u8]) -> bool {
-    fn folded(name: &str) -> impl Iterator<Item = char> {
-        name.nfd().flat_map(char::to_uppercase)
-    }
     match (std::str::from_utf8(one), std::str::from_utf8(other)) {
         (Ok(one), Ok(other)) if !one.is_ascii() || !other.is_ascii() => folded(one).eq(folded(other)),
         _ => one.eq_ignore_ascii_case(other),
@@ -104,17 +115,26 @@ fn identity(directory: &dyn Directory, name: &OsStr) -> Option<(u64, u64)> {
     Some((found.device, found.inode))
 }
 
-/// The entry of a stored directory that has this name in any case, unless several do. It reads the whole directory.
+/// For each name, the entry of a stored directory that has it in any case, unless several do. It reads the whole
+/// directory.
 pub async fn find_alike(
     trees: &TreeReader,
     directory: tree::Directory,
-    name: &Blob,
-) -> Result<Option<Entry>, RepoError> {
+    names: &[Blob],
+) -> Result<BTreeMap<Blob, Entry>, RepoError> {
+    let mut alike: BTreeMap<Vec<u8>, Vec<Entry>> = names.iter().map(|name| (folded_key(name), Vec::new())).collect();
     let mut stream = DirectoryStream::new(directory);
-    let mut found = None;
     while let Some(entry) = stream.next(trees).await? {
-        if is_alike(&entry.name.0, &name.0) && found.replace(entry).is_some() {
-            return Ok(None);
+        // A second entry is enough to make the name ambiguous.
+        if let Some(entries) = alike.get_mut(&folded_key(&entry.name)).filter(|entries| entries.len() < 2) {
+            entries.push(entry);
+        }
+    }
+
+    let mut found = BTreeMap::new();
+    for name in names {
+        if let [entry] = &alike[&folded_key(name)][..] {
+            found.insert(name.clone(), entry.clone());
         }
     }
     Ok(found)

@@ -1,6 +1,10 @@
 //! Tests of rewritten snapshots: their contents, their cost, and the check of a replacement.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use protocol::{
@@ -9,7 +13,7 @@ use protocol::{
     replicated::Lease,
     time::UnixMillis,
 };
-use repo::{Outcome, Progress, Rewriter, Snapshot};
+use repo::{OtherNameSearch, Outcome, Progress, Rewriter, Snapshot};
 
 use crate::support::{START_MS, World, files::Seen, noise};
 
@@ -17,7 +21,17 @@ const REMOVED: [&str; 5] = ["/src/inline", "/src/many/f1500", "/src/private", "/
 
 fn rewriter(world: &World, paths: &[&str]) -> Rewriter {
     let paths: Vec<PathBuf> = paths.iter().map(Into::into).collect();
-    Rewriter::new(world.context.clone(), world.segments(), &paths).unwrap()
+    Rewriter::new(world.context.clone(), world.segments(), &paths, &[]).unwrap()
+}
+
+fn rewriter_matching(world: &World, patterns: &[&str]) -> Rewriter {
+    let patterns: Vec<String> = patterns.iter().map(|pattern| (*pattern).into()).collect();
+    Rewriter::new(world.context.clone(), world.segments(), &[], &patterns).unwrap()
+}
+
+/// Every read of a tree node asks the cache.
+fn take_node_reads(world: &World) -> usize {
+    world.cache.gets.swap(0, Ordering::SeqCst)
 }
 
 async fn show(world: &World, index: usize) -> Snapshot {
@@ -101,14 +115,12 @@ async fn replacements_equal_their_originals_without_the_paths_and_need_no_file_d
     assert!(added < stored_before * 2 / 3, "{added} of {stored_before}: the large directory was written again");
 
     let mut checker = rewriter(&world, &REMOVED);
-    let mut other_links = Vec::new();
     for index in 0..3 {
         let original = show(&world, index).await;
         let replacement = show(&world, index + 3).await;
         let removal = checker.examine(&original).await.unwrap();
         assert_eq!((removal.files(), removal.bytes()), (4, 14 + 400 + 50_000 + 20_000));
         assert!(checker.is_replacement(&original, &removal, &replacement).await.unwrap());
-        other_links.extend(checker.other_links(&original, &removal).await.unwrap());
 
         let stats = |snapshot: &Snapshot| {
             let stats = snapshot.manifest.stats;
@@ -119,8 +131,6 @@ async fn replacements_equal_their_originals_without_the_paths_and_need_no_file_d
         assert!(!replacement.is_foreign() && replacement.commit.taken_at() == UnixMillis(START_MS));
         assert_eq!(checker.examine(&replacement).await.unwrap().removed_before.len(), REMOVED.len());
     }
-    other_links.dedup();
-    assert_eq!(other_links, [PathBuf::from("/src/pair/other-name")]);
 
     world.objects.objects.lock().unwrap().extend(data_packs);
     world.cache.pages.lock().unwrap().clear();
@@ -177,4 +187,137 @@ async fn nodes_that_a_lease_does_not_list_are_uploaded_again() {
     }
     rewrite(&mut world, &[0, 1], &["/src/secret"], |lease| lease.view.own.truncate(2)).await;
     assert!(world.history[2..].iter().all(|outcome| outcome.facts.segments.len() == 1));
+}
+
+#[tokio::test]
+async fn other_names_are_found_in_snapshots_that_lack_the_removed_paths() {
+    let mut world = World::new();
+    let files = world.files.clone();
+    files.write("/src/earlier-name", noise(1, 50_000));
+    files.write("/src/before-rotation", noise(2, 9000));
+    files.write("/src/copy-of-inline", "a short secret");
+    files.write("/src/also-empty", "");
+    files.write("/src/edited", noise(1, 49_000));
+    world.backup(&["/src"]).await;
+
+    files.unlink("/src/earlier-name");
+    files.unlink("/src/copy-of-inline");
+    files.write("/src/private/large", noise(1, 50_000));
+    files.write("/src/private/twin", noise(1, 50_000));
+    files.write("/src/private/inline", "a short secret");
+    files.write("/src/private/empty", "");
+    files.write("/src/linked", noise(3, 20_000));
+    files.hard_link("/src/linked".as_ref(), "/src/other-link".as_ref()).unwrap();
+    // Other bytes give other references, as new keys do. The neighbour shares only the length and the time.
+    let mtime = files.metadata("/src/before-rotation".as_ref()).unwrap().mtime;
+    files.rename("/src/before-rotation".as_ref(), "/src/private/rotated".as_ref()).unwrap();
+    for (seed, path) in [(4, "/src/private/rotated"), (5, "/src/neighbour")] {
+        files.write(path, noise(seed, 9000));
+        files.change(path, |metadata| metadata.mtime = mtime);
+    }
+    world.backup(&["/src"]).await;
+
+    let snapshots = [show(&world, 0).await, show(&world, 1).await];
+    let mut rewriters = [rewriter(&world, &["/src/private", "/src/linked"])];
+    assert!(rewriters[0].examine(&snapshots[0]).await.unwrap().is_empty());
+    rewriters[0].examine(&snapshots[1]).await.unwrap();
+    let mut search = OtherNameSearch::new(&mut rewriters).unwrap();
+    for snapshot in &snapshots {
+        search.add(&rewriters[0], snapshot).await.unwrap();
+    }
+    let names = search.finish();
+    assert_eq!(
+        Vec::from_iter(names.iter().map(|name| (name.path.to_str().unwrap(), name.is_hard_link))),
+        [
+            ("/src/before-rotation", false),
+            ("/src/copy-of-inline", false),
+            ("/src/earlier-name", false),
+            ("/src/other-link", true)
+        ]
+    );
+}
+
+#[tokio::test]
+async fn patterns_remove_what_a_backup_would_exclude() {
+    let mut world = World::new();
+    for name in [
+        "a.iso",
+        "keep.iso",
+        "B.ISO",
+        "app/node_modules/x/y.iso",
+        "app/b.iso",
+        "app/tmp/x",
+        "app/src",
+        "doc/node_modules",
+        "doc/old",
+        "tmp/x",
+        "plain/below/x",
+    ] {
+        world.files.write(format!("/src/{name}"), name);
+    }
+    world.backup(&["/src"]).await;
+    let patterns = ["*.iso", "!keep.iso", "node_modules/", "/tmp", "/src/doc/old", "*.none"];
+    let mut job = world.job(&["/src"]);
+    job.rules.patterns = patterns.map(String::from).to_vec();
+    let excluding = world.try_backup(job).await.unwrap();
+    world.history.push(excluding);
+
+    let original = show(&world, 0).await;
+    let mut rewriter = rewriter_matching(&world, &patterns);
+    take_node_reads(&world);
+    let removal = rewriter.examine(&original).await.unwrap();
+    let matched = ["/src/a.iso", "/src/app/b.iso", "/src/app/node_modules", "/src/doc/old", "/src/tmp"];
+    assert_eq!(removal.matched, matched.map(PathBuf::from));
+    assert_eq!(rewriter.used_patterns().len(), patterns.len() - 1);
+    take_node_reads(&world);
+    assert_eq!(rewriter.examine(&original).await.unwrap().matched, removal.matched);
+    assert_eq!(take_node_reads(&world), 4, "only /, /src, app and doc lead to a match");
+
+    let replacement = rewriter.prepare(original.clone(), UnixMillis(START_MS)).await.unwrap();
+    let facts = rewriter.store(&world.context, &world.lease(), &replacement).await.unwrap();
+    commit(&mut world, facts);
+    assert!(rewriter.is_replacement(&original, &removal, &show(&world, 2).await).await.unwrap());
+    assert!(restored(&world, 2).await.keys().eq(restored(&world, 1).await.keys()));
+
+    let source_itself = rewriter_matching(&world, &["src"]).examine(&original).await.unwrap();
+    assert_eq!(source_itself.matched, [PathBuf::from("/src/app/src")]);
+}
+
+#[tokio::test]
+async fn paths_and_patterns_of_windows_ignore_case() {
+    let mut world = World::new();
+    for name in ["Ann/Secret.txt", "Ann/Exact", "Disk.ISO"] {
+        world.files.write(format!("/C:/Users/{name}"), name);
+    }
+    world.backup(&["/C:/Users"]).await;
+
+    let snapshot = show(&world, 0).await;
+    let typed = ["/C:/users/ann/SECRET.TXT", "/C:/users/ann/Exact", "/C:/users/ann/absent"];
+    assert_eq!(rewriter(&world, &typed).examine(&snapshot).await.unwrap().files(), 2);
+    assert_eq!(rewriter_matching(&world, &["*.iso"]).examine(&snapshot).await.unwrap().files(), 1);
+}
+
+#[tokio::test]
+async fn more_paths_in_a_directory_read_no_more_nodes() {
+    let mut world = World::new();
+    let all: Vec<String> = (1000..1800).map(|number| format!("/src/many/f{number}")).collect();
+    for (seed, path) in (0..).zip(&all) {
+        world.files.write(path, noise(seed, 400));
+    }
+    world.backup(&["/src"]).await;
+    let original = show(&world, 0).await;
+
+    let mut reads = Vec::new();
+    for step in [16, 2] {
+        let paths: Vec<&str> = all.iter().step_by(step).map(String::as_str).collect();
+        take_node_reads(&world);
+        rewrite(&mut world, &[0], &paths, |_| {}).await;
+        let replacement = show(&world, world.history.len() - 1).await;
+        let mut checker = rewriter(&world, &paths);
+        let removal = checker.examine(&original).await.unwrap();
+        assert!(checker.is_replacement(&original, &removal, &replacement).await.unwrap());
+        assert_eq!(checker.examine(&replacement).await.unwrap().removed_before.len(), paths.len());
+        reads.push(take_node_reads(&world));
+    }
+    assert!(reads[1] < 2 * reads[0], "eight times the paths: {reads:?}");
 }

@@ -17,7 +17,7 @@ use protocol::{
     path::{OsString, OsStringExt as _, Path, PathBuf},
 };
 
-use self::scan::{Pending, Query, Scanned};
+use self::scan::{Pending, Predicate, Query, Scanned};
 pub use self::{pattern::NamePattern, snapshot_set::SnapshotSet};
 use crate::{
     error::{Kind, RepoError},
@@ -107,7 +107,13 @@ impl Search {
         let under = paths::components(under)?;
         let fixed = pattern.fixed_names();
         let route = if fixed.starts_with(&under) { fixed } else { under };
-        Ok(Self::new(Some(pattern), route, limit))
+        let is_match = move |path: &[u8], entry: &Entry| pattern.matches(path, entry);
+        Ok(Self::new(Some(Box::new(is_match)), route, limit))
+    }
+
+    /// A search of whole snapshots for up to `limit` paths whose entries pass a test.
+    pub(crate) fn by_predicate(predicate: Predicate, limit: usize) -> Self {
+        Self::new(Some(predicate), Vec::new(), limit)
     }
 
     /// A search for the versions of one absolute path.
@@ -118,9 +124,9 @@ impl Search {
         }
     }
 
-    fn new(pattern: Option<NamePattern>, route: Vec<Blob>, limit: usize) -> Self {
+    fn new(predicate: Option<Predicate>, route: Vec<Blob>, limit: usize) -> Self {
         Self {
-            query: Arc::new(Query { pattern, route }),
+            query: Arc::new(Query { predicate, route }),
             limit,
             is_truncated: false,
             paths: BTreeMap::new(),
@@ -270,7 +276,7 @@ impl Search {
         let at = match self.paths.get(path) {
             Some(at) => *at,
             // Snapshots may spell one Windows path in different cases.
-            None if self.query.pattern.is_none() && !self.found.is_empty() => 0,
+            None if self.query.predicate.is_none() && !self.found.is_empty() => 0,
             None if self.found.len() >= self.limit => {
                 self.is_truncated = true;
                 return None;
@@ -283,7 +289,7 @@ impl Search {
             }
         };
         // A directory changes with every file below it, which would bury the matches of a pattern.
-        let merges_directories = self.query.pattern.is_some();
+        let merges_directories = self.query.predicate.is_some();
         let is_same = |version: &Version| match (&version.entry.what, &entry.what) {
             (What::Directory { .. }, What::Directory { .. }) if merges_directories => true,
             (known, new) => known == new,

@@ -9,16 +9,18 @@ use protocol::{
     format::tree::{self, Branch, Entry, Names, What},
 };
 
-use super::NamePattern;
 use crate::{context::Context, decrypt::ChunkDecryptor, error::RepoError, keys::Keys, paths, spelling};
 
 /// The number of nodes in one job, which is enough to be worth a switch of threads.
 const NODES_PER_JOB: usize = 32;
 
+/// Whether an entry with this absolute path is a match.
+pub(crate) type Predicate = Box<dyn Fn(&[u8], &Entry) -> bool + Send + Sync>;
+
 /// The names that a search looks for.
 pub(super) struct Query {
     /// `None` if the only match is the path that `route` names.
-    pub pattern: Option<NamePattern>,
+    pub predicate: Option<Predicate>,
     /// The names that lead to the part of the tree that is searched.
     pub route: Vec<Blob>,
 }
@@ -96,11 +98,11 @@ impl Query {
             path.truncate(node.directory.len());
             path.extend_from_slice(&entry.name.0);
             if let What::Directory { content } = &entry.what
-                && (self.pattern.is_some() || !has_arrived)
+                && (self.predicate.is_some() || !has_arrived)
             {
                 scanned.below.extend(self.needed(&[&path[..], &b"/"[..]].concat(), node.depth + 1, content));
             }
-            if has_arrived && self.pattern.as_ref().is_none_or(|pattern| pattern.matches(&path, &entry)) {
+            if has_arrived && self.predicate.as_ref().is_none_or(|is_match| is_match(&path, &entry)) {
                 scanned.matches.push(entry);
             }
         }

@@ -4,6 +4,9 @@
 //! file data is read, and the caller must make sure that a prune keeps the original's data until the commit.
 
 mod compare;
+mod locate;
+mod matching;
+mod other_names;
 mod removal;
 mod store;
 mod trees;
@@ -20,7 +23,10 @@ use protocol::{
     time::UnixMillis,
 };
 
-pub use self::removal::Removal;
+pub use self::{
+    other_names::{OtherName, OtherNameSearch},
+    removal::Removal,
+};
 use self::{removal::Survey, trees::NewTrees};
 use crate::{
     context::Context,
@@ -36,7 +42,6 @@ const BATCH_SNAPSHOTS_MAX: usize = 256;
 /// Removes the same paths from snapshots of one client. The snapshots share all work on equal directories.
 pub struct Rewriter {
     view: View,
-    paths: Vec<PathBuf>,
     survey: Survey,
     /// The nodes of the current batch, which are uploaded together with its first commit.
     trees: NewTrees,
@@ -54,13 +59,18 @@ pub struct Replacement {
 }
 
 impl Rewriter {
-    /// A rewriter for absolute paths other than the root. Nothing is read yet.
-    pub fn new(context: Context, segments: Segments, paths: &[PathBuf]) -> Result<Self, RepoError> {
+    /// A rewriter for absolute paths other than the root, and for patterns in the syntax of exclusions. Nothing
+    /// is read yet.
+    pub fn new(
+        context: Context,
+        segments: Segments,
+        paths: &[PathBuf],
+        patterns: &[String],
+    ) -> Result<Self, RepoError> {
         Ok(Self {
             trees: NewTrees::new(context.keys.clone())?,
             view: View::new(context, segments),
-            paths: paths.to_vec(),
-            survey: Survey::default(),
+            survey: Survey::new(paths, patterns)?,
             batch_len: 0,
             is_batch_uploaded: false,
             intact: Default::default(),
@@ -69,12 +79,12 @@ impl Rewriter {
 
     /// Finds the paths in a snapshot, and measures them.
     pub async fn examine(&mut self, snapshot: &Snapshot) -> Result<Removal, RepoError> {
-        self.survey.examine(&self.view, snapshot, &self.paths).await
+        self.survey.examine(&self.view, snapshot).await
     }
 
-    /// The names outside the removal that are hard links to a removed file. Each is returned for one snapshot at least.
-    pub async fn other_links(&mut self, snapshot: &Snapshot, removal: &Removal) -> Result<Vec<PathBuf>, RepoError> {
-        self.survey.other_links(&self.view, snapshot, removal).await
+    /// The patterns that have matched in an examined snapshot.
+    pub fn used_patterns(&self) -> BTreeSet<String> {
+        self.survey.matching.used()
     }
 
     /// Whether `candidate` equals `original` in everything but the removal. Its time is for the caller to compare.
@@ -114,7 +124,7 @@ impl Rewriter {
 fn manifest_without(original: &Snapshot, removal: &Removal) -> Manifest {
     let mut manifest = original.manifest.clone();
     manifest.paths.retain(|source| !removal.covers(Path::new(&paths::os(source))));
-    manifest.problems.retain(|problem| !removal.covers_text(&problem.path));
+    removal.drop_problems(&mut manifest.problems);
     let removed_problems = original.manifest.problems.len() - manifest.problems.len();
 
     let stats = &mut manifest.stats;

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::{
     codec::blob::Blob,
     format::{
-        manifest::{Omissions, Stats},
+        manifest::{Problem, Stats},
         tree::{Directory, Entry, What},
     },
-    ids::ChunkId,
     path::{Path, PathBuf},
 };
 
+use super::{locate::locate, matching::Matching, other_names::RemovedFiles};
 use crate::{
     error::RepoError,
-    paths, spelling,
+    paths,
     view::{
         View,
         snapshot::Snapshot,
@@ -22,10 +22,8 @@ use crate::{
     },
 };
 
-/// The directories that the search for hard links remembers. Beyond that, it reads some of them again.
-const SEARCHED_MAX: usize = 200_000;
-/// The other hard links that are returned for one snapshot.
-const LINKS_MAX: usize = 1000;
+/// The removed directories whose totals are remembered. Further ones are read for each snapshot.
+const MEASURED_MAX: usize = 100_000;
 
 /// The volume and inode of a file.
 type Inode = (u32, u64);
@@ -37,8 +35,10 @@ pub struct Removal {
     pub found: Vec<PathBuf>,
     /// The requested paths that an earlier rewrite has removed from it.
     pub removed_before: Vec<PathBuf>,
-    /// The found paths as the snapshot spells them, without those that lie below another.
-    paths: Vec<PathBuf>,
+    /// The paths that the patterns match in it.
+    pub matched: Vec<PathBuf>,
+    /// The found and matched paths as the snapshot spells them, without those that lie below another.
+    paths: BTreeSet<PathBuf>,
     contents: Contents,
 }
 
@@ -120,15 +120,17 @@ impl Removal {
     }
 
     pub(super) fn covers(&self, path: &Path) -> bool {
-        self.paths.iter().any(|removed| path.starts_with(removed))
+        is_at_or_below(&self.paths, path)
     }
 
-    /// Whether a path is removed or lies below a removed one. The path is text in which invalid UTF-8 was replaced.
-    pub(super) fn covers_text(&self, path: &str) -> bool {
-        self.paths.iter().any(|removed| Path::new(path).starts_with(Path::new(&*removed.to_string_lossy())))
+    /// Drops the problems of the removed entries. Their paths are text in which invalid UTF-8 was replaced.
+    pub(super) fn drop_problems(&self, problems: &mut Vec<Problem>) {
+        let as_text: BTreeSet<PathBuf> =
+            self.paths.iter().map(|path| Path::new(&*path.to_string_lossy()).to_path_buf()).collect();
+        problems.retain(|problem| !is_at_or_below(&as_text, Path::new(&problem.path)));
     }
 
-    /// The components of each path.
+    /// The components of each path, in ascending order.
     pub(super) fn names(&self) -> Result<Vec<Vec<Blob>>, RepoError> {
         self.paths.iter().map(|path| paths::components(path)).collect()
     }
@@ -147,31 +149,38 @@ impl Removal {
     }
 }
 
-/// The results that consecutive snapshots can share.
-#[derive(Default)]
+/// Whether a path is one of `paths`, or lies below one.
+pub(super) fn is_at_or_below(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
+    path.ancestors().any(|above| paths.contains(above))
+}
+
+/// The paths and patterns to remove, with the results that snapshots can share.
 pub(super) struct Survey {
+    typed: Vec<PathBuf>,
+    pub matching: Matching,
     /// The last version of each removed directory, with the totals of its contents.
     measured: BTreeMap<PathBuf, (Directory, Contents)>,
-    /// The files whose other names were sought last.
-    sought: BTreeSet<Inode>,
-    /// The directories that have been searched for them.
-    searched: BTreeSet<(PathBuf, Vec<ChunkId>)>,
+    pub removed: RemovedFiles,
 }
 
 impl Survey {
-    /// Finds the `typed` paths in a snapshot, and adds up the entries at and below them.
-    pub async fn examine(&mut self, view: &View, snapshot: &Snapshot, typed: &[PathBuf]) -> Result<Removal, RepoError> {
-        let mut removal = Removal::default();
-        let mut entries = BTreeMap::new();
-        for typed in typed {
-            let path = Box::pin(spelling::stored_spelling(view, snapshot, typed)).await?;
-            if let Some(entry) = view.find_entry(snapshot, &path).await? {
-                removal.found.push(typed.clone());
-                entries.insert(path, entry);
-            } else if snapshot.manifest.original().is_some() && is_omitted(view, snapshot, &path).await? {
-                removal.removed_before.push(typed.clone());
-            }
-        }
+    pub fn new(paths: &[PathBuf], patterns: &[String]) -> Result<Self, RepoError> {
+        let matching = Matching::new(patterns)?;
+        Ok(Self { typed: paths.to_vec(), matching, measured: BTreeMap::new(), removed: RemovedFiles::default() })
+    }
+
+    /// Finds the paths and the matches of the patterns in a snapshot, and adds up the entries at and below them.
+    pub async fn examine(&mut self, view: &View, snapshot: &Snapshot) -> Result<Removal, RepoError> {
+        let located = Box::pin(locate(&view.trees, &snapshot.manifest.root, &self.typed)).await?;
+        let mut entries = Box::pin(self.matching.expand(&view.trees, snapshot)).await?;
+        let is_replacement = snapshot.manifest.original().is_some();
+        let mut removal = Removal {
+            found: located.found,
+            removed_before: if is_replacement { located.omitted } else { Vec::new() },
+            matched: entries.keys().cloned().collect(),
+            ..Removal::default()
+        };
+        entries.extend(located.entries);
 
         // A directory sorts before its contents.
         for (path, entry) in entries {
@@ -179,11 +188,13 @@ impl Survey {
                 continue;
             }
             removal.contents.add_entry(&entry);
+            self.removed.add_path(&path);
+            self.removed.add_entry(&entry);
             if let What::Directory { content } = entry.what {
                 let below = self.measure(view, &path, content).await?;
                 removal.contents.add(&below);
             }
-            removal.paths.push(path);
+            removal.paths.insert(path);
         }
         Ok(removal)
     }
@@ -200,74 +211,17 @@ impl Survey {
         let mut walk = Walk::new(path.to_path_buf(), directory.clone());
         while let Some(event) = walk.next(&view.trees).await? {
             match event {
-                Event::Enter(_, entry) | Event::Other(_, entry) => contents.add_entry(&entry),
+                Event::Enter(_, entry) | Event::Other(_, entry) => {
+                    contents.add_entry(&entry);
+                    self.removed.add_entry(&entry);
+                }
                 Event::Damaged(_, error) => return Err(error),
                 Event::Leave(_) | Event::Withheld(_) => {}
             }
         }
-        self.measured.insert(path.to_path_buf(), (directory, contents.clone()));
+        if self.measured.len() < MEASURED_MAX || self.measured.contains_key(path) {
+            self.measured.insert(path.to_path_buf(), (directory, contents.clone()));
+        }
         Ok(contents)
     }
-
-    /// Finds the paths outside the removal that are hard links to a removed file. Directories that an earlier call has
-    /// searched for the same files are skipped.
-    pub async fn other_links(
-        &mut self,
-        view: &View,
-        snapshot: &Snapshot,
-        removal: &Removal,
-    ) -> Result<Vec<PathBuf>, RepoError> {
-        let linked = removal.contents.linked.iter();
-        let sought: BTreeSet<Inode> =
-            linked.filter(|(_, file)| file.names < file.links).map(|(inode, _)| *inode).collect();
-        if sought.is_empty() {
-            return Ok(Vec::new());
-        }
-        if sought != self.sought || self.searched.len() > SEARCHED_MAX {
-            self.sought = sought;
-            self.searched.clear();
-        }
-
-        let mut links = Vec::new();
-        let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
-        while let Some(event) = walk.next(&view.trees).await? {
-            match event {
-                Event::Enter(path, Entry { what: What::Directory { content }, .. }) => {
-                    let nodes = content.iter().map(|branch| branch.node.id).collect();
-                    if removal.covers(&path) || !self.searched.insert((path, nodes)) {
-                        walk.skip();
-                    }
-                }
-                Event::Other(path, Entry { attributes, .. }) => {
-                    let is_link = attributes.links > 1 && self.sought.contains(&(attributes.volume, attributes.inode));
-                    if is_link && !removal.covers(&path) && links.len() < LINKS_MAX {
-                        links.push(path);
-                    }
-                }
-                Event::Damaged(_, error) => {
-                    // The directories that are still open were not searched to their end.
-                    self.searched.clear();
-                    return Err(error);
-                }
-                _ => {}
-            }
-        }
-        Ok(links)
-    }
-}
-
-/// Whether the deepest directory on the way to a path records the next name as omitted.
-async fn is_omitted(view: &View, snapshot: &Snapshot, path: &Path) -> Result<bool, RepoError> {
-    let mut directory = snapshot.manifest.root.clone();
-    for name in paths::components(path)? {
-        let What::Directory { content } = &directory.what else { break };
-        let found = view.trees.find(content.clone(), std::slice::from_ref(&name)).await?;
-        let Some(entry) = found else {
-            let omissions = directory.more.read::<Omissions>("omissions", Omissions::TAG);
-            let digest = Omissions::digest(&name.0);
-            return Ok(matches!(omissions, Ok(Some(Omissions::Names(digests))) if digests.contains(&digest)));
-        };
-        directory = entry;
-    }
-    Ok(false)
 }

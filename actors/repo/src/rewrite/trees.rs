@@ -11,7 +11,7 @@ use std::{
 use futures_util::{FutureExt as _, future::BoxFuture};
 use probe::Limit;
 use protocol::{
-    codec::blob::Blob,
+    codec::{self, blob::Blob},
     format::{
         chunk::ChunkRef,
         list::ListBuilder,
@@ -19,13 +19,13 @@ use protocol::{
         node::Node,
         tree::{Branch, Directory, Entry, Names, NodeBuilder, What},
     },
-    ids::ChunkId,
+    ids::{ChunkId, Hash},
     limits,
 };
 
 use crate::{encrypt::ChunkEncryptor, error::RepoError, keys::Keys, view::trees::TreeReader};
 
-/// The components of paths below a directory. No path is empty, and none lies below another.
+/// The components of paths below a directory, in ascending order. No path is empty, and none lies below another.
 pub(super) type Paths = Vec<Vec<Blob>>;
 
 /// The effect of removed paths on one name of their directory.
@@ -38,7 +38,9 @@ pub(super) enum Effect {
 
 impl Effect {
     pub fn of(name: &Blob, paths: &[Vec<Blob>]) -> Self {
-        let below: Paths = paths.iter().filter(|path| path[0] == *name).map(|path| path[1..].to_vec()).collect();
+        let start = paths.partition_point(|path| path[0] < *name);
+        let through_name = paths[start..].iter().take_while(|path| path[0] == *name);
+        let below: Paths = through_name.map(|path| path[1..].to_vec()).collect();
         if below.is_empty() {
             Self::Kept
         } else if below.iter().any(Vec::is_empty) {
@@ -78,8 +80,8 @@ pub(super) struct NewTrees {
     encryptor: ChunkEncryptor,
     nodes: BTreeMap<ChunkId, NewNode>,
     bytes: usize,
-    /// The branches that replace a node from which these paths were removed.
-    edited: BTreeMap<(ChunkId, Paths), Vec<Branch>>,
+    /// The branches that replace a node from which the paths with this digest were removed.
+    edited: BTreeMap<(ChunkId, Hash), Vec<Branch>>,
 }
 
 impl NewTrees {
@@ -137,7 +139,7 @@ impl NewTrees {
         let edit = async move {
             let mut list = ListBuilder::default();
             for index in 0..branches.len() {
-                let within = paths_within(&branches, index, &paths);
+                let within = within_node(&branches, index, &paths, |path| &path[0]).to_vec();
                 let branch = branches[index].clone();
                 let edited =
                     if within.is_empty() { vec![branch] } else { self.edit_node(trees, branch, within).await? };
@@ -152,7 +154,7 @@ impl NewTrees {
 
     /// Returns the branches that replace one node once the paths are removed from it.
     async fn edit_node(&mut self, trees: &TreeReader, branch: Branch, paths: Paths) -> Result<Vec<Branch>, RepoError> {
-        let key = (branch.node.id, paths.clone());
+        let key = (branch.node.id, Hash::of(&codec::encode(&paths)));
         if let Some(known) = self.edited.get(&key) {
             return Ok(known.clone());
         }
@@ -196,10 +198,10 @@ impl NewTrees {
     }
 }
 
-/// The paths whose first name lies in the node at `index`.
-fn paths_within(branches: &[Branch], index: usize, paths: &[Vec<Blob>]) -> Paths {
-    let start = &branches[index].first;
-    let end = branches.get(index + 1).map(|next| &next.first);
-    let is_within = |name: &Blob| start <= name && end.is_none_or(|end| name < end);
-    paths.iter().filter(|path| is_within(&path[0])).cloned().collect()
+/// The items whose name lies in the node at `index`. They must be sorted by that name.
+pub(super) fn within_node<'a, T>(branches: &[Branch], index: usize, items: &'a [T], name: fn(&T) -> &Blob) -> &'a [T] {
+    let position = |branch: &Branch| items.partition_point(|item| *name(item) < branch.first);
+    let start = position(&branches[index]);
+    let end = branches.get(index + 1).map_or(items.len(), position);
+    items.get(start..end).unwrap_or_default()
 }

@@ -308,7 +308,8 @@ impl TreeReader {
             let mut entry = self.entry(directory.clone(), name).await?;
             // A path that starts with a Windows drive may be typed in any case.
             if entry.is_none() && crate::paths::drive_directory(&path[0].0).is_some() {
-                entry = Box::pin(crate::spelling::find_alike(self, directory, name)).await?;
+                let names = std::slice::from_ref(name);
+                entry = Box::pin(crate::spelling::find_alike(self, directory, names)).await?.remove(name);
             }
             let Some(entry) = entry else { return Ok(None) };
             directory = match &entry.what {

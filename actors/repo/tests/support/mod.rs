@@ -44,12 +44,15 @@ pub struct MemoryCache {
     pub pages: Mutex<BTreeMap<[u8; 32], Bytes>>,
     /// The keys that were asked for.
     pub asked: Mutex<std::collections::BTreeSet<[u8; 32]>>,
+    /// The number of lookups.
+    pub gets: AtomicUsize,
 }
 
 #[env::boxed]
 impl Cache for MemoryCache {
     async fn get(&self, key: &[u8; 32]) -> Option<Bytes> {
         self.asked.lock().unwrap().insert(*key);
+        self.gets.fetch_add(1, Ordering::SeqCst);
         self.pages.lock().unwrap().get(key).cloned()
     }
     fn insert(&self, key: [u8; 32], page: Bytes) {

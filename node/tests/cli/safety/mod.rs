@@ -13,6 +13,7 @@ pub mod remotes;
 pub mod restic_retention;
 pub mod retention;
 pub mod rewrite;
+mod rewrite_reach;
 mod rewrite_refusals;
 pub mod snapshot_sharing;
 pub mod threat_model;

@@ -5,6 +5,7 @@
 //! the original, or it waits for the lease and sees the replacement (I13).
 
 mod plan;
+mod planner;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,7 +22,7 @@ use protocol::{
 use repo::{CancellationToken, Kind, Progress, Replacement, RepoError, Rewriter};
 
 pub use self::plan::{Affected, Refusal, RewritePlan, RewriteState};
-use self::plan::{MANIFESTS_AT_ONCE, OwnFacts, show_all, unless_damaged};
+use self::planner::{MANIFESTS_AT_ONCE, OwnFacts, make_plan, show_all, unless_damaged};
 use super::{RETRY_PAUSE, lock, throttle::PolicyThrottle};
 use crate::{Client, Configuration, Need, Reader as _, RetryPolicy, state, ticketed_objects::UploadSettings};
 
@@ -44,13 +45,26 @@ pub struct Rewritten {
 }
 
 impl Client {
-    /// Finds the snapshots that have any of these absolute paths.
+    /// Finds the snapshots that have any of these absolute paths, or a match of these patterns.
     #[env::boxed]
-    pub async fn plan_rewrite(&mut self, paths: &[PathBuf]) -> Result<RewritePlan, RepoError> {
+    pub async fn plan_rewrite(&mut self, paths: &[PathBuf], patterns: &[String]) -> Result<RewritePlan, RepoError> {
+        let own = self.own_facts().await?;
+        Box::pin(make_plan(self, paths, patterns, own)).await
+    }
+
+    /// Brings a plan up to date. Replacements add no names, so the other names are not searched for again.
+    async fn plan_again(&mut self, earlier: RewritePlan) -> Result<RewritePlan, RepoError> {
+        let RewritePlan { paths, patterns, other_names, other_links, has_too_many_files_to_search, .. } = earlier;
+        let own = OwnFacts { knows_other_names: true, ..self.own_facts().await? };
+        let plan = Box::pin(make_plan(self, &paths, &patterns, own)).await?;
+        Ok(RewritePlan { other_names, other_links, has_too_many_files_to_search, ..plan })
+    }
+
+    async fn own_facts(&mut self) -> Result<OwnFacts, RepoError> {
         let chain = Some((self.enrollment.client, self.current_storage().await?.repository));
         let shares = self.shares().await?;
         let shared = shares.iter().map(|share| SnapshotId(share.excerpt.object.hash.0)).collect();
-        Box::pin(RewritePlan::with_facts(self, paths, OwnFacts { chain, shared })).await
+        Ok(OwnFacts { chain, shared, knows_other_names: false })
     }
 
     /// The storage of new snapshots, with its copies.
@@ -88,7 +102,7 @@ impl Client {
         pending.truncate(allowance);
 
         let reading = self.reading(&any).await?;
-        let rewriter = Rewriter::new(reading.clone(), self.segments(&any).await?, &plan.paths)?;
+        let rewriter = Rewriter::new(reading.clone(), self.segments(&any).await?, &plan.paths, &plan.patterns)?;
         let configuration = self.configure().await?;
         let values = configuration.followed.layers.resolve().values();
         let mut run = Run {
@@ -104,7 +118,7 @@ impl Client {
         Box::pin(run.replace_all(&reading, &pending, report)).await?;
         let Run { committed, damaged, .. } = run;
 
-        let mut plan = self.plan_rewrite(&plan.paths).await?;
+        let mut plan = Box::pin(self.plan_again(plan)).await?;
         for affected in plan.affected.iter_mut().filter(|it| damaged.contains(&it.record.id)) {
             affected.state = RewriteState::Refused(Refusal::Damaged);
         }

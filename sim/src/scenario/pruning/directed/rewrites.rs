@@ -237,7 +237,7 @@ async fn rewrite(me: &Player<Script>, secret: u64) -> anyhow::Result<()> {
     let paths = [format!("{}/f{secret}", tree::SOURCE).into()];
     let retry_policy = RetryPolicy::default();
     let rewritten = loop {
-        let attempt = match client.plan_rewrite(&paths).await {
+        let attempt = match client.plan_rewrite(&paths, &[]).await {
             Ok(plan) => Box::pin(client.rewrite(plan, &retry_policy, &|_| {})).await,
             Err(error) => Err(error),
         };

@@ -3,9 +3,10 @@
 mod originals;
 mod remains;
 mod report;
+mod targets;
 
 use actors_client::{Reader as _, RetryPolicy, RewritePlan, RewriteState};
-use node_host::{human, text::safe_path};
+use node_host::human;
 use node_session::{
     command,
     error::{CliError, ErrorCode, Exit},
@@ -18,11 +19,12 @@ use node_session::{
     session::{ClientSession, OperatorSession},
     terminal::{json_help, output::Output},
 };
-use protocol::path::{PathBuf, to_host};
+use protocol::path::PathBuf;
 
 use self::{
     remains::Remains,
     report::{Outcome, Report, Stage},
+    targets::Targets,
 };
 
 /// The replacements between two lines of progress.
@@ -40,13 +42,18 @@ const PROGRESS_EVERY: u64 = 100;
 Examples:
   nuthatch snapshot rewrite --remove /home/ada/secret.txt
   nuthatch snapshot rewrite --remove /home/ada/secret.txt --forget --yes
+  nuthatch snapshot rewrite --remove-matching node_modules
 An admin checks a machine's rewrite with its kit, and forgets the originals:
   nuthatch snapshot rewrite --remove /srv/key --check --kit-file kit.txt \\
     --forget --yes"))]
 pub struct Args {
     /// A file or directory to remove, which must already be deleted or excluded. May be given several times.
-    #[arg(long, value_name = "PATH", required = true, value_parser = paths::parser())]
+    #[arg(long, value_name = "PATH", required_unless_present = "remove_matching", value_parser = paths::parser())]
     remove: Vec<PathBuf>,
+    /// Remove all that this pattern matches, such as '*.iso', in the syntax of `backup --exclude`. May be given several
+    /// times.
+    #[arg(long, value_name = "PATTERN")]
+    remove_matching: Vec<String>,
     /// Make no replacements. Only check that each existing one equals its original without these paths.
     #[arg(long)]
     check: bool,
@@ -71,55 +78,40 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Err(CliError::usage("--check changes nothing, so there is nothing to confirm")
             .hint("Leave out --yes, or add --forget to forget the originals."));
     }
-    let paths = paths_to_remove(&args)?;
+    let targets = Targets::parse(&args.remove, &args.remove_matching)?;
     if !(args.forget && args.yes) {
-        return Box::pin(with_reader(&args, &paths, None, output)).await;
+        return Box::pin(with_reader(&args, &targets, None, output)).await;
     }
     // A missing key must fail the command before it has added anything.
-    OperatorSession::with(&args.home, async |admin| Box::pin(with_reader(&args, &paths, Some(admin), output)).await)
+    OperatorSession::with(&args.home, async |admin| Box::pin(with_reader(&args, &targets, Some(admin), output)).await)
         .await
-}
-
-fn paths_to_remove(args: &Args) -> Result<Vec<PathBuf>, CliError> {
-    let mut all = Vec::new();
-    for typed in &args.remove {
-        let path = paths::in_snapshot(typed)?;
-        if path.parent().is_none() {
-            return Err(CliError::usage("removing / would leave nothing of any snapshot")
-                .hint(format!("To give up whole snapshots, use {}.", command!("nuthatch snapshot forget"))));
-        }
-        if !all.contains(&path) {
-            all.push(path);
-        }
-    }
-    Ok(all)
 }
 
 /// Checks the replacements with a recovery kit if one is given, and otherwise works as this machine's client. `admin`
 /// is set only if the originals are to be forgotten.
 async fn with_reader(
     args: &Args,
-    paths: &[PathBuf],
+    targets: &Targets,
     admin: Option<&OperatorSession>,
     output: Output,
 ) -> Result<Exit, CliError> {
     if let Some(source) = Box::pin(args.kit.open(&args.data, output)).await? {
         let session = ReaderSession::new(source.erased(), Default::default(), Reporter::new(output, String::new()));
-        let done = Box::pin(check_with_kit(&session, paths, admin, output)).await;
+        let done = Box::pin(check_with_kit(&session, targets, admin, output)).await;
         return session.close(done).await;
     }
     let mut session = args.data.open().await?;
-    let done = Box::pin(on_machine(&mut session, args, paths, admin, output)).await;
+    let done = Box::pin(on_machine(&mut session, args, targets, admin, output)).await;
     session.close(done).await
 }
 
 async fn check_with_kit(
     session: &ReaderSession,
-    paths: &[PathBuf],
+    targets: &Targets,
     admin: Option<&OperatorSession>,
     output: Output,
 ) -> Result<Exit, CliError> {
-    let plan = RewritePlan::of(&mut **session.catalog.reader().await?, paths).await?;
+    let plan = RewritePlan::of(&mut **session.catalog.reader().await?, &targets.paths, &targets.patterns).await?;
     require_sound(&plan)?;
 
     let mut outcome = Outcome::new(plan, Stage::Checked);
@@ -134,7 +126,7 @@ async fn check_with_kit(
 async fn on_machine(
     session: &mut ClientSession,
     args: &Args,
-    paths: &[PathBuf],
+    targets: &Targets,
     admin: Option<&OperatorSession>,
     output: Output,
 ) -> Result<Exit, CliError> {
@@ -143,10 +135,9 @@ async fn on_machine(
         // The result is not needed: a key that the cluster refuses must fail the command before it adds anything.
         admin.operator.review_snapshots(client.enrollment().client, None).await?;
     }
-    let plan = client.plan_rewrite(paths).await?;
+    let plan = client.plan_rewrite(&targets.paths, &targets.patterns).await?;
     require_sound(&plan)?;
-    let undeleted: Vec<PathBuf> =
-        plan.in_newest_backup.iter().filter(|path| to_host(path).symlink_metadata().is_ok()).cloned().collect();
+    let undeleted = targets::undeleted(&plan, session.env());
 
     let mut outcome = if args.check {
         Outcome::new(plan, Stage::Checked)
@@ -154,7 +145,7 @@ async fn on_machine(
         let is_admin = args.forget || args.home.path().is_ok_and(|home| home.is_dir());
         return Ok(Outcome::new(plan, Stage::Preview { is_admin, undeleted }).show(output));
     } else if !undeleted.is_empty() {
-        return Err(still_exist(&undeleted));
+        return Err(targets::still_exist(&undeleted));
     } else {
         Box::pin(rewrite(session, plan, output)).await?
     };
@@ -171,14 +162,6 @@ async fn on_machine(
         outcome.remains = Some(Remains { client, storage, forgotten, data_dir: Some(args.data.path()?) });
     }
     Ok(outcome.show(output))
-}
-
-/// The error for paths that the next backup would store again.
-fn still_exist(undeleted: &[PathBuf]) -> CliError {
-    let names: Vec<String> = undeleted.iter().map(safe_path).collect();
-    let (exist, them) = if names.len() == 1 { ("exists", "it") } else { ("exist", "them") };
-    CliError::invalid(format!("{} still {exist}, so the next backup would store {them} again", names.join(", ")))
-        .hint(format!("Delete {them}, or exclude {them} and back up once. Then run this command again."))
 }
 
 async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output) -> Result<Outcome, CliError> {
@@ -205,11 +188,8 @@ async fn rewrite(session: &mut ClientSession, plan: RewritePlan, output: Output)
 
 /// Refuses a path that no snapshot has, and a replacement that is not the original without these paths.
 fn require_sound(plan: &RewritePlan) -> Result<(), CliError> {
-    if let Some(path) = plan.unknown.first().filter(|_| !report::has_unreadable(plan)) {
-        return Err(CliError::not_found(format!("no listed snapshot has {}", safe_path(path))).hint(format!(
-            "Give the path as the snapshots have it. {} searches them by name.",
-            command!("nuthatch find")
-        )));
+    if !report::has_unreadable(plan) {
+        targets::require_known(plan)?;
     }
     let Some((original, replacement)) = plan.mismatch() else { return Ok(()) };
     let client = plan.affected.iter().find(|it| it.record.id == original).map(|it| it.record.client.short());

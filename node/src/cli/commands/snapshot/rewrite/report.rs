@@ -1,5 +1,7 @@
 //! The result of `snapshot rewrite`, as text and as JSON.
 
+use std::collections::BTreeSet;
+
 use actors_client::{Affected, Refusal, RewritePlan, RewriteState};
 use node_host::{human, text::safe_path};
 use node_session::{advice, command, error::Exit, terminal::output::Output};
@@ -12,7 +14,7 @@ use super::{
     remains::Remains,
 };
 
-/// The snapshots and hard links that the text lists. The rest are counted.
+/// The snapshots and paths that the text lists. The rest are counted.
 const LISTED_MAX: usize = 20;
 const REFUSALS: [Refusal; 6] =
     [Refusal::Damaged, Refusal::Shared, Refusal::Held, Refusal::Unfinished, Refusal::PinnedPart, Refusal::Elsewhere];
@@ -23,6 +25,9 @@ pub struct Report {
     rewritten: u64,
     forgotten: u64,
     snapshots: Vec<Item>,
+    unlisted: Vec<UnlistedItem>,
+    matched: Vec<String>,
+    other_names: Option<Vec<String>>,
     other_links: Vec<String>,
     warnings: Vec<String>,
     commands: Vec<String>,
@@ -36,6 +41,13 @@ struct Item {
     files: u64,
     bytes: u64,
     state: &'static str,
+    replacement: Option<String>,
+}
+
+/// A forgotten or expired snapshot that keeps the removed files until it is purged.
+#[derive(Serialize, JsonSchema)]
+struct UnlistedItem {
+    id: String,
     replacement: Option<String>,
 }
 
@@ -90,7 +102,10 @@ impl Outcome {
             rewritten,
             forgotten: self.forgotten.as_ref().map_or(0, |forgotten| forgotten.count),
             snapshots: self.plan.affected.iter().map(item).collect(),
-            other_links: self.plan.other_links.iter().map(|path| path.to_string_lossy().into_owned()).collect(),
+            unlisted: unlisted_items(&self.plan),
+            matched: path_texts(&self.plan.matched),
+            other_names: (!self.plan.has_too_many_files_to_search).then(|| path_texts(&self.plan.other_names)),
+            other_links: path_texts(&self.plan.other_links),
             warnings,
             commands,
             remains,
@@ -153,20 +168,34 @@ impl Outcome {
         format!("{}\n{}\n", human::columns(&rows, &[2, 3]).trim_end(), more(affected.len()))
     }
 
-    /// The warnings that name the user's files.
+    /// The lines that name the user's files.
     fn paths(&self) -> String {
+        let plan = &self.plan;
         let mut text = String::new();
-        let links = &self.plan.other_links;
-        if !links.is_empty() {
-            text += "Warning: The same contents stay under these hard links. To erase them, add each with --remove:\n";
-            text.extend(links.iter().take(LISTED_MAX).map(|path| format!("  {}\n", safe_path(path))));
-            text += &more(links.len());
+        if !plan.matched.is_empty() {
+            text += "The patterns match these paths:\n";
+            text += &path_list(&plan.matched);
         }
+
+        if plan.has_too_many_files_to_search {
+            text += "Too many files are removed to search for their contents under other names.\n";
+        } else if !plan.other_names.is_empty() {
+            // An original can have only one replacement, so its paths cannot be extended.
+            let next = if plan.pairs().is_empty() {
+                "add each with --remove"
+            } else {
+                "rewrite again with each as --remove once the originals are forgotten"
+            };
+            text += &format!("Warning: The same contents stay under these names. To erase them, {next}:\n");
+            text += &path_list(&plan.other_names);
+        }
+
         if let Stage::Preview { undeleted, .. } = &self.stage {
-            for path in undeleted {
+            for path in undeleted.iter().take(LISTED_MAX) {
                 let path = safe_path(path);
                 text += &format!("Warning: {path} still exists. First delete it, or exclude it and back up once.\n");
             }
+            text += &more(undeleted.len());
         }
         text
     }
@@ -299,6 +328,30 @@ impl Outcome {
 
 fn more(count: usize) -> String {
     if count > LISTED_MAX { format!("and {} more\n", count - LISTED_MAX) } else { String::new() }
+}
+
+/// The first paths, one in each line. A plan does not have all of them, so the rest are not counted.
+fn path_list(paths: &BTreeSet<PathBuf>) -> String {
+    let mut text: String = paths.iter().take(LISTED_MAX).map(|path| format!("  {}\n", safe_path(path))).collect();
+    if paths.len() > LISTED_MAX {
+        text += "  and others, of which --json lists up to 1,000\n";
+    }
+    text
+}
+
+fn path_texts(paths: &BTreeSet<PathBuf>) -> Vec<String> {
+    paths.iter().map(|path| path.to_string_lossy().into_owned()).collect()
+}
+
+fn unlisted_items(plan: &RewritePlan) -> Vec<UnlistedItem> {
+    let mut items = Vec::new();
+    for (original, replacement) in &plan.unlisted_pairs {
+        items.push(UnlistedItem { id: original.id.to_string(), replacement: Some(replacement.id.to_string()) });
+    }
+    for id in &plan.unlisted_originals {
+        items.push(UnlistedItem { id: id.to_string(), replacement: None });
+    }
+    items
 }
 
 fn item(affected: &Affected) -> Item {

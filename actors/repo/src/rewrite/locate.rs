@@ -1,0 +1,110 @@
+//! Finds many paths in a snapshot at once.
+//!
+//! Invariant: a tree node is read once, however many of the paths lead through it. Only a Windows directory that lacks
+//! one of the names is read again, to find it in another case.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        manifest::Omissions,
+        tree::{Directory, Entry, Names, What},
+    },
+    path::{PathBuf, is_windows},
+};
+
+use super::trees::within_node;
+use crate::{error::RepoError, paths, spelling, view::trees::TreeReader};
+
+/// The result of a lookup.
+#[derive(Default)]
+pub(super) struct Located {
+    /// The entries, by their paths as the snapshot spells them.
+    pub entries: BTreeMap<PathBuf, Entry>,
+    /// The typed paths that have an entry.
+    pub found: Vec<PathBuf>,
+    /// The typed paths that lead through a name which its directory records as omitted.
+    pub omitted: Vec<PathBuf>,
+}
+
+/// A path that is being followed.
+struct Route {
+    typed: PathBuf,
+    remaining_names: std::vec::IntoIter<Blob>,
+}
+
+/// Looks up absolute paths below the root directory of a snapshot.
+pub(super) async fn locate(trees: &TreeReader, root: &Entry, typed: &[PathBuf]) -> Result<Located, RepoError> {
+    let mut routes = Vec::new();
+    for path in typed {
+        routes.push(Route { typed: path.clone(), remaining_names: paths::components(path)?.into_iter() });
+    }
+
+    let mut located = Located::default();
+    let mut waiting = vec![(PathBuf::from("/"), root.clone(), routes)];
+    while let Some((path, entry, routes)) = waiting.pop() {
+        let ignores_case = routes.iter().all(|route| is_windows(&route.typed));
+        let mut by_name = BTreeMap::<Blob, Vec<Route>>::new();
+        for mut route in routes {
+            if let Some(name) = route.remaining_names.next() {
+                by_name.entry(name).or_default().push(route);
+            } else {
+                located.found.push(route.typed);
+                located.entries.insert(path.clone(), entry.clone());
+            }
+        }
+        let What::Directory { content } = &entry.what else { continue };
+
+        let names: Vec<Blob> = by_name.keys().cloned().collect();
+        let mut children = entries_named(trees, content, &names).await?;
+        if ignores_case && children.len() < names.len() {
+            let exact = children;
+            children = spelling::find_alike(trees, content.clone(), &names).await?;
+            children.extend(exact);
+        }
+
+        let omitted_digests = omitted_digests(&entry);
+        for (name, routes) in by_name {
+            if let Some(child) = children.remove(&name) {
+                waiting.push((paths::join(&path, &child.name), child, routes));
+            } else if omitted_digests.contains(&Omissions::digest(&name.0)) {
+                located.omitted.extend(routes.into_iter().map(|route| route.typed));
+            }
+        }
+    }
+    Ok(located)
+}
+
+/// The entries of a directory that have one of these sorted names.
+async fn entries_named(
+    trees: &TreeReader,
+    directory: &Directory,
+    names: &[Blob],
+) -> Result<BTreeMap<Blob, Entry>, RepoError> {
+    let mut found = BTreeMap::new();
+    let mut waiting = vec![(directory.clone(), names)];
+    while let Some((branches, names)) = waiting.pop() {
+        for (index, branch) in branches.iter().enumerate() {
+            let names = within_node(&branches, index, names, |name| name);
+            if names.is_empty() {
+                continue;
+            }
+            match trees.names_alone(branch).await? {
+                Names::Branches(below) => waiting.push((below, names)),
+                Names::Entries(mut entries) => {
+                    entries.retain(|entry| names.binary_search(&entry.name).is_ok());
+                    found.extend(entries.into_iter().map(|entry| (entry.name.clone(), entry)));
+                }
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn omitted_digests(directory: &Entry) -> BTreeSet<[u8; 8]> {
+    match directory.more.read::<Omissions>("omissions", Omissions::TAG) {
+        Ok(Some(Omissions::Names(digests))) => digests.into_iter().collect(),
+        _ => BTreeSet::new(),
+    }
+}
