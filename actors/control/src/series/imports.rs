@@ -1,7 +1,7 @@
 //! Sorts the snapshots of another backup program into series, so that each of its jobs has one.
 //!
-//! Tags keep jobs apart as they do for backups. A date or a random part in a path does not. In doubt two snapshots get
-//! different series, because retention then keeps both.
+//! Tags keep jobs apart as they do for backups. A date or a random part in a path does not, unless the date names
+//! the source folder. In doubt two snapshots get different series, because retention then keeps both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,7 @@ pub struct Group {
 impl Group {
     /// Removes the date and the random parts from a source that the list of snapshots did not have.
     pub fn mask_unlisted(&self, path: &str, at: UnixMillis) -> String {
-        let undated = dates::without_own_date(path, day(at), false);
+        let undated = without_run_date(path, at, false);
         if self.is_batched || !is_temporary(path) { undated } else { without_random_parts(&undated, looks_random) }
     }
 }
@@ -147,7 +147,7 @@ impl<'a> Usage<'a> {
     fn mask(&self, original: &Original) -> Group {
         let mask_path = |path: &String| {
             // A directory for each month is a source of its own if it was backed up again and again.
-            let undated = dates::without_own_date(path, day(original.at), self.is_single(path));
+            let undated = without_run_date(path, original.at, self.is_single(path));
             self.mask_random(&undated, &['.'])
         };
         let paths = original.paths.iter().map(mask_path).collect();
@@ -169,6 +169,17 @@ impl<'a> Usage<'a> {
             self.is_single(part) && is_random
         })
     }
+}
+
+/// Masks a snapshot's own date, except in the name of a source that may be a folder. Each of those may have other data,
+/// as the folders of a camera do.
+fn without_run_date(path: &str, at: UnixMillis, or_month: bool) -> String {
+    let undated = dates::without_own_date(path, day(at), or_month);
+    let name = path.rsplit('/').next().unwrap_or_default();
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    let is_file = extension.starts_with(char::is_alphabetic) || extension.parse::<u32>().is_ok_and(|time| time > 9999);
+    let is_name_dated = undated.rsplit('/').next() != Some(name);
+    if is_name_dated && !is_file { path.into() } else { undated }
 }
 
 /// Replaces by `?` each UUID, each name of Python's `tempfile` and each other token that `is_random` accepts.

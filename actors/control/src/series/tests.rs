@@ -220,7 +220,7 @@ fn imports_keep_a_job_together_whose_path_changes() {
     let tagged = "1 /tmp/d.aB3xYz #shop, 1.1 /tmp/d.Zk8LmN #wiki, 2 /tmp/d.9fKe2b #shop, 2.1 /tmp/d.Xa81Qz #wiki";
     assert_eq!(imported(tagged), "ABAB");
     let group = imports::Group::default();
-    assert_eq!(group.mask_unlisted("/tmp/d.aB3xYz/db-1970-01-01", UnixMillis(0)), "/tmp/d.?/db-*");
+    assert_eq!(group.mask_unlisted("/tmp/d.aB3xYz/db-1970-01-01.sql", UnixMillis(0)), "/tmp/d.?/db-*sql");
     assert_eq!(group.mask_unlisted("/volumes/aB3xYz", UnixMillis(0)), "/volumes/aB3xYz");
 }
 
@@ -229,6 +229,15 @@ fn imports_keep_different_things_apart_whose_names_look_alike() {
     assert_eq!(imported("10 /photos/2019-05-01, 11 /photos/2020-07-01"), "AB");
     assert_eq!(imported("10 /srv/server01, 11 /srv/server02, 12 /srv/10001, 13 /srv/10002"), "ABCD");
     assert_eq!(imported("10 /v/a3f9c2e7, 11 /v/77b01ffa, 12 /v/a3f9c2e7, 13 /v/77b01ffa"), "ABAB");
+    for folder in ["/camera/2025-01-DD", "/camera/2025/01/DD", "/scans/scan-202501DD", "/trips/day DD.01.2025"] {
+        let [first, second] = ["10", "11"].map(|day| Original {
+            at: UnixMillis(1_735_689_600_000 + (day.parse::<u64>().unwrap() - 1) * 86_400_000),
+            paths: vec![folder.replace("DD", day)],
+            ..Original::default()
+        });
+        let groups = imports::group(&[first, second]);
+        assert_ne!(groups[0], groups[1], "{folder}");
+    }
     // Each run is a loop over several things.
     assert_eq!(imported("10 /v/a3f9c2e7, 10.1 /v/77b01ffa"), "AB");
     assert_eq!(imported("1 /mnt/OldLaptop, 2 /mnt/WeddingPhotos, 3 /mnt/2019Taxes"), "ABC");
