@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::record::{Layer, Setting, Value};
 
-use super::{Field, JobKey, exclusions};
+use super::{Field, JobKey, exclusions, jobs::update_main_only};
 
 /// One change of one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,15 @@ enum Edit {
     Remove(String),
     /// Removes the field from the layer.
     Unset,
+}
+
+impl Edit {
+    fn added_item(&self) -> Option<&String> {
+        match self {
+            Self::Set(item) | Self::Add(item) => Some(item),
+            Self::Remove(_) | Self::Unset => None,
+        }
+    }
 }
 
 impl Change {
@@ -64,18 +73,26 @@ impl Change {
             let mut before = settings.remove(name);
             let mut since_unset = edits.rsplit(|edit| **edit == Edit::Unset);
             let edits = since_unset.next().unwrap_or_default();
-            if since_unset.next().is_some() {
+            let is_rewritten = since_unset.next().is_some();
+            if is_rewritten {
                 before = None;
             }
             let fixed = fixed.or(before.as_ref().map(|before| before.fixed)).unwrap_or(false);
             let value = match edits.last() {
-                None => continue,
+                None => None,
                 Some(Edit::Set(text)) if !Field::named(name).is_some_and(|field| field.is_list) => {
-                    Value::One(text.clone())
+                    Some(Value::One(text.clone()))
                 }
-                Some(_) => edit_list(before.map(|before| before.value), edits),
+                Some(_) => Some(edit_list(before.map(|before| before.value), edits)),
             };
-            settings.insert(name.into(), Setting { value, fixed });
+            if let Some(value) = value {
+                settings.insert(name.into(), Setting { value, fixed });
+            }
+            if name == "exclude" {
+                // The editor rewrites the whole list to change its order, which must not give a pattern to other jobs.
+                let added = edits.iter().filter(|_| !is_rewritten).filter_map(|edit| edit.added_item());
+                update_main_only(settings, &Vec::from_iter(added));
+            }
         }
         layer.paths.retain(|_, settings| !settings.is_empty());
     }

@@ -98,7 +98,7 @@ impl Field {
 
     /// Whether the field of this name is a list of gitignore patterns.
     pub fn has_patterns(name: &str) -> bool {
-        ["exclude", "always_read", "allow_inconsistent"].contains(&name)
+        ["exclude", "exclude_main_only", "always_read", "allow_inconsistent"].contains(&name)
     }
 
     /// Whether the field of this name is a list of keywords, which a command may separate with commas.
@@ -194,6 +194,8 @@ fields! {
         from path since "0.2.0" if parse::has_wildcard;
     /// Patterns to exclude, as in gitignore: /path is absolute, others match at any depth, and ! includes again.
     Path exclude: Vec<String> = list(parse::pattern, exclusions::LINUX);
+    /// The patterns in the same policy's exclude that named jobs do not inherit. --job main lists new patterns here.
+    Machine exclude_main_only: Vec<String> = list(parse::pattern, []) since "0.7.0";
     /// Excludes the contents of directories that contain a file with one of these names.
     Path exclude_if_present: Vec<String> = list(parse::file_name, []);
     /// Excludes the contents of directories that contain a CACHEDIR.TAG file.

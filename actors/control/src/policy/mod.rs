@@ -42,7 +42,8 @@ pub use self::{
     fields::{FIELDS, Field, Scope, Values},
     history::{excluding_revision_in_force, excluding_revisions},
     jobs::{
-        Job, JobKey, adds_job_settings, check_job_limits, check_job_names, divide_for_job, job_section, set_job_section,
+        Job, JobKey, adds_job_settings, check_job_limits, check_job_names, divide_for_job, job_section,
+        keep_new_exclusions_to_main, set_job_section,
     },
     resolved::{Item, Layers, Origin, Resolved, Unheeded},
     review::{abbreviate, normalize, normalize_path},
@@ -323,6 +324,9 @@ impl Values {
 
 /// The first release whose clients run named jobs.
 pub const JOBS_SINCE: semver::Version = semver::Version::new(0, 6, 0);
+
+/// The first release whose clients keep the exclusions of `main` from their other jobs.
+const MAIN_ONLY_SINCE: semver::Version = semver::Version::new(0, 7, 0);
 
 /// The first release whose clients state how much a change of the policy has excluded.
 pub const EXCLUSIONS_STATED_SINCE: semver::Version = semver::Version::new(0, 6, 0);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use control::{
     advice::client_word,
-    policy::preview::{Contradiction, Effect, Finding, Machine, Obstacle, Overlap, Overridden, Preview},
+    policy::preview::{Contradiction, Effect, Finding, Machine, Obstacle, Overlap, OverlapCure, Overridden, Preview},
 };
 use node_host::{human, text};
 use node_session::advice;
@@ -174,8 +174,11 @@ fn next_step(finding: &Finding, machines: &BTreeSet<Machine>) -> Option<String> 
                 "If you do not need them, `nuthatch snapshot forget --client {client} --job {job} --yes` removes them."
             ))
         }
-        (Effect::Overlaps(Overlap { outer, cure: Some(cure), .. }), _) => {
+        (Effect::Overlaps(Overlap { outer, cure: OverlapCure::Exclude(cure), .. }), _) => {
             Some(format!("To leave that out of the job {outer}, run {cure}."))
+        }
+        (Effect::Overlaps(Overlap { outer, cure: OverlapCure::KeepBoth, .. }), _) => {
+            Some(format!("Leave it in both, unless you can do without the files and versions that only {outer} keeps."))
         }
         (Effect::Overlaps(_), _) => Some("If that is not intended, remove it from the sources of one job.".into()),
         _ => None,

@@ -48,7 +48,8 @@ pub struct Args {
     #[arg(value_name = "FIELD=VALUE", value_parser = Change::parse)]
     #[arg(required_unless_present_any = ["unset", "preset", "clear"])]
     changes: Vec<Change>,
-    /// Apply the settings only to this job. The job main has the plain settings.
+    /// Apply the settings only to this job. The job main has the plain settings, which the others inherit, except for
+    /// the patterns that --job main adds to exclude.
     #[arg(long, value_name = "NAME")]
     job: Option<JobName>,
     /// Apply the settings only to this path and everything below it.
@@ -98,6 +99,9 @@ async fn set(session: &OperatorSession, args: &Args, output: Output) -> Result<(
         }
         policy::apply_preset(&preset, &mut section);
         Change::apply_all(&changes, &mut section, path.as_deref(), args.fixed);
+        if args.job.as_ref().is_some_and(JobName::is_main) {
+            policy::keep_new_exclusions_to_main(layer, &mut section);
+        }
         policy::set_job_section(layer, &job, section);
         Ok(())
     };

@@ -43,6 +43,7 @@ fn fleet_with_a_machine() -> Fleet {
 fn jobs_are_set_explained_exported_and_removed() {
     let fleet = fleet_with_a_machine();
     let dumps = fleet.file("source/dumps");
+    policy(&fleet, "set cluster keep_last=2").well();
     let added = policy(&fleet, &format!("set client:a --job db sources={dumps}/ Late-After=2days keep_last=2")).well();
     assert_eq!(effect(&added, "adds_job")["job"], "db");
     assert_eq!(
@@ -64,7 +65,7 @@ fn jobs_are_set_explained_exported_and_removed() {
         explained["fields"]["overdue"],
         json!([{ "value": "36h", "from": "client:a, job cron", "fixed": false }])
     );
-    assert_eq!(explained["fields"]["exclude"].as_array().unwrap().last().unwrap()["from"], "client:a");
+    assert!(!explained["fields"]["exclude"].to_string().contains(&dumps), "only main excludes them");
 
     let before = policy(&fleet, "list").well();
     for (line, exit, code, cause) in [

@@ -225,6 +225,11 @@ fn snapshots_names_pauses_and_jobs_change_only_as_previewed() {
         web.get("/fleet/a").is(200, &["Job photos", "Every Sunday at 02:00", "one a day for 30 days", "Leaves out"]);
     assert!(!page.body.contains("<img src=x>"));
     web.get("/fleet/a/settings?job=photos").is(200, &["Remove this job", "*</textarea>"]);
+    let was = [("was.folders", ""), ("was.when", "manual"), ("was.time", "02:00"), ("was.keep", "as-now")];
+    let typed = [("folders", ""), ("exclude", "*.raw"), ("when", "manual"), ("time", "02:00"), ("keep", "as-now")];
+    web.post("/fleet/a/settings", &[&was[..], &typed, &[("job", "main"), ("action", "save")]].concat()).is(303, &[]);
+    let excludes = |job: &str| web.get(&format!("/fleet/a/settings?job={job}")).body.contains("*.raw");
+    assert_eq!(["main", "photos"].map(excludes), [true, false]);
     job("photos", "/photos", ("clear", "true")).is(303, &[]);
     web.get("/fleet/a/settings?job=photos").is(404, &[]);
 

@@ -58,6 +58,11 @@ fn job_names(policies: &Policies, machine: &Chosen) -> Vec<JobName> {
     [JobName::main()].into_iter().chain(named.into_iter().map(|job| job.name)).collect()
 }
 
+/// Whether the form of `main` is about that job alone. Otherwise it is about the machine.
+fn has_named_jobs(policies: &Policies, machine: &Chosen) -> bool {
+    job_names(policies, machine).len() > 1
+}
+
 /// The policies after a change of a job in the machine's own policy. `None` removes the job from it.
 fn amended(before: &Policies, machine: &Chosen, job: &JobName, changes: Option<&[Change]>) -> Policies {
     let mut after = before.clone();
@@ -66,6 +71,9 @@ fn amended(before: &Policies, machine: &Chosen, job: &JobName, changes: Option<&
     match changes {
         Some(changes) => Change::apply_all(changes, &mut section, None, None),
         None => section = Layer::default(),
+    }
+    if job.is_main() && has_named_jobs(before, machine) {
+        policy::keep_new_exclusions_to_main(layer, &mut section);
     }
     policy::set_job_section(layer, job, section);
     after
@@ -203,7 +211,7 @@ async fn change(
     let message = message(form)?;
     let who = format!("client:{}", machine.word);
     let mut command = arguments.iter().fold(page.operator_command("policy set").arg(&who), |line, it| line.arg(it));
-    if !job.is_main() {
+    if !job.is_main() || has_named_jobs(policies, machine) {
         command = command.option("--job", job.as_str());
     }
     if clears {

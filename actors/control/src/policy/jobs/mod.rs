@@ -6,6 +6,7 @@
 //! Invariant: a machine has a named job only if the job has sources there, or a manual schedule of its own. The settings
 //! of any other job have no effect, so what remains of a removed job expires nothing.
 
+mod main_only;
 mod refusals;
 mod section;
 #[cfg(test)]
@@ -19,10 +20,14 @@ use protocol::{
     record::{Layer, Selector, Setting, Value},
 };
 
-pub(super) use self::refusals::{changed_jobs, check_job_count};
 pub use self::{
+    main_only::keep_new_exclusions_to_main,
     refusals::{adds_job_settings, check_job_limits, check_job_names},
     section::{divide_for_job, job_section, set_job_section},
+};
+pub(super) use self::{
+    main_only::{MAIN_ONLY, update_main_only},
+    refusals::{changed_jobs, check_job_count},
 };
 use super::{Layers, Values};
 
@@ -147,7 +152,7 @@ impl Layers {
 
         let mut layers = vec![(Selector::Cluster, without_default_sources())];
         for (selector, layer) in &self.layers {
-            let mut inherited = layer.clone();
+            let mut inherited = main_only::inherited_by_jobs(layer);
             inherited.settings.retain(|name, setting| is_inherited(name, setting));
             layers.push((selector.clone(), inherited));
         }

@@ -4,7 +4,7 @@ use protocol::system::System;
 
 use super::*;
 use crate::{
-    policy::{Policies, check},
+    policy::{Change, Policies, check},
     retention::Keep,
     testing::{client, layer_with_jobs as layer},
 };
@@ -32,6 +32,29 @@ fn job_inherits_all_but_sources_and_hooks() {
     assert!(db.before.is_empty() && db.exclude.contains(&"*.iso".to_owned()));
     assert_eq!(values(&layers, "main").before, ["stop"]);
     assert_eq!(layers.resolve().not_understood(), 0);
+}
+
+#[test]
+fn exclusion_of_main_reaches_no_other_job() {
+    let mut own = layer(&["sources@photos=/photos", "exclude+=*.iso"]);
+    let mut excluding_jobs = |job: Option<&str>, change: &str, pattern: &str| {
+        let before = own.clone();
+        Change::apply_all(&[Change::parse(change).unwrap()], &mut own, None, None);
+        if job.is_some() {
+            keep_new_exclusions_to_main(&before, &mut own);
+        }
+        let jobs = layers(layer(&["exclude+=*.tmp"]), own.clone()).jobs().into_iter();
+        let excluding = jobs.filter(|job| job.values.exclude.iter().any(|text| text == pattern));
+        Vec::from_iter(excluding.map(|job| job.name.to_string())).join(" ")
+    };
+    let main = Some("main");
+    assert_eq!(excluding_jobs(main, "exclude+=*.jpg", "*.jpg"), "main");
+    assert_eq!(excluding_jobs(main, "exclude+=*.iso", "*.iso"), "main photos");
+    assert_eq!(excluding_jobs(main, "exclude+=*.tmp", "*.tmp"), "main photos");
+    assert_eq!(excluding_jobs(None, "exclude+=*.bak", "*.jpg"), "main");
+    assert_eq!(excluding_jobs(None, "exclude+=*.jpg", "*.jpg"), "main photos");
+    assert_eq!(excluding_jobs(None, "exclude-=*.tmp", "*.tmp"), "");
+    assert!(!own.settings.contains_key(MAIN_ONLY));
 }
 
 #[test]

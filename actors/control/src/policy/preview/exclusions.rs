@@ -10,8 +10,12 @@ use protocol::{
     system::System,
 };
 
-use super::{Fleet, coverage::covers, warnings::set_command};
-use crate::policy::{Item, Layers, Origin, Resolved};
+use super::{
+    Fleet,
+    coverage::covers,
+    warnings::{only_main, set_command},
+};
+use crate::policy::{Item, Layers, Origin, Resolved, jobs::MAIN_ONLY};
 
 const FIELD: &str = "exclude";
 
@@ -134,6 +138,8 @@ impl List {
         let mut words: Vec<String> = Vec::new();
         if let Some(path) = &self.section {
             words.extend(["--path".into(), path.clone()]);
+        } else if self.resolved.texts(MAIN_ONLY).contains(&written(&dead.exclusion)) {
+            words.extend(only_main());
         }
         if dead.is_replaced {
             words.push(format!("{FIELD}-={}", written(&dead.exclusion)));

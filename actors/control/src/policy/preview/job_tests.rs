@@ -37,6 +37,15 @@ fn overlap(before: &str, after: &str) -> Option<Overlap> {
     all.find_map(|(_, effect)| if let Overlaps(overlap) = effect { Some(overlap) } else { None })
 }
 
+fn cure_at(version: &str, after: &str) -> OverlapCure {
+    let mut all = effects(preview_at(Some(version), &policies(""), &policies(after))).into_iter();
+    all.find_map(|(_, effect)| if let Overlaps(overlap) = effect { Some(overlap.cure) } else { None }).unwrap()
+}
+
+fn exclude(words: &str) -> OverlapCure {
+    OverlapCure::Exclude(format!("`nuthatch policy set cluster {words}`"))
+}
+
 #[test]
 fn each_job_has_its_own_effects() {
     let added = AddsJob { schedule: "daily".into(), keep: vec!["keep_last=2".into()] };
@@ -70,7 +79,8 @@ fn source_is_dropped_only_if_no_job_reaches_it() {
 #[test]
 fn overlap_is_reported_once_and_its_exclusion_ends_it() {
     let photos = "sources@photos=/srv/a/photos";
-    assert_eq!(overlap("", photos).unwrap().cure.unwrap(), "`nuthatch policy set cluster exclude+=/srv/a/photos`");
+    assert_eq!(cure_at("0.7.0", photos), exclude("--job main exclude+=/srv/a/photos"));
+    assert_eq!(cure_at("0.6.0", photos), exclude("exclude+=/srv/a/photos"));
     assert_eq!(overlap(photos, &format!("{photos} nice=1")), None);
     for pattern in ["/srv/a/photos", "/srv/a/", "photos/", "a/photos", "/srv/*/photos/**"] {
         assert_eq!(overlap("", &format!("{photos} exclude+={pattern}")), None, "{pattern}");
@@ -79,11 +89,26 @@ fn overlap_is_reported_once_and_its_exclusion_ends_it() {
         assert!(overlap("", &format!("{photos} exclude+={pattern}")).is_some(), "{pattern}");
     }
 
-    let cure = overlap("", "sources@all=/").unwrap().cure.unwrap();
-    assert_eq!(cure, "`nuthatch policy set cluster --job all exclude+=/srv`");
-    assert_eq!(overlap("", "sources@same=/srv").unwrap().cure, None);
-    let cure = overlap("", "sources@mail=/srv/*/mail").unwrap().cure.unwrap();
-    assert!(cure.starts_with("`nuthatch policy set cluster --job mail 'exclude-=/srv/*/mail'` and then"), "{cure}");
+    assert_eq!(cure_at("0.7.0", "sources@all=/"), exclude("--job all exclude+=/srv"));
+    assert_eq!(cure_at("0.7.0", "sources@same=/srv"), OverlapCure::RemoveSource);
+    assert_eq!(cure_at("0.7.0", "sources@mail=/srv/*/mail"), exclude("--job main 'exclude+=/srv/*/mail'"));
+    assert_eq!(cure_at("0.6.0", "sources@mail=/srv/*/mail"), OverlapCure::KeepBoth);
+}
+
+#[test]
+fn exclusion_is_advised_only_if_it_loses_no_file_and_no_history() {
+    for (settings, loses) in [
+        ("keep_daily=7 keep_daily@work=7 keep_within@work=2d schedule@work=hourly", false),
+        ("keep_daily=7 keep_within@work=2d", true),
+        ("keep_daily@work=7", true),
+        ("schedule@work=weekly", true),
+        ("schedule@work=manual", true),
+        ("exclude@work+=*.psd", true),
+        ("largest_file@work=1MB", true),
+    ] {
+        let cure = cure_at("0.7.0", &format!("sources@work=/srv/work {settings}"));
+        assert_eq!(cure == OverlapCure::KeepBoth, loses, "{settings}");
+    }
 }
 
 #[test]

@@ -1,16 +1,18 @@
 //! The effects of a policy change on the jobs of one machine.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
+use jiff::tz::TimeZone;
 use protocol::{job::JobName, record::Selector};
 
 use super::{
-    Effect, Effective, EffectiveJob, Finding, Fleet, Obstacle,
+    Effect, Effective, EffectiveJob, Finding, Obstacle,
     coverage::{covers, exclusion},
-    warnings::set_command,
+    reported_agent,
+    warnings::{only_main, set_command},
 };
 use crate::{
-    policy::{FIELDS, Item, JobKey, Origin, shown_value, values::has_wildcard},
+    policy::{FIELDS, Item, JOBS_SINCE, JobKey, MAIN_ONLY_SINCE, Origin, is_older, shown_value, values::has_wildcard},
     retention::{self, Keep},
 };
 
@@ -21,8 +23,19 @@ pub struct Overlap {
     pub outer: JobName,
     /// The sources.
     pub paths: Vec<String>,
-    /// The commands that exclude them from `outer`. No pattern can exclude a path that both jobs name as a source.
-    pub cure: Option<String>,
+    /// The way to end the overlap.
+    pub cure: OverlapCure,
+}
+
+/// The way in which only one of two jobs comes to back up a path.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OverlapCure {
+    /// This command excludes it from the outer job.
+    Exclude(String),
+    /// One job must drop the source, because no pattern can exclude a path that both name.
+    RemoveSource,
+    /// There is none without a loss, because the outer job keeps files or versions that the other does not.
+    KeepBoth,
 }
 
 /// Compares the jobs before and after a change. On a machine without named jobs, no finding names a job.
@@ -146,26 +159,47 @@ fn overlaps(shared: &[&Item], inner: &EffectiveJob, outer: &EffectiveJob, machin
 
     let mut effects = Vec::new();
     for (layer, sources) in by_layer {
-        let cure = layer.map(|layer| cure(&sources, [&inner.name, &outer.name], &layer, machine.fleet));
+        let cure = layer.map_or(OverlapCure::RemoveSource, |layer| cure(&sources, [inner, outer], &layer, machine));
         let paths = sources.into_iter().map(shown_value).collect();
         effects.push(Effect::Overlaps(Overlap { outer: outer.name.clone(), paths, cure }));
     }
     effects
 }
 
-/// The commands that exclude these sources of the job `inner` from the job `outer`, in the policy `layer`.
-fn cure(sources: &[&str], [inner, outer]: [&JobName; 2], layer: &Selector, fleet: &Fleet<'_>) -> String {
-    let command = |job: &JobName, operator: &str, sources: &[&str]| {
-        let settings = sources.iter().map(|source| format!("exclude{operator}{}", exclusion(source)));
-        set_command(Some(fleet), layer, job, &Vec::from_iter(settings))
-    };
-    let exclude = command(outer, "+=", sources);
-    // Every job inherits the exclusions of main. They spare a source that is named, but not the matches of a wildcard.
-    let wildcards: Vec<&str> = sources.iter().copied().filter(|source| has_wildcard(source)).collect();
-    if !outer.is_main() || wildcards.is_empty() {
-        return exclude;
+/// The command that excludes these sources of `inner` from `outer` in the policy `layer`, if nothing is lost by it.
+fn cure(
+    sources: &[&str],
+    [inner, outer]: [&EffectiveJob; 2],
+    layer: &Selector,
+    machine: &Effective<'_>,
+) -> OverlapCure {
+    let agent = reported_agent(machine.client);
+    let is_before = |version: &semver::Version| agent.is_some() && is_older(agent.as_deref(), version);
+    // An inherited exclusion spares a source that is named, but not the matches of a wildcard.
+    let is_inherited = outer.name.is_main() && is_before(&MAIN_ONLY_SINCE);
+    let empties_inner = is_inherited && sources.iter().any(|source| has_wildcard(source));
+    if empties_inner || is_before(&JOBS_SINCE) || !keeps_as_much(inner, outer, machine) {
+        return OverlapCure::KeepBoth;
     }
-    format!("{} and then {exclude}", command(inner, "-=", &wildcards))
+
+    let mut words = if outer.name.is_main() && !is_inherited { only_main() } else { Vec::new() };
+    words.extend(sources.iter().map(|source| format!("exclude+={}", exclusion(source))));
+    OverlapCure::Exclude(set_command(Some(machine.fleet), layer, &outer.name, &words))
+}
+
+/// Whether `inner` is certain to store the same files as `outer`, at least as often and for at least as long.
+fn keeps_as_much(inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective<'_>) -> bool {
+    let longest_gap = |job: &EffectiveJob| {
+        let gap = job.values.backups(&machine.client.enrollment.client, TimeZone::UTC).gap_max();
+        gap.unwrap_or(Duration::MAX)
+    };
+    let [own, other] = [inner, outer].map(|job| Keep::of(&job.values));
+    let has_periods = own.periods.iter().zip(other.periods).all(|(own, other)| *own >= other);
+    let has_rules = !other.is_off() && has_periods && own.last >= other.last && own.within >= other.within;
+
+    (own.is_off() || has_rules)
+        && longest_gap(inner) <= longest_gap(outer)
+        && !inner.layers.may_exclude_more_than(&outer.layers)
 }
 
 /// The complete rules of each named job that is new or whose rules change, as overrides of its retention.

@@ -24,7 +24,12 @@ use protocol::{
     wire::ClientStatus,
 };
 
-pub use self::{contradictions::Contradiction, jobs::Overlap, obstacles::Obstacle, reach::Overridden};
+pub use self::{
+    contradictions::Contradiction,
+    jobs::{Overlap, OverlapCure},
+    obstacles::Obstacle,
+    reach::Overridden,
+};
 use super::{FIELDS, Item, Job, Layers, Policies, Resolved, Values, shown_value};
 use crate::{RecordSet, retention};
 

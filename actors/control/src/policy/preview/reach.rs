@@ -10,9 +10,9 @@ use protocol::{
 
 use super::{
     Effect, Effective, Finding,
-    warnings::{set_command, who},
+    warnings::{only_main, set_command, who},
 };
-use crate::policy::{FIELDS, Field, Item, JobKey, Layers, Origin, Resolved, Scope, shown_value};
+use crate::policy::{FIELDS, Field, Item, JobKey, Layers, Origin, Resolved, Scope, jobs::MAIN_ONLY, shown_value};
 
 /// The fields whose default behaves differently from the same value in a policy.
 const DEPEND_ON_ORIGIN: [&str; 5] = ["sources", "exclude", "exclude_caches", "transfers", "verify_read"];
@@ -134,6 +134,13 @@ pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Findin
     found
 }
 
+/// Whether a policy keeps this exclusion from the named jobs.
+fn is_main_only(layers: &Layers, selector: &Selector, pattern: &str) -> bool {
+    let mut own = layers.clone();
+    own.layers.retain(|(other, _)| other == selector);
+    own.resolve().items(MAIN_ONLY).iter().any(|item| item.text == pattern)
+}
+
 /// Reports those of the edits in the policy at `origin` that are not in force on a machine.
 fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits: Vec<Edit<'_>>) -> Option<Finding> {
     let Origin::Policy(selector, path) = origin else { return None };
@@ -166,6 +173,11 @@ fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits
     let mut arguments: Vec<String> = Vec::new();
     if let Some(path) = by_path {
         arguments.extend(["--path".into(), shown_value(path)]);
+    } else if key.job.is_main()
+        && key.field == "exclude"
+        && edits.iter().any(|edit| is_main_only(&machine.layers, selector, edit.text))
+    {
+        arguments.extend(only_main());
     }
     arguments.extend(settings.iter().cloned());
     // The advice changes the job's own setting only if the overriding policy has one.

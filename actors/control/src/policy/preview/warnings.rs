@@ -187,6 +187,11 @@ pub(super) fn set_command(
     format!("`nuthatch policy set {}`", arguments.join(" "))
 }
 
+/// The arguments with which a command adds exclusions to `main` alone.
+pub(super) fn only_main() -> Vec<String> {
+    vec!["--job".into(), JobName::main().to_string()]
+}
+
 /// The name of a client, unless another one has the same name.
 fn unique_name<'a>(clients: &'a [ClientStatus], id: &ClientId) -> Option<&'a str> {
     let name = &clients.iter().find(|client| client.enrollment.client == *id)?.enrollment.name;
