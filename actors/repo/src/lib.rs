@@ -75,7 +75,7 @@ pub use restore::{
 };
 pub use rewrite::{OtherName, OtherNameSearch, Removal, Replacement, Rewriter};
 pub use sizes::{Largest, Size, Sizes};
-pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
+pub use spelling::{on_disk_spelling, starts_with_ignoring_case, stored_spelling};
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};
 pub use view::{

@@ -62,7 +62,8 @@ impl Region {
         self.combine(other, |in_self, in_other| in_self || in_other)
     }
 
-    pub(crate) fn intersection(&self, other: &Self) -> Self {
+    /// The paths that both regions have.
+    pub fn intersection(&self, other: &Self) -> Self {
         self.combine(other, |in_self, in_other| in_self && in_other)
     }
 

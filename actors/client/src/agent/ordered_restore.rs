@@ -31,7 +31,7 @@ use crate::{
     backup::by_policy::cause,
     runs::Finished,
     self_test,
-    snapshots::{Scope, SelectError, Selection, select},
+    snapshots::{PartSearch, Scope, SelectError, Selection, select},
 };
 
 /// The mode of a restore directory that the agent creates: users can reach their subdirectories.
@@ -98,7 +98,14 @@ impl Client {
         let source = order.restore_source().ok_or_else(|| Refusal(Cause::OTHER, "the order names no path".into()))?;
         let path: PathBuf = Path::new(OsStr::from_bytes(&source.path.0)).components().collect();
         check_restore_path(&path).map_err(|why| Refusal(Cause::PATH_NOT_FOUND, why))?;
-        let (snapshot, is_directory) = self.locate(source.snapshot.as_str().into(), &path).await?;
+        let reference: SnapshotRef = source.snapshot.as_str().into();
+        let is_within_sources = matches!(reference, SnapshotRef::IdPrefix(_));
+        self.record_presence(&self.env.host.name()).await;
+        let records = self.snapshots().await.map_err(RepoError::from)?;
+        let (snapshot, is_directory) = self.locate(&records, reference, &path).await?;
+        let folders = std::slice::from_ref(&path);
+        let search = PartSearch { records: &records, until: None, selected: &snapshot, folders, is_within_sources };
+        let parts = search.run(self).await;
 
         let env = self.env.clone();
         let subdirectory = base.join(restore_directory_name(order));
@@ -114,11 +121,14 @@ impl Client {
         let options = Default::default();
         let means = JobLimits::default();
         let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: means };
-        let outcome = self.restore(request, Arc::default(), cancel.clone()).await?;
+        let outcome = self.restore_all(parts.requests(request), Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;
         finished.add_problems(&outcome.problems);
         if outcome.problems.count > 0 {
             finished.fail(Cause::NOT_RESTORED, "some files could not be restored");
+        } else if !parts.is_whole() {
+            finished
+                .fail(Cause::NOT_RESTORED, "another job may hold more of the folder: run `nuthatch restore` for it");
         }
         tracing::info!(to = ?copy, "restored files on an order");
         let files = env.files.clone();
@@ -126,12 +136,14 @@ impl Client {
     }
 
     /// Selects the snapshot, and finds out whether the path is a directory in it.
-    async fn locate(&mut self, snapshot: SnapshotRef, path: &Path) -> Result<(SnapshotRecord, bool), Refusal> {
-        self.record_presence(&self.env.host.name()).await;
-        let snapshots = self.snapshots().await.map_err(RepoError::from)?;
+    async fn locate(
+        &mut self,
+        records: &[SnapshotRecord],
+        snapshot: SnapshotRef,
+        path: &Path,
+    ) -> Result<(SnapshotRecord, bool), Refusal> {
         let address = SnapshotAddress { snapshot, path: Some(path.into()) };
-        let Selection { snapshot, cautions, .. } =
-            Box::pin(select(self, &Scope::of(&snapshots), &address, &[])).await?;
+        let Selection { snapshot, cautions, .. } = Box::pin(select(self, &Scope::of(records), &address, &[])).await?;
         // The answer to an order has no text, so only the machine's log can name the other snapshot.
         for loss in cautions.iter().filter_map(Caution::loss) {
             tracing::warn!(

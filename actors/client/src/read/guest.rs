@@ -30,6 +30,7 @@ pub struct Guest {
     context: Context,
     /// The shared path, presented as a whole snapshot.
     snapshot: SnapshotRecord,
+    has_stopped: bool,
 }
 
 impl Guest {
@@ -68,8 +69,9 @@ impl Guest {
         let snapshot = super::record(Snapshot::of_excerpt(&excerpt)?);
         let objects =
             TicketedObjects::new(env, link.clone(), env.storages.ticketed(&storage)?, storage.repository, None);
+        let has_stopped = super::shares::has_stopped(&excerpt);
         let keys = Keys::of_guest(excerpt, domain, index, env.rng.array())?;
-        Ok(Self { link, context: Context::new(env, Arc::new(objects), Arc::new(keys)), snapshot })
+        Ok(Self { link, context: Context::new(env, Arc::new(objects), Arc::new(keys)), snapshot, has_stopped })
     }
 }
 
@@ -77,6 +79,10 @@ impl Guest {
 impl Reader for Guest {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         Ok(vec![self.snapshot.clone()])
+    }
+
+    fn is_stopped_share(&self) -> bool {
+        self.has_stopped
     }
 
     async fn reading(&mut self, _: &SnapshotRecord) -> Result<Context, RepoError> {

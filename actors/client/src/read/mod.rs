@@ -18,6 +18,7 @@ use std::sync::Arc;
 use actors_net::Link;
 use control::{
     damage::Rescue,
+    policy::Layers,
     snapshots::{Obstacle, Unlisted},
 };
 use env::Clock;
@@ -82,6 +83,14 @@ pub trait Reader: Send + Sync {
     /// Whether it shows only the files of a local user.
     fn is_own_files_only(&self) -> bool {
         false
+    }
+    /// Whether it reads a share that was made to follow later backups, and no longer can.
+    fn is_stopped_share(&self) -> bool {
+        false
+    }
+    /// The machine's policy, if the reader has fetched it in order to read a snapshot.
+    fn policy(&self) -> Option<Layers> {
+        None
     }
     /// The job context for a snapshot and its client's earlier ones. That client may be this machine's former identity.
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
@@ -221,6 +230,35 @@ pub trait Reader: Send + Sync {
         done
     }
 
+    /// Restores the parts of one folder in turn, and adds up their outcomes.
+    async fn restore_all(
+        &mut self,
+        requests: Vec<RestoreRequest>,
+        progress: Arc<Progress>,
+        cancel: CancellationToken,
+    ) -> Result<RestoreOutcome, RepoError> {
+        let mut outcome = RestoreOutcome::default();
+        let mut kept_warnings: Option<Vec<String>> = None;
+        for request in requests {
+            progress.keep_warnings(&[]);
+            outcome.merge(self.restore(request, progress.clone(), cancel.clone()).await?);
+
+            // A pattern needs to match in one snapshot only, whereas damage in any of them counts.
+            let warnings = progress.warnings();
+            let kept = kept_warnings.get_or_insert_with(|| warnings.clone());
+            if outcome.has_damage {
+                kept.extend(warnings);
+            } else {
+                kept.retain(|warning| warnings.contains(warning));
+            }
+        }
+        progress.keep_warnings(&[]);
+        for warning in kept_warnings.unwrap_or_default() {
+            progress.warn(warning);
+        }
+        Ok(outcome)
+    }
+
     /// Tells what differs between two snapshots at a path, until `visit` returns false.
     async fn diff(
         &mut self,
@@ -312,6 +350,10 @@ async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord,
 /// Reads through orchestrators, which list snapshots and segments and issue tickets.
 #[env::boxed]
 impl Reader for Client {
+    fn policy(&self) -> Option<Layers> {
+        self.followed().map(|followed| followed.layers.clone())
+    }
+
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         let mut snapshots = list_snapshots(&self.link).await?;
         let is_isolated = self.link.is_listing_isolated();

@@ -3,25 +3,46 @@
 //!
 //! An offer is the signed, numbered request that creates, updates or revokes a share.
 //!
+//! A following share moves with its series, and on to the next series of the job's policy. It follows no other backup
+//! of its path, which might have files that the shared series excludes. If it cannot move, it is marked as stopped.
+//!
 //! Invariant: a share's token is not stored. It is derived from the client's secret and a salt in the ledger.
 
+use control::series::SeriesNote;
 use protocol::{
     codec::{self, blob::Blob},
     crypto::sign::{self, Signed},
     failure::Failure,
-    ids::SnapshotId,
-    path::{OsStr, OsStrExt as _, PathBuf},
+    ids::{PublicKey, SeriesId, SnapshotId},
+    path::{OsStr, OsStrExt as _, Path, PathBuf},
     replicated::{Offer, Share, SnapshotRecord},
     share::{Excerpt, ShareToken},
     time::UnixMillis,
     wire,
 };
-use repo::{ExcerptJob, RepoError};
+use repo::{ExcerptJob, Region, RepoError, Snapshot};
 
 use crate::{
     Client, Reader as _,
     state::{self, formats::Following},
 };
+
+/// The extension of an excerpt which says that the share no longer follows the backups. It has no value.
+const STOPPED: u32 = 2;
+
+/// Whether a share was made to follow later backups, and could not.
+pub(super) fn has_stopped(excerpt: &Excerpt) -> bool {
+    excerpt.more.get(STOPPED).is_some()
+}
+
+/// The effect of a backup on a following share.
+enum Step {
+    /// The backup is of something else.
+    Stay,
+    Move,
+    /// No further backup of the shared data is to be expected.
+    Stop,
+}
 
 /// The parameters of a new share.
 #[derive(Debug, Clone)]
@@ -51,6 +72,11 @@ impl OwnShare {
     /// The shared path.
     pub fn path(&self) -> PathBuf {
         OsStr::from_bytes(&self.excerpt.path.0).into()
+    }
+
+    /// Whether it was made to follow later backups, and could not.
+    pub fn has_stopped(&self) -> bool {
+        has_stopped(&self.excerpt)
     }
 }
 
@@ -93,37 +119,93 @@ impl Client {
         }
     }
 
-    /// Moves each share that follows the series of the snapshot `made` to that snapshot. A share whose path cannot be
-    /// shared from it stays unchanged.
+    /// Moves the shares that follow the snapshot `made` to it, and marks those that can no longer follow.
     async fn renew_all(&mut self, made: &SnapshotId) -> Result<(), RepoError> {
         let following = self.following();
         if following.is_empty() {
             return Ok(());
         }
         let (mut offers, shares) = self.shares_now().await?;
-        let Some(snapshot) = self.snapshots().await?.into_iter().find(|snapshot| snapshot.id == *made) else {
-            return Ok(());
-        };
-        let is_there = |following: &Following| shares.iter().any(|own| own.token.guest() == following.guest);
-        for Following { salt, series, path, expires, .. } in following.into_iter().filter(is_there) {
-            if series != snapshot.commit.series {
-                continue;
-            }
-            let new = NewShare {
-                snapshot: snapshot.clone(),
-                path: OsStr::from_bytes(&path.0).into(),
-                follows: true,
-                expires,
-            };
-            match self.put_share(offers, salt, new).await {
-                Ok(_) => offers += 1,
-                Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
-                    tracing::warn!("{error}: its share was not updated");
+        let records = self.snapshots().await?;
+        let Some(snapshot) = records.iter().find(|snapshot| snapshot.id == *made) else { return Ok(()) };
+
+        for Following { guest, salt, series, path, expires } in following {
+            let Some(own) = shares.iter().find(|own| own.token.guest() == guest) else { continue };
+            let path: PathBuf = OsStr::from_bytes(&path.0).into();
+            let followed = records.iter().rfind(|record| record.commit.series == series);
+            match self.step(followed, snapshot, &path).await? {
+                Step::Stay => continue,
+                Step::Stop => {}
+                Step::Move => {
+                    let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: true, expires };
+                    match self.put_share(offers, salt, new).await {
+                        Ok(_) => {
+                            offers += 1;
+                            if series != snapshot.commit.series {
+                                self.follow_series(&guest, snapshot.commit.series).await?;
+                            }
+                            continue;
+                        }
+                        Err(error) if matches!(error.kind, repo::Kind::NotFound | repo::Kind::Invalid) => {
+                            tracing::warn!("{error}: its share was not updated");
+                        }
+                        Err(error) => return Err(error),
+                    }
                 }
-                Err(error) => return Err(error),
+            }
+
+            if !own.has_stopped() {
+                tracing::warn!("the share of {} no longer follows the backups", path.display());
+                // The excerpt from the ledger only goes back to the guest who already has it.
+                let mut excerpt = own.excerpt.clone();
+                excerpt.more.set(STOPPED, &());
+                let share = Share { salt, expires, sealed: own.token.seal(&excerpt) };
+                self.offer(offers, &own.token, Some((share, SnapshotId(excerpt.object.hash.0)))).await?;
+                offers += 1;
             }
         }
         Ok(())
+    }
+
+    /// Decides what the snapshot `made` means for a share of `path`. `followed` is the newest of the share's series.
+    async fn step(
+        &mut self,
+        followed: Option<&SnapshotRecord>,
+        made: &SnapshotRecord,
+        path: &Path,
+    ) -> Result<Step, RepoError> {
+        let Some(followed) = followed else { return Ok(Step::Stop) };
+        if followed.commit.series == made.commit.series {
+            return Ok(Step::Move);
+        }
+        let job = followed.commit.series.job();
+        let is_job_off = self.policy().is_some_and(|policy| policy.jobs().iter().all(|other| other.name.id() != job));
+        if job != made.commit.series.job() && !is_job_off {
+            return Ok(Step::Stay);
+        }
+
+        let earlier = self.show(followed).await?;
+        if is_job_off {
+            // Named paths can be backed up without any job.
+            return Ok(if job.is_some() || is_of_policy(&earlier) { Step::Stop } else { Step::Stay });
+        }
+        let later = self.show(made).await?;
+        if !is_of_policy(&earlier) || !is_of_policy(&later) {
+            return Ok(Step::Stay);
+        }
+        let shared = |snapshot| Region::of(repo::sources(snapshot)).intersection(&Region::of([path.into()]));
+        let (before, now) = (shared(&earlier), shared(&later));
+        let adds_no_source = !now.is_empty() && now.minus(&before).is_empty();
+        Ok(if now.contains(path) || adds_no_source { Step::Move } else { Step::Stop })
+    }
+
+    async fn follow_series(&self, guest: &PublicKey, series: SeriesId) -> Result<(), Failure> {
+        self.change_following(|all| {
+            for following in all.iter_mut().filter(|following| following.guest == *guest) {
+                following.series = series;
+            }
+        })
+        .await
     }
 
     /// The local records of the unexpired shares that follow the newest backup.
@@ -183,4 +265,9 @@ impl Client {
         let newest = own.last().ok_or_else(|| Failure::internal("this client has no client secret"))?;
         Ok(ShareToken(self.link.trust().token(ShareToken::secret(newest, salt))))
     }
+}
+
+/// Whether a snapshot has the sources and the exclusions of its job's policy.
+fn is_of_policy(snapshot: &Snapshot) -> bool {
+    SeriesNote::of(&snapshot.manifest).is_some_and(|note| note.is_of_policy && !note.has_own_exclusions)
 }

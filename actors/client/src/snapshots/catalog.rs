@@ -253,24 +253,28 @@ impl Catalog {
         })
     }
 
-    /// Restores as [`Reader::restore`] does, while the catalog stays usable.
+    /// Restores as [`Reader::restore_all`] does, while the catalog stays usable.
     #[env::boxed]
     pub async fn restore(
         &self,
-        request: RestoreRequest,
+        requests: Vec<RestoreRequest>,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
-        let repository = request.snapshot.repository;
-        let prepared = {
-            let mut reader = self.reader().await?;
-            PreparedRestore::new(&mut **reader, request, cancel.clone()).await?
-        };
-        let (done, found) = Box::pin(prepared.run(progress)).await;
-        if let Ok(reader) = self.reader().await {
-            reader.report(repository, &found, &cancel).await;
+        let mut outcome = RestoreOutcome::default();
+        for request in requests {
+            let repository = request.snapshot.repository;
+            let prepared = {
+                let mut reader = self.reader().await?;
+                PreparedRestore::new(&mut **reader, request, cancel.clone()).await?
+            };
+            let (done, found) = Box::pin(prepared.run(progress.clone())).await;
+            if let Ok(reader) = self.reader().await {
+                reader.report(repository, &found, &cancel).await;
+            }
+            outcome.merge(done?);
         }
-        done
+        Ok(outcome)
     }
 
     /// The reader. Selections, refreshes and new views wait until the guard is dropped.

@@ -14,6 +14,9 @@ pub(super) fn of_reader(reader: &dyn Reader) -> Vec<Caution> {
     if reader.is_own_files_only() {
         cautions.push(Caution::OwnFilesOnly);
     }
+    if reader.is_stopped_share() {
+        cautions.push(Caution::ShareStopped);
+    }
     if reader.is_isolated() {
         cautions.push(Caution::NoQuorum);
     }

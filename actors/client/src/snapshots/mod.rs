@@ -11,6 +11,7 @@ mod jobs;
 mod list;
 mod losses;
 mod overview;
+mod parts;
 mod path_search;
 mod predecessor;
 mod scope;
@@ -24,6 +25,7 @@ pub use self::{
     jobs::{job_of, jobs_instead_of, listed_job_names, read_job_names},
     list::{ListedSnapshot, list},
     overview::Overview,
+    parts::{Part, PartSearch, Parts, current_snapshots},
     predecessor::predecessor,
     scope::Scope,
     select::{SelectError, Selection, select},

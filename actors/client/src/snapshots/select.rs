@@ -68,7 +68,7 @@ pub async fn select(
     let snapshot = choose(reader, scope, &filter, &address.snapshot, &paths, &mut cautions).await?;
 
     let unreadable = cautions::of_unlisted(reader, scope, &filter, Some(&snapshot), !paths.is_empty());
-    let is_outdated = !unreadable.is_empty() && !is_by_id;
+    let is_outdated = (!unreadable.is_empty() || reader.is_stopped_share()) && !is_by_id;
     cautions.extend(unreadable);
     let focus = if let [only] = &paths[..] { Some(only.as_path()) } else { address.path.as_deref() };
     cautions.extend(cautions::of_snapshot(reader, scope, &snapshot, focus).await);

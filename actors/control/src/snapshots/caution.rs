@@ -29,6 +29,8 @@ pub enum Caution {
     },
     /// The list of snapshots is from an orchestrator that cannot reach a quorum, so newer ones may exist.
     NoQuorum,
+    /// The reader has a share that was made to follow later backups, and no longer can.
+    ShareStopped,
     /// The reader shows only the files of a local user.
     OwnFilesOnly,
     /// A job has left out entries for that reason.

@@ -2,7 +2,7 @@
 //!
 //! A gap is a source that is missing or empty, a path that could not be read, or a disk that was not mounted. An
 //! excluded path is a gap only if another series has it as a source. Otherwise an old copy of a cache or a journal
-//! would be mixed into a newer directory.
+//! would be mixed into a newer directory. `omitted` handles the exclusions of jobs that overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,11 +90,17 @@ pub struct Gaps {
 
 impl Gaps {
     /// Finds the gaps that matter for `uncovered`, the part of the sources that no newer snapshot covers.
+    /// `follows_gaps` says whether that part may begin at the gap of a newer snapshot.
     #[env::boxed]
-    pub async fn find(lookup: &mut Lookup<'_>, uncovered: &Region, named: &NamedPaths) -> Result<Self, RepoError> {
+    pub async fn find(
+        lookup: &mut Lookup<'_>,
+        uncovered: &Region,
+        follows_gaps: bool,
+        named: &NamedPaths,
+    ) -> Result<Self, RepoError> {
         let snapshot = lookup.snapshot;
         let mut roles = named.0.clone();
-        for root in uncovered.roots() {
+        for root in uncovered.roots().filter(|_| follows_gaps) {
             assign(&mut roles, root.into(), Role::Wanted);
         }
         for problem in losses(snapshot) {

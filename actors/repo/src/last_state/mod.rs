@@ -3,17 +3,19 @@
 //! A snapshot covers its sources, except for its gaps (see `gaps`). A path that it covers and lacks had been deleted.
 //!
 //! Invariant: each path has its state from the newest snapshot that covers it. Older snapshots add nothing there, so
-//! neither a deleted file nor an old journal of a database comes back.
+//! neither a deleted file nor an old journal of a database comes back. Only the current snapshot of another job adds
+//! the names that it has excluded (see `omitted`).
 
 mod damage;
 mod gaps;
 mod lookup;
+mod omitted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     format::{manifest::Problem, tree::What},
-    ids::SeriesId,
+    ids::{SeriesId, SnapshotId},
     path::PathBuf,
 };
 
@@ -21,6 +23,7 @@ pub use self::gaps::{is_stream, journals};
 use self::{
     gaps::{Gaps, NamedPaths},
     lookup::{Found, Lookup},
+    omitted::{PartialDirectory, Takeover},
 };
 use crate::{
     error::RepoError,
@@ -54,6 +57,12 @@ pub struct LastState<'a> {
     hollow: BTreeSet<PathBuf>,
     /// Whether damaged directories are gaps too. To find them, all directories of a snapshot's part are read.
     avoids_damage: bool,
+    /// The snapshots that may supply what another job has excluded.
+    current: BTreeSet<SnapshotId>,
+    /// The directories that such a snapshot may complete, each with the position of its layer.
+    partial: Vec<(usize, PartialDirectory)>,
+    /// The positions of the snapshots in which damage has hindered that.
+    damaged: Vec<usize>,
     layers: Vec<Layer>,
 }
 
@@ -69,14 +78,26 @@ impl<'a> LastState<'a> {
             covered: Region::default(),
             hollow: BTreeSet::new(),
             avoids_damage: false,
+            current: BTreeSet::new(),
+            partial: Vec::new(),
+            damaged: Vec::new(),
             layers: Vec::new(),
         }
     }
 
+    /// Limits the search to these paths.
+    pub fn within(self, wanted: &Region) -> Self {
+        Self { covered: Region::of([PathBuf::from("/")]).minus(wanted), ..self }
+    }
+
+    /// Lets the `current` snapshots supply the names that another job has excluded.
+    pub fn completing_from(self, current: BTreeSet<SnapshotId>) -> Self {
+        Self { current, ..self }
+    }
+
     /// Starts a search for only the paths that a damaged snapshot has `lost`, in the snapshots before it.
     pub fn filling(snapshots: &'a [Snapshot], lost: &Region) -> Self {
-        let covered = Region::of([PathBuf::from("/")]).minus(lost);
-        Self { covered, avoids_damage: true, ..Self::new(snapshots) }
+        Self { avoids_damage: true, ..Self::new(snapshots).within(lost) }
     }
 
     /// The position of the next snapshot that may supply something.
@@ -93,7 +114,8 @@ impl<'a> LastState<'a> {
             // Manifests do not show damage.
             let adds_nothing =
                 !self.avoids_damage && successor.is_some_and(|successor| has_same_gaps(snapshot, successor));
-            if !adds_nothing && !self.uncovered_in(snapshot).is_empty() {
+            let may_fill_gaps = !adds_nothing && !self.uncovered_in(snapshot).is_empty();
+            if may_fill_gaps || !self.completable_by(snapshot).is_empty() {
                 return Some(index);
             }
         }
@@ -105,7 +127,9 @@ impl<'a> LastState<'a> {
         let snapshot = &self.snapshots[index];
         let mut lookup = Lookup::new(view, snapshot);
         let uncovered = self.uncovered_in(snapshot);
-        let gaps = Gaps::find(&mut lookup, &uncovered, &self.named).await?;
+        // The limits that `within` sets for the first snapshot are not the gaps of a newer one.
+        let follows_gaps = index > 0 || self.avoids_damage;
+        let gaps = Gaps::find(&mut lookup, &uncovered, follows_gaps, &self.named).await?;
         let mut covered = gaps.subtract_from(sources(snapshot)).intersection(&uncovered);
         if self.avoids_damage {
             covered = covered.minus(&view.unreadable_paths(snapshot, &covered).await?);
@@ -124,14 +148,36 @@ impl<'a> LastState<'a> {
         new_hollow.retain(|path| uncovered.contains(path) && !self.hollow.contains(path));
         let known_borders = self.hollow.iter().map(|path| (path.clone(), false));
         let borders = new_hollow.iter().map(|path| (path.clone(), true)).chain(known_borders).collect();
-        let region = Region::of_borders(borders).intersection(&uncovered).minus(&covered).union(&supplied);
+        let mut region = Region::of_borders(borders).intersection(&uncovered).minus(&covered).union(&supplied);
 
-        // Newer layers hand over the parts of their hollow directories that this snapshot fills.
-        if !self.hollow.is_empty() {
+        let mut takeovers = BTreeMap::<usize, Takeover>::new();
+        for (position, directory) in self.completable_by(snapshot) {
+            let takeover = takeovers.entry(*position).or_default();
+            directory.complete_from(&mut lookup, &self.layers[*position].region, takeover).await?;
+        }
+        let mut displaced = Vec::new();
+        let mut has_damage = false;
+        for (position, takeover) in takeovers {
+            // The source of a third job may lie inside a supplied directory.
+            region = region.union(&Region::of(takeover.supplied).intersection(&self.layers[position].region));
+            displaced.extend(takeover.displaced);
+            has_damage |= takeover.has_damage;
+        }
+        let overlap = region.intersection(&self.sources_of_other_jobs(index));
+        let partial = PartialDirectory::find_all(view, snapshot, &overlap).await?;
+
+        // Newer layers hand over what this snapshot fills in their hollow and partial directories.
+        if !self.hollow.is_empty() || !self.partial.is_empty() {
+            let ceded = region.union(&Region::of(displaced));
             for layer in &mut self.layers {
-                layer.region = layer.region.minus(&region);
+                layer.region = layer.region.minus(&ceded);
             }
         }
+        if has_damage {
+            self.damaged.push(index);
+        }
+        let position = self.layers.len();
+        self.partial.extend(partial.into_iter().map(|directory| (position, directory)));
         self.covered = self.covered.union(&covered).union(&Region::of(journal_paths));
         self.hollow.retain(|path| !supplied.contains(path));
         self.hollow.extend(new_hollow);
@@ -139,10 +185,35 @@ impl<'a> LastState<'a> {
         Ok(())
     }
 
+    /// The snapshots whose damaged directories may hide files that another job has excluded, by their positions.
+    pub fn take_damage(&mut self) -> Vec<(usize, RepoError)> {
+        let error = RepoError::corrupt("a directory that may have files which another job excludes is damaged");
+        self.damaged.drain(..).map(|index| (index, error.clone())).collect()
+    }
+
     /// The layers that supply something, the newest first.
     pub fn layers(mut self) -> Vec<Layer> {
         self.layers.retain(|layer| !layer.region.is_empty());
         self.layers
+    }
+
+    /// The partial directories of other jobs that lie in the sources of a current snapshot.
+    fn completable_by(&self, snapshot: &Snapshot) -> Vec<&(usize, PartialDirectory)> {
+        if !self.current.contains(&snapshot.id) {
+            return Vec::new();
+        }
+        let in_sources = Region::of(sources(snapshot));
+        let is_completable = |(position, directory): &&(usize, PartialDirectory)| {
+            let omitting = &self.snapshots[self.layers[*position].index];
+            !is_same_job(omitting, snapshot) && in_sources.contains(&directory.path)
+        };
+        self.partial.iter().filter(is_completable).collect()
+    }
+
+    /// The sources of the current snapshots that follow the one at `index`, and belong to other jobs.
+    fn sources_of_other_jobs(&self, index: usize) -> Region {
+        let later = self.snapshots[index + 1..].iter().filter(|later| self.current.contains(&later.id));
+        Region::of(later.filter(|later| !is_same_job(later, &self.snapshots[index])).flat_map(sources))
     }
 
     /// The part of a snapshot's sources that its series is still meant to back up, and that no newer snapshot covers.
@@ -199,6 +270,10 @@ impl Scope {
 /// The absolute paths that a snapshot was made from.
 pub fn sources(snapshot: &Snapshot) -> impl Iterator<Item = PathBuf> + Clone {
     snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::os(path)))
+}
+
+fn is_same_job(one: &Snapshot, other: &Snapshot) -> bool {
+    one.commit.series.job() == other.commit.series.job()
 }
 
 /// The problems that may have left something out of a snapshot.

@@ -254,12 +254,19 @@ pub struct RestoreOutcome {
     pub torn_files: Vec<PathBuf>,
     /// Paths that were skipped because a data directory in use is there.
     pub skipped_data_dirs: Vec<PathBuf>,
+    /// Whether an exclusion has matched an entry, and no exception has.
+    pub has_excluded: bool,
 }
 
 impl RestoreOutcome {
     /// Whether no entry other than a directory was restored, unchanged or kept.
     pub fn is_empty(&self) -> bool {
         self.files + self.unchanged + self.kept + self.others == 0
+    }
+
+    /// Whether the exclusions have left no file to restore.
+    pub fn is_all_excluded(&self) -> bool {
+        self.has_excluded && self.is_empty() && self.problems.count == 0
     }
 
     /// The problems that no limitation of the target explains.
@@ -299,7 +306,9 @@ impl RestoreOutcome {
         }
     }
 
-    fn merge(&mut self, more: Self) {
+    /// Adds the totals of another part of the same restore.
+    pub fn merge(&mut self, more: Self) {
+        self.has_excluded |= more.has_excluded;
         self.no_room += more.no_room;
         self.has_damage |= more.has_damage;
         self.has_withheld |= more.has_withheld;
@@ -365,6 +374,7 @@ async fn restore_from(view: View, job: RestoreJob, progress: Arc<Progress>) -> R
         result = Box::pin(plan::run(view, job, chooser.clone(), progress.clone())) => result,
     }?;
     outcome.problems.merge(outcome.limitations.problems.clone());
+    outcome.has_excluded = chooser.has_excluded();
     // A damaged directory may be the reason why a pattern matched nothing.
     if outcome.problems.count == 0 || !outcome.is_empty() {
         chooser.conclude(&progress)?;

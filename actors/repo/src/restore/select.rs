@@ -136,6 +136,12 @@ impl Chooser {
         self.include.list().is_empty() && self.by_path(start, true).min(self.by_region(start, true)) == Verdict::In
     }
 
+    /// After the walk: whether an exclusion has matched and no exception has. With an exception such as `!*/`, the user
+    /// may want nothing but directories.
+    pub fn has_excluded(&self) -> bool {
+        self.exclude.used().next().is_some() && self.exclude.used().all(|pattern| !pattern.is_negated)
+    }
+
     /// After the walk: fails if the include patterns selected nothing, and warns of the findings of the review.
     pub fn conclude(&self, progress: &Progress) -> Result<(), RepoError> {
         let unmatched = self.include.unused().filter(|(_, pattern)| !pattern.is_negated);
@@ -155,22 +161,18 @@ impl Chooser {
             let patterns = quoted(&unmatched);
             progress.warn(format!("Nothing in the restored part of the snapshot matches --include {patterns}."));
         }
-        for finding in self.review(has_selected).iter() {
+        for finding in self.review().iter() {
             progress.warn(finding.to_string());
         }
         Ok(())
     }
 
     /// The findings about the exclusions.
-    fn review(&self, has_selected: bool) -> Vec<Finding> {
+    fn review(&self) -> Vec<Finding> {
         let is_target = |path: &Path| path == self.target;
         let mut findings =
             Review { is_source: &is_target, ..Review::new(&self.exclude, Usage::Restore, &self.start) }.findings();
         findings.extend(WalkReview::default().findings(&self.exclude, Usage::Restore));
-        if !has_selected && let Some(pattern) = self.exclude.used().find(|pattern| !pattern.is_negated) {
-            let directory = self.start.display().to_string();
-            findings.push(Finding::LeavesNothing { pattern: pattern.text.clone(), directory });
-        }
         findings
     }
 
@@ -362,9 +364,13 @@ mod tests {
         assert_eq!(dir(&chooser, "video"), Verdict::Out);
         let progress = Progress::default();
         chooser.conclude(&progress).unwrap();
-        let [exception, nothing] = &progress.warnings()[..] else { panic!("{:?}", progress.warnings()) };
+        let [exception] = &progress.warnings()[..] else { panic!("{:?}", progress.warnings()) };
         assert!(exception.ends_with("'/video/*', '!/video/family'."), "{exception}");
-        assert_eq!(nothing, "The pattern '/video' leaves nothing of /d.");
+        assert!(chooser.has_excluded());
+
+        let only_directories = self::chooser(&[], &[], &["*", "!*/"]);
+        assert_eq!([dir(&only_directories, "a"), file(&only_directories, "a/b")], [Verdict::In, Verdict::Out]);
+        assert!(!only_directories.has_excluded());
     }
 
     #[test]

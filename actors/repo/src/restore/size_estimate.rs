@@ -27,9 +27,11 @@ const MEASURE_AFTER: Duration = Duration::from_secs(2);
 
 /// Gives `progress` the total of a long restore. The restore itself reports any error.
 pub(super) async fn report(view: View, job: RestoreJob, progress: Arc<Progress>) -> Infallible {
+    // The restore of another snapshot may have used the same counters.
+    let done_before = progress.bytes.get();
     view.context.clock.sleep(MEASURE_AFTER).await;
     if let Ok(size) = restore_size(view, job).await {
-        progress.expect(size);
+        progress.expect(done_before + size);
     }
     std::future::pending().await
 }

@@ -4,6 +4,7 @@ mod continuation;
 mod model;
 
 use std::{
+    collections::BTreeSet,
     io::{self, Cursor, Read as _},
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
@@ -11,7 +12,7 @@ use std::{
 
 use env::files::Kind;
 use proptest::prelude::*;
-use protocol::{ids::SeriesId, replicated::ParentSnapshot, time::UnixMillis};
+use protocol::{ids::SeriesId, job::JobName, replicated::ParentSnapshot, time::UnixMillis};
 use repo::{
     BackupJob, EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin, LastState, Outcome, Overwrite,
     Region, RestoreOutcome, Stream, View,
@@ -30,6 +31,8 @@ struct Desk {
     /// The snapshots in the order in which they were taken.
     taken: Vec<Outcome>,
     old_imports: usize,
+    /// The job of the next backups.
+    job: JobName,
 }
 
 impl Desk {
@@ -38,12 +41,13 @@ impl Desk {
         for path in files {
             world.files.write(path, "old");
         }
-        Self { world, taken: Vec::new(), old_imports: 0 }
+        Self { world, taken: Vec::new(), old_imports: 0, job: JobName::main() }
     }
 
     fn store(&mut self, series: &str, sources: &[&str], adjust: impl FnOnce(&mut BackupJob)) {
         let mut job = self.world.job(sources);
         let series = SeriesId(blake3::hash(series.as_bytes()).as_bytes()[..16].try_into().unwrap());
+        let series = series.in_job(&self.job);
         let previous = self.world.history.iter().rfind(|it| it.facts.series == series);
         job.lease.parent = previous.map(|it| ParentSnapshot { id: it.snapshot, object: it.facts.object, epoch: 0 });
         job.lease.series = series;
@@ -56,6 +60,11 @@ impl Desk {
 
     fn backup(&mut self, sources: &[&str]) {
         self.store(&sources.join(" "), sources, |_| {});
+    }
+
+    fn run_job(&mut self, name: &str, source: &str, excluded: &[&str]) {
+        self.job = name.parse().unwrap();
+        self.store(name, &[source], |job| job.rules.patterns = excluded.iter().map(ToString::to_string).collect());
     }
 
     /// The snapshots, the newest first.
@@ -71,7 +80,9 @@ impl Desk {
     async fn restore_last_state(&self, overwrite: Overwrite) -> usize {
         let snapshots = self.snapshots().await;
         let view = View::new(self.world.context.clone(), self.world.segments());
-        let mut state = LastState::new(&snapshots);
+        let mut jobs = BTreeSet::new();
+        let current = snapshots.iter().filter(|snapshot| jobs.insert(snapshot.commit.series.job()));
+        let mut state = LastState::new(&snapshots).completing_from(current.map(|snapshot| snapshot.id).collect());
         let mut examined = 0;
         while let Some(index) = state.next_needed() {
             state.add(index, &view).await.unwrap();
@@ -177,6 +188,50 @@ fn excluded_paths_return_only_if_they_were_a_source() {
     desk.world.files.write("/home/app.db", "new");
     desk.store("home", &["/home"], |job| job.rules.patterns = ["*-wal", "cache", "vms"].map(Into::into).into());
     assert_eq!(desk.recovered_files(), ["/home/app.db=new", "/home/vms/disk=old", "/srv/www=old"]);
+}
+
+#[test]
+fn excluded_names_come_from_the_newest_job_that_has_them() {
+    let names = ["a.psd", "deleted.psd", "note", "raw/film.mov", "raw/inner/f", "raw/list"];
+    let paths = names.map(|name| format!("/home/work/{name}"));
+    let mut desk = Desk::with(&paths.each_ref().map(String::as_str));
+    desk.run_job("main", "/home", &[]);
+    let edit = |desk: &Desk, content: &str| {
+        for path in &paths {
+            desk.world.files.write(path, content);
+        }
+        desk.world.files.unlink("/home/work/deleted.psd");
+    };
+    edit(&desk, "daily");
+    desk.run_job("daily", "/home/work", &["*.psd", "*.mov"]);
+    edit(&desk, "new");
+    desk.run_job("inner", "/home/work/raw/inner", &[]);
+    desk.run_job("hourly", "/home/work", &["*.psd", "raw"]);
+    let expected = ["a.psd=old", "note=new", "raw/film.mov=old", "raw/inner/f=new", "raw/list=daily"];
+    assert_eq!(desk.recovered_files(), expected.map(|file| format!("/home/work/{file}")));
+}
+
+#[test]
+fn database_from_another_job_has_only_its_own_journals() {
+    let mut desk = Desk::with(&["/d/a.db", "/d/a.db-wal", "/d/b.db", "/d/c.db", "/d/c.db-wal"]);
+    desk.run_job("main", "/d", &[]);
+    for name in ["a.db", "a.db-wal", "b.db", "b.db-wal", "c.db", "c.db-wal"] {
+        desk.world.files.write(format!("/d/{name}"), "new");
+    }
+    desk.run_job("hourly", "/d", &["a.db", "b.db", "c.db-wal"]);
+    assert_eq!(desk.recovered_files(), ["/d/a.db=old", "/d/a.db-wal=old", "/d/b.db=old", "/d/c.db=new"]);
+}
+
+#[test]
+fn directory_that_omits_too_many_names_to_record_is_completed() {
+    let mut desk = Desk::with(&["/d/first.jpg", "/d/note"]);
+    desk.run_job("main", "/d", &[]);
+    for number in 0..protocol::format::manifest::Omissions::NAMES_MAX {
+        desk.world.files.write(format!("/d/{number}.jpg"), "");
+    }
+    desk.world.files.write("/d/note", "new");
+    desk.run_job("hourly", "/d", &["*.jpg"]);
+    assert_eq!(desk.recovered_files(), ["/d/first.jpg=old", "/d/note=new"]);
 }
 
 #[test]

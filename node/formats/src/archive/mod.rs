@@ -64,6 +64,8 @@ pub struct Summary {
     pub withheld: Problems,
     /// Items at or below the exported path that the backup could not read.
     pub never_saved: Problems,
+    /// Items that the snapshot has left to other jobs.
+    pub in_other_jobs: Problems,
 }
 
 /// The outcome of adding an entry to an archive.
@@ -206,6 +208,11 @@ impl Export {
         archive.walk = PrefetchingWalk::new(self.view.clone(), self.cache.clone(), nothing);
         archive.following = entries.into();
         self
+    }
+
+    /// Adds a path that only another job holds to the list of missing files.
+    pub fn note_in_other_job(&mut self, path: &Path, reason: &str) {
+        self.summary.in_other_jobs.add(path, reason);
     }
 
     /// Returns the next bytes of the output, or `None` when it is complete.

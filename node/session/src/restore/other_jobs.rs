@@ -1,18 +1,19 @@
-//! Finds the parts of a restored folder that the snapshot left out and another job holds.
-//!
-//! The rules are those of `recover`, so a path that was deleted before the snapshot is not reported.
+//! Words the parts of a restored folder that other jobs hold, for commands and pages.
 
-use actors_client::snapshots::{Catalog, job_of};
+use actors_client::snapshots::{Catalog, Part, PartSearch, Parts};
 use clap::ValueEnum as _;
-use control::snapshots::{SnapshotFilter, is_same_job, newest_of_each_job};
-use node_host::{human, text::safe_path};
+use control::snapshots::{SnapshotAddress, SnapshotRef};
+use node_host::{
+    human,
+    text::{safe, safe_path},
+};
 use protocol::{
-    ids::SnapshotId,
-    job::JobName,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
-use repo::{LastState, RepoError};
+use repo::RepoError;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::target::OverwriteMode;
 use crate::{
@@ -21,103 +22,129 @@ use crate::{
     selection::{Level, Wording},
 };
 
-/// The number of paths that a warning names in front of its command.
+/// The number of paths that a sentence names.
 const PATHS_NAMED_MAX: usize = 3;
+/// The most paths in an advised command. A pattern can exclude more files than a command line holds.
+const PATHS_ADVISED_MAX: usize = 20;
 
-/// The paths that only the newest snapshot of another job has.
-pub struct Part {
-    snapshot: SnapshotId,
-    job: Option<JobName>,
-    /// Absolute paths. There is at least one.
-    paths: Vec<PathBuf>,
+/// A restored part in JSON output.
+#[derive(Serialize, JsonSchema)]
+pub struct RestoredPart {
+    snapshot: String,
+    taken_ms: u64,
+    job: Option<String>,
+    paths: Vec<String>,
 }
 
-/// Finds the parts of `folders` that other jobs hold. Without folders, it searches the sources of `selected`.
-pub async fn find(catalog: &Catalog, selected: &SnapshotRecord, folders: &[PathBuf]) -> Result<Vec<Part>, RepoError> {
-    let others = newest_of_other_jobs(catalog, selected).await?;
-    if others.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let mut reader = catalog.reader().await?;
-    let restored = reader.show(selected).await?;
-    let shown = reader.show_all(&others).await?;
-    // Opening a view needs the reader.
-    drop(reader);
-
-    let folders: Vec<PathBuf> = if folders.is_empty() { repo::sources(&restored).collect() } else { folders.to_vec() };
-    let is_wanted = |path: &Path| folders.iter().any(|folder| path.starts_with(folder));
-    // The restored snapshot comes first, so the others supply only its gaps.
-    let mut records = vec![selected];
-    let mut snapshots = vec![restored];
-    for (record, snapshot) in others.iter().zip(shown) {
-        let snapshot = snapshot?;
-        if !repo::is_stream(&snapshot) && repo::sources(&snapshot).any(|source| is_wanted(source.as_path())) {
-            records.push(record);
-            snapshots.push(snapshot);
+impl RestoredPart {
+    /// Describes a part.
+    pub fn of(part: &Part) -> Self {
+        Self {
+            snapshot: part.snapshot.id.to_string(),
+            taken_ms: part.snapshot.taken_at().0,
+            job: part.job.as_ref().map(ToString::to_string),
+            paths: part.region.roots().map(|path| path.to_string_lossy().into_owned()).collect(),
         }
     }
-    if snapshots.len() == 1 {
-        return Ok(Vec::new());
-    }
-
-    let mut state = LastState::new(&snapshots);
-    while let Some(index) = state.next_needed() {
-        let view = catalog.view(records[index]).await?;
-        Box::pin(state.add(index, &view)).await?;
-    }
-
-    let mut parts = Vec::new();
-    for layer in state.layers() {
-        let paths: Vec<PathBuf> = layer.region.roots().filter(|root| is_wanted(root)).map(Path::to_path_buf).collect();
-        if layer.index > 0 && !paths.is_empty() {
-            parts.push(Part { snapshot: records[layer.index].id, job: job_of(&snapshots[layer.index]), paths });
-        }
-    }
-    Ok(parts)
 }
 
-/// This machine's newest complete snapshot of each other job, as of the time of `--at`.
-async fn newest_of_other_jobs(catalog: &Catalog, selected: &SnapshotRecord) -> Result<Vec<SnapshotRecord>, RepoError> {
+/// Runs a [`PartSearch`] in a catalog.
+pub async fn find(
+    catalog: &Catalog,
+    selected: &SnapshotRecord,
+    folders: &[PathBuf],
+    is_within_sources: bool,
+) -> Result<Parts, RepoError> {
     let records = catalog.records().await?;
-    let reader = catalog.reader().await?;
-    let is_shared = reader.is_shared();
-    let by_time = SnapshotFilter { until: catalog.filter().until, ..SnapshotFilter::default() };
-
-    let mut candidates = Vec::new();
-    for record in records.iter().filter(|record| record.commit.complete && !is_same_job(record, selected)) {
-        if by_time.accepts_record(record) && (!is_shared || reader.made(record)) {
-            candidates.push(record);
-        }
-    }
-    Ok(newest_of_each_job(candidates).into_iter().cloned().collect())
+    let search = PartSearch { records: &records, until: catalog.filter().until, selected, folders, is_within_sources };
+    let mut reader = catalog.reader().await?;
+    Ok(search.run(&mut **reader).await)
 }
 
-impl Part {
-    /// The warning, with the command that adds this part to a restore of `start` into `target`.
-    pub fn warning(&self, start: Option<&Path>, target: &Path, overwrite: Option<OverwriteMode>) -> Wording {
-        let id = self.snapshot.short();
-        let mut restore = match start {
-            Some(start) => command!("nuthatch restore {}:{} {}", id, Word::path(start), Word::path(target)),
-            None => command!("nuthatch restore {} {}", id, Word::path(target)),
-        };
-        for path in self.paths.iter().filter(|path| Some(path.as_path()) != start) {
-            let below = start.and_then(|start| path.strip_prefix(start).ok()).unwrap_or(path.as_path());
-            restore = restore.words("--path").arg(Word::path(below));
-        }
-        if let Some(mode) = overwrite.and_then(|mode| mode.to_possible_value()) {
-            restore = restore.words("--overwrite").arg(mode.get_name());
-        }
+/// Whether an address asks for these folders whichever jobs hold them, and not for one snapshot or job.
+pub fn wants_whole_folders(catalog: &Catalog, address: &SnapshotAddress, folders: &[PathBuf]) -> bool {
+    let filter = catalog.filter();
+    let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
+    !(is_by_id || folders.is_empty() || filter.job.is_some() || filter.needs_manifest())
+}
 
-        let mut named: Vec<String> = self.paths.iter().take(PATHS_NAMED_MAX).map(safe_path).collect();
-        if self.paths.len() > PATHS_NAMED_MAX {
-            named.push(human::counted((self.paths.len() - PATHS_NAMED_MAX) as u64, "more path"));
-        }
-        let job = self.job.as_ref().map_or_else(|| "another job".to_owned(), |job| format!("the job {job}"));
-        let text = format!(
-            "This snapshot lacks {}, which {job} backs up. To restore that too, run {restore}.",
-            named.join(", ")
-        );
-        Wording { kind: "part_in_other_job", level: Level::Warning, text, alternative: None }
+fn named_paths(part: &Part) -> String {
+    let mut named: Vec<String> = part.region.roots().take(PATHS_NAMED_MAX).map(safe_path).collect();
+    let rest = part.region.roots().count() - named.len();
+    if rest > 0 {
+        named.push(human::counted(rest as u64, "more path"));
     }
+    named.join(", ")
+}
+
+fn named_job(part: &Part) -> String {
+    part.job.as_ref().map_or_else(|| "another job".to_owned(), |job| format!("the job {job}"))
+}
+
+/// The sentence for a part that is restored too. Its files are as old as their own snapshot.
+pub fn supplied(part: &Part) -> Wording {
+    let text = format!(
+        "Snapshot {} from {}, of {}, supplies {}.",
+        part.snapshot.id.short(),
+        human::time(part.snapshot.taken_at()),
+        named_job(part),
+        named_paths(part)
+    );
+    Wording { kind: "part_from_other_job", level: Level::Note, text, alternative: None }
+}
+
+/// The warning for a part that is left out.
+pub fn lacking(part: &Part) -> Wording {
+    let text = format!("This snapshot lacks {}, which {} backs up.", named_paths(part), named_job(part));
+    Wording { kind: "part_in_other_job", level: Level::Warning, text, alternative: Some(part.snapshot.id) }
+}
+
+/// The warning for a search that has failed.
+pub fn unchecked(error: &RepoError) -> Wording {
+    let text = format!(
+        "Files that only another job backs up may be missing, because a snapshot cannot be read: {}",
+        safe(&error.full_message())
+    );
+    Wording { kind: "other_job_unreadable", level: Level::Warning, text, alternative: None }
+}
+
+/// The values of `--path` that select exactly a part below `start`, unless there are too many.
+pub fn exact_paths(part: &Part, start: &Path) -> Option<Vec<PathBuf>> {
+    let depth = start.components().count();
+    let roots = part.region.roots().filter(|root| *root != start).take(PATHS_ADVISED_MAX + 1);
+    let paths: Vec<PathBuf> = roots.map(|root| root.components().skip(depth).collect()).collect();
+    (paths.len() <= PATHS_ADVISED_MAX).then_some(paths)
+}
+
+/// The warning for one of `parts`, with the command that adds it to a restore of `start` into `target`.
+pub fn lacking_with_command(
+    parts: &Parts,
+    part: &Part,
+    start: Option<&Path>,
+    target: &Path,
+    overwrite: Option<OverwriteMode>,
+) -> Wording {
+    let id = part.snapshot.id.short();
+    let mut restore = match start {
+        Some(start) => command!("nuthatch restore {}:{} {}", id, Word::path(start), Word::path(target)),
+        None => command!("nuthatch restore {} {}", id, Word::path(target)),
+    };
+    let start = start.unwrap_or(Path::new("/"));
+    let (paths, overwrite, caveat) = match exact_paths(part, start) {
+        Some(paths) => (paths, overwrite, ""),
+        None => {
+            let caveat = " That also brings back the files that were deleted since that snapshot.";
+            (parts.folders_of(part, start), Some(OverwriteMode::Never), caveat)
+        }
+    };
+    for path in &paths {
+        restore = restore.words("--path").arg(Word::path(path));
+    }
+    if let Some(mode) = overwrite.and_then(|mode| mode.to_possible_value()) {
+        restore = restore.words("--overwrite").arg(mode.get_name());
+    }
+
+    let warning = lacking(part);
+    let text = format!("{} To restore that too, run {restore}.{caveat}", warning.text);
+    Wording { text, alternative: None, ..warning }
 }

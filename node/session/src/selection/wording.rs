@@ -65,6 +65,11 @@ impl Wording {
                 let text = "You see only your own files in your home folder. An admin can restore the others.";
                 Self { level: Level::Standing, ..note("own_files_only", text.into()) }
             }
+            Caution::ShareStopped => warning(
+                "share_stopped",
+                "This share no longer follows new backups, so its files may be outdated. Ask its owner for a new one."
+                    .into(),
+            ),
             Caution::Withheld => warning(
                 "withheld",
                 format!(

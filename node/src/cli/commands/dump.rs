@@ -14,12 +14,14 @@ use node_session::{
     options::paths,
     reader::{ReadArgs, ReaderSession},
     render::{job_result, job_result::FileError},
+    restore::other_jobs,
     selection::{self, NextStep},
     terminal::{json_help, output, output::Output, signals::StopSignals},
 };
 use protocol::{
     format::tree::{Entry, What},
     path::{StoredPath, StoredPathBuf},
+    replicated::SnapshotRecord,
 };
 use repo::RepoError;
 use schemars::JsonSchema;
@@ -148,7 +150,22 @@ async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Ex
             human::counted(summary.sockets, "socket")
         ));
     }
-    Ok(job_result::finish(&summary.skipped, "left out", output))
+    let exit = job_result::finish(&summary.skipped, "left out", output);
+    let lacks_part = Box::pin(warn_of_other_jobs(args, session, &record)).await?;
+    Ok(if lacks_part { Exit::FileErrors } else { exit })
+}
+
+/// Warns of the parts of the folder that other jobs hold, because an archive has one snapshot. Returns whether it did.
+async fn warn_of_other_jobs(args: &Args, session: &ReaderSession, record: &SnapshotRecord) -> Result<bool, CliError> {
+    let folders = args.address.path.as_slice();
+    if !other_jobs::wants_whole_folders(&session.catalog, &args.address, folders) {
+        return Ok(false);
+    }
+    let parts = other_jobs::find(&session.catalog, record, folders, false).await?;
+    for warning in parts.found.iter().map(other_jobs::lacking).chain(parts.error.as_ref().map(other_jobs::unchecked)) {
+        session.cautions.show_worded(warning);
+    }
+    Ok(!parts.found.is_empty() || parts.error.is_some())
 }
 
 /// Returns the archive format, or `None` for the content of a file.

@@ -57,7 +57,7 @@ pub struct CreateArgs {
     /// The snapshot (an id prefix, `latest` or `latest~N`), and optionally a path in it, which may be relative or start with `~`.
     #[arg(value_name = "SNAPSHOT[:PATH]", value_parser = selection::address_parser())]
     source: SnapshotAddress,
-    /// Move the share to each later backup of the same sources.
+    /// Move the share to each later backup of the same job. If that no longer has the path, the holder is warned.
     #[arg(long)]
     follow: bool,
     /// How long the share is valid, as a number with the unit s, m, h or d.
@@ -112,6 +112,7 @@ struct ShareInfo {
     path: String,
     snapshot: String,
     follows: bool,
+    stopped: bool,
     expires_ms: u64,
 }
 
@@ -122,6 +123,7 @@ impl ShareInfo {
             path: own.path().to_string_lossy().into_owned(),
             snapshot: snapshot(own).to_string(),
             follows: own.excerpt.follows,
+            stopped: own.has_stopped(),
             expires_ms: own.share.expires.0,
         }
     }
@@ -202,7 +204,11 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
         }
         let mut rows = vec![["SHARE", "PATH", "SNAPSHOT", "EXPIRES"].map(String::from).to_vec()];
         rows.extend(shares.iter().map(|own| {
-            let later = if own.excerpt.follows { " and later ones" } else { "" };
+            let later = match own.excerpt.follows {
+                true if own.has_stopped() => " (no longer follows)",
+                true => " and later ones",
+                false => "",
+            };
             let snapshot = format!("{}{later}", snapshot(own).short());
             vec![own.token.guest().short(), safe_path(&own.path()), snapshot, human::time(own.share.expires)]
         }));

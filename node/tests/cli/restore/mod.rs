@@ -11,6 +11,7 @@ pub mod mount;
 pub mod my_backups;
 pub mod new_system;
 pub mod other_machines;
+mod overlapping_jobs;
 pub mod own_files;
 pub mod targets;
 pub mod warnings;

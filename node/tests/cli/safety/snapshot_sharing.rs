@@ -43,6 +43,8 @@ fn guest_reads_only_the_shared_path(fleet: &Fleet, kit: &str) {
     fleet.assert_restored("source/films", "second");
     assert_eq!(guest(fleet, "once", &["restore", "latest", &fleet.file("third")]).well()["files"], 4);
 
+    share_follows_the_policy_or_says_that_it_has_stopped(fleet);
+
     let ended = run(&mut fleet.client_command("a", &["share", "end", &following[..8]]));
     assert!(ended.stdout.contains("no later snapshot") && ended.stderr.contains("cannot be taken back"), "{ended:?}");
     guest(fleet, "following", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
@@ -50,6 +52,32 @@ fn guest_reads_only_the_shared_path(fleet: &Fleet, kit: &str) {
     // A thief of the machine may have made it.
     recover(fleet, "new", kit, &["--yes"]).well();
     guest(fleet, "once", &["snapshot", "ls", "latest"]).fails(1, "denied", &["share"]);
+}
+
+fn share_follows_the_policy_or_says_that_it_has_stopped(fleet: &Fleet) {
+    let back_up = |source: &str| {
+        fleet.set("cluster", &[&format!("sources={}", fleet.file(source))]);
+        fleet.client("a", &["backup"]).well()["snapshot"].clone()
+    };
+    let read = || guest(fleet, "following", &["snapshot", "show", "latest"]);
+    let listed = || {
+        let shares = fleet.client("a", &["share", "list"]).well()["shares"].as_array().unwrap().clone();
+        let share = shares.into_iter().find(|share| share["follows"] == true).unwrap();
+        (share["snapshot"].clone(), share["stopped"] == true)
+    };
+
+    back_up("source");
+    let of_new_series = back_up("source/films");
+    fleet.client("a", &["backup", &fleet.file("source"), "--exclude", "new"]).well();
+    assert_eq!(listed(), (of_new_series.clone(), false));
+    read().well();
+
+    back_up("source/thesis");
+    assert_eq!(listed(), (of_new_series, true));
+    let outdated = read();
+    assert!(outdated.code == 3 && outdated.stdout.contains("share_stopped"), "{outdated:?}");
+    let resumed = back_up("source");
+    assert_eq!(listed(), (resumed, false));
 }
 
 fn invalid_shares_and_share_requests_are_refused(fleet: &Fleet) {

@@ -133,6 +133,7 @@ impl ConfirmPage {
         let tried = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(Changes::default()) };
         let Item { snapshot, path, .. } = item;
         let mut frame = state.frame_of(&snapshot.id, Some(path)).await?;
+        frame.notices.extend_from_slice(&plan.notices);
         if tried.as_ref().is_ok_and(|changes| changes.has_withheld) {
             frame.notices.extend(display::notices(&[Caution::Withheld], None));
         }
@@ -190,15 +191,18 @@ pub(super) async fn preview_if_changed(
 /// Runs the planned restore without writing, and collects the changes that it would make.
 async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
     let changes = Arc::new(Mutex::new(Changes::default()));
-    let mut request = plan.request.clone();
+    let mut requests = plan.requests.clone();
     let recorded = changes.clone();
-    request.options.dry_run = Some(Listing::new(move |action, path| {
+    let listing = Listing::new(move |action, path| {
         recorded.lock().unwrap_or_else(PoisonError::into_inner).record(action, path);
-    }));
+    });
+    for request in &mut requests {
+        request.options.dry_run = Some(listing.clone());
+    }
     // The dry run stops if the browser leaves the page.
     let cancel = CancellationToken::new();
     let _stop = cancel.clone().drop_guard();
-    let outcome = state.catalog.restore(request, Arc::default(), cancel).await?;
+    let outcome = state.catalog.restore(requests, Arc::default(), cancel).await?;
     let changes = std::mem::take(&mut *changes.lock().unwrap_or_else(PoisonError::into_inner));
     let skipped = outcome.skipped_data_dirs.iter();
     let skipped = skipped.map(|path| format!("{}: the data directory in use is never overwritten", safe_path(path)));

@@ -86,7 +86,11 @@ pub(super) struct Notice {
 }
 
 pub(super) fn notices(cautions: &[Caution], path: Option<&Path>) -> Vec<Notice> {
-    let notice = |wording: Wording| Notice {
+    cautions.iter().map(|caution| notice(Wording::of(caution), path)).collect()
+}
+
+pub(super) fn notice(wording: Wording, path: Option<&Path>) -> Notice {
+    Notice {
         class: match wording.level {
             Level::Standing => "muted",
             Level::Note => "notice info",
@@ -97,6 +101,5 @@ pub(super) fn notices(cautions: &[Caution], path: Option<&Path>) -> Vec<Notice> 
             .map(|id| Address::new(&id, path.unwrap_or(Path::new(""))).query())
             .unwrap_or_default(),
         wording,
-    };
-    cautions.iter().map(Wording::of).map(notice).collect()
+    }
 }

@@ -64,10 +64,20 @@ pub(super) async fn tar(state: Shared, picks: Picks, Query(address): Query<Addre
 
 async fn archive(state: &State, address: &Address, picks: &Picks, format: Format) -> Result<Response, PageError> {
     let contents = state.snapshot(address).await?.contents?;
-    let Item { path, entry, view, picked, .. } = state.item_with(address, picks).await?;
+    let item = state.item_with(address, picks).await?;
+    let parts = item.parts(&state.catalog).await?;
+    let Item { path, entry, view, picked, .. } = item;
     let mut export = Export::of_entry(view, &contents, &path, entry, Some(format))?;
     if !picked.is_empty() {
         export = export.only(&contents, picked);
+    }
+    for part in &parts.found {
+        for root in part.region.roots() {
+            export.note_in_other_job(root, &format!("it is in snapshot {}", part.snapshot.id.short()));
+        }
+    }
+    if let Some(error) = &parts.error {
+        export.note_in_other_job(&path, &format!("another job may have more of it: {}", error.full_message()));
     }
     let name = file_name(&path, Some(format));
     Ok(attachment(&name, Body::from_stream(export.into_stream().map_err(move |error| failed(&path, &error)))))

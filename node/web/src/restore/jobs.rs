@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use actors_client::RestoreRequest;
 use actors_net::tasks::Tasks;
 use askama::Template;
 use axum::{
@@ -197,15 +196,15 @@ pub(super) async fn start(
         return Ok(preview);
     }
     let frame = state.frame_of(&item.snapshot.id, Some(&item.path)).await?;
-    let job = state.jobs.add(&item, &plan, frame.notices)?;
+    let job = state.jobs.add(&item, &plan, [frame.notices, plan.notices.clone()].concat())?;
     let location = format!("{}/restore/jobs/{}", page.base, job.number);
-    state.jobs.tasks.spawn(run(state.0.clone(), plan.request, job));
+    state.jobs.tasks.spawn(run(state.0.clone(), plan, job));
     Ok(Redirect::to(&location).into_response())
 }
 
-async fn run(state: Arc<State>, request: RestoreRequest, job: Arc<Job>) {
-    let done = state.catalog.restore(request, job.progress.clone(), job.cancel.clone()).await;
-    let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome));
+async fn run(state: Arc<State>, plan: Plan, job: Arc<Job>) {
+    let done = state.catalog.restore(plan.requests, job.progress.clone(), job.cancel.clone()).await;
+    let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome, plan.is_whole));
     report.paragraphs.extend(job.progress.warnings());
     let _ = job.report.set(report);
     job.ended.cancel();
@@ -239,10 +238,11 @@ pub(super) async fn cancel(state: Shared, page: Page, Path(number): Path<u64>) -
 }
 
 impl Report {
-    fn of_outcome(outcome: &RestoreOutcome) -> Self {
+    fn of_outcome(outcome: &RestoreOutcome, has_all_jobs: bool) -> Self {
         let is_whole = outcome.problems.count == 0 && outcome.skipped_data_dirs.is_empty();
         let (tone, title) = match (is_whole, outcome.is_empty()) {
             (true, _) if outcome.has_withheld => ("warning", "Only your own files were restored"),
+            (true, _) if !has_all_jobs => ("warning", "The files of another job were not restored"),
             (true, _) => ("good", "The restore is complete"),
             (false, false) => ("warning", "Some files could not be restored"),
             (false, true) => ("critical", "No file could be restored completely"),

@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use actors_client::{
     KitReader, LocalLink,
-    snapshots::{Catalog, ListedSnapshot, Listing},
+    snapshots::{Catalog, ListedSnapshot, Listing, Parts},
 };
 use axum::Router;
 use control::snapshots::{SnapshotFilter, SnapshotRef};
@@ -35,7 +35,7 @@ use node_session::{
     local,
     options::args::DataArgs,
     reader::{ReaderSession, Source},
-    restore::target,
+    restore::{other_jobs, target},
     selection::Reporter,
     session::{ClientSession, reader_env},
     terminal::output::Output,
@@ -101,6 +101,15 @@ impl Item {
             return row;
         }
         Row { name: format!("{} of {}", human::counted(self.picked.len() as u64, "item"), row.name), ..row }
+    }
+
+    /// Finds what other jobs hold of the entry, or of its ticked part.
+    async fn parts(&self, catalog: &Catalog) -> Result<Parts, PageError> {
+        let mut folders: Vec<PathBuf> = self.picked.iter().map(|(path, _)| path.clone()).collect();
+        if folders.is_empty() {
+            folders.push(self.path.clone());
+        }
+        Ok(Box::pin(other_jobs::find(catalog, &self.snapshot, &folders, true)).await?)
     }
 
     /// The paths of the ticked entries, relative to the folder.

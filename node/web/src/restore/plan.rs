@@ -2,14 +2,20 @@
 
 use std::io;
 
-use actors_client::{JobLimits, RestoreRequest};
+use actors_client::{JobLimits, RestoreRequest, snapshots::Parts};
 use env::run_blocking;
 use node_host::{human, os, text::safe_path};
-use node_session::command;
-use protocol::path::{Path, PathBuf, from_host, is_windows, to_host};
+use node_session::{command, restore::other_jobs};
+use protocol::{
+    ids::SnapshotId,
+    path::{Path, PathBuf, from_host, is_windows, to_host},
+};
 use repo::{Overwrite, RestoreOptions};
 
-use super::{Item, State, address, display};
+use super::{
+    Item, State, address,
+    display::{self, Notice},
+};
 use crate::{command::CommandLine, error::PageError, page::Page};
 
 /// The most folders of one name that are tried, as `NAME`, `NAME-2` and so on.
@@ -17,7 +23,12 @@ const NAMES_TRIED_MAX: u32 = 1000;
 
 /// A restore of one entry, or of the ticked entries of one folder.
 pub(super) struct Plan {
-    pub(super) request: RestoreRequest,
+    /// One for the snapshot on the page, and one for each other job that supplies what it has left out.
+    pub(super) requests: Vec<RestoreRequest>,
+    /// What the other jobs supply, and what they hold that is not restored.
+    pub(super) notices: Vec<Notice>,
+    /// Whether nothing that other jobs hold is left out.
+    pub(super) is_whole: bool,
     /// The path that the entry will have, or the folder in which the ticked entries will be.
     pub(super) destination: PathBuf,
     /// The directory of the original, if the new folder is elsewhere because this user cannot write there.
@@ -44,26 +55,48 @@ impl Plan {
         let Placement { source, paths, target, destination, unwritable } =
             if in_place { over_original(item)? } else { into_new_folder(state, item).await? };
 
-        let mut command =
-            page.client_command("restore").arg(address::argument(&item.snapshot.id, &source)).arg(&target);
-        for path in &paths {
-            command = command.option("--path", path);
-        }
-        let mut options = RestoreOptions { data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
-        options.selection.paths = paths;
-        if in_place && includes_folder(item) {
-            options.overwrite = Overwrite::IfChanged;
-            command = command.option("--overwrite", "if-changed");
-        } else if in_place {
+        let (overwrite, mode) = match in_place {
+            true if includes_folder(item) => (Overwrite::IfChanged, Some("if-changed")),
             // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
-            options.overwrite = Overwrite::Always;
-            command = command.option("--overwrite", "always");
+            true => (Overwrite::Always, Some("always")),
+            false => (Overwrite::Refuse, None),
+        };
+        let command_for = |snapshot: &SnapshotId, paths: &[PathBuf], mode: Option<&str>| {
+            let mut command = page.client_command("restore").arg(address::argument(snapshot, &source)).arg(&target);
+            for path in paths {
+                command = command.option("--path", path);
+            }
+            if let Some(mode) = mode {
+                command = command.option("--overwrite", mode);
+            }
+            command
+        };
+
+        let parts = item.parts(&state.catalog).await?;
+        let mut command = command_for(&item.snapshot.id, &paths, mode);
+        for part in parts.supplied() {
+            command = command.then(match other_jobs::exact_paths(part, &source) {
+                Some(paths) => command_for(&part.snapshot.id, &paths, mode),
+                None => command_for(&part.snapshot.id, &parts.folders_of(part, &source), Some("never")),
+            });
         }
 
+        let mut options = RestoreOptions { overwrite, data_dirs: state.data_dirs.clone(), ..RestoreOptions::default() };
+        options.selection.paths = paths;
         let snapshot = item.snapshot.clone();
         let request = RestoreRequest { snapshot, path: Some(source), target, options, limits: JobLimits::default() };
-        Ok(Self { request, destination, unwritable, command })
+        let requests = parts.requests(request);
+        let notices = notices(&parts, &item.path);
+        Ok(Self { requests, notices, is_whole: parts.is_whole(), destination, unwritable, command })
     }
+}
+
+fn notices(parts: &Parts, path: &Path) -> Vec<Notice> {
+    let mut wordings = Vec::from_iter(parts.error.as_ref().map(other_jobs::unchecked));
+    for part in &parts.found {
+        wordings.push(if part.is_on_request { other_jobs::lacking(part) } else { other_jobs::supplied(part) });
+    }
+    wordings.into_iter().map(|wording| display::notice(wording, Some(path))).collect()
 }
 
 fn includes_folder(item: &Item) -> bool {

@@ -4,7 +4,10 @@ mod notes;
 
 use std::sync::Arc;
 
-use actors_client::{JobLimits, Reader, RestoreRequest, snapshots::read_job_names};
+use actors_client::{
+    JobLimits, Reader, RestoreRequest,
+    snapshots::{Parts, read_job_names},
+};
 use control::snapshots::{Caution, JobNames, SnapshotAddress, SnapshotRef, newest_of_other_series};
 use env::Env;
 use node_host::{
@@ -23,6 +26,7 @@ use node_session::{
     restore::{
         delete::{Deletion, DeletionReport},
         device::{self, DeviceRequest},
+        other_jobs::{self, RestoredPart},
         summary,
         summary::RestoreStats,
         target,
@@ -36,6 +40,7 @@ use node_session::{
     },
 };
 use protocol::{
+    ids::SnapshotId,
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
@@ -57,9 +62,12 @@ const OTHERS_LISTED_MAX: usize = 5;
 /// the newest complete snapshot that contains PATH, and so is `latest` with --path. Without a path or --job, `latest` is
 /// that of the job `main`. A relative PATH starts at the current directory, and `~` is your home directory.
 ///
+/// What that snapshot leaves out of PATH comes from the other jobs that back it up. With --delete, or an --overwrite
+/// that replaces files, only the one snapshot is read.
+///
 /// If an earlier snapshot has much data that this one lacks, a warning names that snapshot. The exit code is 3 if
-/// `latest` had to pass over a snapshot that cannot be read, if another job holds a part of PATH, or if files of other
-/// accounts were left out.
+/// `latest` had to pass over a snapshot that cannot be read, if another job's part of PATH was not restored, or if
+/// files of other accounts were left out.
 ///
 /// DEST takes the owner and permissions of the restored directory if it was empty, or if its own path ends with PATH,
 /// as /mnt/home/ann does for /home/ann. DEST may contain other files, and may be a symbolic link to a directory.
@@ -159,6 +167,7 @@ struct Report<'a> {
     snapshot: String,
     complete: bool,
     larger_snapshots: Vec<String>,
+    layers: Vec<RestoredPart>,
     #[serde(flatten)]
     stats: RestoreStats,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -173,6 +182,7 @@ impl Report<'_> {
             snapshot: snapshot.id.to_string(),
             complete: snapshot.commit.complete && !outcome.has_withheld,
             larger_snapshots: session.cautions.larger_snapshots().iter().map(ToString::to_string).collect(),
+            layers: Vec::new(),
             stats: summary::json(outcome, seconds),
             deletion: None,
             failure: failure(outcome),
@@ -292,6 +302,14 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
         SnapshotRef::Latest => newest_of_other_series(session.catalog.records().await?.to_vec(), &snapshot),
         _ => Vec::new(),
     };
+
+    let parts = Box::pin(find_parts(session, args, &snapshot)).await?;
+    let no_parts = Parts::default();
+    let added = if adds_parts(session, args) { &parts } else { &no_parts };
+    for part in added.supplied() {
+        output.status(&other_jobs::supplied(part).text);
+        other_series.retain(|other| other.commit.series != part.snapshot.commit.series);
+    }
     other_series.truncate(OTHERS_LISTED_MAX);
 
     let mut locked_reader = session.catalog.reader().await?;
@@ -315,15 +333,20 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     };
 
     let deletion = if args.delete { Some(Deletion::plan(reader, &request, output).await?) } else { None };
-    let (mut outcome, seconds, progress) = run_job(session.env(), reader, args, request, output).await?;
+    let resume = resume_advice(id, args, added);
+    let requests = added.requests(request);
+    let (mut outcome, seconds, progress) = run_job(session.env(), reader, args, requests, &resume, output).await?;
     drop(locked_reader);
+    // The user may want only the deletions.
+    outcome.has_excluded &= !args.delete;
     let deletion = match deletion {
         Some(deletion) if args.dry_run => Some(deletion.preview(&mut outcome, output)),
         Some(deletion) => Some(deletion.execute(&mut outcome, output).await?),
         None => None,
     };
 
-    let report = Report { deletion: deletion.as_ref(), ..Report::new(session, &snapshot, &outcome, seconds) };
+    let layers = added.supplied().map(RestoredPart::of).collect();
+    let report = Report { deletion: deletion.as_ref(), layers, ..Report::new(session, &snapshot, &outcome, seconds) };
     let has_failed = report.failure.is_some();
     output.result(report, || {
         let verdict = verdict(&outcome, target, args.dry_run);
@@ -341,10 +364,10 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     }
     summary::left(&outcome, output);
     note_absent_files(&outcome, &other_series, &job_names, output);
-    let lacks_part = Box::pin(warn_of_other_jobs(session, args, &snapshot, target)).await;
+    let lacks_part = warn_of_other_jobs(session, args, &parts, target);
     let exit = summary::finish(&outcome, output);
     if outcome.no_room > 0 {
-        note_full_disk(outcome.no_room, id, args, output);
+        note_full_disk(outcome.no_room, &resume, output);
     }
     let deletion_exit = deletion.map_or(Exit::Success, |deletion| deletion.finish(output));
     if args.delete && !args.yes {
@@ -360,7 +383,34 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     })
 }
 
+/// The paths that the user has named, as absolute paths in the snapshot.
+fn named_folders(args: &Args) -> Vec<PathBuf> {
+    if args.paths.is_empty() { Vec::from_iter(args.source.path.clone()) } else { absolute_paths(args) }
+}
+
+/// Finds what other jobs hold of the named folders, or else of the snapshot's sources. An id means one snapshot.
+async fn find_parts(session: &ReaderSession, args: &Args, snapshot: &SnapshotRecord) -> Result<Parts, CliError> {
+    if matches!(args.source.snapshot, SnapshotRef::IdPrefix(_)) {
+        return Ok(Parts::default());
+    }
+    let named = named_folders(args);
+    let is_bare = named.is_empty();
+    let folders = if is_bare { vec!["/".into()] } else { named };
+    Ok(other_jobs::find(&session.catalog, snapshot, &folders, is_bare).await?)
+}
+
+/// Whether the parts of other jobs are restored too. They never replace live files, such as a database that `main`
+/// leaves to its own job. An --include would have to match in each snapshot.
+fn adds_parts(session: &ReaderSession, args: &Args) -> bool {
+    let keeps_files = !args.delete && args.overwrite.is_none_or(|mode| mode == OverwriteMode::Never);
+    let wants_whole = other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args));
+    wants_whole && keeps_files && args.include.is_empty()
+}
+
 fn verdict(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {
+    if outcome.is_all_excluded() {
+        return format!("Nothing was restored to {}, because --exclude rules out every file", safe_path(target));
+    }
     if failure(outcome).is_some() {
         return format!("Nothing could be restored to {}", safe_path(target));
     }
@@ -373,10 +423,11 @@ async fn run_job(
     env: &Env,
     reader: &mut dyn Reader,
     args: &Args,
-    mut request: RestoreRequest,
+    mut requests: Vec<RestoreRequest>,
+    resume: &str,
     output: Output,
 ) -> Result<(RestoreOutcome, f64, Arc<Progress>), CliError> {
-    let id = request.snapshot.id;
+    let request = &requests[0];
     // The total size is known in advance only for a whole snapshot.
     let is_whole = args.source.path.is_none() && request.options.selection == Selection::default();
     let bytes_total = match reader.show(&request.snapshot).await {
@@ -386,21 +437,18 @@ async fn run_job(
         Err(_) => None,
     };
     if args.overwrite.is_none() && target::is_occupied(env, &request.target).await {
-        target::refuse_collisions(env, reader, request.clone(), output).await?;
-        request.options.overwrite = Overwrite::Never;
+        for request in &mut requests {
+            target::refuse_collisions(env, reader, request.clone(), output).await?;
+            request.options.overwrite = Overwrite::Never;
+        }
     }
     let progress = Arc::new(Progress::default());
     let cancel = CancellationToken::new();
     let started = env.clock.monotonic();
     let shown = Shown { verb: if args.dry_run { "comparing" } else { "restoring" }, moved: "fetched", bytes_total };
-    let job = Box::pin(reader.restore(request, progress.clone(), cancel.clone()));
+    let job = Box::pin(reader.restore_all(requests, progress.clone(), cancel.clone()));
     let done = follow(output, env.clock.clone(), shown, &progress, &cancel, job).await?;
-    // The advice names the id, because `latest` may be another snapshot by then.
-    let resume = format!(
-        "The files restored so far are kept. To resume, restore {} again with {}.",
-        id.short(),
-        resume_options(args.overwrite.is_some())
-    );
+    let resume = format!("The files restored so far are kept. To resume, {resume}.");
     let outcome = done.map_err(|error| match error.kind {
         Kind::Corrupt => unreadable(error),
         _ => stopped("restore", resume)(error),
@@ -408,9 +456,15 @@ async fn run_job(
     Ok((outcome, (env.clock.monotonic() - started).as_secs_f64(), progress))
 }
 
-/// The options that resume a restore. Another --overwrite than the user's would replace or keep the wrong files.
-fn resume_options(has_overwrite: bool) -> &'static str {
-    if has_overwrite { "the same options" } else { "--overwrite if-changed" }
+/// The steps that resume a restore. They name the id, because `latest` may be another snapshot by then.
+fn resume_advice(id: SnapshotId, args: &Args, added: &Parts) -> String {
+    // Another --overwrite than the user's would replace or keep the wrong files.
+    let options = if args.overwrite.is_some() { "the same options" } else { "--overwrite if-changed" };
+    let mut advice = format!("restore {} again with {options}", id.short());
+    if added.supplied().next().is_some() {
+        advice += ", and then repeat this command with --overwrite never for the files of the other jobs";
+    }
+    advice
 }
 
 fn options(args: &Args, output: Output) -> RestoreOptions {
@@ -447,6 +501,9 @@ fn print_planned(action: RestoreAction, path: &Path, output: Output) {
 
 /// The failure to report if there was something to restore and none of it was restored.
 fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
+    if outcome.is_all_excluded() {
+        return Some(JobFailure::new(ErrorCode::NotFound, "nothing was restored: --exclude rules out every file"));
+    }
     let has_failed = outcome.is_empty() && (outcome.problems.count > 0 || !outcome.skipped_data_dirs.is_empty());
     let code = match (outcome.no_room, outcome.problems.count) {
         (1.., _) => ErrorCode::NoRoom,

@@ -1,15 +1,15 @@
 //! The warnings and notes around a restore: what it may overwrite, and which files it does not bring back.
 
-use actors_client::Reader;
-use control::snapshots::{JobNames, SnapshotRef};
+use actors_client::{Reader, snapshots::Parts};
+use control::snapshots::JobNames;
 use node_host::human;
 use node_session::{
     reader::ReaderSession, render::job_result::note_never_saved, restore::other_jobs, terminal::output::Output,
 };
-use protocol::{ids::SnapshotId, path::Path, replicated::SnapshotRecord};
+use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::RestoreOutcome;
 
-use super::{Args, absolute_paths, described, resume_options};
+use super::{Args, adds_parts, described, named_folders};
 use crate::cli::commands::running_system;
 
 /// Warns if the running system's configuration is replaced without the user having selected it.
@@ -31,36 +31,23 @@ pub(super) async fn warn_of_running_system(
     }
 }
 
-/// Warns of the parts of a restore of `latest` that other jobs hold. Returns whether the user has asked for any.
-pub(super) async fn warn_of_other_jobs(
-    session: &ReaderSession,
-    args: &Args,
-    snapshot: &SnapshotRecord,
-    target: &Path,
-) -> bool {
-    if matches!(args.source.snapshot, SnapshotRef::IdPrefix(_)) {
-        return false;
-    }
-    let mut folders = absolute_paths(args);
-    if folders.is_empty() {
-        folders.extend(args.source.path.clone());
-    }
-    let parts = match other_jobs::find(&session.catalog, snapshot, &folders).await {
-        Ok(parts) => parts,
-        Err(error) => {
-            tracing::warn!(error = error.full_message(), "cannot check whether another job holds a part of the files");
-            return false;
-        }
-    };
-    for part in &parts {
-        session.cautions.show_worded(part.warning(args.source.path.as_deref(), target, args.overwrite));
-    }
+/// Warns of the parts that other jobs hold and that were not restored. Returns whether the user has asked for any.
+pub(super) fn warn_of_other_jobs(session: &ReaderSession, args: &Args, parts: &Parts, target: &Path) -> bool {
+    let has_added = adds_parts(session, args);
+    let start = args.source.path.as_deref();
+    let lacking = parts.found.iter().filter(|part| part.is_on_request || !has_added);
+    let mut warnings: Vec<_> =
+        lacking.map(|part| other_jobs::lacking_with_command(parts, part, start, target, args.overwrite)).collect();
 
-    // Without a path `latest` means one job, and patterns may have ruled the part out.
-    let filter = session.catalog.filter();
-    let is_one_job = folders.is_empty() || filter.job.is_some() || filter.needs_manifest();
+    let wants_whole = other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args));
+    warnings.extend(parts.error.as_ref().filter(|_| wants_whole).map(other_jobs::unchecked));
+    // Patterns may have ruled the part out.
     let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();
-    !(parts.is_empty() || is_one_job || has_patterns)
+    let lacks_part = wants_whole && !has_patterns && !warnings.is_empty();
+    for warning in warnings {
+        session.cautions.show_worded(warning);
+    }
+    lacks_part
 }
 
 /// Says where to look for files that the user may expect and that this snapshot does not have.
@@ -80,12 +67,7 @@ pub(super) fn note_absent_files(
     }
 }
 
-pub(super) fn note_full_disk(item_count: u64, id: SnapshotId, args: &Args, output: Output) {
-    let option = resume_options(args.overwrite.is_some());
-    // The advice names the id, because `latest` may be another snapshot by then.
-    output.note(&format!(
-        "There was not enough disk space for {}. Free some space, then restore {} again with {option} to resume.",
-        human::counted(item_count, "item"),
-        id.short()
-    ));
+pub(super) fn note_full_disk(item_count: u64, resume: &str, output: Output) {
+    let items = human::counted(item_count, "item");
+    output.note(&format!("There was not enough disk space for {items}. To resume, free some space, then {resume}."));
 }

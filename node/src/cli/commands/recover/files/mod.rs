@@ -318,9 +318,8 @@ impl<'a> Files<'a> {
     ) -> Result<(Vec<RestoredSnapshot>, Exit), CliError> {
         let mut restored = Vec::new();
         let mut is_complete = !self.has_missing_drive && self.plan.unreadable.is_empty();
-        let mut kept = 0;
-        let mut kept_paths = Vec::new();
         let mut damaged = Vec::new();
+        let mut total = RestoreOutcome::default();
         // A pattern needs to match in one snapshot only.
         let mut common_warnings: Option<BTreeSet<String>> = None;
         for job in self.jobs.clone() {
@@ -328,12 +327,15 @@ impl<'a> Files<'a> {
                 self.restore(self.request(&job, Vec::new(), restored_first)).await?;
             restored.push(self.summarize(&job, &outcome, seconds));
             is_complete &= outcome.problems.count == 0;
-            kept += outcome.kept;
-            kept_paths.extend_from_slice(&outcome.kept_paths);
             common_warnings.get_or_insert_with(|| warnings.clone()).retain(|warning| warnings.contains(warning));
             if outcome.has_damage {
                 damaged.push(job);
             }
+            total.merge(outcome);
+        }
+        if total.is_all_excluded() && restored_first.is_empty() {
+            return Err(CliError::not_found("nothing was restored: --exclude rules out every file")
+                .hint("This machine has taken over the client. Run this again with other patterns."));
         }
         for job in damaged {
             restored.extend(Box::pin(self.fill(&job, restored_first, stored_job)).await?);
@@ -343,8 +345,8 @@ impl<'a> Files<'a> {
             self.output.note(&format!("Warning: {}", safe(&warning)));
         }
         // An older file that is left would be mistaken for an edit.
-        if kept > 0 && self.keeps_only_edits && !self.has_older_files {
-            self.reporter.show_worded(cautions::edits_kept(kept, &kept_paths));
+        if total.kept > 0 && self.keeps_only_edits && !self.has_older_files {
+            self.reporter.show_worded(cautions::edits_kept(total.kept, &total.kept_paths));
         }
         if is_complete && self.has_older_files {
             self.reporter.show_worded(cautions::older_files());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use control::snapshots::is_same_job;
 use protocol::{path::Path, replicated::SnapshotRecord};
 
 use super::{LISTED_MAX, Layer, Plan};
@@ -59,7 +60,8 @@ impl Plan {
                     pending.push((directory, rule));
                 }
             }
-            if !rules.is_empty() {
+            let has_supplied = self.current.contains(&record.id) && !is_same_job(record, &layer.record);
+            if !rules.is_empty() && !has_supplied {
                 found.push((record, rules));
             }
         }

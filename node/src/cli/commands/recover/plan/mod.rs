@@ -8,7 +8,11 @@ mod left_out;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use actors_client::{Client, Reader as _, RecoveryJob, policy::is_device_name, snapshots::job_of};
+use actors_client::{
+    Client, Reader as _, RecoveryJob,
+    policy::is_device_name,
+    snapshots::{current_snapshots, job_of},
+};
 use control::{advice::Cure, snapshots::latest_candidates};
 use node_host::{human, text::safe_path};
 use node_session::{command, error::CliError, selection::Wording};
@@ -83,6 +87,8 @@ pub struct Plan {
     /// The jobs that have files which are not restored. Each has a note.
     pub jobs_left_out: BTreeSet<String>,
     choice: JobChoice,
+    /// The snapshots that supply what another job has excluded.
+    current: BTreeSet<SnapshotId>,
     /// The candidates whose manifests can be read, the newest first.
     records: Vec<SnapshotRecord>,
     /// Their contents.
@@ -101,8 +107,9 @@ impl Plan {
         plan.candidates = all.iter().map(|record| record.id).collect();
         let shown = read_all(client, &all).await;
         // That has also fetched the policy.
-        plan.choice = JobChoice::new(client.followed().as_ref().map(|followed| &followed.layers), requested);
+        plan.choice = JobChoice::new(client.policy().as_ref(), requested);
         let (records, snapshots) = plan.keep_readable(&all, shown)?;
+        plan.current = current_snapshots(&snapshots, client.policy().as_ref());
 
         let layers = Box::pin(plan.assign(client, &records, &snapshots, &all[0])).await?;
         if layers.is_empty() {
@@ -125,7 +132,8 @@ impl Plan {
         snapshots: &[Snapshot],
         newest: &SnapshotRecord,
     ) -> Result<Vec<Layer>, CliError> {
-        let (layers, failures) = Box::pin(search(client, LastState::new(snapshots), records)).await;
+        let state = LastState::new(snapshots).completing_from(self.current.clone());
+        let (layers, failures) = Box::pin(search(client, state, records)).await;
         for (index, error) in failures {
             self.skip(&records[index], newest, error)?;
         }
@@ -324,6 +332,7 @@ async fn search(
             }
         }
     }
+    failures.splice(..0, state.take_damage());
     (state.layers(), failures)
 }
 

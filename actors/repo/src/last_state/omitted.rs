@@ -1,0 +1,142 @@
+//! Finds the names that one job has excluded and another job has stored.
+//!
+//! A directory records only digests of the names that it omits, so the other job's snapshot must be listed to learn
+//! them. An omitted name existed when the backup ran, so a file that was deleted before stays deleted.
+//!
+//! Invariant: a database and its journals come from one snapshot.
+
+use std::collections::BTreeSet;
+
+use protocol::{
+    format::{
+        manifest::Omissions,
+        tree::{Entry, What},
+    },
+    path::{Path, PathBuf},
+};
+
+use super::lookup::{Found, Lookup, omissions};
+use crate::{
+    error::RepoError,
+    paths,
+    region::Region,
+    sqlite_names,
+    view::{
+        View,
+        snapshot::Snapshot,
+        walk::{Event, Walk},
+    },
+};
+
+/// A stored directory that lacks some of the names that it had.
+pub struct PartialDirectory {
+    pub path: PathBuf,
+    /// The digests of its stored names.
+    stored: BTreeSet<[u8; 8]>,
+    /// The digests of the omitted names. `None` if any name may be missing.
+    omitted: Option<BTreeSet<[u8; 8]>>,
+}
+
+/// The paths that a snapshot takes over from the layers of other jobs.
+#[derive(Default)]
+pub struct Takeover {
+    /// The omitted paths that it has.
+    pub supplied: Vec<PathBuf>,
+    /// The journals in the other layers that belong to another version of a supplied database.
+    pub displaced: Vec<PathBuf>,
+    /// Whether a damaged directory may hide more of them.
+    pub has_damage: bool,
+}
+
+impl PartialDirectory {
+    /// Finds those in `area`. It reads every directory there.
+    #[env::boxed]
+    pub async fn find_all(view: &View, snapshot: &Snapshot, area: &Region) -> Result<Vec<Self>, RepoError> {
+        let mut found = Vec::new();
+        if area.is_empty() {
+            return Ok(found);
+        }
+        found.extend(Self::read(view, "/".into(), &snapshot.manifest.root, area).await?);
+        let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
+        while let Some(event) = walk.next(&view.trees).await? {
+            match event {
+                Event::Enter(path, _) if !area.overlaps(&path) => walk.skip(),
+                Event::Enter(path, entry) => found.extend(Self::read(view, path, &entry, area).await?),
+                // The restore reports any damage.
+                _ => {}
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns `None` for a directory that omits nothing, or lies outside `area`.
+    async fn read(view: &View, path: PathBuf, entry: &Entry, area: &Region) -> Result<Option<Self>, RepoError> {
+        let What::Directory { content } = &entry.what else { return Ok(None) };
+        let omitted = match omissions(entry).filter(|_| area.contains(&path)) {
+            None => return Ok(None),
+            Some(Omissions::Unknown) => None,
+            Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),
+        };
+        let entries = view.list(content.clone(), None, usize::MAX).await?.entries;
+        let stored = entries.iter().map(|entry| Omissions::digest(&entry.name.0)).collect();
+        Ok(Some(Self { path, stored, omitted }))
+    }
+
+    fn has(&self, name: &[u8]) -> bool {
+        self.stored.contains(&Omissions::digest(name))
+    }
+
+    fn omits(&self, name: &[u8]) -> bool {
+        !self.has(name) && self.omitted.as_ref().is_none_or(|omitted| omitted.contains(&Omissions::digest(name)))
+    }
+
+    /// Adds the omitted entries that the snapshot of `lookup` has. `region` is what is left of this directory's layer.
+    pub async fn complete_from(
+        &self,
+        lookup: &mut Lookup<'_>,
+        region: &Region,
+        takeover: &mut Takeover,
+    ) -> Result<(), RepoError> {
+        let found = lookup.find(&self.path).await?;
+        takeover.has_damage |= matches!(found, Found::Damaged);
+        let Found::Entry(directory) = found else { return Ok(()) };
+        let What::Directory { content } = directory.what else { return Ok(()) };
+        let page = lookup.view.list(content, None, usize::MAX).await?;
+        takeover.has_damage |= page.damage.is_some();
+
+        let names: BTreeSet<&[u8]> = page.entries.iter().map(|entry| &entry.name.0[..]).collect();
+        let is_journal = |name: &[u8]| {
+            let mut databases = sqlite_names::ALL.iter().filter_map(|suffix| name.strip_suffix(suffix.as_bytes()));
+            databases.any(|database| self.has(database) || names.contains(database))
+        };
+        for entry in page.entries.iter().filter(|entry| self.omits(&entry.name.0)) {
+            let path = paths::join(&self.path, &entry.name);
+            let is_file = matches!(entry.what, What::File { .. });
+            if !region.contains(&path) || is_file && is_journal(&entry.name.0) {
+                continue;
+            }
+            if is_file {
+                self.add_journals(&path, &entry.name.0, &names, takeover);
+            }
+            takeover.supplied.push(path);
+        }
+        Ok(())
+    }
+
+    /// Makes the journals follow a supplied file, which may be a database. `names` are those beside it in its snapshot.
+    fn add_journals(&self, file: &Path, name: &[u8], names: &BTreeSet<&[u8]>, takeover: &mut Takeover) {
+        for (suffix, journal) in sqlite_names::ALL.into_iter().zip(super::journals(file)) {
+            let journal_name = [name, suffix.as_bytes()].concat();
+            let is_stored = self.has(&journal_name);
+            // A stored `diary-journal` may be a document, but a WAL is useless without its database.
+            if is_stored && suffix == sqlite_names::ROLLBACK_JOURNAL {
+                continue;
+            }
+            if names.contains(&journal_name[..]) {
+                takeover.supplied.push(journal);
+            } else if is_stored {
+                takeover.displaced.push(journal);
+            }
+        }
+    }
+}

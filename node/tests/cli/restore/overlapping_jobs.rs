@@ -1,0 +1,96 @@
+//! Tests of restoring a folder that two jobs back up with different exclusions.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::{
+    emergencies::{lost_machine::recover, recovery_kits::keep},
+    support::{
+        agent::eventually,
+        fleet::{Fleet, Node, nuthatch, put},
+        trees::restored_path,
+    },
+    web::fleet_page::Web,
+};
+
+/// The folder has the note from `hourly`, the poster from `main`, and not the file that was deleted between them.
+#[track_caller]
+fn assert_whole(folder: &std::path::Path) {
+    let contents = ["note", "art/poster.psd", "art/deleted.psd"].map(|name| fs::read_to_string(folder.join(name)).ok());
+    assert_eq!(contents, [Some("new".into()), Some("old".into()), None], "{folder:?}");
+}
+
+#[test]
+fn folder_is_whole_by_every_way_of_restoring() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual"]);
+    let work = fleet.file("source/work");
+    fleet.set("cluster", &["--job", "hourly", &format!("sources={work}"), "exclude+=*.psd"]);
+    fleet.set("cluster", &["--job", "main", "exclude+=note"]);
+    fleet.enroll("a", &fleet.token(&[])).well();
+    let kit = keep(&fleet, "a", "kit");
+    for name in ["note", "art/poster.psd", "art/deleted.psd"] {
+        put(&fleet.path("source/work").join(name), "old");
+    }
+    let main = fleet.back_up("a").well()["snapshot"].clone();
+    put(&fleet.path("source/work/note"), "new");
+    fs::remove_file(fleet.path("source/work/art/deleted.psd")).unwrap();
+    let hourly = fleet.client("a", &["backup", "--job", "hourly"]).well()["snapshot"].as_str().unwrap().to_owned();
+
+    command_adds_the_other_job(&fleet, &main);
+    page_adds_the_other_job(&fleet, &hourly);
+    order_adds_the_other_job(&fleet);
+    let recovered = recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
+    assert_eq!(recovered["cautions"], json!([]));
+    assert_whole(&restored_path(&fleet.path("source/work"), &fleet.path("back")));
+}
+
+fn command_adds_the_other_job(fleet: &Fleet, main: &serde_json::Value) {
+    let address = format!("latest:{}", fleet.file("source/work"));
+    let restore =
+        |to: &str, more: &[&str]| fleet.client("a", &[&["restore", &address, &fleet.file(to)], more].concat());
+    let done = restore("out", &[]).well();
+    assert_eq!([&done["files"], &done["cautions"], &done["layers"][0]["snapshot"]], [&json!(2), &json!([]), main]);
+    assert_whole(&fleet.path("out"));
+
+    // A collision with the other job's file is found before anything is written.
+    fs::remove_file(fleet.path("out/note")).unwrap();
+    put(&fleet.path("out/art/poster.psd"), "edited");
+    restore("out", &[]).fails(1, "invalid", &["poster.psd"]);
+    assert!(!fleet.path("out/note").exists());
+
+    let replaced = restore("out", &["--overwrite", "always"]);
+    assert_eq!((replaced.code, &replaced.json()["cautions"][0]["kind"]), (3, &json!("part_in_other_job")));
+    assert_eq!(fs::read_to_string(fleet.path("out/art/poster.psd")).unwrap(), "edited");
+    fs::remove_file(fleet.path("out/art/poster.psd")).unwrap();
+    restore("out", &["--overwrite", "never"]).well();
+    assert_whole(&fleet.path("out"));
+
+    assert_eq!(restore("art", &["--path", "art"]).well()["files"], 1);
+    restore("none", &["--exclude", "*", "--exclude", "!*.pdf"]).fails(1, "not_found", &["every file"]);
+    assert_eq!(fleet.client("a", &["dump", &address, "--target", &fleet.file("work.tar")]).code, 3);
+}
+
+fn page_adds_the_other_job(fleet: &Fleet, hourly: &str) {
+    let mut command = nuthatch();
+    command.args(["web", "--json", "--home", &fleet.file("none"), "--data-dir", &fleet.file("a")]);
+    let web = Web::start_my_backups(command);
+    let work = fleet.file("source/work");
+    let preview = web.get(&format!("/restore/confirm?snapshot={hourly}&path={work}"));
+    let preview = preview.is(200, &["of the job main, supplies", "--path</span> work/art/poster.psd"]);
+    let archive = web.get(&format!("/restore/download/tar?snapshot={hourly}&path={work}"));
+    archive.is(200, &["nuthatch-missing-files.txt", "art/poster.psd: it is in snapshot"]);
+    web.post("/restore/jobs", &[("snapshot", hourly), ("path", &work)]).is(303, &[]);
+    eventually(|| web.get("/restore/jobs/1").body, |page| page.contains("The restore is complete"));
+    assert_whole(preview.between("<dd class=\"mono path\">", "<").as_ref());
+}
+
+fn order_adds_the_other_job(fleet: &Fleet) {
+    let config = fleet.path("a.toml");
+    let base = fleet.path("restores");
+    let data = fleet.path("a");
+    put(&config, &format!("data_dir = {data:?}\nroles = [\"client\"]\n[client]\nrestore_dir = {base:?}\n"));
+    let _agent = Node::start(&config, &["client "]);
+    let done = fleet.operator(&["order", "restore", "a", &fleet.file("source/work"), "--wait", "2m"]).well();
+    assert_whole(&base.join(done["restore"]["directory"].as_str().unwrap()).join("work"));
+}
