@@ -146,7 +146,7 @@ impl Household {
     }
 
     /// A replacement would not have the cache, but the machine's later backups do.
-    fn restore_without_cache(&self, host: &str, line: &str) -> Done {
+    pub fn restore_without_cache(&self, host: &str, line: &str) -> Done {
         let cache = self.shell.path(host).join("cache");
         let has_cache = fs::rename(&cache, self.shell.path("cache")).is_ok();
         let _ = fs::remove_dir_all(self.shell.path("out"));

@@ -30,7 +30,9 @@ const KINDS: [Kind; 17] = [
         "back-up WHO both|documents|srv",
         "job WHO home|both|documents|srv",
         "job WHO documents|srv --rename",
-        "skip-job|remove-job WHO",
+        "skip-job|fail-job|remove-job WHO",
+        "exclude-from WHO main few|photos",
+        "exclude-from WHO job few|photos",
     ],
     &[
         "exclusion cluster|cluster|laptop|desk add few|photos|large-files|most",

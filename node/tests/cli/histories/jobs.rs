@@ -42,11 +42,12 @@ impl Household {
         let settings = job.settings(machine);
         machine.job = Some(job);
         self.edit_policy(&Edit::of_machine(index, settings))?;
+        self.read_exclusions(index)?;
         self.back_up_after_edit(index)
     }
 
     /// Repeats the edits of a machine's jobs, which the ledger backup of a rebuild may have lacked.
-    pub fn repeat_job_edits(&self, index: usize) -> Checked {
+    pub fn repeat_job_edits(&mut self, index: usize) -> Checked {
         let machine = &self.machines[index];
         let command = format!("policy set client:{}", machine.name);
         let removed_jobs = machine.job_names - u32::from(machine.job.is_some());
@@ -56,7 +57,8 @@ impl Household {
         }
 
         let Some(job) = &machine.job else { return Ok(()) };
-        self.shell.succeed(ADMIN, &format!("{command} {}", job.settings(machine))).map(drop)
+        self.shell.succeed(ADMIN, &format!("{command} {}", job.settings(machine)))?;
+        self.read_exclusions(index)
     }
 
     pub fn remove_job(&mut self, index: usize) -> Checked {
@@ -70,6 +72,25 @@ impl Household {
         }
         self.edit_policy(&Edit::of_machine(index, format!("--job {} --clear", job.name)))?;
         self.back_up_after_edit(index)
+    }
+
+    /// The job's hook fails once. The good backup of `main` that follows must not hide that.
+    pub fn fail_job(&mut self, index: usize) -> Checked {
+        let machine = &self.machines[index];
+        let Some(job) = machine.job.clone() else { return Ok(()) };
+        let set = format!("policy set client:{} --job {}", machine.name, job.name);
+        self.shell.succeed(ADMIN, &format!("{set} before=missing-hook"))?;
+        let failed = self.shell.run(machine.name, &format!("backup --job {}", job.name));
+        Rule::FailedJobIsReported.require(failed.code == 1, format!("the failed run exits with {}", failed.code))?;
+        self.shell.succeed(ADMIN, &format!("{set} --unset before"))?;
+        self.back_up_paths(index, None)?;
+
+        let is_reported = settles(|| {
+            let mut issues = self.issues()?.into_iter().filter(|issue| issue.machine == Some(index));
+            Ok(issues.any(|issue| issue.kind == "failing" && issue.text.contains(&job.name)))
+        })?;
+        Rule::FailedJobIsReported.require(is_reported, format!("no issue says that {} has failed", job.name))?;
+        self.back_up(index)
     }
 
     pub fn skip_job(&mut self, index: usize) -> Checked {

@@ -30,6 +30,10 @@ pub struct Run {
     pub backup: Backup,
     /// Its named job.
     pub job: Option<String>,
+    /// Whether it is in a series of its job's policy.
+    pub is_of_policy: bool,
+    /// The excluded entries of the directories that it has stored.
+    pub omitted: BTreeSet<PathBuf>,
     pub unread: BTreeSet<PathBuf>,
     /// The file of the kit that the machine had then.
     pub kit: String,
@@ -68,6 +72,7 @@ pub struct Machine {
     pub sources: Sources,
     pub exclusions: BTreeSet<Exclusion>,
     pub job: Option<Job>,
+    pub job_exclusions: BTreeSet<Exclusion>,
     /// The number of names that its jobs have had.
     pub job_names: u32,
     /// The number of kits that it has had.
@@ -90,6 +95,7 @@ impl Machine {
             sources: Sources::Home,
             exclusions: BTreeSet::new(),
             job: None,
+            job_exclusions: BTreeSet::new(),
             job_names: 0,
             kits: 0,
             promises,
@@ -126,6 +132,8 @@ impl Machine {
             started_ms: run.started_ms,
             backup: Backup { sources: run.backup.sources, tree, is_imported: false },
             job: run.job.clone(),
+            is_of_policy: run.is_of_policy,
+            omitted: run.omitted.iter().cloned().chain([removed.into()]).collect(),
             unread: run.unread.clone(),
             kit: self.kit(),
         };
@@ -204,11 +212,17 @@ impl Household {
 
     /// Runs the machine's job, and then backs up the policy's sources.
     pub fn back_up(&mut self, index: usize) -> Checked {
+        self.run_job(index)?;
+        self.back_up_paths(index, None)
+    }
+
+    /// Runs the machine's job, if it has one that is not skipped.
+    pub fn run_job(&mut self, index: usize) -> Checked {
         if let Some(job) = self.machines[index].job.clone().filter(|job| !job.is_skipped) {
             let done = self.run_backup(index, self.machines[index].name, Some(job), None);
             self.check_backup(index, &done)?;
         }
-        self.back_up_paths(index, None)
+        Ok(())
     }
 
     /// Backs up the named paths, or else the policy's sources.
@@ -236,7 +250,13 @@ impl Household {
         let machine = &mut self.machines[index];
         let sources = named.or(job.as_ref().map(|job| job.sources)).unwrap_or(machine.sources).paths();
         let job = job.map(|job| job.name);
-        let backup = Backup { sources, tree: machine.selected(sources), is_imported: false };
+        let exclusions = if job.is_some() { &machine.job_exclusions } else { &machine.exclusions };
+        let tree = machine.selected_by(exclusions, sources);
+        let is_omitted = |path: &PathBuf| !tree.contains_key(path) && tree.contains_key(path.parent().unwrap());
+        let omitted = machine.files.below(sources).into_keys().filter(is_omitted).collect();
+        let is_same_series = |run: &Run| run.is_of_policy && run.job == job && run.backup.sources == sources;
+        let is_of_policy = named.is_none() || machine.runs.iter().any(is_same_series);
+        let backup = Backup { sources, tree, is_imported: false };
         let started_ms = self.shell.now_ms();
 
         let paths = named.map(|named| machine.absolute(named)).unwrap_or_default();
@@ -259,6 +279,8 @@ impl Household {
             started_ms,
             backup,
             job,
+            is_of_policy,
+            omitted,
             unread: machine.files.locked.clone(),
             kit: machine.kit(),
         });

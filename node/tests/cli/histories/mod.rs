@@ -13,6 +13,7 @@ mod holdings;
 mod household;
 mod jobs;
 mod machine;
+mod overlaps;
 mod policies;
 mod previews;
 mod recovery;

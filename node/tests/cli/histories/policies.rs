@@ -10,7 +10,7 @@ use super::{
     alarms::Size,
     household::Household,
     machine::Machine,
-    previews::{Edit, Intent},
+    previews::{Edit, Intent, MAIN},
     rules::Checked,
     steps::{Sources, Who},
 };
@@ -100,29 +100,35 @@ pub enum Change {
 }
 
 impl Machine {
-    /// The entries that a backup of these sources must store.
+    /// The entries that a backup of these sources must store in the job `main`.
     pub fn selected(&self, sources: &[&str]) -> Tree {
-        let mut tree = self.files.below(sources);
-        tree.retain(|path, _| !self.excludes(path));
-        tree
+        self.selected_by(&self.exclusions, sources)
     }
 
-    fn excludes(&self, path: &Path) -> bool {
-        self.exclusions.iter().any(|exclusion| exclusion.matches(&self.files.root, path))
+    pub fn selected_by(&self, exclusions: &BTreeSet<Exclusion>, sources: &[&str]) -> Tree {
+        let mut tree = self.files.below(sources);
+        tree.retain(|path, _| !exclusions.iter().any(|exclusion| exclusion.matches(&self.files.root, path)));
+        tree
     }
 }
 
 impl Household {
-    /// Takes the machine's exclusions from its effective policy.
+    /// Takes the exclusions of the machine's jobs from its effective policy.
     pub fn read_exclusions(&mut self, index: usize) -> Checked {
         let policy = self.effective_policy(index)?;
-        let is_set = |exclusion: &Exclusion| {
-            let (field, value) = exclusion.setting();
-            policy.has(field, value)
+        let of_job = |job: &str| -> BTreeSet<Exclusion> {
+            let is_set = |exclusion: &Exclusion| {
+                let (field, value) = exclusion.setting();
+                policy.has_in(job, field, value)
+            };
+            Exclusion::value_variants().iter().copied().filter(is_set).collect()
         };
-        let exclusions: BTreeSet<Exclusion> = Exclusion::value_variants().iter().copied().filter(is_set).collect();
 
         let machine = &mut self.machines[index];
+        let job_exclusions = machine.job.as_ref().map(|job| of_job(&job.name)).unwrap_or_default();
+        machine.has_cause_for_alarm |= self.has_damage && job_exclusions != machine.job_exclusions;
+        machine.job_exclusions = job_exclusions;
+        let exclusions = of_job(MAIN);
         if exclusions == machine.exclusions {
             return Ok(());
         }

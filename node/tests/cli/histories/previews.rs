@@ -15,7 +15,7 @@ use super::{
 };
 use crate::manual::advice::commands::commands;
 
-const MAIN: &str = "main";
+pub const MAIN: &str = "main";
 
 /// A run of `policy set`.
 pub struct Edit {
@@ -54,7 +54,16 @@ pub struct EffectivePolicy(BTreeMap<String, BTreeMap<String, Vec<String>>>);
 impl EffectivePolicy {
     /// Whether the plain settings have this value.
     pub fn has(&self, field: &str, value: &str) -> bool {
-        self.0[MAIN][field].iter().any(|item| item == value)
+        self.has_in(MAIN, field, value)
+    }
+
+    /// Whether a job has this value. One that does not exist has none.
+    pub fn has_in(&self, job: &str, field: &str, value: &str) -> bool {
+        self.0.get(job).is_some_and(|fields| fields[field].iter().any(|item| item == value))
+    }
+
+    pub fn exclusions_of(&self, job: &str) -> &[String] {
+        &self.0[job]["exclude"]
     }
 
     fn sources(&self) -> impl Iterator<Item = &String> {

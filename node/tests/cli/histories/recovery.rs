@@ -6,6 +6,7 @@ use super::{
     claims::Listed,
     files::{difference, is_below_any, read_tree},
     household::Household,
+    overlaps::supplied_by_other_jobs,
     rules::{Checked, Rule},
     secrets::THIEF,
     shell::LARGE,
@@ -79,7 +80,10 @@ impl Household {
             unread.retain(|path| !run.backup.tree.contains_key(path));
             unread.extend(run.unread.clone());
         }
-        (model.last_state(), unread)
+        let job = self.machines[index].job.as_ref().map(|job| &job.name);
+        let mut state = model.last_state();
+        state.extend(supplied_by_other_jobs(&Vec::from_iter(runs()), job));
+        (state, unread)
     }
 
     fn check_rest_is_saved(&self, index: usize, snapshots: &[Listed], expected: &Tree, found: &Tree) -> Checked {

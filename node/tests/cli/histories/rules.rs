@@ -32,6 +32,12 @@ pub enum Rule {
     RemovedJobStays,
     /// A job that has stopped is named as late, however often the machine's other backups run.
     LateJobIsReported,
+    /// A job that has failed is named as failing, also after a good backup of another job.
+    FailedJobIsReported,
+    /// An exclusion for one job leaves those of the other as they are.
+    EditReachesOneJob,
+    /// A restored folder has what any of its jobs backs up.
+    FolderIsWhole,
     /// The last snapshot before an attack stays until somebody releases it.
     AttackIsHeld,
     /// An edit of a policy or a rotation alone causes no alarm of an attack.

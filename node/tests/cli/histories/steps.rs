@@ -7,6 +7,7 @@ use clap::{Parser, ValueEnum};
 use super::{
     alarms::Harm,
     household::Household,
+    overlaps::Owner,
     policies::{Change, Exclusion, Layer},
     rules::Checked,
 };
@@ -129,6 +130,16 @@ pub enum Step {
     /// The job does not run for some days, while the machine's other backups do.
     SkipJob {
         who: Who,
+    },
+    /// One run of the job fails, and the machine's other backup succeeds.
+    FailJob {
+        who: Who,
+    },
+    /// Excludes files from one of two jobs, and restores their folder. It takes a pattern, and not `large-files`.
+    ExcludeFrom {
+        who: Who,
+        owner: Owner,
+        exclusion: Exclusion,
     },
     RemoveJob {
         who: Who,
@@ -258,6 +269,8 @@ impl Household {
             Step::BackUp { who, sources } => self.back_up_paths(index(who), Some(*sources)),
             Step::Job { who, sources, rename } => self.set_job(index(who), *sources, *rename),
             Step::SkipJob { who } => self.skip_job(index(who)),
+            Step::FailJob { who } => self.fail_job(index(who)),
+            Step::ExcludeFrom { who, owner, exclusion } => self.exclude_from(index(who), *owner, *exclusion),
             Step::RemoveJob { who } => self.remove_job(index(who)),
             Step::Days { count } => self.pass_time(*count, 1),
             Step::Away { days } => self.pass_time(1, *days),
