@@ -388,6 +388,8 @@ pub const GRACE_GAP_MS_MAX: u64 = 25 * 3_600_000;
 pub const COVERAGE_MAX: usize = 256;
 /// Holds of each kind in one series, so that a client cannot keep all of its snapshots from expiring.
 pub const HOLDS_MAX: usize = 5;
+/// Series of one client whose holds are released one by one. Their record fits into the audit trail.
+pub const RELEASED_SERIES_MAX: usize = 64;
 /// Earlier snapshots that one is compared with. Each comparison reads the tree nodes in which the two differ.
 pub const LOSSES_MAX: usize = 16;
 /// Names in one prune or deletion record, and packs in one prune batch below cluster version 9.

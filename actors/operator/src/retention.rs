@@ -3,10 +3,10 @@
 use actors_net::listings::review;
 use protocol::{
     failure::{Code, Failure},
-    ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     limits,
-    record::{AcceptedImports, Payload, ReleasedHolds, Storage},
-    replicated::{DispositionAction, DispositionStatement, PruneAction, PruneStatement},
+    record::{AcceptedImports, Payload, Record, ReleasedHolds, Storage, Subject},
+    replicated::{DispositionAction, DispositionStatement, PruneAction, PruneStatement, cluster_version},
     wire,
 };
 
@@ -52,9 +52,26 @@ impl Operator {
         self.submit(vec![Payload::AcceptedImports(AcceptedImports { client, through, more: Default::default() })]).await
     }
 
-    /// Releases the holds that a client's snapshots have caused, up to the one under the lease `through`.
-    pub async fn release_holds(&self, client: ClientId, through: LeaseId) -> Result<(), Failure> {
-        self.submit(vec![Payload::ReleasedHolds(ReleasedHolds { client, through, more: Default::default() })]).await
+    /// Releases the holds that a client's snapshots have caused in one series or in all, up to the one under the lease
+    /// `through`. Earlier releases stay, except for one that another admin makes at the same time.
+    #[env::boxed]
+    pub async fn release_holds(
+        &self,
+        client: ClientId,
+        series: Option<SeriesId>,
+        through: LeaseId,
+    ) -> Result<(), Failure> {
+        if series.is_some() {
+            let what = "releasing the holds of one series";
+            self.link.require_cluster_version(&*self.env.clock, cluster_version::SEPARATE_JOBS, what).await?;
+        }
+        let subject = Subject::ReleasedHolds(client);
+        let records = self.verified(self.records(vec![subject]).await?).await?;
+        let earlier = match records.winner(&subject).map(Record::payload) {
+            Some(Payload::ReleasedHolds(earlier)) => earlier.clone(),
+            _ => ReleasedHolds::none(client),
+        };
+        self.submit(vec![Payload::ReleasedHolds(earlier.with_release(series, through))]).await
     }
 
     /// States the capacity of a storage, or withdraws it.

@@ -79,8 +79,9 @@ impl History<'_> {
                 Some(Wording::new("escrow used", format!("exported the escrowed keys of {whose}")))
             }
             (Payload::ReleasedHolds(released), _) => {
-                let details =
-                    format!("retention may now delete the held snapshots of {}", self.client(&released.client));
+                let part = if released.series().is_empty() { "" } else { "one series of " };
+                let client = self.client(&released.client);
+                let details = format!("retention may now delete the held snapshots of {part}{client}");
                 Some(Wording::new("holds released", details))
             }
             (Payload::Order(order), _) if order.task != Task::Restore => {

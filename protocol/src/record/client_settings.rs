@@ -1,10 +1,13 @@
 //! Decisions of an admin about one client: a silence of its alerts, retention for its imports, and released holds.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::extensions::Extensions,
-    ids::{ClientId, LeaseId},
+    ids::{ClientId, LeaseId, SeriesId},
+    limits,
     time::UnixMillis,
 };
 
@@ -41,4 +44,62 @@ pub struct ReleasedHolds {
     pub through: LeaseId,
     /// Fields that later versions add.
     pub more: Extensions,
+}
+
+impl ReleasedHolds {
+    /// The extension that has the releases of single series. A program that skips it only keeps more snapshots.
+    const SERIES: u32 = 2;
+
+    /// A record that releases nothing.
+    pub fn none(client: ClientId) -> Self {
+        Self { client, through: LeaseId { incarnation: 0, index: 0 }, more: Extensions::default() }
+    }
+
+    /// The series that were released by themselves, each with a later lease than `through`.
+    pub fn series(&self) -> BTreeMap<SeriesId, LeaseId> {
+        self.more.read("released holds", Self::SERIES).ok().flatten().unwrap_or_default()
+    }
+
+    /// Adds a release of one series, or of all. Beyond the limit, the oldest release of a single series is dropped.
+    pub fn with_release(mut self, series: Option<SeriesId>, through: LeaseId) -> Self {
+        let mut by_series = self.series();
+        let released = match series {
+            Some(series) => by_series.entry(series).or_insert(through),
+            None => &mut self.through,
+        };
+        *released = through.max(*released);
+
+        by_series.retain(|_, lease| *lease > self.through);
+        if by_series.len() > limits::RELEASED_SERIES_MAX {
+            let oldest = by_series.values().min().copied();
+            by_series.retain(|_, lease| Some(*lease) > oldest);
+        }
+        if by_series.is_empty() {
+            self.more.remove(Self::SERIES);
+        } else {
+            self.more.set(Self::SERIES, &by_series);
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_of_series_add_up_to_a_limit_and_end_in_a_release_of_all() {
+        let lease = |number: u8| LeaseId { incarnation: 1, index: number.into() };
+        let series = |number: u8| SeriesId([number; 16]);
+        let mut released = ReleasedHolds::none(ClientId([1; 16])).with_release(None, lease(1));
+        for number in 2..200 {
+            released = released.with_release(Some(series(number)), lease(number));
+        }
+        assert_eq!(released.through, lease(1));
+        assert_eq!(released.series().len(), limits::RELEASED_SERIES_MAX);
+        assert_eq!(released.series()[&series(199)], lease(199));
+
+        let all = released.with_release(None, lease(199));
+        assert_eq!(all, ReleasedHolds { through: lease(199), ..ReleasedHolds::none(all.client) });
+    }
 }

@@ -53,8 +53,8 @@ pub enum Cure<'a> {
     ApplyPolicies,
     /// Lists a machine's snapshots for an admin.
     ListSnapshots(&'a str),
-    /// Ends a machine's holds.
-    ReleaseHolds(&'a str),
+    /// Ends a machine's holds in the series of a snapshot.
+    ReleaseHolds(&'a str, &'a str),
     /// Forgets a snapshot of a machine.
     Forget(&'a str),
     /// Does so without the grace period.
@@ -188,7 +188,9 @@ impl Cure<'_> {
             Self::ExportPolicies => "nuthatch policy export policies".into(),
             Self::ApplyPolicies => "nuthatch policy apply policies --yes".into(),
             Self::ListSnapshots(client) => format!("nuthatch snapshot retention {}", word(client)),
-            Self::ReleaseHolds(client) => format!("nuthatch snapshot release-holds {}", word(client)),
+            Self::ReleaseHolds(client, snapshot) => {
+                format!("nuthatch snapshot release-holds {} --snapshot {}", word(client), word(snapshot))
+            }
             Self::Forget(client) => format!("nuthatch snapshot forget --client {} SNAPSHOT --yes", word(client)),
             Self::ForgetNow(client) => format!("nuthatch snapshot forget --client {} --now ID", word(client)),
             Self::Undelete(client) => format!("nuthatch snapshot undelete --client {} SNAPSHOT", word(client)),

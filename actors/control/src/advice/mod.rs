@@ -104,8 +104,8 @@ mod tests {
         let client = ClientId([7; 16]);
         assert_eq!(client_word("ada-laptop.lan", &client), "ada-laptop.lan");
         for name in ["keep_last=1", "--yes", "my laptop"] {
-            let command = format!("`nuthatch snapshot release-holds {}`", client.short());
-            assert_eq!(Cure::ReleaseHolds(&client_word(name, &client)).to_string(), command);
+            let command = format!("`nuthatch snapshot release-holds {} --snapshot 3fa9`", client.short());
+            assert_eq!(Cure::ReleaseHolds(&client_word(name, &client), "3fa9").to_string(), command);
         }
     }
 

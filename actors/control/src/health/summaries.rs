@@ -11,7 +11,7 @@ use std::{
 
 use protocol::{
     codec,
-    ids::{ClientId, Hash, LeaseId, RepositoryId, SnapshotId},
+    ids::{ClientId, Hash, RepositoryId, SnapshotId},
     job::JobId,
     replicated::{CopyDamage, ForgottenBy, Measure, SnapshotRecord},
     time::UnixMillis,
@@ -21,7 +21,7 @@ use protocol::{
 use crate::{
     Ledger, RecordSet, copies,
     ledger::ClientStamp,
-    retention::{Holds, Reason},
+    retention::{Holds, Reason, Releases},
 };
 
 /// The summaries of all clients. Clones share them. There is at most one of each kind for an enrolled client.
@@ -72,7 +72,7 @@ pub(crate) struct Held {
 struct HoldInputs {
     jobs: Vec<Option<JobId>>,
     cluster_version: u8,
-    released: Option<LeaseId>,
+    released: Releases,
     incomplete: BTreeSet<SnapshotId>,
     removed_storages: Vec<RepositoryId>,
 }

@@ -67,7 +67,7 @@ pub fn held(client: &str, hold: &Hold) -> HealthIssue {
         problem = problem.explain(format!("Also held: {}.", others.join(", ")));
     }
     let restore = format!("To get the files back, run {} on it.", Cure::Restore(id));
-    let release = format!("If the change is intended, run {}.", Cure::ReleaseHolds(client));
+    let release = format!("If the change is intended, run {}.", Cure::ReleaseHolds(client, id));
     let caveat = if *is_damaged { " The held snapshot is damaged, so its restore may lack files." } else { "" };
     let problem = match revision {
         Some(revision) => problem
@@ -82,7 +82,7 @@ pub fn held(client: &str, hold: &Hold) -> HealthIssue {
 pub fn mostly_excluded(client: &str, id: &str, at: UnixMillis) -> HealthIssue {
     Problem::new("A change of the policy excludes more than nine tenths of the data.")
         .explain(format!("A hold keeps snapshot {id} of {} from expiring.", at.utc()))
-        .step(format!("If that is intended, run {}.", Cure::ReleaseHolds(client)))
+        .step(format!("If that is intended, run {}.", Cure::ReleaseHolds(client, id)))
         .otherwise("Otherwise remove the exclusion, and the next backup ends the hold.")
         .issue(IssueKind::MostlyExcluded)
 }

@@ -63,7 +63,7 @@ fn unneeded_in(
         series.iter().rposition(|snapshot| snapshot.comparison.is_some() && snapshots.contains(&snapshot.sequence()));
     let summary = last.filter(|last| series[*last].sequence() > stored).map(|last| {
         let SnapshotRecord { client, at, commit, .. } = series[last].record;
-        let changes = Changes::of(ledger, &series[..=last], records.released_holds(client)).encode();
+        let changes = Changes::of(ledger, &series[..=last], records.released_holds(client).of(&commit.series)).encode();
         SeriesSummary { series: commit.series, through: commit.sequence, lease: commit.lease, at: *at, changes }
     });
     if summary.as_ref().is_some_and(|summary| summary.changes.0.len() > limits::SUMMARY_BYTES_MAX) {

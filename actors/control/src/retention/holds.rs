@@ -12,10 +12,10 @@ use std::{
 };
 
 use protocol::{
-    ids::{ClientId, LeaseId, SnapshotId},
+    ids::{ClientId, LeaseId, SeriesId, SnapshotId},
     job::JobId,
     limits,
-    record::{Payload, Subject},
+    record::{Payload, Record, Subject},
     replicated::{Coverage, cluster_version},
     time::UnixMillis,
 };
@@ -39,7 +39,8 @@ pub struct Holds {
     pub(super) at_risk: BTreeSet<SnapshotId>,
     /// The snapshots that stay without an alert, because the policy has recently excluded a part of them.
     pub(super) before_exclusion: BTreeSet<SnapshotId>,
-    /// For each series whose newest intact snapshot looks attacked, the time of that one and of the last good one.
+    /// For each series whose newest intact snapshot looks attacked, its job, and the time of that snapshot and of the
+    /// last good one.
     pub(crate) attacked: Vec<(UnixMillis, UnixMillis)>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
     pub(super) with_disk: Vec<BTreeSet<SnapshotId>>,
@@ -176,12 +177,28 @@ fn is_return(before: &Measured<'_>, after: &Measured<'_>) -> bool {
         && of_earlier.iter().any(|loss| loss.size.bytes <= negligible)
 }
 
+/// The losses of one client that an admin has confirmed by releasing their holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Releases {
+    of_all: Option<LeaseId>,
+    by_series: BTreeMap<SeriesId, LeaseId>,
+}
+
+impl Releases {
+    /// The last lease whose losses are confirmed in this series.
+    pub fn of(&self, series: &SeriesId) -> Option<LeaseId> {
+        self.by_series.get(series).copied().max(self.of_all)
+    }
+}
+
 impl RecordSet {
-    /// The last lease whose losses an admin has confirmed by releasing the holds.
-    pub fn released_holds(&self, client: &ClientId) -> Option<LeaseId> {
-        match self.winner(&Subject::ReleasedHolds(*client))?.payload() {
-            Payload::ReleasedHolds(released) => Some(released.through),
-            _ => None,
+    /// The releases of a client's holds.
+    pub fn released_holds(&self, client: &ClientId) -> Releases {
+        match self.winner(&Subject::ReleasedHolds(*client)).map(Record::payload) {
+            Some(Payload::ReleasedHolds(released)) => {
+                Releases { of_all: Some(released.through), by_series: released.series() }
+            }
+            _ => Releases::default(),
         }
     }
 }
@@ -201,8 +218,10 @@ impl Holds {
                 holds.pending.remove(&other.id);
             }
         }
-        let released = records.released_holds(client);
-        for (_, mut series) in all.into_iter().filter(|((repository, _), _)| !records.is_storage_removed(repository)) {
+        all.retain(|(repository, _), _| !records.is_storage_removed(repository));
+        let releases = records.released_holds(client);
+        for ((_, series_id), mut series) in all {
+            let released = releases.of(&series_id);
             let changes = Changes::of(ledger, &series, released);
             for snapshot in &mut series {
                 snapshot.looks_attacked |= changes.attacked.contains(&snapshot.sequence());

@@ -114,7 +114,7 @@ impl<'a> Measurements<'a> {
                 extent,
                 comparison: ledger.comparison(record),
                 excluded,
-                looks_attacked: looks_attacked && Some(record.commit.lease) > released,
+                looks_attacked: looks_attacked && Some(record.commit.lease) > released.of(&record.commit.series),
                 is_judged,
                 is_good: !is_incomplete && matches!(by, None | Some(ForgottenBy::Policy(_))),
                 is_skipped: false,
@@ -143,7 +143,7 @@ impl Changes {
         for forgotten in series.iter_mut().rev().take_while(|earlier| !earlier.is_judged) {
             forgotten.is_skipped = true;
         }
-        Self::of(ledger, &series, records.released_holds(&snapshot.client))
+        Self::of(ledger, &series, records.released_holds(&snapshot.client).of(&snapshot.commit.series))
     }
 
     /// Replays the snapshots of a series, starting from its stored summary if it has one. `released` is the last lease

@@ -35,7 +35,7 @@ use protocol::{
 pub use self::{
     changes::{Changes, Step},
     exclusions::confirm_exclusion,
-    holds::Holds,
+    holds::{Holds, Releases},
     jobs::JobRules,
     partial::PartialChange,
     rules::{Dated, Keep, Reason},

@@ -1,22 +1,19 @@
 //! The flags by which a listing tells a client about its holds. A client may not evaluate retention itself.
 
-use protocol::{
-    ids::{ClientId, LeaseId},
-    replicated::SnapshotRecord,
-};
+use protocol::{ids::ClientId, replicated::SnapshotRecord};
 
 use crate::{
     Ledger, RecordSet,
     policy::Selection,
-    retention::{Holds, JobRules},
+    retention::{Holds, JobRules, Releases},
 };
 
-/// The holds of one client, and their last release.
+/// The holds of one client, and their releases.
 #[derive(Debug)]
 pub struct HoldFlags {
     client: ClientId,
     holds: Holds,
-    released: Option<LeaseId>,
+    released: Releases,
 }
 
 impl HoldFlags {
@@ -33,7 +30,7 @@ impl HoldFlags {
         if self.holds.held.contains_key(&snapshot.id) {
             snapshot.more.set(SnapshotRecord::HELD, &());
         }
-        if snapshot.client == self.client && Some(snapshot.commit.lease) <= self.released {
+        if snapshot.client == self.client && Some(snapshot.commit.lease) <= self.released.of(&snapshot.commit.series) {
             snapshot.more.set(SnapshotRecord::LOSS_CONFIRMED, &());
         }
         snapshot

@@ -164,7 +164,7 @@ async fn record(
         at,
         size,
         comparison: Some(&comparison),
-        is_released: Some(snapshot.commit.lease) <= released,
+        is_released: Some(snapshot.commit.lease) <= released.of(&snapshot.commit.series),
         excluded: excluded.as_ref(),
         is_correction: changes.is_corrected_by(&extent.coverage),
     };

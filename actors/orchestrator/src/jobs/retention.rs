@@ -52,7 +52,7 @@ impl Counts {
 struct Inputs {
     policies: Option<Hash>,
     accepted_imports: Option<LeaseId>,
-    released_holds: Option<LeaseId>,
+    released_holds: Option<Hash>,
     cluster_version: u8,
     counts: Counts,
     statements: u64,
@@ -66,7 +66,7 @@ impl Inputs {
         Self {
             policies: records.winner(&Subject::Policies).map(|record| *record.hash()),
             accepted_imports: records.accepted_imports(client),
-            released_holds: records.released_holds(client),
+            released_holds: records.winner(&Subject::ReleasedHolds(*client)).map(|record| *record.hash()),
             cluster_version: ledger.cluster_version(),
             counts,
             statements: ledger.statements(client),

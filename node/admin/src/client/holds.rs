@@ -2,11 +2,14 @@
 //!
 //! A hold keeps a snapshot from expiring because later backups have lost or changed much of its data.
 
+use std::collections::BTreeMap;
+
 use control::retention::{HOLDS_FIELD, Reason};
 use node_host::human;
-use node_session::{error::CliError, session::OperatorSession};
+use node_session::{error::CliError, lookup::choose::choose, session::OperatorSession};
 use protocol::{
-    ids::{ClientId, LeaseId},
+    failure::Code,
+    ids::{ClientId, LeaseId, SeriesId},
     wire::{ReviewedSnapshot, SnapshotReview},
 };
 
@@ -22,17 +25,15 @@ pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
     holds.iter().any(|it| it.keeps(snapshot))
 }
 
-/// The number of holds in words, or `None` if there are none. Snapshots that are only watched for a loss count too,
-/// because a release ends the watch. Otherwise only a later backup would, which a full disk may prevent.
-pub fn counted(review: &SnapshotReview) -> Option<String> {
-    let is_watched = |it: &ReviewedSnapshot| Reason::AtRisk.keeps(it) || Reason::BeforeExclusion.keeps(it);
-    let count = review.snapshots.items.iter().filter(|it| is_held(it) || is_watched(it)).count();
-    (count > 0).then(|| human::counted(count as u64, "hold"))
+/// Whether a release affects this snapshot. One that is only watched for a loss counts too, because a release ends the
+/// watch. Otherwise only a later backup would, which a full disk may prevent.
+pub fn is_releasable(snapshot: &ReviewedSnapshot) -> bool {
+    is_held(snapshot) || Reason::AtRisk.keeps(snapshot) || Reason::BeforeExclusion.keeps(snapshot)
 }
 
 /// A client's snapshots, and what a release of its holds would do to them.
 pub struct Preview {
-    /// The review as it is without holds.
+    /// The review as it is after the release.
     pub review: SnapshotReview,
     /// The reason why the review may be incomplete.
     pub warning: Option<String>,
@@ -43,6 +44,10 @@ pub struct Preview {
 /// A release that has been previewed.
 pub struct Release {
     client: ClientId,
+    /// The series, or `None` for all.
+    series: Option<SeriesId>,
+    /// Whether the client has holds that it leaves in place.
+    leaves_holds: bool,
     /// The number of holds, in words.
     pub holds: String,
     /// The lease of the newest snapshot. A loss in a later one begins a new hold.
@@ -50,26 +55,55 @@ pub struct Release {
 }
 
 impl Preview {
-    /// Reviews the client's snapshots. Nothing is changed.
+    /// Previews a release in the series of `snapshot`, which is an id or its first digits, or else in all series.
+    /// Nothing is changed.
     #[env::boxed]
-    pub async fn fetch(session: &OperatorSession, client: ClientId) -> Result<Self, CliError> {
-        let current = comparisons::await_review(session, client).await?;
-        let warning = comparisons::warning(&current);
-        let newest = current.snapshots.items.iter().map(|it| it.record.commit.lease).max();
-        let Some((holds, through)) = counted(&current).zip(newest) else {
-            return Ok(Self { review: current, warning, release: None });
-        };
-        let without_holds = vec![(HOLDS_FIELD.into(), "false".into())];
-        let review = session.operator.review_snapshots(client, Some(without_holds)).await?;
-        Ok(Self { review, warning, release: Some(Release { client, holds, through }) })
+    pub async fn fetch(session: &OperatorSession, client: ClientId, snapshot: Option<&str>) -> Result<Self, CliError> {
+        let mut review = comparisons::await_review(session, client).await?;
+        let warning = comparisons::warning(&review);
+        let series = snapshot.map(|wanted| series_of(&review, client, wanted)).transpose()?;
+        let is_selected = |it: &ReviewedSnapshot| series.is_none_or(|series| it.record.commit.series == series);
+
+        let (selected, others): (Vec<_>, Vec<_>) = review.snapshots.items.iter().partition(|it| is_selected(it));
+        let count = selected.iter().filter(|it| is_releasable(it)).count() as u64;
+        let newest = selected.iter().map(|it| it.record.commit.lease).max();
+        let Some(through) = newest.filter(|_| count > 0) else { return Ok(Self { review, warning, release: None }) };
+        let leaves_holds = others.into_iter().any(is_releasable);
+        let release = Release { client, series, leaves_holds, holds: human::counted(count, "hold"), through };
+
+        // Retention judges each series by itself, so the others stay as they are.
+        let overrides = vec![(HOLDS_FIELD.into(), "false".into())];
+        let without_holds = session.operator.review_snapshots(client, Some(overrides)).await?.snapshots.items;
+        let mut released: BTreeMap<_, _> =
+            without_holds.into_iter().filter(is_selected).map(|it| (it.record.id, it)).collect();
+        for snapshot in &mut review.snapshots.items {
+            if let Some(without_hold) = released.remove(&snapshot.record.id) {
+                *snapshot = without_hold;
+            }
+        }
+        Ok(Self { review, warning, release: Some(release) })
     }
+}
+
+fn series_of(review: &SnapshotReview, client: ClientId, wanted: &str) -> Result<SeriesId, CliError> {
+    let list = format!("nuthatch snapshot retention {}", client.short());
+    // Snapshots have no names, so a line break stands in for one and only the id is matched.
+    let snapshot = choose(&review.snapshots.items, wanted, "snapshot", &list, |_| "\n", |it| it.record.id.to_string())?;
+    Ok(snapshot.record.commit.series)
 }
 
 impl Release {
     /// Releases the holds, and returns the sentences that say so.
     #[env::boxed]
     pub async fn apply(&self, session: &OperatorSession) -> Result<String, CliError> {
-        session.operator.release_holds(self.client, self.through).await?;
+        let operator = &session.operator;
+        match operator.release_holds(self.client, self.series, self.through).await {
+            // An older cluster can only release all series, which is the same if no other has a hold.
+            Err(failure) if failure.code == Code::Invalid && self.series.is_some() && !self.leaves_holds => {
+                operator.release_holds(self.client, None, self.through).await?;
+            }
+            result => result?,
+        }
         Ok(format!("Released {}. An expired snapshot can be undeleted for seven days.", self.holds))
     }
 }

@@ -69,6 +69,37 @@ fn a_mistaken_ignore_file_is_held_until_an_admin_releases_it() {
 
 #[test]
 #[ignore = "variation"]
+fn the_advised_release_ends_the_hold_of_one_job_at_a_time() {
+    let shared = SharedFleet::start();
+    let machine = machine(&shared, &["source"]);
+    machine.set_policy(&["--job", "archive", &format!("sources={}", machine.file("archive"))]);
+    for (seed, job, source) in [(1, "main", "source"), (2, "archive", "archive")] {
+        put_noise_files(&machine.path(&format!("{source}/videos")), Noise { mebibytes: 1, seed });
+        put_small_files(&machine.path(&format!("{source}/other")), 2);
+        machine.run(&["backup", "--job", job]).well();
+        fs::remove_dir_all(machine.path(&format!("{source}/videos"))).unwrap();
+        machine.run(&["backup", "--job", job]).well();
+    }
+    assert_eq!(kept(&machine, ""), [true; 4]);
+    let shown = about(&machine, "client show");
+    assert!(shown.to_string().contains("Also affected: archive."), "{shown}");
+    assert!(shown["jobs"][1]["last_good_ms"].as_u64() < shown["jobs"][1]["last_run_ms"].as_u64(), "{shown}");
+
+    for expected in [[false, true, true, true], [false, true, false, true]] {
+        let shown = about(&machine, "client show").to_string();
+        let id = &shown.split_once("--snapshot ").unwrap().1[..8];
+        assert_eq!(
+            about(&machine, &format!("snapshot release-holds --snapshot {id}"))["kept"],
+            expected.iter().filter(|it| **it).count()
+        );
+        about(&machine, &format!("snapshot release-holds --snapshot {id} --yes"));
+        assert_eq!(kept(&machine, ""), expected);
+    }
+    assert!(!is_reported(&machine));
+}
+
+#[test]
+#[ignore = "variation"]
 fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it() {
     let shared = SharedFleet::start();
     let machine = shared.enroll();
@@ -94,7 +125,7 @@ fn an_exclusion_in_the_policy_raises_no_alarm_and_keeps_the_snapshot_before_it()
     assert_eq!(restored["larger_snapshots"], json!([]));
 
     let review = run(nuthatch().args(["snapshot", "retention", &machine.name, "--home", &machine.fleet.file("home")]));
-    assert!(review.stdout.contains("as a precaution") && !review.stdout.contains("This client has"), "{review:?}");
+    assert!(review.stdout.contains("as a precaution") && !review.stdout.contains("is held"), "{review:?}");
 }
 
 #[test]

@@ -37,6 +37,8 @@ const REVIEW_TIMEOUT: Duration = Duration::from_secs(60);
 struct ReleasePage {
     page: Page,
     machine: Chosen,
+    /// As in `ReleaseForm`.
+    snapshot: Option<String>,
     warning: Option<Prose>,
     /// The number of holds in words, and the lease through which they are released.
     release: Option<(String, String)>,
@@ -51,22 +53,29 @@ struct ReleasePage {
 pub(super) struct ReleaseForm {
     /// The newest lease that the preview covered.
     through: String,
+    /// The snapshot whose series is released. Without one, all series are.
+    snapshot: Option<String>,
 }
 
-/// The command that previews a release.
-pub(super) fn release_command(page: &Page, machine: &Chosen) -> CommandLine {
+/// The command that previews a release in the series of a snapshot, or else in all series.
+pub(super) fn release_command(page: &Page, machine: &Chosen, snapshot: Option<&str>) -> CommandLine {
     // As a positional argument, a name with `=` would be read as a policy field.
-    page.operator_command("snapshot release-holds").option("--client", &machine.word)
+    let command = page.operator_command("snapshot release-holds").option("--client", &machine.word);
+    match snapshot {
+        Some(id) => command.option("--snapshot", id),
+        None => command,
+    }
 }
 
 impl ReleasePage {
-    fn new(page: Page, machine: Chosen, preview: &holds::Preview) -> Self {
+    fn new(page: Page, machine: Chosen, snapshot: Option<&str>, preview: &holds::Preview) -> Self {
         Self {
             warning: preview.warning.as_deref().map(Prose::new),
             release: preview.release.as_ref().map(|release| (release.holds.clone(), release.through.to_string())),
             expiring: Expiring::new(&machine.client.enrollment.name, &preview.review),
             consequence: CONSEQUENCE,
-            command: release_command(&page, &machine).flag("--yes"),
+            command: release_command(&page, &machine, snapshot).flag("--yes"),
+            snapshot: snapshot.map(String::from),
             error: None,
             page,
             machine,
@@ -74,19 +83,26 @@ impl ReleasePage {
     }
 }
 
-async fn review(fleet: &Fleet, page: &Page, machine: &Chosen) -> Result<holds::Preview, PageError> {
-    fleet.require_admin_for("release holds", &release_command(page, machine)).await?;
-    read_within(REVIEW_TIMEOUT, Box::pin(holds::Preview::fetch(&fleet.session, machine.id))).await
+async fn review(
+    fleet: &Fleet,
+    page: &Page,
+    machine: &Chosen,
+    snapshot: Option<&str>,
+) -> Result<holds::Preview, PageError> {
+    fleet.require_admin_for("release holds", &release_command(page, machine, snapshot)).await?;
+    read_within(REVIEW_TIMEOUT, Box::pin(holds::Preview::fetch(&fleet.session, machine.id, snapshot))).await
 }
 
 pub(super) async fn preview_release(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,
+    Query(form): Query<ReleaseForm>,
 ) -> Result<Response, PageError> {
     let machine = Chosen::find(&fleet, &wanted).await?;
-    let preview = review(&fleet, &page, &machine).await?;
-    render(&ReleasePage::new(page, machine, &preview))
+    let snapshot = form.snapshot.as_deref();
+    let preview = review(&fleet, &page, &machine, snapshot).await?;
+    render(&ReleasePage::new(page, machine, snapshot, &preview))
 }
 
 /// Releases the holds that the admin has previewed. If they have changed since, it shows a new preview instead.
@@ -97,14 +113,15 @@ pub(super) async fn release(
     Form(form): Form<ReleaseForm>,
 ) -> Result<Response, PageError> {
     let machine = Chosen::find(&fleet, &wanted).await?;
-    let preview = review(&fleet, &page, &machine).await?;
+    let snapshot = form.snapshot.as_deref();
+    let preview = review(&fleet, &page, &machine, snapshot).await?;
     // A later backup may have begun a hold that the admin has not seen.
     if let Some(release) = preview.release.as_ref().filter(|release| release.through.to_string() == form.through) {
         let text = Box::pin(release.apply(&fleet.session)).await?;
-        return Ok(page.done(&machine.path(""), text, release_command(&page, &machine).flag("--yes")));
+        return Ok(page.done(&machine.path(""), text, release_command(&page, &machine, snapshot).flag("--yes")));
     }
     let error = PageError::invalid("nothing was released, because the snapshots have changed since the preview");
-    let current = ReleasePage { error: Some(error), ..ReleasePage::new(page, machine, &preview) };
+    let current = ReleasePage { error: Some(error), ..ReleasePage::new(page, machine, snapshot, &preview) };
     Ok((StatusCode::CONFLICT, render(&current)?).into_response())
 }
 

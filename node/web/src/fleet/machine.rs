@@ -103,7 +103,6 @@ struct MachinePage {
     /// The first and the last date on which a pause can end.
     pause_dates: (String, String),
     held: Vec<SnapshotRow>,
-    release_command: CommandLine,
     snapshot_count: String,
     snapshots: Vec<SnapshotRow>,
     pager: Pager,
@@ -144,6 +143,10 @@ impl MachinePage {
         let is_own = self.page.is_own_machine(self.machine.id);
         let path = if is_own { "/restore".into() } else { self.machine.path("/restore") };
         format!("{}{path}?snapshot={}", self.page.base, snapshot.full_id)
+    }
+
+    fn release_command(&self, snapshot: &SnapshotRow) -> CommandLine {
+        release_command(&self.page, &self.machine, Some(&snapshot.id))
     }
 }
 
@@ -301,7 +304,6 @@ pub(super) async fn show(
         settings,
         pause_dates: pause_dates(now),
         held: snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX).map(snapshot_row).collect(),
-        release_command: release_command(&page, &chosen),
         snapshot_count: human::count(snapshots.len() as u64),
         snapshots: snapshots[pager.range.clone()].iter().map(snapshot_row).collect(),
         pager,

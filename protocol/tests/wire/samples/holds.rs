@@ -1,7 +1,7 @@
 //! Samples of the messages for holds.
 
 use protocol::{
-    ids::{ClientId, LeaseId, RepositoryId},
+    ids::{ClientId, LeaseId, RepositoryId, SeriesId},
     record::{Payload, ReleasedHolds},
     replicated::{Command, Comparison, Coverage, Excluded, Extent, Findings, Loss, TreeSize},
 };
@@ -10,7 +10,9 @@ const CLIENT: ClientId = ClientId([0x31; 16]);
 
 pub fn payloads() -> Vec<(&'static str, Payload)> {
     let through = LeaseId { incarnation: 1, index: 2 };
-    vec![("ReleasedHolds", Payload::ReleasedHolds(ReleasedHolds { client: CLIENT, through, more: Default::default() }))]
+    let all = ReleasedHolds { client: CLIENT, through, more: Default::default() };
+    let one = all.clone().with_release(Some(SeriesId([0x33; 16])), LeaseId { incarnation: 1, index: 3 });
+    vec![("ReleasedHolds", Payload::ReleasedHolds(all)), ("ReleasedHolds of a series", Payload::ReleasedHolds(one))]
 }
 
 pub fn commands() -> Vec<(&'static str, Command)> {

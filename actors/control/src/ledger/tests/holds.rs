@@ -180,6 +180,23 @@ fn a_release_covers_only_earlier_losses_and_the_policy_turns_holds_off() {
 }
 
 #[test]
+fn a_release_of_one_series_leaves_the_hold_of_another() {
+    let mut machine = Machine::new();
+    for size in [100, 1] {
+        for series in [1, 2] {
+            machine.commit((1, series, false), Some(megabytes(size)));
+        }
+    }
+    assert_eq!(machine.back_up([]), [1, 2, 3, 4]);
+
+    let through = machine.ledger.snapshot_newest(&client(0)).unwrap().commit.lease;
+    let released = ReleasedHolds::none(client(0)).with_release(Some(series_id(1)), through);
+    machine.records.insert(record(ADMINS[0], 1, Payload::ReleasedHolds(released)));
+    assert_eq!(machine.back_up([]), [2, 3, 4]);
+    assert!(machine.is_reported());
+}
+
+#[test]
 fn a_snapshot_without_a_disk_displaces_none_that_has_it() {
     for (with, without) in [(disks(&[7], &[]), disks(&[], &[])), (disks(&[], &[]), disks(&[], &[7]))] {
         let mut machine = Machine { records: records(&["keep_last=2"]), ..Machine::new() };

@@ -1,5 +1,7 @@
 //! `snapshot release-holds`, which is `snapshot retention` without the holds.
 
+use std::collections::BTreeMap;
+
 use node_admin::client::holds::{self, CONSEQUENCE, Preview};
 use node_session::{advice::Command, command, error::CliError, session::OperatorSession, terminal::json_help};
 use protocol::{ids::ClientId, wire::SnapshotReview};
@@ -13,12 +15,15 @@ use super::{retention::Report, review::ClientArgs};
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
-  nuthatch snapshot release-holds laptop
-  nuthatch snapshot release-holds laptop --yes"))]
+  nuthatch snapshot release-holds laptop --snapshot 3fa9c2d1
+  nuthatch snapshot release-holds laptop --snapshot 3fa9c2d1 --yes"))]
 pub struct Args {
     /// The client, by name or id. Default: the client on this machine.
     #[arg(value_name = "CLIENT")]
     pub(super) name: Option<String>,
+    /// Release only the holds in the series of this snapshot. Default: those of all series and jobs.
+    #[arg(long, value_name = "ID")]
+    pub(super) snapshot: Option<String>,
     /// Release the holds. Only an admin may. Expired snapshots can be undeleted for seven days.
     #[arg(short, long)]
     pub(super) yes: bool,
@@ -26,38 +31,59 @@ pub struct Args {
     pub(super) whose: ClientArgs,
 }
 
-fn release_command(client: ClientId) -> Command {
-    command!("nuthatch snapshot release-holds {}", client.short())
+/// The command that previews a release in the series of a snapshot, or else in all series.
+fn release_command(client: ClientId, snapshot: Option<&str>) -> Command {
+    match snapshot {
+        Some(id) => command!("nuthatch snapshot release-holds {} --snapshot {}", client.short(), id),
+        None => command!("nuthatch snapshot release-holds {}", client.short()),
+    }
 }
 
-/// A line that says how to release the snapshots in a review that are held, or kept as a precaution, if there are any.
-pub fn hint(review: &SnapshotReview, client: ClientId) -> Option<String> {
-    let holds = holds::counted(review)?;
-    let command = release_command(client).line();
-    if !review.snapshots.items.iter().any(holds::is_held) {
-        return Some(format!(
-            "\nThe snapshot before a large exclusion or change stays for a time, as a precaution. To let it expire \
-             sooner, run: {command}"
-        ));
+/// One line for each series with snapshots that are held or kept as a precaution, which says how to release them.
+pub fn hints(review: &SnapshotReview, client: ClientId) -> String {
+    let mut by_series = BTreeMap::new();
+    for snapshot in review.snapshots.items.iter().filter(|snapshot| holds::is_releasable(snapshot)) {
+        let named = by_series.entry(snapshot.record.commit.series).or_insert(snapshot);
+        if !holds::is_held(named) {
+            *named = snapshot;
+        }
     }
-    Some(format!("\nThis client has {holds}. If its backups are meant to lack that data, run: {command}"))
+
+    let mut text = String::new();
+    for snapshot in by_series.into_values() {
+        let id = snapshot.record.id.short();
+        let command = release_command(client, Some(&id)).line();
+        text += &if holds::is_held(snapshot) {
+            format!("\nSnapshot {id} is held. If the later backups are meant to lack its data, run: {command}")
+        } else {
+            format!(
+                "\nThe snapshot before a large exclusion or change stays for a time, as a precaution. To let it \
+                 expire sooner, run: {command}"
+            )
+        };
+    }
+    text
 }
 
 /// Fetches the review as it is without holds, and releases them if that is confirmed. Also returns the closing sentence.
 pub async fn review(
     session: &OperatorSession,
     client: ClientId,
+    snapshot: Option<&str>,
     is_confirmed: bool,
 ) -> Result<(SnapshotReview, String), CliError> {
-    let Preview { review, warning, release } = Preview::fetch(session, client).await?;
+    let Preview { review, warning, release } = Preview::fetch(session, client, snapshot).await?;
     let warning = warning.map(|warning| format!("Warning: {warning}\n")).unwrap_or_default();
     let closing = match release {
+        None if snapshot.is_some() => {
+            format!("{warning}No snapshot of that series is held. This command changed nothing.")
+        }
         None => format!("{warning}No snapshot is held. This command changed nothing."),
         Some(release) if is_confirmed => release.apply(session).await?,
         Some(release) => format!(
             "{warning}This is a preview without holds, and changed nothing.\n{CONSEQUENCE}\nTo release {}, run: {}",
             release.holds,
-            release_command(client).words("--yes").line()
+            release_command(client, snapshot).words("--yes").line()
         ),
     };
     Ok((review, closing))

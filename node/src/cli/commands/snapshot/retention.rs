@@ -43,6 +43,9 @@ pub struct Args {
     /// The earlier spelling of `nuthatch snapshot release-holds`.
     #[arg(long, hide = true, group = "decision")]
     release_holds: bool,
+    /// The snapshot whose series `snapshot release-holds` is limited to.
+    #[arg(skip)]
+    released_snapshot: Option<String>,
     #[command(flatten)]
     accept: AcceptArgs,
     #[command(flatten)]
@@ -73,10 +76,11 @@ impl Args {
 }
 
 impl From<release_holds::Args> for Args {
-    fn from(release_holds::Args { name, yes, whose }: release_holds::Args) -> Self {
+    fn from(release_holds::Args { name, snapshot, yes, whose }: release_holds::Args) -> Self {
         Self {
             words: Vec::from_iter(name),
             release_holds: true,
+            released_snapshot: snapshot,
             accept: AcceptArgs { accept_imports: false, yes },
             whose,
         }
@@ -119,7 +123,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let names = JobNames::of_client(&status);
         let client = status.enrollment;
         let (review, closing) = if args.release_holds {
-            release_holds::review(session, client.client, args.accept.yes).await?
+            release_holds::review(session, client.client, args.released_snapshot.as_deref(), args.accept.yes).await?
         } else {
             args.accept.review(session, client.client, overrides).await?
         };
@@ -144,7 +148,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     };
     output.result_with_advice(report, || {
         let heading = heading(&review, &client.name, is_trial);
-        let closing = closing + &release_holds::hint(&review, client.client).unwrap_or_default();
+        let closing = closing + &release_holds::hints(&review, client.client);
         let kept = human::counted(kept, "snapshot");
         let expiring = human::count(expiring);
         format!("{heading}\n{}\nRetention keeps {kept}, and lets {expiring} expire. {closing}", tables(&review, &names))

@@ -134,7 +134,8 @@ fn require_unused(review: &SnapshotReview, originals: &[SnapshotId]) -> Result<(
     for original in review.snapshots.items.iter().filter(|it| originals.contains(&it.record.id)) {
         let id = original.record.id.short();
         if is_held(original) {
-            let release = command!("nuthatch snapshot release-holds {} --yes", original.record.client.short());
+            let release =
+                command!("nuthatch snapshot release-holds {} --snapshot {} --yes", original.record.client.short(), id);
             return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten"))
                 .hint(format!("If the later backups are right, run {release}, and then this command again.")));
         }

@@ -230,7 +230,9 @@ impl Outcome {
                     "while a hold applies, which deleting a large file can cause",
                     format!(
                         "If the later backups are right, an admin can run: {}",
-                        command!("nuthatch snapshot release-holds {} --yes", client).as_written().line()
+                        command!("nuthatch snapshot release-holds {} --snapshot {} --yes", client, first.id.short())
+                            .as_written()
+                            .line()
                     ),
                 ),
                 Refusal::Unfinished => {
