@@ -150,7 +150,7 @@ impl Health {
 pub struct Activity {
     /// The current day, counted from 1970-01-01.
     pub today: u32,
-    /// Bit `n` is set if a complete snapshot was taken `n` days before `today`.
+    /// Bit `n` is set if the leading job made a good backup `n` days before `today`.
     pub good: u32,
     /// Bit `n` is set if the client reported a failed backup `n` days before `today`.
     pub failed: u32,

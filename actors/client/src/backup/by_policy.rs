@@ -80,7 +80,8 @@ impl Client {
     ) -> Result<PolicyRun, RepoError> {
         let _lock = match self.take_backup_lock(&request, &progress, &cancel).await {
             Err(error) if error.kind == Kind::Busy && request.retry_policy.contention == Contention::Queue => {
-                self.report_unstarted_job(&request.job, Cause::BUSY, &error.full_message()).await;
+                self.report_unstarted_job(&request.job, Some(&request.sources), Cause::BUSY, &error.full_message())
+                    .await;
                 return Err(error);
             }
             lock => lock?,
@@ -187,8 +188,9 @@ impl Client {
         if counts_as_due_run && job.name.is_main() {
             Box::pin(keep_policy_of_backup(&env, &finished.run, &followed.layers)).await;
         }
-        let is_saved =
-            counts_as_due_run && Box::pin(self.save_run(followed, &job, &mut finished, made.as_ref().ok())).await;
+        let sources = Some(request.sources.as_slice());
+        let is_saved = counts_as_due_run
+            && Box::pin(self.save_run(followed, &job, sources, &mut finished, made.as_ref().ok())).await;
         if !has_yielded {
             Box::pin(history::add(&env, &job.name, &finished, made.as_ref().ok())).await;
         }

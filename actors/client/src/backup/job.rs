@@ -5,6 +5,7 @@ use std::time::Duration;
 use control::{policy::Job, run_history::is_failure};
 use protocol::{
     job::JobName,
+    path::PathBuf,
     record::Layer,
     replicated::{Cause, Run},
     time::UnixMillis,
@@ -49,9 +50,10 @@ impl Followed {
 }
 
 impl Client {
-    /// Records and reports the failure of a job that cron has tried to start. The agent retries its own jobs.
+    /// Records and reports the failure of a job that cron has tried to start. The agent retries its own jobs. Without
+    /// its `sources`, any later run of the job replaces the failure.
     #[env::boxed]
-    pub async fn report_unstarted_job(&mut self, name: &JobName, cause: Cause, why: &str) {
+    pub async fn report_unstarted_job(&mut self, name: &JobName, sources: Option<&[PathBuf]>, cause: Cause, why: &str) {
         let reported = async {
             let followed = self.configure().await?.followed;
             let Some(job) = followed.layers.job(name).filter(Job::is_run_by_hand) else { return Ok(()) };
@@ -60,7 +62,7 @@ impl Client {
             }
             let mut finished = Finished::at(self.env.clock.now());
             finished.fail(cause, why);
-            self.save_run(&followed, &job, &mut finished, None).await;
+            self.save_run(&followed, &job, sources, &mut finished, None).await;
             history::add(&self.env, name, &finished, None).await;
             self.record_runs().await
         };
@@ -117,10 +119,11 @@ impl Client {
         &self,
         followed: &Followed,
         job: &Job,
+        sources: Option<&[PathBuf]>,
         finished: &mut Finished,
         stored: Option<&Outcome>,
     ) -> bool {
-        let saved = runs::save_run(&self.env, &self.enrollment.client, job, finished, stored).await;
+        let saved = runs::save_run(&self.env, &self.enrollment.client, job, sources, finished, stored).await;
         if let Err(failure) = runs::follow_jobs(&self.env, &followed.layers.jobs()).await {
             tracing::warn!(%failure, "cannot save the list of this machine's jobs");
         }

@@ -7,11 +7,12 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, SeriesId},
     job::JobName,
+    path::PathBuf,
     replicated::JobReport,
 };
 use repo::Outcome;
 
-use super::{Finished, Outlook, RunLog, keep_last_complete, last_complete, paused_until, torn_files};
+use super::{Finished, Outlook, RunLog, failures, keep_last_complete, last_complete, paused_until, torn_files};
 use crate::state::{
     self,
     formats::{JobLog, JobRuns},
@@ -86,8 +87,9 @@ impl JobLog {
     }
 
     /// The jobs for the status report. The report's own fields have the rest of `main`.
-    pub(super) fn reports(&self) -> Vec<JobReport> {
-        let main = JobReport { series: self.main_series, ..JobReport::default() };
+    pub(super) fn reports(&self, env: &Env) -> Vec<JobReport> {
+        let failing_since = failures::failing_since(env, &JobName::main());
+        let main = JobReport { series: self.main_series, failing_since, ..JobReport::default() };
         std::iter::once(main).chain(self.named.iter().map(|(job, runs)| runs.report(job))).collect()
     }
 
@@ -135,12 +137,14 @@ pub(crate) async fn change_schedule(env: &Env, job: &JobName, change: impl FnOnc
     state::JOBS.change(env, change_job).await
 }
 
-/// Records a job's run, which schedules the next one, and sets the number of runs that it has caught up on.
+/// Records a job's run, which schedules the next one, and sets the number of runs that it has caught up on. While
+/// other `sources` of the job are failing, their run stays on record instead.
 #[env::boxed]
 pub(crate) async fn save_run(
     env: &Env,
     client: &ClientId,
     job: &Job,
+    sources: Option<&[PathBuf]>,
     finished: &mut Finished,
     stored: Option<&Outcome>,
 ) -> Result<(), Failure> {
@@ -148,6 +152,7 @@ pub(crate) async fn save_run(
     let span = (finished.run.at, env.clock.now());
     let retry = finished.run.failed.map(|_| job.values.retry);
     let series = stored.map(|stored| stored.facts.series);
+    let (open_failure, failing_since) = failures::add_run(env, job, sources, finished).await;
     if job.name.is_main() {
         keep_last_complete(env, RunLog::load(env).backup.map(|last| last.run), &finished.run).await;
         save_main_series(env, series).await;
@@ -161,9 +166,10 @@ pub(crate) async fn save_run(
     let record = |log: &mut JobLog| {
         let runs = log.named.entry(job.name.clone()).or_default();
         finished.run.missed = timetable.note(&mut runs.schedule, span, retry);
-        let run = finished.run;
-        runs.backup = Some(finished.clone());
-        runs.failing_since = run.failed.map(|_| runs.failing_since.unwrap_or(run.at));
+        let recorded = open_failure.filter(|_| job.is_run_by_hand()).unwrap_or_else(|| finished.clone());
+        let run = recorded.run;
+        runs.backup = Some(recorded);
+        runs.failing_since = failing_since;
         runs.series = series.or(runs.series);
         runs.torn_files = stored.map_or(runs.torn_files, torn_files::count);
         if RunOutcome::of(&run).protects() {

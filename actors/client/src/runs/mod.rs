@@ -4,6 +4,7 @@
 
 pub mod check_log;
 mod cloud_only;
+mod failures;
 pub(crate) mod history;
 mod jobs;
 mod last_complete;

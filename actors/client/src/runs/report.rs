@@ -27,7 +27,7 @@ pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
     let checks = check_log::load(env);
     let report = report
         .with_running_orders(&log.unanswered)
-        .with_jobs(&JobLog::load(env).reports())
+        .with_jobs(&JobLog::load(env).reports(env))
         .with_restore_orders()
         .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|job| job.used))
         .with_passed_checks(&checks.passed())

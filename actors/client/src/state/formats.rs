@@ -114,6 +114,19 @@ pub(crate) struct JobLog {
     pub(crate) of_hooks: JobName,
 }
 
+/// The contents of the `failures` file: the runs of each job that no good run has made up for.
+pub(crate) type Failures = BTreeMap<JobName, Vec<OpenFailure>>;
+
+/// Runs of the same sources that have failed or were empty.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OpenFailure {
+    /// The digest of the sources without their dates. `None` if any run of the job replaces this one.
+    pub(crate) sources: Option<Hash>,
+    /// The start of the first of the runs that have failed in a row.
+    pub(crate) failing_since: Option<UnixMillis>,
+    pub(crate) last: Finished,
+}
+
 /// An entry of the `run-history` file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PastRun {

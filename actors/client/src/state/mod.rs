@@ -27,8 +27,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use self::{
     Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
     formats::{
-        BackupPolicy, Counts, Following, JobLog, LocalBackup, Memory, PastRun, RecoveryJob, RunLog, SeriesChoices,
-        Unconfirmed,
+        BackupPolicy, Counts, Failures, Following, JobLog, LocalBackup, Memory, PastRun, RecoveryJob, RunLog,
+        SeriesChoices, Unconfirmed,
     },
 };
 
@@ -55,6 +55,14 @@ declare! {
         PerChange(RUNS_LOCK),
         Discard,
         "the last results of the jobs are lost, and each scheduled job runs at once",
+    );
+
+    /// The failed runs that no good run of the same sources has followed.
+    pub(crate) static FAILURES: StateFile<Failures> = StateFile::new(
+        "failures",
+        PerChange(RUNS_LOCK),
+        Discard,
+        "a good backup ends the earlier failures of its job's other sources",
     );
 
     /// The recent backups with their error messages, in the order of their ends.

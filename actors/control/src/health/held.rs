@@ -1,10 +1,10 @@
 //! The health issues of a client whose snapshots are held.
 
 use protocol::{
+    job::JobId,
     limits,
     replicated::{HealthIssue, cluster_version},
     time::UnixMillis,
-    wire::JobHealth,
 };
 
 use super::{
@@ -19,6 +19,14 @@ use crate::{
 };
 
 impl HeldSnapshots {
+    /// The part that belongs to one job.
+    pub(super) fn of_job(&self, job: Option<JobId>) -> Self {
+        Self {
+            held: self.held.iter().filter(|snapshot| snapshot.job == job).cloned().collect(),
+            attacked: self.attacked.iter().filter(|(of_job, ..)| *of_job == job).copied().collect(),
+        }
+    }
+
     /// The snapshots that are held for a loss which the policy does not explain.
     fn for_losses(&self) -> impl Iterator<Item = &Held> {
         self.held.iter().filter(|snapshot| snapshot.reason != Reason::MostlyExcluded)
@@ -28,15 +36,20 @@ impl HeldSnapshots {
     /// loss, or else of the good one before a newest snapshot that looks attacked.
     pub(super) fn last_good(&self, ledger: &Ledger, newest: Option<UnixMillis>) -> Option<UnixMillis> {
         let held = self.for_losses().min_by_key(|snapshot| snapshot.reason != Reason::BeforeChange);
-        let passed_over = self.attacked.iter().find(|(attacked, _)| Some(ledger.corrected(*attacked)) >= newest);
-        let at = held.map(|held| held.at).or(passed_over.map(|(_, good)| *good))?;
+        let passed_over = self.attacked.iter().find(|(_, attacked, _)| Some(ledger.corrected(*attacked)) >= newest);
+        let at = held.map(|held| held.at).or(passed_over.map(|(.., good)| *good))?;
         Some(ledger.corrected(at))
     }
 }
 
 impl Case<'_> {
+    /// The issues about the held snapshots of one job.
+    pub(super) fn holds(&self, (records, ledger): (&RecordSet, &Ledger), held: &HeldSnapshots) -> Vec<HealthIssue> {
+        self.held((records, ledger), held).into_iter().chain(self.mostly_excluded(ledger, held)).collect()
+    }
+
     /// Names each hold with its date. Replaced data comes first and is critical, because ransomware may be at work.
-    pub(super) fn held(&self, (records, ledger): (&RecordSet, &Ledger), held: &HeldSnapshots) -> Option<HealthIssue> {
+    fn held(&self, (records, ledger): (&RecordSet, &Ledger), held: &HeldSnapshots) -> Option<HealthIssue> {
         let mut held: Vec<&Held> = held.for_losses().collect();
         held.sort_by_key(|snapshot| (snapshot.reason != Reason::BeforeChange, snapshot.is_damaged));
         let (first, others) = held.split_first()?;
@@ -51,31 +64,13 @@ impl Case<'_> {
             revision: self.unstated_exclusion((records, ledger), first),
             others: others.iter().take(limits::HOLDS_MAX).map(named).collect(),
         };
-        Some(self.about_job_of(first, machines::held(&self.word(), &hold)))
+        Some(machines::held(&self.word(), &hold))
     }
 
     /// Asks for a confirmation if a change of the policy has left almost nothing, because a mistyped pattern does that.
-    pub(super) fn mostly_excluded(&self, ledger: &Ledger, held: &HeldSnapshots) -> Option<HealthIssue> {
+    fn mostly_excluded(&self, ledger: &Ledger, held: &HeldSnapshots) -> Option<HealthIssue> {
         let first = held.held.iter().find(|snapshot| snapshot.reason == Reason::MostlyExcluded)?;
-        let issue = machines::mostly_excluded(&self.word(), &first.id.short(), ledger.corrected(first.at));
-        Some(self.about_job_of(first, issue))
-    }
-
-    /// Gives a job the issues about its own held snapshots, without their texts.
-    pub(super) fn add_holds(&self, (records, ledger): (&RecordSet, &Ledger), all: &HeldSnapshots, job: &mut JobHealth) {
-        let id = job.name.id();
-        let held = all.held.iter().filter(|snapshot| snapshot.job == id).cloned().collect();
-        let own = HeldSnapshots { held, attacked: Vec::new() };
-        for issue in self.held((records, ledger), &own).into_iter().chain(self.mostly_excluded(ledger, &own)) {
-            job.issues.push(HealthIssue { text: String::new(), advice: String::new(), ..issue });
-        }
-    }
-
-    fn about_job_of(&self, snapshot: &Held, issue: HealthIssue) -> HealthIssue {
-        match self.terms.jobs.iter().find(|job| job.name.id() == snapshot.job) {
-            Some(job) => HealthIssue { text: self.about_job(&job.name, &issue.text), ..issue },
-            None => issue,
-        }
+        Some(machines::mostly_excluded(&self.word(), &first.id.short(), ledger.corrected(first.at)))
     }
 
     /// The revision that added exclusions directly after a held snapshot, if a program is too old to account for them.

@@ -10,6 +10,7 @@ mod held;
 pub mod issues;
 mod jobs;
 mod observed;
+mod recurring;
 mod reported;
 pub mod sighting;
 pub mod storage_access;
@@ -32,7 +33,7 @@ use protocol::{
     replicated::{ClientReport, Enrollment, HealthIssue},
     system::System,
     time::UnixMillis,
-    wire::{Health, RunningBackup},
+    wire::{EarlierGood, Health, RunningBackup},
 };
 
 use self::terms::JobTerms;
@@ -69,6 +70,7 @@ struct Case<'a> {
     terms: &'a Terms,
     protection: Protection,
     totals: Arc<Totals>,
+    summaries: Summaries,
     /// Its latest report.
     report: Option<&'a ClientReport>,
     /// The time of that report.
@@ -120,7 +122,13 @@ impl Judge {
         let system = ledger.reported(client).and_then(|reported| reported.report.system());
         let terms = self.terms(selection.as_ref().ok(), system.unwrap_or_default());
         let mut case = self.case(records, ledger, enrollment, &terms, now);
-        let mut jobs = case.judge_jobs((records, ledger));
+        let with_holds = &terms.jobs_with_holds;
+        let held = if with_holds.is_empty() {
+            Default::default()
+        } else {
+            self.summaries.held((records, ledger), client, with_holds)
+        };
+        let mut jobs = case.judge_jobs((records, ledger), &held);
         case.is_late = jobs.is_all_late;
         case.protection.is_behind |= jobs.is_behind;
 
@@ -131,17 +139,6 @@ impl Judge {
         issues.extend(case.manual());
         issues.extend(case.reported());
         issues.extend(case.checks(ledger));
-        let with_holds = &terms.jobs_with_holds;
-        let held = if with_holds.is_empty() {
-            Default::default()
-        } else {
-            self.summaries.held((records, ledger), client, with_holds)
-        };
-        issues.extend(case.held((records, ledger), &held));
-        issues.extend(case.mostly_excluded(ledger, &held));
-        for job in &mut jobs.named {
-            case.add_holds((records, ledger), &held, job);
-        }
         issues.extend(case.without_kit(records, ledger));
         issues.extend(case.cloned(ledger));
         issues.extend(case.read_by_kit(ledger));
@@ -171,6 +168,9 @@ impl Judge {
         };
         if let Some(last_good) = held.last_good(ledger, health.newest) {
             health.more.set(verdict::BEFORE_CHANGE, &last_good);
+        }
+        if jobs.before_failures < health.newest {
+            health.more.set(verdict::BEFORE_FAILURES, &EarlierGood { at: jobs.before_failures });
         }
         crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
         let locations = &self.observed.copies;
@@ -207,6 +207,7 @@ impl Judge {
             report: reported.map(|reported| &reported.report),
             reported_at: reported.map(|it| ledger.corrected(it.at)),
             totals: self.summaries.totals(ledger, client),
+            summaries: self.summaries.clone(),
             is_late: false,
             has_next_run,
             is_report_lost: reported.is_none() && predates_rebuild && !is_locked_out,

@@ -15,9 +15,13 @@ use protocol::{
     job::JobId,
     replicated::{CopyDamage, ForgottenBy, Measure, SnapshotRecord},
     time::UnixMillis,
-    wire::{Activity, StorageCopies},
+    wire::{Activity, Health, StorageCopies},
 };
 
+use super::{
+    recurring::{self, RecentSeries},
+    verdict::{LastGood, MachineVerdict, leading_job},
+};
 use crate::{
     Ledger, RecordSet, copies,
     ledger::ClientStamp,
@@ -29,7 +33,8 @@ use crate::{
 pub struct Summaries {
     totals: Cache<(), Arc<Totals>>,
     held: Cache<HoldInputs, Arc<HeldSnapshots>>,
-    activity: Cache<ActivityInputs, Activity>,
+    activity: Cache<(DayInputs, Option<Option<JobId>>), Activity>,
+    recurring: Cache<DayInputs, Arc<Vec<RecentSeries>>>,
     copied: Cache<CopyInputs, Option<UnixMillis>>,
 }
 
@@ -52,7 +57,7 @@ pub(crate) struct HeldSnapshots {
     /// The held snapshots, oldest first.
     pub held: Vec<Held>,
     /// As in `Holds`.
-    pub attacked: Vec<(UnixMillis, UnixMillis)>,
+    pub attacked: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
 }
 
 /// A held snapshot.
@@ -77,11 +82,17 @@ struct HoldInputs {
     removed_storages: Vec<RepositoryId>,
 }
 
-/// The inputs of `Ledger::activity` that a stamp does not cover.
+/// The inputs of a result about recent days that a stamp does not cover.
 #[derive(Debug, Clone, PartialEq)]
-struct ActivityInputs {
+struct DayInputs {
     today: u32,
     correction: Option<u64>,
+}
+
+impl DayInputs {
+    fn of(ledger: &Ledger, now: UnixMillis) -> Self {
+        Self { today: now.day(), correction: ledger.correction_stamp() }
+    }
 }
 
 /// The inputs of `copies::newest_copied` that a stamp does not cover.
@@ -106,10 +117,29 @@ impl Summaries {
         })
     }
 
-    /// The result of `Ledger::activity`.
-    pub fn activity(&self, ledger: &Ledger, client: &ClientId, now: UnixMillis) -> Activity {
-        let inputs = ActivityInputs { today: now.day(), correction: ledger.correction_stamp() };
-        self.activity.get(ledger, client, inputs, || ledger.activity(client, now))
+    /// A client's recent days. With its `health`, the good ones are those of its leading job up to the current failures.
+    pub fn activity(&self, ledger: &Ledger, client: &ClientId, health: Option<&Health>, now: UnixMillis) -> Activity {
+        let job = health.map(|health| leading_job(health).and_then(|job| job.name.id()));
+        let mut activity = self.activity.get(ledger, client, (DayInputs::of(ledger, now), job), || match job {
+            Some(job) => ledger.activity_by(client, now, |series| series.job() == job),
+            None => ledger.activity(client, now),
+        });
+        if let Some(LastGood::BeforeFailures(at)) = health.map(|health| MachineVerdict::of(health).last_good) {
+            let age = at.map_or(Activity::DAYS, |at| activity.today.saturating_sub(at.day()));
+            activity.good &= u32::MAX << age.min(Activity::DAYS);
+        }
+        activity
+    }
+
+    /// The result of `recurring::series`.
+    pub(super) fn recurring_series(
+        &self,
+        ledger: &Ledger,
+        client: &ClientId,
+        now: UnixMillis,
+    ) -> Arc<Vec<RecentSeries>> {
+        let find = || Arc::new(recurring::series(ledger, client, now.day()));
+        self.recurring.get(ledger, client, DayInputs::of(ledger, now), find)
     }
 
     /// A client's held snapshots in these jobs.

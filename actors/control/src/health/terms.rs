@@ -70,4 +70,9 @@ impl JobTerms {
     pub fn is_manual(&self) -> bool {
         self.values.schedule.is_manual()
     }
+
+    /// Whether every `backup --job` is one of its runs, whatever sources that names.
+    pub fn is_run_by_hand(&self) -> bool {
+        self.is_manual() && !self.name.is_main()
+    }
 }

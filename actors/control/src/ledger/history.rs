@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use protocol::{
-    ids::{ClientId, DomainId, RepositoryId},
+    ids::{ClientId, DomainId, RepositoryId, SeriesId},
     replicated::cluster_version,
     time::UnixMillis,
     wire::{Activity, UsageSample},
@@ -49,12 +49,17 @@ impl Ledger {
     /// A client's size, and the days up to `now` on which its backups succeeded or failed. Forgotten snapshots count,
     /// so that retention does not make gaps.
     pub fn activity(&self, client: &ClientId, now: UnixMillis) -> Activity {
+        self.activity_by(client, now, |_| true)
+    }
+
+    /// The same, where only the series that `is_selected` accepts make a day good. Any job's failure marks its day.
+    pub fn activity_by(&self, client: &ClientId, now: UnixMillis, is_selected: impl Fn(&SeriesId) -> bool) -> Activity {
         let today = now.day();
         let age = |at: UnixMillis| today.saturating_sub(self.corrected(at).day());
         let mut good = 0;
         for chain in self.chains(client) {
             let recent = chain.snapshots.values().rev().take_while(|snapshot| age(snapshot.at) < Activity::DAYS);
-            for snapshot in recent.filter(|snapshot| snapshot.commit.complete) {
+            for snapshot in recent.filter(|snapshot| snapshot.commit.complete && is_selected(&snapshot.commit.series)) {
                 let days_ago = age(snapshot.taken_at());
                 if days_ago < Activity::DAYS {
                     good |= 1 << days_ago;

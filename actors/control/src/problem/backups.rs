@@ -151,6 +151,24 @@ pub fn failed(client: &str, cause: Cause, severity: Severity) -> HealthIssue {
     Problem::new(format!("The last backup failed: {why}.")).step(advise(client)).issue_as(IssueKind::Failing, severity)
 }
 
+/// The issue of a job whose failure outlasts later snapshots.
+pub fn failed_sources(client: &str, cause: Cause, severity: Severity) -> HealthIssue {
+    let (why, advise) = words(cause);
+    Problem::new(format!("A backup failed: {why}."))
+        .cause("Good backups of other sources do not make up for it.")
+        .step(advise(client))
+        .issue_as(IssueKind::Failing, severity)
+}
+
+/// The issue of a job that is on time, although the series of the snapshot `id` has stopped.
+pub fn stopped_sources(id: &str, at: UnixMillis, overdue: Duration) -> HealthIssue {
+    Problem::new(format!("The sources of snapshot {id} have had no backup since {}.", at.utc()))
+        .explain(format!("The age limit is {}, and only other sources of the job are on time.", duration_text(overdue)))
+        .step("Check the timer or cron job that backs them up.")
+        .otherwise("If you have retired them, this warning ends within four weeks.")
+        .issue_as(IssueKind::Late, Severity::Warning)
+}
+
 pub fn empty(client: &str, has_unread: bool) -> HealthIssue {
     let headline = if has_unread {
         "The last backup contains no current files, because it could not read any."

@@ -73,6 +73,8 @@ fn of_backups() -> Vec<HealthIssue> {
         backups::only_by_hand(PC, AT, false, Some(DAYS)),
         backups::failed(PC, Cause::SOURCE_MISSING, Warning),
         backups::failed(PC, Cause::REFUSED, Warning),
+        backups::failed_sources(PC, Cause::OTHER, Warning),
+        backups::stopped_sources("3fa9bb34", AT, DAYS),
         backups::empty(PC, true),
         backups::mostly_unread(PC, 90, 2),
         backups::unread(PC, 3),

@@ -41,7 +41,7 @@ pub struct Holds {
     pub(super) before_exclusion: BTreeSet<SnapshotId>,
     /// For each series whose newest intact snapshot looks attacked, its job, and the time of that snapshot and of the
     /// last good one.
-    pub(crate) attacked: Vec<(UnixMillis, UnixMillis)>,
+    pub(crate) attacked: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
     /// For each disk that a later snapshot lacks, the snapshots that have it. The rules apply to each set by itself.
     pub(super) with_disk: Vec<BTreeSet<SnapshotId>>,
 }
@@ -258,7 +258,7 @@ impl Holds {
         let Some(attacked) = intact.next().filter(|newest| newest.looks_attacked) else { return };
         if let Some(good) = intact.find(|snapshot| !snapshot.looks_attacked) {
             self.at_risk.insert(good.record.id);
-            self.attacked.push((attacked.record.at, good.record.at));
+            self.attacked.push((good.record.commit.series.job(), attacked.record.at, good.record.at));
         }
     }
 

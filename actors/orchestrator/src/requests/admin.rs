@@ -102,12 +102,14 @@ pub async fn list_clients(
         let summaries = &context.health.summaries;
         let is_connected = connected_keys.contains(&enrollment.keys.tls);
         let mut status = client_status(summaries, &records, &ledger, enrollment, is_connected);
-        if let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) {
+        let health = judge.health(&records, &ledger, enrollment, now).map(|(health, _)| health);
+        let activity = summaries.activity(&ledger, &enrollment.client, health.as_ref(), now);
+        if let Some(health) = health {
             let health = health::progress::add_to(health, context, &enrollment.client);
             let health = if calling_machine.is_some() { without_texts(health) } else { health };
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
-        status.more.set(wire::ClientStatus::ACTIVITY, &summaries.activity(&ledger, &enrollment.client, now));
+        status.more.set(wire::ClientStatus::ACTIVITY, &activity);
         status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
         status
     };

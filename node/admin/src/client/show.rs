@@ -2,11 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control::{
-    health::verdict::{LastGood, MachineVerdict},
-    problem::Problem,
-    snapshots::JobNames,
-};
+use control::{health::verdict::MachineVerdict, problem::Problem, snapshots::JobNames};
 use node_host::human;
 use node_session::{
     error::CliError,
@@ -175,7 +171,7 @@ impl Rows {
         self.add("health", verdict);
         self.add("now", activity::of_client(client, now).unwrap_or_default());
         self.add("newest", newest);
-        if let LastGood::BeforeChange(Some(at)) = MachineVerdict::of_client(client).last_good {
+        if let Some(at) = MachineVerdict::of_client(client).last_good.time_if_earlier() {
             self.add("last good", human::time(at));
         }
         self.add("newest copied", summary::copied_cell(client, now).unwrap_or_default());

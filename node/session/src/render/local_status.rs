@@ -40,7 +40,7 @@ pub fn title(verdict: &LocalVerdict) -> &'static str {
 /// The labelled facts that qualify the heading.
 pub fn facts(verdict: &LocalVerdict, now: UnixMillis) -> Vec<(&'static str, String)> {
     let mut facts = Vec::new();
-    if let LastGood::BeforeChange(Some(at)) = verdict.machine.last_good {
+    if let Some(at) = verdict.machine.last_good.time_if_earlier() {
         facts.push(("Last good backup", human::time(at)));
     }
     facts.extend(verdict.home.map(|home| ("Your home folder", home_text(home).to_owned())));
@@ -92,10 +92,11 @@ fn reason(cause: Cause) -> String {
 pub fn last_backup(verdict: &LocalVerdict, now: UnixMillis) -> String {
     match verdict.machine.last_good {
         LastGood::Newest(at) => format!("The last complete backup of this computer was {} ago.", length(now.since(at))),
-        LastGood::BeforeChange(Some(at)) => {
+        LastGood::BeforeChange(Some(at)) | LastGood::BeforeFailures(Some(at)) => {
             format!("The last good backup of this computer was {} ago.", length(now.since(at)))
         }
         LastGood::BeforeChange(None) => "The newest backup lacks data that an older one has.".into(),
+        LastGood::BeforeFailures(None) => "No recent backup has succeeded.".into(),
         LastGood::Empty => "The last backup contains no files.".into(),
         LastGood::Never => "There is no complete backup.".into(),
     }

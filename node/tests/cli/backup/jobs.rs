@@ -81,6 +81,12 @@ fn job_of_cron_reports_each_failure_until_its_own_next_run() {
     command.arg("status").env_remove("XDG_CONFIG_HOME").env("HOME", fleet.path("nobody"));
     let status = run(command.env_remove("NUTHATCH_HOME").env("NUTHATCH_DATA_DIR", fleet.path("a"))).stdout;
     assert!(status.contains("Job shop") && !status.contains("Job main"), "{status}");
+
+    dump("shop", "date").well();
+    assert!(failure().is_some(), "a good dump has ended the failure of other sources");
+    put(&fleet.path("never-written.sql"), "rows");
+    fleet.client("a", &["backup", "--job", "shop", &fleet.file("never-written.sql")]).well();
+    assert_eq!(failure(), None);
 }
 
 #[test]

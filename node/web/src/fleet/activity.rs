@@ -19,6 +19,8 @@ fn date(day: UnixMillis) -> String {
 #[derive(Template)]
 #[template(path = "fleet/strip.html")]
 pub(super) struct Strip {
+    /// The job whose good days it shows, if the machine has named jobs.
+    pub(super) job: Option<String>,
     summary: String,
     days: Vec<Day>,
 }
@@ -32,7 +34,7 @@ struct Day {
 }
 
 impl Strip {
-    pub(super) fn new(activity: Activity) -> Self {
+    pub(super) fn new(activity: Activity, job: Option<String>) -> Self {
         let day = |(index, day): (usize, ActivityDay)| {
             let (class, height, outcome) = match (day.good, day.failed) {
                 (true, false) => ("day-good", 20, "backed up"),
@@ -44,8 +46,9 @@ impl Strip {
         };
         let good = activity.good.count_ones();
         let failed = activity.failed.count_ones();
-        let summary = format!("Backed up on {good} of the last {} days, with failures on {failed}", Activity::DAYS);
-        Self { summary, days: activity.days().enumerate().map(day).collect() }
+        let subject = job.as_ref().map_or_else(|| "Backed up".into(), |job| format!("The job {job} backed up"));
+        let summary = format!("{subject} on {good} of the last {} days, with failures on {failed}", Activity::DAYS);
+        Self { job, summary, days: activity.days().enumerate().map(day).collect() }
     }
 }
 
@@ -114,7 +117,7 @@ mod tests {
 
     #[test]
     fn the_strip_ends_with_today() {
-        let strip = Strip::new(Activity { today: 30, good: 0b011, failed: 0b110, bytes: 0 });
+        let strip = Strip::new(Activity { today: 30, good: 0b011, failed: 0b110, bytes: 0 }, None);
         let last: Vec<_> = strip.days[26..].iter().map(|day| day.class).collect();
         assert_eq!(last, ["day-none", "day-failed", "day-mixed", "day-good"]);
         assert_eq!(strip.days[29].title, "1970-01-31: backed up");

@@ -2,7 +2,7 @@
 
 use control::{
     cluster_health::ClusterIssues,
-    health::verdict::{Coverage, Grade, MachineVerdict},
+    health::verdict::{Coverage, Grade, MachineVerdict, leading_job},
 };
 use node_admin::client::summary;
 use node_host::human;
@@ -109,7 +109,8 @@ impl<'a> Machine<'a> {
             checked: Moment::or(last_check.as_ref().map(|it| it.at), now, check::placeholder(self.client)),
             check_share: last_check.as_ref().and_then(check::share_text),
             size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
-            strip: activity.map(Strip::new),
+            strip: activity
+                .map(|activity| Strip::new(activity, leading_job(&self.health).map(|job| job.name.to_string()))),
         }
     }
 }

@@ -1,15 +1,40 @@
 //! The health issues that follow from a job's last run, as the client reports it.
 
-use protocol::replicated::{Cause, HealthIssue, Severity};
+use protocol::{
+    replicated::{Cause, HealthIssue, Run, Severity},
+    time::UnixMillis,
+};
 
 use super::JobCase;
 use crate::{
+    Ledger,
     policy::FileErrors,
     problem::backups,
     run_outcome::{RunOutcome, is_mostly_unread},
 };
 
 impl JobCase<'_> {
+    /// The failed run that the client reports, unless a later snapshot shows that the failure is over.
+    pub(super) fn current_failure(&self) -> Option<Run> {
+        self.runs.backup.filter(|run| run.failed.is_some() && !self.has_recovered)
+    }
+
+    /// The time of the last backup before the current failures, because a failed run may have stored a snapshot.
+    /// Without a failure it is `newest`.
+    pub(super) fn last_backup_before_failures(
+        &self,
+        ledger: &Ledger,
+        newest: Option<UnixMillis>,
+    ) -> Option<UnixMillis> {
+        let Some(run) = self.current_failure() else { return newest };
+        // Releases before 0.7.0 do not report since when `main` fails, so the ledger's time stands in.
+        let since = [self.runs.failing_since, self.failing].into_iter().flatten().fold(run.at, UnixMillis::min);
+        if newest < Some(since) {
+            return newest;
+        }
+        ledger.last_backup_before(&self.machine.enrollment.client, self.terms.name.id(), since)
+    }
+
     /// The issues of the last run, unless a later snapshot shows that they are over.
     pub(super) fn last_run(&self) -> Vec<HealthIssue> {
         let Some(run) = self.runs.backup else { return Vec::new() };
@@ -26,14 +51,18 @@ impl JobCase<'_> {
                 // Snapshots of the remaining sources keep a failing job from being late, so the failure itself escalates.
                 let limit =
                     self.failing.zip(self.terms.overdue).map(|(since, overdue)| since.plus_secs(overdue.as_secs()));
-                let is_overdue = limit.is_some_and(|limit| limit < self.machine.now);
+                // Sources that were tried only once, as after a typing error, do not escalate while others are backed up.
+                let is_passed_over = self.terms.is_run_by_hand() && self.protection.newest > Some(run.at);
+                let lasts_until = if is_passed_over { run.at } else { self.machine.now };
+                let is_overdue = limit.is_some_and(|limit| limit < lasts_until);
                 let severity = match cause {
                     _ if is_overdue => Severity::Critical,
                     // A laptop loses its network every day, and an outage of the cluster has its own alert.
                     Cause::UNREACHABLE if self.terms.overdue.is_some() => Severity::Info,
                     _ => Severity::Warning,
                 };
-                issues.push(backups::failed(&client(), cause, severity));
+                let describe = if is_passed_over { backups::failed_sources } else { backups::failed };
+                issues.push(describe(&client(), cause, severity));
             }
             None if RunOutcome::of(&run) == RunOutcome::Empty => issues.push(backups::empty(&client(), unread > 0)),
             // A policy that tolerates some unreadable files does not accept a backup of next to nothing.

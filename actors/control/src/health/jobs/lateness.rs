@@ -25,6 +25,24 @@ impl JobCase<'_> {
         (!self.was_added_after((records, ledger), limit)).then_some(issue)
     }
 
+    /// The issue of a job in which the backups of some sources have stopped, while those of others keep it on time. A
+    /// current failure already explains that.
+    pub(super) fn stopped_series(&self, ledger: &Ledger) -> Option<HealthIssue> {
+        if !self.terms.is_run_by_hand() || self.current_failure().is_some() {
+            return None;
+        }
+        let overdue = self.terms.overdue?;
+        let machine = self.machine;
+        let client = &machine.enrollment.client;
+        let recurring = machine.summaries.recurring_series(ledger, client, machine.now);
+        let stopped = recurring.iter().find(|series| {
+            let is_overdue = series.last_at.plus_secs(overdue.as_secs()) < machine.now;
+            let is_kept = || ledger.protection_by(client, |id| *id == series.id).newest.is_some();
+            series.id.job() == self.terms.name.id() && is_overdue && is_kept()
+        })?;
+        Some(backups::stopped_sources(&stopped.last.short(), stopped.last_at, overdue))
+    }
+
     /// The issue of a job whose newest snapshot is older than `overdue`. Without one, the age counts from the
     /// enrollment.
     fn late(&self, protection: Protection, overdue: Duration) -> Option<HealthIssue> {

@@ -7,16 +7,20 @@ mod lateness;
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use protocol::{
     job::JobName,
     replicated::{Cause, HealthIssue, IssueKind, JobReport},
     time::UnixMillis,
-    wire::JobHealth,
+    wire::{EarlierGood, JobHealth},
 };
 
-use super::{Case, terms::JobTerms};
+use super::{Case, summaries::HeldSnapshots, terms::JobTerms};
 use crate::{Ledger, RecordSet, ledger::Protection, problem::Problem, run_outcome::is_mostly_unread};
 
 /// The causes of failure about which a backup of named paths says nothing.
@@ -32,6 +36,8 @@ pub(super) struct Judged {
     pub named: Vec<JobHealth>,
     /// The snapshot that stands for the machine: that of `main` if `main` is in use, or else the newest.
     pub leading: Protection,
+    /// The time of that snapshot, or of the last one before the current failures of its job.
+    pub before_failures: Option<UnixMillis>,
     /// The age at which that snapshot is overdue.
     pub overdue: Option<Duration>,
     /// Whether the newest snapshot of any job has missing chunks.
@@ -60,10 +66,10 @@ struct JobCase<'a> {
 
 impl Case<'_> {
     /// Judges each job, and sums them up.
-    pub(super) fn judge_jobs(&self, (records, ledger): (&RecordSet, &Ledger)) -> Judged {
+    pub(super) fn judge_jobs(&self, (records, ledger): (&RecordSet, &Ledger), held: &HeldSnapshots) -> Judged {
         let reports = self.report.map(|report| report.jobs()).unwrap_or_default();
         let mut judged = Judged::default();
-        let mut by_kind = BTreeMap::<IssueKind, Vec<(&JobName, HealthIssue)>>::new();
+        let mut by_kind = BTreeMap::<IssueKind, Vec<(Option<&JobName>, HealthIssue)>>::new();
         let mut is_led_by_main = false;
         let mut is_any_on_time = false;
         for terms in &self.terms.jobs {
@@ -74,7 +80,12 @@ impl Case<'_> {
                 Some(scheduled) if is_overdue || !terms.name.is_main() => scheduled,
                 _ => job.protection,
             };
-            let issues: Vec<HealthIssue> = lateness.into_iter().chain(job.last_run()).chain(job.torn_files()).collect();
+            let own_holds = held.of_job(terms.name.id());
+            let before_failures = job.last_backup_before_failures(ledger, protection.newest);
+            let mut issues = Vec::from_iter(lateness.or_else(|| job.stopped_series(ledger)));
+            issues.extend(job.last_run());
+            issues.extend(job.torn_files());
+            issues.extend(self.holds((records, ledger), &own_holds));
 
             judged.is_behind |= job.protection.is_behind;
             is_any_on_time |= terms.overdue.is_some() && !is_overdue;
@@ -83,16 +94,28 @@ impl Case<'_> {
             if terms.name.is_main() && is_in_use {
                 is_led_by_main = true;
                 judged.leading = protection;
+                judged.before_failures = before_failures;
                 judged.overdue = terms.overdue;
             } else if !is_led_by_main {
                 judged.leading = std::cmp::max_by_key(judged.leading, protection, |protection| protection.newest);
+                judged.before_failures = judged.before_failures.max(before_failures);
                 judged.overdue = judged.overdue.max(terms.overdue);
             }
             if self.terms.has_named_jobs() {
-                judged.named.push(job.health(protection.newest, &issues));
+                let before_loss = own_holds.last_good(ledger, protection.newest);
+                let last_good = before_failures.min(before_loss.or(protection.newest));
+                judged.named.push(job.health(protection.newest, last_good, &issues));
             }
             for issue in issues {
-                by_kind.entry(issue.kind.clone()).or_default().push((&terms.name, issue));
+                by_kind.entry(issue.kind.clone()).or_default().push((Some(&terms.name), issue));
+            }
+        }
+        // A job that does not run can have holds too, as `main` does if it is off and paths are backed up by hand.
+        let mut idle_jobs: BTreeSet<_> = held.held.iter().map(|snapshot| snapshot.job).collect();
+        idle_jobs.retain(|id| self.terms.jobs.iter().all(|job| job.name.id() != *id));
+        for id in idle_jobs {
+            for issue in self.holds((records, ledger), &held.of_job(id)) {
+                by_kind.entry(issue.kind.clone()).or_default().push((None, issue));
             }
         }
         judged.is_all_late = by_kind.contains_key(&IssueKind::Late) && !is_any_on_time;
@@ -100,21 +123,21 @@ impl Case<'_> {
         judged
     }
 
-    /// A text about a job, with the job's name if the machine has more than `main`.
-    pub(super) fn about_job(&self, job: &JobName, text: &str) -> String {
-        if self.terms.has_named_jobs() { format!("Job {job}: {text}") } else { text.into() }
-    }
-
     /// Makes one issue of those of one kind. It describes the worst, and names the other jobs.
-    fn merge(&self, mut of_kind: Vec<(&JobName, HealthIssue)>) -> Option<HealthIssue> {
+    fn merge(&self, mut of_kind: Vec<(Option<&JobName>, HealthIssue)>) -> Option<HealthIssue> {
         of_kind.sort_by_key(|(_, issue)| Reverse(issue.severity));
         let ((job, worst), others) = of_kind.split_first()?;
         let mut problem = Problem::from(worst);
         if !others.is_empty() {
-            let names: Vec<&str> = others.iter().map(|(job, _)| job.as_str()).collect();
+            let names: Vec<&str> =
+                others.iter().map(|(job, _)| job.map_or("backups outside these jobs", JobName::as_str)).collect();
             problem = problem.cause(format!("Also affected: {}.", names.join(", ")));
         }
-        Some(HealthIssue { text: self.about_job(job, &problem.text()), ..worst.clone() })
+        let text = match job {
+            Some(job) if self.terms.has_named_jobs() => format!("Job {job}: {}", problem.text()),
+            _ => problem.text(),
+        };
+        Some(HealthIssue { text, ..worst.clone() })
     }
 }
 
@@ -170,7 +193,7 @@ impl<'a> JobCase<'a> {
         run.failed.map_or_else(|| is_mostly_unread(&run, self.runs.torn_files), |cause| OF_POLICY.contains(&cause))
     }
 
-    fn health(&self, newest: Option<UnixMillis>, issues: &[HealthIssue]) -> JobHealth {
+    fn health(&self, newest: Option<UnixMillis>, last_good: Option<UnixMillis>, issues: &[HealthIssue]) -> JobHealth {
         let bare = |issue: &HealthIssue| HealthIssue { text: String::new(), advice: String::new(), ..issue.clone() };
         JobHealth {
             name: self.terms.name.clone(),
@@ -181,6 +204,7 @@ impl<'a> JobCase<'a> {
             next_run: self.runs.next_run,
             waits: self.runs.waits,
             issues: issues.iter().map(bare).collect(),
+            earlier_good: (last_good < newest).then_some(EarlierGood { at: last_good }),
         }
     }
 }

@@ -1,14 +1,17 @@
 use protocol::{
     ids::SeriesId,
     record::Selector,
-    replicated::{ClientReport, Command, Condition, Run},
+    replicated::{ClientReport, Command, Condition, Run, Severity},
     wire::Health,
 };
 
 use super::*;
 use crate::{
     alerts,
-    health::{Judge, verdict::MachineVerdict},
+    health::{
+        Judge, Summaries,
+        verdict::{MachineVerdict, without_texts},
+    },
     testing::{self, ROOT, apply, back_up_in, client, enrolled, layer_with_jobs, series_id, series_of_job},
 };
 
@@ -173,6 +176,72 @@ fn open_alert_is_sent_again_when_a_further_job_becomes_late() {
     };
     let [db, same, with_main] = [10, 20, 50].map(&mut alert_entry_at);
     assert!(db == same && same < with_main);
+}
+
+#[test]
+fn snapshots_of_failed_runs_are_neither_the_last_good_backup_nor_good_days() {
+    let mut machine = Machine::new(&JOBS);
+    for hour in [1, 25, 49] {
+        machine.back_up(hour, series_id(0));
+        machine.back_up(hour + 1, series_of_job("db"));
+    }
+    machine.back_up(73, series_of_job("usb"));
+    let failed = run(48, Some(Cause::SOURCE_MISSING));
+    let main = JobReport { failing_since: Some(UnixMillis(24 * HOUR)), ..JobReport::default() };
+    let db = JobReport { job: series_of_job("db").job(), backup: failed, failing_since: Some(UnixMillis(0)), ..main };
+    machine.report(74, failed, &[main, db]);
+
+    let health = without_texts(machine.health(74));
+    let last_good = |verdict: MachineVerdict| verdict.last_good.time().map(|at| at.0 / HOUR);
+    assert_eq!(last_good(MachineVerdict::of(&health)), Some(1));
+    let of_jobs: Vec<_> = health.jobs().iter().map(MachineVerdict::of_job).map(last_good).collect();
+    assert_eq!(of_jobs, [Some(1), None, Some(73)]);
+    let good_days = |machine: &Machine| {
+        let now = UnixMillis(74 * HOUR);
+        Summaries::default().activity(&machine.ledger, &client(0), Some(&machine.health(74)), now).good
+    };
+    assert_eq!(good_days(&machine), 0b1000);
+
+    machine.report(74, run(48, None), &[]);
+    assert_eq!(last_good(MachineVerdict::of(&machine.health(74))), Some(49));
+    assert_eq!(good_days(&machine), 0b1110, "the job usb makes no day of main good");
+}
+
+const DUMPS: [&str; 3] = ["overdue=never", "schedule@dumps=manual", "overdue@dumps=36h"];
+
+fn dump(number: u8) -> SeriesId {
+    series_id(number).in_job(&"dumps".parse().unwrap())
+}
+
+#[test]
+fn regular_series_that_stops_warns_until_it_is_replaced_or_lapses() {
+    let is_warned = |backups: u64, replacement: Option<SeriesId>, day: u64| {
+        let mut machine = Machine::new(&DUMPS);
+        for today in 0..=day {
+            machine.back_up(24 * today + 1, dump(1));
+            if let Some(series) = if today < backups { Some(dump(2)) } else { replacement } {
+                machine.back_up(24 * today + 2, series);
+            }
+        }
+        let issues = machine.health(24 * day + 3).issues;
+        issues.iter().any(|issue| issue.kind == IssueKind::Late && issue.severity == Severity::Warning)
+    };
+    assert_eq!([3, 4, 29, 30].map(|day| is_warned(3, None, day)), [false, true, true, false]);
+    assert!(!is_warned(2, None, 4));
+    assert!(!is_warned(3, Some(dump(3)), 4));
+}
+
+#[test]
+fn failure_beside_good_dumps_is_critical_only_if_it_recurs() {
+    for (last_failure, severity) in [(1, Severity::Warning), (49, Severity::Critical)] {
+        let mut machine = Machine::new(&DUMPS);
+        machine.back_up(50, dump(1));
+        let backup = run(last_failure, Some(Cause::OTHER));
+        let failing_since = Some(UnixMillis(HOUR));
+        machine.report(50, None, &[JobReport { job: dump(1).job(), backup, failing_since, ..JobReport::default() }]);
+        let issue = &machine.health(50).issues[0];
+        assert_eq!((&issue.kind, issue.severity), (&IssueKind::Failing, severity));
+    }
 }
 
 #[test]

@@ -7,11 +7,11 @@ use protocol::{
     local::Status,
     replicated::{HealthIssue, IssueKind, Run, Severity},
     time::UnixMillis,
-    wire::{Health, JobHealth},
+    wire::{EarlierGood, Health, JobHealth},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{BEFORE_CHANGE, Grade, LastGood, MachineVerdict, Tone};
+use super::{BEFORE_CHANGE, BEFORE_FAILURES, Grade, MachineVerdict, Tone};
 use crate::{
     health::table::{describe, new_issue},
     local_users::Concern,
@@ -25,13 +25,17 @@ const OLD_AFTER_SECS: u64 = 30 * 86_400;
 
 /// The part of a machine's health that the machine may see. Texts are for admins, and may be about other machines.
 pub fn without_texts(health: Health) -> Health {
-    let last_good = LastGood::of(&health);
+    let before_change: Option<UnixMillis> = health.more.read("health", BEFORE_CHANGE).ok().flatten();
+    let before_failures: Option<EarlierGood> = health.more.read("health", BEFORE_FAILURES).ok().flatten();
     let bare = |issue| HealthIssue { text: String::new(), advice: String::new(), ..issue };
     let jobs = health.jobs();
     let issues = health.issues.into_iter().map(bare).collect();
     let mut health = Health { issues, tags: Vec::new(), more: Default::default(), ..health }.with_jobs(&jobs);
-    if let LastGood::BeforeChange(Some(at)) = last_good {
+    if let Some(at) = before_change {
         health.more.set(BEFORE_CHANGE, &at);
+    }
+    if let Some(earlier) = before_failures {
+        health.more.set(BEFORE_FAILURES, &earlier);
     }
     health
 }
@@ -236,6 +240,7 @@ fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: 
     }
     if status.last_complete > reported_backup {
         health.newest = health.newest.max(status.last_complete);
+        health.more.remove(BEFORE_FAILURES);
     }
 
     let unreported = status.backup.filter(|run| Some(run.at) != reported_backup);
@@ -259,6 +264,7 @@ pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered: UnixMillis
         let has_completed_since = own.newest > job.backup.map(|run| run.at) && own.newest <= Some(now);
         if has_completed_since {
             job.newest = job.newest.max(own.newest);
+            job.earlier_good.take_if(|_| health.issues.iter().all(|issue| issue.kind != IssueKind::Held));
             remove_issues_that_a_backup_ends(&mut health);
         }
         health.issues.retain(|issue| issue.kind != IssueKind::Failing);

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use protocol::{
     replicated::{HealthIssue, IssueKind, Severity},
     time::UnixMillis,
-    wire::{ClientStatus, Health, JobHealth, MachineReport},
+    wire::{ClientStatus, EarlierGood, Health, JobHealth, MachineReport},
 };
 
 pub use self::local::{Assessment, Headline, HomeCoverage, Knowledge, LocalVerdict, with_later_runs, without_texts};
@@ -20,6 +20,8 @@ use super::table::describe;
 
 /// The extension of a `Health` that has the time of the held snapshot from before a loss of data.
 pub(super) const BEFORE_CHANGE: u32 = 8;
+/// The extension of a `Health` that has an `EarlierGood`, if runs that failed have made the newest snapshots.
+pub(super) const BEFORE_FAILURES: u32 = 64;
 
 /// The groups of machines, in the order in which they need attention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +76,8 @@ impl Tone {
     }
 }
 
-/// The newest snapshot that is complete and undamaged, and that no hold suspects of having lost data.
+/// The newest snapshot that is complete and undamaged, that precedes the current failures, and that no hold suspects of
+/// having lost data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LastGood {
     /// There is none.
@@ -83,6 +86,8 @@ pub enum LastGood {
     Newest(UnixMillis),
     /// Later snapshots lack much of its data. Older orchestrators do not give its time.
     BeforeChange(Option<UnixMillis>),
+    /// Later snapshots were made while runs failed. There may be no earlier one.
+    BeforeFailures(Option<UnixMillis>),
     /// The newest backup has no files, and no hold names an earlier one.
     Empty,
 }
@@ -91,6 +96,11 @@ impl LastGood {
     fn of(health: &Health) -> Self {
         let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
         let before_change = health.more.read("health", BEFORE_CHANGE).ok().flatten();
+        if let Ok(Some(EarlierGood { at })) = health.more.read("health", BEFORE_FAILURES)
+            && (before_change.is_none() || at < before_change)
+        {
+            return Self::BeforeFailures(at);
+        }
         if has(IssueKind::Held) || before_change.is_some() {
             return Self::BeforeChange(before_change);
         }
@@ -105,8 +115,13 @@ impl LastGood {
         match self {
             Self::Never | Self::Empty => None,
             Self::Newest(at) => Some(at),
-            Self::BeforeChange(at) => at,
+            Self::BeforeChange(at) | Self::BeforeFailures(at) => at,
         }
+    }
+
+    /// Its time, if there are later snapshots, so that the newest one must not be taken for it.
+    pub fn time_if_earlier(self) -> Option<UnixMillis> {
+        self.time().filter(|_| !matches!(self, Self::Newest(_)))
     }
 
     /// The words that stand in for a missing time. `never` is the caller's word for a machine without snapshots.
@@ -115,6 +130,7 @@ impl LastGood {
             Self::Never => never,
             Self::Empty => "the last is empty",
             Self::Newest(_) | Self::BeforeChange(_) => "see the hold",
+            Self::BeforeFailures(_) => "see the failure",
         }
     }
 }
@@ -174,17 +190,16 @@ impl MachineVerdict {
         }
     }
 
-    /// The verdict on one job of a machine. Its last backup is its newest even under a hold, because only the
-    /// machine's health has the time of the held snapshot.
+    /// The verdict on one job of a machine.
     pub fn of_job(job: &JobHealth) -> Self {
-        let health = Health { newest: job.newest, issues: job.issues.clone(), ..Health::default() };
-        let verdict = Self::of(&health);
-        match verdict.last_good {
-            LastGood::BeforeChange(_) => {
-                Self { last_good: job.newest.map_or(LastGood::Never, LastGood::Newest), ..verdict }
-            }
-            _ => verdict,
+        let mut health = Health { newest: job.newest, issues: job.issues.clone(), ..Health::default() };
+        let is_failing = job.issues.iter().any(|issue| issue.kind == IssueKind::Failing);
+        match job.earlier_good {
+            Some(EarlierGood { at: Some(at) }) if !is_failing => health.more.set(BEFORE_CHANGE, &at),
+            Some(earlier) => health.more.set(BEFORE_FAILURES, &earlier),
+            None => {}
         }
+        Self::of(&health)
     }
 
     /// The verdict on a machine in a report.
@@ -226,6 +241,11 @@ impl MachineVerdict {
     pub fn needs_attention(&self) -> bool {
         self.grade <= Grade::Warning
     }
+}
+
+/// The job whose newest snapshot stands for the machine, if the machine has named jobs.
+pub fn leading_job(health: &Health) -> Option<JobHealth> {
+    health.jobs().into_iter().find(|job| job.newest == health.newest)
 }
 
 /// The verdicts on all machines that are expected to back up, counted.

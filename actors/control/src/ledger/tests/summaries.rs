@@ -28,7 +28,7 @@ fn has(judge: &mut Judge, Machine { ledger, records }: &Machine, kind: &IssueKin
     let now = UnixMillis(now);
     let (health, _) = judge.health(records, ledger, enrollment, now).unwrap();
     assert_eq!(health, Judge::default().health(records, ledger, enrollment, now).unwrap().0);
-    assert_eq!(judge.summaries().activity(ledger, &client(0), now), ledger.activity(&client(0), now));
+    assert_eq!(judge.summaries().activity(ledger, &client(0), None, now), ledger.activity(&client(0), now));
     assert_eq!(judge.summaries().totals(ledger, &client(0)), Summaries::default().totals(ledger, &client(0)));
     health.issues.iter().any(|issue| issue.kind == *kind)
 }

@@ -257,7 +257,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         Ok(source) => source,
         Err(error) => {
             if !job.is_main() && !args.dry_run {
-                session.client.report_unstarted_job(&job, Cause::OTHER, &error.message).await;
+                session.client.report_unstarted_job(&job, None, Cause::OTHER, &error.message).await;
             }
             return session.close(Err(error)).await;
         }
