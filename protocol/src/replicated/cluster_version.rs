@@ -20,7 +20,7 @@
 //!   `RecordFindings`. `CopyStep::Corrupt`, `Checked` and `Returned` record what a copy lacks.
 //!   The ledger keeps the history of each client's runs, and the audit trail has the orders to pause and resume.
 //! - Level 11: an admin's statement can link a rewritten snapshot to its original. Holds can be released for one series,
-//!   and a policy can exclude a pattern from the job `main` alone.
+//!   and a policy can exclude a pattern from the job `main` alone. An order to pause is kept until the pause is over.
 
 use std::fmt;
 

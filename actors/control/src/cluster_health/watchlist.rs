@@ -8,7 +8,7 @@ use protocol::{
 };
 
 use super::{ClusterIssue, ClusterIssues};
-use crate::health::table::describe;
+use crate::{alerts::missed_backups::CATCH_UP_SECS, health::table::describe};
 
 /// The time for which most issues may last without an alert, to allow for a restart or an election.
 const GRACE: Duration = Duration::from_secs(60);
@@ -40,11 +40,15 @@ impl Watchlist {
             let condition = condition(cluster_issue, cluster);
             let key = condition.key();
             let severity = cluster_issue.severity;
-            let entry = match before.remove(&key) {
+            let mut entry = match before.remove(&key) {
                 Some(known) if known.condition.issue.severity == severity && now < known.refreshed + REFRESH => known,
                 Some(known) => Entry { condition, due: known.due, refreshed: now },
                 None => Entry { condition, due: grace(cluster_issue).map(|grace| now + grace), refreshed: now },
             };
+            // The cause has its own alert. Once that is over, the consequence gets time to end too.
+            if issues.is_consequence(cluster_issue) {
+                entry.due = Some(now + Duration::from_secs(CATCH_UP_SECS));
+            }
             self.entries.entry(key).or_insert(entry);
         }
         self.has_quorum = issues.can_commit();
@@ -113,6 +117,7 @@ mod tests {
     use protocol::replicated::Severity;
 
     use super::*;
+    use crate::health::table::new_issue;
 
     fn update(list: &mut Watchlist, kind: IssueKind, text: &str, now: Duration) {
         let issue = HealthIssue { kind, severity: Severity::Warning, text: text.into(), advice: String::new() };
@@ -143,6 +148,23 @@ mod tests {
             update(&mut list, IssueKind::Lagging, "by 400", now);
             assert_eq!(list.alerted(&BTreeMap::new(), now)[0].issue.text, expected);
         }
+    }
+
+    #[test]
+    fn ledger_backup_that_fails_with_its_storage_has_no_alert_of_its_own() {
+        let mut list = Watchlist::default();
+        let mut alerted = |kinds: &[IssueKind], secs: u64| {
+            let issue = |kind: &IssueKind| ClusterIssue::of("main", new_issue(kind.clone(), "", ""));
+            let now = Duration::from_secs(secs);
+            list.update(&kinds.iter().map(issue).collect(), "home", now);
+            list.alerted(&BTreeMap::new(), now).into_iter().map(|it| it.issue.kind).collect::<Vec<_>>()
+        };
+        let both = [IssueKind::LedgerBackup, IssueKind::StorageUnreachable];
+        assert_eq!(alerted(&both[..1], 0), []);
+        assert_eq!(alerted(&both, 30), []);
+        assert_eq!(alerted(&both, 9000), both[1..]);
+        assert_eq!(alerted(&both[..1], 9100), []);
+        assert_eq!(alerted(&both[..1], 9000 + CATCH_UP_SECS), both[..1]);
     }
 
     #[test]

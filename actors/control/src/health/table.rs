@@ -25,7 +25,7 @@ pub struct IssueDescription {
     /// Whether it is alerted despite a silence. Such an issue is about the stored snapshots, which a machine's absence
     /// does not explain, and waiting can make the loss permanent.
     pub is_never_silenced: bool,
-    /// Whether it prevents the detection of late clients when it is critical.
+    /// Whether it prevents the detection of late clients, or holds back their alerts, when it is critical.
     pub hides_lateness: bool,
     /// Whether a machine only has it because its storage does, which has one alert for all machines.
     pub is_of_storage: bool,
@@ -139,7 +139,7 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::Lagging => row(Warning, "An orchestrator lags behind the others").transient(),
         IssueKind::Clocks => row(Warning, "A clock in the cluster is wrong").hiding_lateness(),
         IssueKind::Versions => row(Warning, "The orchestrators run different versions"),
-        IssueKind::LedgerBackup => row(Critical, "The cluster's ledger is not being backed up").alerted_at_once(),
+        IssueKind::LedgerBackup => row(Critical, "The cluster's ledger is not being backed up"),
         IssueKind::Limit => row(Warning, "The cluster is approaching a limit"),
         IssueKind::LeasesOverdue => row(Warning, "Expired leases are still open").transient(),
         IssueKind::TokenOverused => row(Warning, "Too many machines have presented one token"),
@@ -202,6 +202,6 @@ impl IssueDescription {
     }
 
     fn of_storage(self) -> Self {
-        Self { is_of_storage: true, ..self }
+        Self { is_of_storage: true, ..self.hiding_lateness() }
     }
 }

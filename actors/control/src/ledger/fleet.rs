@@ -51,6 +51,11 @@ pub struct KeptOrder {
     pub record: SignedRecord,
 }
 
+/// The time until which an order can be started or, for a pause, has an effect.
+fn end_of(order: &Order) -> UnixMillis {
+    if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires }
+}
+
 /// A client's latest report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reported {
@@ -198,8 +203,7 @@ impl Ledger {
     /// Refuses an order that was dated by a wrong clock, lasts too long, or expired before it was given.
     fn check_order_times(&self, order: &Order) -> Result<(), Failure> {
         let is_clock_right = order.given.0.abs_diff(self.time.clock().0) <= limits::CLOCKS_APART_MS_MAX;
-        let ends_at = if let Task::Pause(until) = order.task { until.max(order.expires) } else { order.expires };
-        if !is_clock_right || ends_at > order.given.plus_secs(limits::ORDER_SECS_MAX) {
+        if !is_clock_right || end_of(order) > order.given.plus_secs(limits::ORDER_SECS_MAX) {
             return Err(Failure::invalid(
                 "an order's expiry and a pause are limited to 30 days, and the sender's clock must be correct",
             ));
@@ -214,9 +218,12 @@ impl Ledger {
     /// Drops the orders that expired long ago, or all expired ones if the table is full.
     fn drop_old_orders(&mut self) {
         let now = self.time.clock();
+        // A pause holds back alerts while it lasts. Older programs drop it sooner, and replicas must agree.
+        let keeps_pauses = self.cluster_version() >= cluster_version::SEPARATE_JOBS;
+        let end = |order: &Order| if keeps_pauses { end_of(order) } else { order.expires };
         let orders = &mut self.fleet.orders;
         let shown_secs = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
-        orders.retain(|_, kept| kept.order.expires.plus_secs(shown_secs) > now);
+        orders.retain(|_, kept| end(&kept.order).plus_secs(shown_secs) > now);
     }
 
     /// Refuses a further order of this author if there are too many.

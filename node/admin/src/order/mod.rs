@@ -58,7 +58,8 @@ Examples:
     BackUp(BackUpArgs),
     /// Pause scheduled runs on clients, and stop any run in progress.
     ///
-    /// A paused client is still reported as late when its backups are overdue.
+    /// A paused client is still listed as late when its backups are overdue. If an admin has paused it, that sends no
+    /// alert until an hour after the pause.
     #[command(after_long_help = json_help::with_keys::<ResultReport>("\
 Example:
   nuthatch order pause cluster --for 4h"))]

@@ -9,7 +9,11 @@ mod reminders;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control::{
-    RecordSet, alerts,
+    Ledger, RecordSet,
+    alerts::{
+        self,
+        missed_backups::{self, Outages},
+    },
     health::{Judge, Terms, is_of_storage},
 };
 use env::notifier::{Notice, SendError};
@@ -58,7 +62,7 @@ pub struct Seen(Arc<Mutex<reminders::State>>);
 /// Runs the job.
 pub async fn run(context: Context, seen: Seen) {
     let judge = Judge::new(context.health.summaries.clone());
-    let mut watch = Watch { context, judge, backlogs: Vec::new() };
+    let mut watch = Watch { context, judge, backlogs: Vec::new(), outages: Outages::default() };
     let mut seen = seen.0.lock().await;
     loop {
         let rest = watch.round(&mut seen).await.inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
@@ -70,6 +74,7 @@ struct Watch {
     context: Context,
     judge: Judge,
     backlogs: Vec<Backlog>,
+    outages: Outages,
 }
 
 /// A client that was judged.
@@ -143,32 +148,37 @@ impl Watch {
     async fn find_changes(&mut self) -> Vec<AlertChange> {
         let mut conditions = self.cluster_conditions();
         let mut unknown = self.unknown_kinds();
+        let mut of_clients = Vec::new();
         match self.context.log.time() {
             Some(now) => {
-                self.each_client(now, |records, case, health| {
-                    for issue in health.issues {
+                let mut outages = std::mem::take(&mut self.outages);
+                self.each_client(now, |(records, ledger), case, health| {
+                    let opening = outages.opening((records, ledger), case.enrollment, &health, &conditions, now);
+                    for issue in health.issues.into_iter().filter(|issue| !is_of_storage(issue)) {
                         let condition = case.condition(records, issue);
                         let is_routed = || records.targets().any(|(to, _)| alerts::is_routed_to(to, &condition));
                         if condition.issue.severity > Severity::Info || is_routed() {
-                            conditions.push(condition);
+                            of_clients.push((condition, opening));
                         }
                     }
                 })
                 .await;
+                self.outages = outages;
             }
             None => unknown.extend(IssueKind::ALL),
         }
 
-        let by_key = conditions.into_iter().map(|condition| (condition.key(), condition)).collect();
         // The records are locked before the ledger everywhere, so that no two readers wait for each other.
         let records = self.context.records.set().read();
         let ledger = self.context.log.ledger().read();
-        alerts::changes(&ledger, &records, by_key, &unknown, self.context.now())
+        let now = self.context.now();
+        conditions.extend(missed_backups::select((&records, &ledger), of_clients, now));
+        let by_key = conditions.into_iter().map(|condition| (condition.key(), condition)).collect();
+        alerts::changes(&ledger, &records, by_key, &unknown, now)
     }
 
-    /// Calls `judged` with the health of each client, without the issues of storages. It releases the locks after every
-    /// `AT_ONCE` clients.
-    async fn each_client(&mut self, now: UnixMillis, mut judged: impl FnMut(&RecordSet, Case<'_>, Health)) {
+    /// Calls `judged` with the health of each client. It releases the locks after every `AT_ONCE` clients.
+    async fn each_client(&mut self, now: UnixMillis, mut judged: impl FnMut((&RecordSet, &Ledger), Case<'_>, Health)) {
         let mut after = None;
         self.judge.tidy();
         self.judge.observe(observed(&self.context));
@@ -180,12 +190,11 @@ impl Watch {
                 for enrollment in ledger.enrollments_after(before).take(AT_ONCE) {
                     after = Some(enrollment.client);
                     if let Some((mut health, terms)) = self.judge.health(&records, &ledger, enrollment, now) {
-                        health.issues.retain(|issue| !is_of_storage(issue));
                         let tags = std::mem::take(&mut health.tags);
                         let joined = ledger.corrected(enrollment.at);
                         let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
                         judged(
-                            &records,
+                            (&records, &ledger),
                             Case { enrollment, joined, newest, tags, jobs: health.jobs(), terms: &terms },
                             health,
                         );

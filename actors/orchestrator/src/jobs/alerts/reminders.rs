@@ -6,10 +6,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use control::{
-    alerts::Reminders,
+    alerts::{
+        Reminders,
+        missed_backups::{is_missed_backup, is_paused_by_admin},
+    },
     commits::check::{self, ReadCommit},
     health::{
-        issues,
+        is_of_storage, issues,
         sighting::{Read, Sighting},
     },
 };
@@ -99,7 +102,9 @@ impl Watch {
         // These two kinds of condition may end when the client's newest commit is read.
         let mut unfounded = Vec::new();
         let mut unseen = Vec::new();
-        self.each_client(time, |records, case, health| {
+        self.each_client(time, |(records, ledger), case, health| {
+            // A follower cannot tell whether the alert of an outage was sent, but it can verify a pause.
+            let is_paused = is_paused_by_admin((records, ledger), case.enrollment, &health, time);
             let client = case.enrollment.client;
             let delay = Reminders::wait(health.overdue_secs);
             let overdue = health.overdue_secs.map(Duration::from_secs);
@@ -116,12 +121,14 @@ impl Watch {
             }
             if let Some(limit) = overdue
                 && sighting.is_late(overdue)
+                && !is_paused
             {
                 unseen.push((client, limit, delayed(issues::unseen(limit))));
             }
 
             for issue in health.issues {
-                if issue.severity == Severity::Critical {
+                let is_explained = is_of_storage(&issue) || (is_paused && is_missed_backup(&issue.kind));
+                if issue.severity == Severity::Critical && !is_explained {
                     conditions.push(delayed(issue));
                 }
             }

@@ -3,6 +3,8 @@
 //! Invariant: a target counts as notified only once the log records it, so a new leader may repeat a notification but
 //! never skips one. A resolved alert is deleted when all targets were notified of that, or after a week.
 
+pub mod missed_backups;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use protocol::{
@@ -82,9 +84,13 @@ pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
         return false;
     }
 
-    // An issue that can conceal late clients also matches `late`.
-    let hides_lateness = issue.severity == Severity::Critical && describe(issue.kind.clone()).hides_lateness;
-    let is_of_kind = |kind: IssueKind| kind == issue.kind || (kind == IssueKind::Late && hides_lateness);
+    // An issue that can conceal late clients also matches `late`, and an outage matches each kind that it holds back.
+    let description = describe(issue.kind.clone());
+    let hides_lateness = issue.severity == Severity::Critical && description.hides_lateness;
+    let is_concealed = |kind: &IssueKind| {
+        *kind == IssueKind::Late || (description.is_of_storage && missed_backups::is_missed_backup(kind))
+    };
+    let is_of_kind = |kind: IssueKind| kind == issue.kind || (hides_lateness && is_concealed(&kind));
     let matches_kind = matcher.kinds.is_empty() || matcher.kinds.iter().any(|name| is_of_kind(name.as_str().into()));
     if !matches_kind {
         return false;
@@ -341,6 +347,17 @@ mod tests {
             is_routed_to(&target(scoped.clone()), &Condition { client: None, tags: Vec::new(), issue, ..late("*") })
         });
         assert_eq!(delivered, [false, true]);
+    }
+
+    #[test]
+    fn outage_of_a_storage_reaches_the_targets_whose_alerts_it_holds_back() {
+        let issue = crate::health::table::new_issue(IssueKind::StorageUnreachable, "", "");
+        let outage = Condition { client: None, tags: Vec::new(), issue, ..late("*") };
+        let is_delivered = |kind: &str| {
+            let matcher = Matcher { kinds: vec![kind.into()], tags: vec!["db".into()], ..Matcher::default() };
+            is_routed_to(&target(matcher), &outage)
+        };
+        assert_eq!(["late", "failing", "held"].map(is_delivered), [true, true, false]);
     }
 
     #[test]
