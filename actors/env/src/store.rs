@@ -56,6 +56,8 @@ pub enum StoreError {
         what: String,
         /// A description of the failure.
         reason: String,
+        /// Whether no connection could be opened, as when nothing serves the storage.
+        is_unconnected: bool,
     },
     /// The object is in an archive class, and cannot be read until it is thawed.
     #[error(
@@ -82,6 +84,13 @@ pub enum StoreError {
         /// A description of the mistake.
         reason: String,
     },
+}
+
+impl StoreError {
+    /// An `Unclear` error for any reason but a connection that could not be opened.
+    pub fn unclear(what: impl Into<String>, reason: impl Into<String>) -> Self {
+        Self::Unclear { what: what.into(), reason: reason.into(), is_unconnected: false }
+    }
 }
 
 /// The advice for a storage that refuses uploads for lack of space, and for nothing else. It has no final full stop.

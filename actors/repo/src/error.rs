@@ -45,12 +45,20 @@ pub struct RepoError {
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
     is_intended_archive: bool,
     is_missing_source: bool,
+    is_unconnected: bool,
 }
 
 impl RepoError {
     /// An error of this kind.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), source: None, is_intended_archive: false, is_missing_source: false }
+        Self {
+            kind,
+            message: message.into(),
+            source: None,
+            is_intended_archive: false,
+            is_missing_source: false,
+            is_unconnected: false,
+        }
     }
 
     /// With the error that caused it; its text is not repeated in `message`.
@@ -62,6 +70,11 @@ impl RepoError {
     /// Whether an object cannot be read because an admin has it archived on purpose.
     pub fn is_intended_archive(&self) -> bool {
         self.is_intended_archive
+    }
+
+    /// Whether no connection to the storage could be opened.
+    pub fn is_unconnected(&self) -> bool {
+        self.is_unconnected
     }
 
     /// A path to back up does not exist.
@@ -177,7 +190,9 @@ impl From<StoreError> for RepoError {
             // Names contain the content hash, so uploaders treat `Exists` as success. Here it means a bad request.
             StoreError::Exists { .. } | StoreError::Invalid { .. } => Kind::Invalid,
             StoreError::Refused { .. } | StoreError::Full { .. } => Kind::Denied,
-            StoreError::Unclear { .. } => Kind::Retry,
+            StoreError::Unclear { is_unconnected, .. } => {
+                return Self { is_unconnected: *is_unconnected, ..Self::new(Kind::Retry, error.to_string()) };
+            }
             StoreError::TooLong { .. } => Kind::Corrupt,
             // Jobs go on without it, as they do without a damaged object.
             StoreError::Archived { is_intended, .. } => {

@@ -52,7 +52,7 @@ impl CountingStore {
     fn read(&self, path: &str) -> Result<Bytes, StoreError> {
         self.requests.lock().unwrap().push(path.into());
         if self.is_down.load(SeqCst) {
-            return Err(StoreError::Unclear { what: path.into(), reason: "time-out".into() });
+            return Err(StoreError::unclear(path, "time-out"));
         }
         let object = self.objects.objects.lock().unwrap().get(path).cloned();
         object.ok_or_else(|| StoreError::NotFound { what: path.into() })

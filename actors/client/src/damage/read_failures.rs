@@ -173,7 +173,7 @@ mod tests {
         let gone = StoreError::NotFound { what: what.clone() };
         assert_eq!(read_failures.record_failure(&key(1), gone, minutes(0)).kind, Kind::NotFound);
         assert_eq!(read_failures.attempts_max(&key(1)), ATTEMPTS_MAX);
-        let unclear = StoreError::Unclear { what: what.clone(), reason };
+        let unclear = StoreError::unclear(what.clone(), reason);
         assert_eq!(read_failures.record_failure(&key(1), unclear, minutes(0)).kind, Kind::Corrupt);
         assert!(read_failures.attempts_max(&key(1)) == 1 && read_failures.given_up(&key(1), minutes(0)).is_none());
         let refused = StoreError::Refused { what, answer };

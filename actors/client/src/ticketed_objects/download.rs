@@ -63,7 +63,7 @@ impl TicketedObjects {
             if self.env.clock.monotonic() >= deadline {
                 return Err(error);
             }
-            self.report_wait(Some(error.full_message()));
+            self.report_wait(Some(&error));
             // An object that was unreadable before gets one attempt in each round, so this is its only pause.
             pause(&self.env, ATTEMPTS_MAX).await;
         }

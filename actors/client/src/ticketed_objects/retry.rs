@@ -2,7 +2,6 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use control::advice::sentences;
 use env::{Env, store::StoreError};
 use protocol::{
     backoff::Backoff,
@@ -91,7 +90,7 @@ impl TicketedObjects {
             };
 
             tracing::debug!(%error, "retrying");
-            self.report_wait(Some(error.full_message()));
+            self.report_wait(Some(&error));
             pause(&self.env, failures + refusals - 1).await;
         }
     }
@@ -106,23 +105,23 @@ impl TicketedObjects {
         }
     }
 
-    /// Shows the reason for a wait, or its end if `what` is `None`. A read-only job logs only the start of each wait.
-    pub(super) fn report_wait(&self, what: Option<String>) {
+    /// Shows the reason for a wait, or its end if `error` is `None`. A read-only job logs only the start of each wait.
+    pub(super) fn report_wait(&self, error: Option<&RepoError>) {
         match &self.upload_settings {
-            Some(upload_settings) => upload_settings.progress.wait_for(what),
+            Some(upload_settings) => upload_settings.progress.wait_for(error.map(RepoError::full_message)),
             None => {
-                let was_logged = self.is_wait_logged.swap(what.is_some(), Relaxed);
-                if !was_logged && let Some(what) = &what {
-                    self.log_wait(what);
+                let was_logged = self.is_wait_logged.swap(error.is_some(), Relaxed);
+                if !was_logged && let Some(error) = error {
+                    self.log_wait(error);
                 }
             }
         }
     }
 
-    fn log_wait(&self, what: &str) {
+    fn log_wait(&self, error: &RepoError) {
         let what = match &self.serving_advice {
-            Some(advice) if sentences::is_unconnected(what) => format!("{what}. {advice}"),
-            _ => what.to_owned(),
+            Some(advice) if error.is_unconnected() => format!("{}. {advice}", error.full_message()),
+            _ => error.full_message(),
         };
         match &self.copy_name {
             Some(name) if self.is_fallback => tracing::warn!("the copy {name:?} does not answer: {what}"),

@@ -74,25 +74,26 @@ pub enum Outage {
     Refused,
     /// It has not answered in time.
     Silent,
-    /// Anything else, such as a refused connection.
+    /// No connection to it could be opened.
+    Unconnected,
+    /// The built-in storage answers, and cannot use its disk.
+    DiskFailed,
+    /// Anything else.
     Other,
 }
 
-/// The outage that an error reports.
+/// Classifies an error that has come over the wire or from the ledger. Callers pass the result on.
 pub fn outage(error: &str) -> Outage {
     let known = [
         ("its marker is missing", Outage::Empty),
         ("not even its marker", Outage::Empty),
         ("its marker names another repository", Outage::Foreign),
         ("the storage refused ", Outage::Refused),
+        ("the storage's disk failed", Outage::DiskFailed),
+        ("cannot connect to ", Outage::Unconnected),
         ("timed out", Outage::Silent),
     ];
     known.into_iter().find(|(words, _)| error.contains(words)).map_or(Outage::Other, |(_, outage)| outage)
-}
-
-/// Whether an error says that no connection to a location could be opened.
-pub fn is_unconnected(error: &str) -> bool {
-    error.contains("cannot connect to ")
 }
 
 /// A way to bring back an orchestrator that does not take part.

@@ -5,6 +5,7 @@ use std::fmt;
 use protocol::replicated::{HealthIssue, IssueKind, Severity};
 
 use crate::{
+    advice::sentences::Outage,
     health::{
         table::describe,
         verdict::{Coverage, Tone},
@@ -27,13 +28,15 @@ pub struct ClusterIssue {
     pub advice: String,
     /// Whether it often ends by itself within seconds, as an election does.
     pub is_transient: bool,
+    /// The cause, if no orchestrator reaches a storage.
+    pub outage: Option<Outage>,
 }
 
 impl ClusterIssue {
     /// A health issue of a storage or an orchestrator.
     pub fn of(about: &str, HealthIssue { kind, severity, text, advice }: HealthIssue) -> Self {
         let is_transient = describe(kind.clone()).is_transient;
-        Self { kind, about: about.into(), severity, text, advice, is_transient }
+        Self { kind, about: about.into(), severity, text, advice, is_transient, outage: None }
     }
 
     /// Its parts, for people.

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     Ledger, RecordSet,
-    advice::sentences,
+    advice::sentences::{self, Outage},
     copies,
     health::issues,
     problem::{self, Problem, copies::Gap},
@@ -171,7 +171,8 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
         && !copy.settings.is_disk()
     {
         let is_remote = copy.settings.remote().is_some();
-        let is_unserved = is_remote && sentences::is_unconnected(&error.message);
+        let outage = sentences::outage(&error.message);
+        let is_unserved = is_remote && outage == Outage::Unconnected;
         // An age limit above the default means that rounds are rarer, and so is a node that runs only for them.
         let is_rarely_run = copy.settings.max_age_secs > LocationSettings::default().max_age_secs;
         let grace = if is_unserved && is_rarely_run {
@@ -187,7 +188,7 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
         let message = &error.message;
         issues.push(match &location {
             Some(location) if is_unserved => problem::copies::unserved(location, error.since, message, severity),
-            _ => problem::copies::failing(&copy.name, location.as_ref(), error.since, message, severity),
+            _ => problem::copies::failing(&copy.name, location.as_ref(), error.since, outage, message, severity),
         });
     }
     if let Some(error) = copy.state.sweep.as_ref().and_then(|sweep| sweep.problem.as_ref()) {

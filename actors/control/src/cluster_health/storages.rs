@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use protocol::replicated::IssueKind;
 
 use super::{Answers, ClusterIssues, ClusterView};
-use crate::problem;
+use crate::{advice::sentences, problem};
 
 /// Reports the storages that are full, and the issues that an orchestrator has found for each storage.
 pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
@@ -38,7 +38,10 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &m
     for (storage, (error, names)) in unreachable {
         if names.len() == answering_count {
             let is_built_in = view.storages().iter().any(|it| it.name == storage && it.is_built_in());
-            issues.add(problem::storages::unreachable(storage, error, is_built_in)).about(storage);
+            let outage = sentences::outage(error);
+            let issue = issues.add(problem::storages::unreachable(storage, outage, error, is_built_in));
+            issue.outage = Some(outage);
+            issue.about(storage);
         } else {
             let names = names.join(", ");
             let issue = issues.add(problem::storages::partly_unreachable(storage, &names, error));

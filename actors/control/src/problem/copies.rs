@@ -10,7 +10,10 @@ use protocol::{
 
 use super::Problem;
 use crate::{
-    advice::{self, Cure, sentences},
+    advice::{
+        self, Cure,
+        sentences::{self, Outage},
+    },
     copies::returned,
     units::duration_text,
 };
@@ -82,6 +85,7 @@ pub fn failing(
     copy: &str,
     record: Option<&Location>,
     since: UnixMillis,
+    outage: Outage,
     error: &str,
     severity: Severity,
 ) -> HealthIssue {
@@ -95,7 +99,7 @@ pub fn failing(
         Some(record) if record.settings.remote().is_some() => problem
             .step(format!("Run {run} on the server, which tries the remote and names the cause."))
             .otherwise(format!("If its login or its host key has changed, run {adopt}.")),
-        Some(_) if sentences::outage(error) == sentences::Outage::Refused => {
+        Some(_) if outage == Outage::Refused => {
             problem.step(format!("If its credential has changed, run {adopt}.")).otherwise(retry)
         }
         Some(_) => problem.step(retry).otherwise(format!("If its credential has changed, run {adopt}.")),

@@ -11,10 +11,7 @@ use protocol::{
 
 use super::Problem;
 use crate::{
-    advice::{
-        Cure, check_storage, free_space,
-        sentences::{self, Outage},
-    },
+    advice::{Cure, check_storage, free_space, sentences::Outage},
     cluster_health::space::forecast,
     damage::Rescue,
     quota::size,
@@ -54,7 +51,7 @@ pub fn none() -> HealthIssue {
 }
 
 /// No orchestrator reaches a storage.
-pub fn unreachable(storage: &str, error: &str, is_built_in: bool) -> HealthIssue {
+pub fn unreachable(storage: &str, outage: Outage, error: &str, is_built_in: bool) -> HealthIssue {
     let adopt = format!("If its credential has changed, run {}.", Cure::AdoptStorage(storage, None));
     let waits = Problem::new(format!("The storage {storage} cannot be reached, so backups wait."));
     let is_missing = |headline: String, step: &str| {
@@ -63,7 +60,7 @@ pub fn unreachable(storage: &str, error: &str, is_built_in: bool) -> HealthIssue
             .explain(format!("Reason: {}.", error.trim_end_matches('.')))
             .step(step)
     };
-    let problem = match sentences::outage(error) {
+    let problem = match outage {
         Outage::Empty if is_built_in => is_missing(
             format!("The disk of the storage {storage} is not mounted, or has lost its data."),
             "Check that the disk is mounted.",
@@ -72,9 +69,13 @@ pub fn unreachable(storage: &str, error: &str, is_built_in: bool) -> HealthIssue
             format!("The data of the storage {storage} is missing."),
             "Check that its disk is mounted, or that its bucket is right.",
         ),
+        Outage::DiskFailed => is_missing(
+            format!("The disk of the storage {storage} is unplugged or failing."),
+            "Check that the disk is connected, and mount it again.",
+        ),
         Outage::Foreign => waits.error(error).step("Check that the right disk or bucket is at its address."),
         Outage::Refused => waits.error(error).step(adopt),
-        Outage::Silent | Outage::Other => waits.error(error).step(check_storage(storage, None)),
+        Outage::Silent | Outage::Unconnected | Outage::Other => waits.error(error).step(check_storage(storage, None)),
     };
     problem.issue(IssueKind::StorageUnreachable)
 }

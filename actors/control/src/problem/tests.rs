@@ -22,7 +22,7 @@ use super::{
     *,
 };
 use crate::{
-    advice::{Cure, refill},
+    advice::{Cure, refill, sentences::outage},
     health::{issues, words},
     quota::Exceeded,
     retention::Reason,
@@ -133,17 +133,19 @@ fn of_machines() -> Vec<HealthIssue> {
 
 fn of_storages() -> Vec<HealthIssue> {
     let main = Subject::Primary("main");
+    let unreachable = |error: &str, is_built_in| storages::unreachable("main", outage(error), error, is_built_in);
     let empty = format!("its marker is missing: check that its disk is mounted. {}", refill(&storage("main")));
     let space = |is_stated| StorageSpace { capacity: 1 << 40, free: 1 << 36, is_stated, growth_per_day: Some(1 << 32) };
     vec![
         storages::none(),
-        storages::unreachable("main", &empty, true),
-        storages::unreachable("main", &empty, false),
-        storages::unreachable("main", "its marker names another repository, 0f3a, so it is not used", true),
-        storages::unreachable("main", REFUSED, false),
-        storages::unreachable("main", DOWN, false),
-        storages::not_mounted(&storages::unreachable("main", &empty, true), "/mnt/backup/nuthatch"),
-        storages::with_promotion(&storages::unreachable("main", DOWN, false), "far", &AT.utc(), true),
+        unreachable(&empty, true),
+        unreachable(&empty, false),
+        unreachable("its marker names another repository, 0f3a, so it is not used", true),
+        unreachable(REFUSED, false),
+        unreachable("the storage's disk failed: Input/output error (os error 5)", true),
+        unreachable(DOWN, false),
+        storages::not_mounted(&unreachable(&empty, true), "/mnt/backup/nuthatch"),
+        storages::with_promotion(&unreachable(DOWN, false), "far", &AT.utc(), true),
         storages::partly_unreachable("main", "two", DOWN),
         storages::full("main"),
         storages::short_of_space(main, &space(true), true, 1 << 41),
@@ -182,9 +184,9 @@ fn of_copies() -> Vec<HealthIssue> {
         copies::late("usb", &disk.settings, Some(AT), Some(DOWN)),
         copies::late("far", &bucket.settings, None, Some(DOWN)),
         copies::write_cache("far"),
-        copies::failing("far", Some(&bucket), AT, DOWN, Warning),
-        copies::failing("far", Some(&bucket), AT, REFUSED, Warning),
-        copies::failing("far", Some(&remote()), AT, DOWN, Warning),
+        copies::failing("far", Some(&bucket), AT, outage(DOWN), DOWN, Warning),
+        copies::failing("far", Some(&bucket), AT, outage(REFUSED), REFUSED, Warning),
+        copies::failing("far", Some(&remote()), AT, outage(DOWN), DOWN, Warning),
         copies::unserved(&remote(), AT, DOWN, Warning),
         copies::emptied(&bucket, false),
         copies::emptied(&disk, true),
@@ -343,7 +345,9 @@ fn an_idle_remote_is_not_called_failing_and_its_advice_names_its_node() {
 
 #[test]
 fn a_remote_gets_advice_about_its_login_and_not_about_a_disk() {
-    for issue in [copies::emptied(&remote(), true), copies::failing("far", Some(&remote()), AT, DOWN, Warning)] {
+    for issue in
+        [copies::emptied(&remote(), true), copies::failing("far", Some(&remote()), AT, outage(DOWN), DOWN, Warning)]
+    {
         assert!(issue.advice.contains("--remote sftp://box.example.org/backups --adopt"), "{issue:?}");
         assert!(!issue.advice.contains("disk") && !issue.advice.contains("--endpoint"), "{issue:?}");
     }

@@ -318,8 +318,8 @@ impl LocationStore {
             if found(self.objects.head(&path).await)? == Some(len) {
                 return Ok(());
             }
-            let reason = "the storage accepted the object, but does not show it whole: check its disk".into();
-            Err(StoreError::Unclear { what: path.clone(), reason })
+            let reason = "the storage accepted the object, but does not show it whole: check its disk";
+            Err(StoreError::unclear(path.clone(), reason))
         };
         self.request(head).await
     }

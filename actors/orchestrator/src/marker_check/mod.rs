@@ -207,7 +207,7 @@ impl VerifiedStore {
     /// Fails if the storage does not hold the repository.
     async fn marked(&self) -> Result<(), StoreError> {
         let objection = self.marker().await?.objection();
-        objection.map_or(Ok(()), |reason| Err(StoreError::Unclear { what: MARKER.into(), reason }))
+        objection.map_or(Ok(()), |reason| Err(StoreError::unclear(MARKER, reason)))
     }
 
     /// Runs a request. After `NotFound`, it checks the marker and asks once more, because the disk may have been
@@ -236,8 +236,8 @@ impl VerifiedStore {
             Err(StoreError::Exists { what }) => match self.store.head(path).await {
                 Ok(found) if found == len => return Err(StoreError::Exists { what }),
                 Ok(_) | Err(StoreError::NotFound { .. }) => {
-                    let reason = "it says that it has it, and does not show it, or not whole".into();
-                    return Err(StoreError::Unclear { what, reason });
+                    let reason = "it says that it has it, and does not show it, or not whole";
+                    return Err(StoreError::unclear(what, reason));
                 }
                 Err(error) => return Err(error),
             },
@@ -247,7 +247,7 @@ impl VerifiedStore {
             Ok(found) if found != len => {
                 let reason =
                     format!("it stored only {found} of {len} bytes: check its disk and any limit on object size");
-                return Err(StoreError::Unclear { what: path.into(), reason });
+                return Err(StoreError::unclear(path, reason));
             }
             // Some storages take a moment to show a new object.
             Ok(_) | Err(StoreError::NotFound { .. }) => {}

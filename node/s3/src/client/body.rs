@@ -82,7 +82,7 @@ pub async fn body_of(
     match announced {
         Some(len) if len != body.len() => {
             let reason = format!("the answer broke off after {} of {len} bytes", body.len());
-            Err(StoreError::Unclear { what: what.to_string(), reason })
+            Err(StoreError::unclear(what, reason))
         }
         _ => Ok(buffer.freeze()),
     }
@@ -114,7 +114,7 @@ pub async fn part_of(
                 range.end,
                 header.unwrap_or("something else")
             );
-            return Err(StoreError::Unclear { what: what.to_string(), reason });
+            return Err(StoreError::unclear(what, reason));
         }
     };
     let body = body_of(line, what, response, len_max).await?;
@@ -122,7 +122,7 @@ pub async fn part_of(
         Ok(body)
     } else {
         let reason = format!("of bytes {start} to {last} of {total} it sent {}", body.len());
-        Err(StoreError::Unclear { what: what.to_string(), reason })
+        Err(StoreError::unclear(what, reason))
     }
 }
 

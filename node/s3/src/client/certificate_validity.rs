@@ -23,7 +23,7 @@ pub async fn ask(location: &BucketLocation) -> Result<Option<Range<UnixMillis>>,
     if !location.tls {
         return Ok(None);
     }
-    let unclear = |reason: String| StoreError::Unclear { what: "its TLS certificate".into(), reason };
+    let unclear = |reason: String| StoreError::unclear("its TLS certificate", reason);
     let authority = location.host.parse::<Authority>().map_err(|error| unclear(error.to_string()))?;
     let trust = Trust::new(location.ca_certificates.clone());
     let stream = trust.connect(&authority).await.map_err(|error| unclear(error.to_string()))?;

@@ -27,7 +27,7 @@ use super::{
     lifecycle::EXPIRATION_HEADER,
     location::{BucketLocation, invalid},
     proxy_fallback::ProxyFallback,
-    response::unclear,
+    response::{unclear, unconnected},
     route::Route,
 };
 
@@ -263,7 +263,7 @@ impl StorageConnection {
         let is_proxied = self.fallback.is_some() && !self.bypasses_proxy();
         if is_proxied && !self.location.tls && matches!(status.as_u16(), 502 | 504) {
             let reason = format!("no answer from {} (HTTP {})", self.location.origin, status.as_u16());
-            return Err(self.with_route(StoreError::Unclear { what: what.to_string(), reason }));
+            return Err(self.with_route(StoreError::unclear(what, reason)));
         }
         Ok(())
     }
@@ -332,7 +332,7 @@ impl StorageConnection {
             }
             () = silence => format!("an address of {} has stopped answering", self.location.host),
         };
-        Err(self.with_route(StoreError::Unclear { what: what.to_string(), reason }))
+        Err(self.with_route(StoreError::unclear(what, reason)))
     }
 
     /// Converts a transport error.
@@ -340,14 +340,13 @@ impl StorageConnection {
         let error = match certificate_errors::reason(&self.location, error) {
             Some(reason) if self.is_roaming => {
                 let reason = format!("TLS failed: {PORTAL_ADVICE}. Otherwise: {reason}");
-                StoreError::Unclear { what: what.to_string(), reason }
+                StoreError::unclear(what, reason)
             }
             Some(reason) => StoreError::Invalid { reason },
             None if is_connect_failure(error) => {
                 // The outer errors only name the layers of the HTTP client.
                 let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
-                let reason = format!("cannot connect to {}: {cause}", self.location.origin);
-                unclear(what, &std::io::Error::other(reason))
+                unconnected(what, &format!("cannot connect to {}: {cause}", self.location.origin))
             }
             None => unclear(what, error),
         };

@@ -118,7 +118,7 @@ fn failure(path: &str, error: &io::Error) -> StoreError {
     match error.kind() {
         io::ErrorKind::NotFound => StoreError::NotFound { what: path.into() },
         io::ErrorKind::PermissionDenied => StoreError::Refused { what: path.into(), answer: error.to_string() },
-        _ => StoreError::Unclear { what: path.into(), reason: error.to_string() },
+        _ => StoreError::unclear(path, error.to_string()),
     }
 }
 

@@ -134,10 +134,8 @@ impl<'a> Histories<'a> {
         }
         let response = store.ask(what, Method::GET, "", &query, STORE_LIST_BYTES_MAX as u64).await?;
         let body = body_of(&store.line, what, store.well(what, response).await?, STORE_LIST_BYTES_MAX).await?;
-        let page = versions::parse(&body).map_err(|reason| StoreError::Unclear {
-            what: what.to_owned(),
-            reason: format!("its page cannot be read: {reason}"),
-        })?;
+        let page = versions::parse(&body)
+            .map_err(|reason| StoreError::unclear(what, format!("its page cannot be read: {reason}")))?;
         if let Some(other) = page.versions.iter().chain(&page.markers).find(|entry| !entry.key.starts_with(prefix)) {
             return invalid(format!("asked for versions below {prefix:?}, the storage lists {:?}", other.key));
         }

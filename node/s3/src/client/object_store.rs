@@ -238,10 +238,7 @@ impl S3ObjectStore {
         query.extend(token.map(|token| ("continuation-token", token)));
         let response = self.ask(what, Method::GET, "", &query, STORE_LIST_BYTES_MAX as u64).await?;
         let body = body_of(&self.line, what, self.well(what, response).await?, STORE_LIST_BYTES_MAX).await?;
-        page(&body).map_err(|reason| StoreError::Unclear {
-            what: what.into(),
-            reason: format!("its page cannot be read: {reason}"),
-        })
+        page(&body).map_err(|reason| StoreError::unclear(what, format!("its page cannot be read: {reason}")))
     }
 }
 
@@ -288,10 +285,7 @@ impl ObjectStore for S3ObjectStore {
             return Err(archived);
         }
         let len = response.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
-        len.ok_or_else(|| StoreError::Unclear {
-            what: path.into(),
-            reason: "the response has no Content-Length".into(),
-        })
+        len.ok_or_else(|| StoreError::unclear(path, "the response has no Content-Length"))
     }
 
     async fn get(&self, path: &str, len_max: usize) -> Result<Bytes, StoreError> {
@@ -389,5 +383,5 @@ impl ObjectStore for S3ObjectStore {
 }
 
 pub(super) fn endless<T>(what: String) -> Result<T, StoreError> {
-    Err(StoreError::Unclear { what, reason: "its pages repeat, or never end".into() })
+    Err(StoreError::unclear(what, "its pages repeat, or never end"))
 }

@@ -18,20 +18,18 @@ pub fn failure(what: &str, status: u16, code: Option<&str>, message: Option<&str
     let answer = text(status, code, message);
     match (status, code.unwrap_or_default()) {
         // The limit ends by itself, and the answer says nothing about the object or the credential.
-        _ if names_limit(code, message) => StoreError::Unclear { what, reason: answer },
+        _ if names_limit(code, message) => StoreError::unclear(what, answer),
         (_, "InvalidObjectState") => StoreError::Archived { what, is_intended: false },
         // A missing bucket is a wrong configuration, and must not be taken for a missing object.
         (_, "NoSuchBucket") => StoreError::Refused { what, answer },
         (404, _) => StoreError::NotFound { what },
         (412, _) => StoreError::Exists { what },
         // The storage waited in vain, was too busy, or met a race.
-        (408 | 409 | 425 | 429, _) | (400, "RequestTimeout" | "SlowDown") => {
-            StoreError::Unclear { what, reason: answer }
-        }
+        (408 | 409 | 425 | 429, _) | (400, "RequestTimeout" | "SlowDown") => StoreError::unclear(what, answer),
         // A redirect names another region or server, 501 what the storage cannot do:
         // asking again changes nothing.
         (300..=399 | 400..=499 | 501, _) => StoreError::Refused { what, answer },
-        _ => StoreError::Unclear { what, reason: answer },
+        _ => StoreError::unclear(what, answer),
     }
 }
 
@@ -96,6 +94,11 @@ pub fn failure_of(what: &str, error: &s3::Error) -> StoreError {
     }
 }
 
+/// The error for a connection that could not be opened.
+pub fn unconnected(what: &str, reason: &str) -> StoreError {
+    StoreError::Unclear { what: what.into(), reason: clean(&without_paths(reason)), is_unconnected: true }
+}
+
 /// The error for a missing or truncated response.
 pub fn unclear(what: &str, error: &dyn std::error::Error) -> StoreError {
     let mut reason = error.to_string();
@@ -107,7 +110,7 @@ pub fn unclear(what: &str, error: &dyn std::error::Error) -> StoreError {
         }
         source = cause.source();
     }
-    StoreError::Unclear { what: what.to_string(), reason: clean(&without_paths(&reason)) }
+    StoreError::unclear(what, clean(&without_paths(&reason)))
 }
 
 /// Cuts URLs after the host: the error already has the path, and a read ticket's query is a signature.

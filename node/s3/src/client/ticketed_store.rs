@@ -142,7 +142,7 @@ impl S3TicketedStore {
             biased;
             answer = self.0.watch(what, route, &sent, self.0.stalled(&sent, len), Box::pin(send)) => answer,
             () = self.0.moved(&sent) => {
-                Err(StoreError::Unclear { what: what.to_string(), reason: "the network has changed".into() })
+                Err(StoreError::unclear(what, "the network has changed"))
             }
         }
     }

@@ -345,7 +345,9 @@ fn failure(error: io::Error) -> S3Error {
         }
         kind => {
             tracing::error!(target: "node::s3_server::handlers", %error, "the storage's disk failed");
-            S3Error::with_message(S3ErrorCode::InternalError, format!("the storage's disk failed: {kind}"))
+            // The system's own words name the cause. Any other text may name a path, which clients must not learn.
+            let cause = error.raw_os_error().map_or_else(|| kind.into(), io::Error::from_raw_os_error);
+            S3Error::with_message(S3ErrorCode::InternalError, format!("the storage's disk failed: {cause}"))
         }
     }
 }
@@ -353,6 +355,12 @@ fn failure(error: io::Error) -> S3Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_failure_has_the_words_of_the_system() {
+        let unplugged = || io::Error::from_raw_os_error(5);
+        assert_eq!(failure(unplugged()).message().unwrap(), format!("the storage's disk failed: {}", unplugged()));
+    }
 
     #[test]
     fn a_full_disk_has_a_status_of_its_own() {

@@ -151,16 +151,16 @@ impl Line {
 fn judge(what: &str, answer: Result<Reply, String>) -> Result<Reply, StoreError> {
     let what = what.to_owned();
     match answer {
-        Err(reason) => Err(StoreError::Unclear { what, reason }),
+        Err(reason) => Err(StoreError::unclear(what, reason)),
         Ok(reply) => match reply.status {
             200..300 if (reply.body.len() as u64) < reply.length && !reply.body.is_empty() => {
-                Err(StoreError::Unclear { what, reason: "the reply was cut short".to_owned() })
+                Err(StoreError::unclear(what, "the reply was cut short"))
             }
             200..300 => Ok(reply),
             404 => Err(StoreError::NotFound { what }),
             412 => Err(StoreError::Exists { what }),
             507 => Err(StoreError::Full { what, answer: reply.code.to_owned() }),
-            500.. => Err(StoreError::Unclear { what, reason: format!("{} {}", reply.status, reply.code) }),
+            500.. => Err(StoreError::unclear(what, format!("{} {}", reply.status, reply.code))),
             status => Err(StoreError::Refused { what, answer: format!("{status} {}", reply.code) }),
         },
     }
@@ -225,7 +225,7 @@ fn read(what: &str, answer: Result<Reply, String>) -> Result<Bytes, StoreError> 
         Ok(reply) if reply.status == 416 => Ok(Bytes::new()),
         // Truncating a one-byte reply leaves an empty body.
         Ok(reply) if reply.status == 200 && reply.body.is_empty() && reply.length > 0 => {
-            Err(StoreError::Unclear { what: what.to_owned(), reason: "the reply was cut short".to_owned() })
+            Err(StoreError::unclear(what, "the reply was cut short"))
         }
         answer => judge(what, answer).map(|reply| reply.body),
     }

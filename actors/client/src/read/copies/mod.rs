@@ -14,7 +14,7 @@ use std::{
 
 use actors_net::{Link, shared::Shared};
 use control::{
-    advice::{self, sentences},
+    advice,
     damage::Rescue,
     snapshots::{Obstacle, Unlisted},
 };
@@ -184,7 +184,7 @@ impl Locations {
         let name = &copy.storage.name;
         let unreadable = |error: RepoError| {
             let mut message = format!("the copy {name:?} cannot be read: {}", error.full_message());
-            if sentences::is_unconnected(&message)
+            if error.is_unconnected()
                 && let Some(serve) = advice::serve_copy(copy)
             {
                 message = format!("{message}. {serve}");

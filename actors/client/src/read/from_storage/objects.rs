@@ -174,7 +174,7 @@ impl StoredObjects {
                         .is_really_missing(key, is_readable, async { self.store.head(MARKER).await.is_ok() })
                         .await =>
                 {
-                    Err(StoreError::Unclear { what, reason: outage_error(key).message })
+                    Err(StoreError::unclear(what, outage_error(key).message))
                 }
                 read => read,
             }
@@ -220,7 +220,7 @@ mod tests {
     impl Silent {
         fn asked<T>(&self) -> Result<T, StoreError> {
             self.0.fetch_add(1, Relaxed);
-            Err(StoreError::Unclear { what: "it".into(), reason: "time-out".into() })
+            Err(StoreError::unclear("it", "time-out"))
         }
     }
 

@@ -60,7 +60,7 @@ impl ObjectStore for Shelf {
         tokio::task::yield_now().await;
         self.reading.fetch_sub(1, Relaxed);
         if self.unreadable.as_ref().is_some_and(|what| path.contains(what)) {
-            return Err(StoreError::Unclear { what: path.into(), reason: "500 InternalError".into() });
+            return Err(StoreError::unclear(path, "500 InternalError"));
         }
         if self.refused.as_ref().is_some_and(|what| path.contains(what)) {
             return Err(StoreError::Refused { what: path.into(), answer: "InvalidObjectState".into() });

@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use control::{
-    advice::sentences::{Outage, outage},
+    advice::sentences::Outage,
     cluster_health::{ClusterIssue, ClusterIssues},
 };
 use node_session::{session::OperatorSession, settings::Settings};
-use protocol::{record::Storage, replicated::IssueKind};
+use protocol::record::Storage;
 
 use crate::storage::free::trash::{HOME_CONFIG, SERVICE_CONFIG};
 
@@ -18,9 +18,11 @@ pub(super) fn explain_outages(issues: &mut ClusterIssues, storages: &[Storage], 
     for storage in storages {
         // A disk that has let a request time out could hang this command too.
         let may_lack_disk = |issue: &ClusterIssue| {
-            issue.kind == IssueKind::StorageUnreachable
-                && issue.about == storage.name
-                && matches!(outage(&issue.text), Outage::Empty | Outage::Other)
+            issue.about == storage.name
+                && matches!(
+                    issue.outage,
+                    Some(Outage::Empty | Outage::DiskFailed | Outage::Unconnected | Outage::Other)
+                )
         };
         if !issues.iter().any(may_lack_disk) {
             continue;

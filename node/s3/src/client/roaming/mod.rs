@@ -84,7 +84,7 @@ impl RoamingStore {
         F: Future<Output = Result<T, StoreError>>,
     {
         self.task.get_or_init(|| JoinSet::from_iter([self.prober.clone().run()]));
-        let unclear = |reason| StoreError::Unclear { what: self.object_at(ticket_address).unwrap_or_default(), reason };
+        let unclear = |reason: String| StoreError::unclear(self.object_at(ticket_address).unwrap_or_default(), reason);
         let mut choice = self.prober.choice.subscribe();
         self.prober.demand.notify_one();
         if !matches!(*choice.borrow_and_update(), Some(Ok(_))) {
