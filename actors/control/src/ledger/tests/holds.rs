@@ -153,7 +153,7 @@ fn a_rebuild_keeps_the_extent_of_the_expired_snapshot_that_caused_a_hold() {
     raise(&mut machine.ledger);
     super::rebuild::begin(&mut machine.ledger, &items);
     let id = client(0);
-    let extents = machine.ledger.extents(&id).map(|(_, _, extent)| extent.map(|it| it.into_owned()));
+    let extents = machine.ledger.extents(&id).map(|(.., extent)| extent.map(|it| it.into_owned()));
     // The leader measures the other two again.
     assert_eq!(extents.collect::<Vec<_>>(), [None, Some(megabytes(33)), None]);
 }
