@@ -190,13 +190,18 @@ impl Client {
             return Ok(if job.is_some() || is_of_policy(&earlier) { Step::Stop } else { Step::Stay });
         }
         let later = self.show(made).await?;
-        if !is_of_policy(&earlier) || !is_of_policy(&later) {
+        let shared = |snapshot| Region::of(repo::sources(snapshot)).intersection(&Region::of([path.into()]));
+        let before = shared(&earlier);
+        let now = shared(&later);
+        if !is_of_policy(&earlier) {
+            // Nothing says whether the same paths will be named again. Their next backup ends the mark.
+            return Ok(if before.minus(&now).is_empty() { Step::Stop } else { Step::Stay });
+        }
+        if !is_of_policy(&later) {
             return Ok(Step::Stay);
         }
-        let shared = |snapshot| Region::of(repo::sources(snapshot)).intersection(&Region::of([path.into()]));
-        let (before, now) = (shared(&earlier), shared(&later));
         let adds_no_source = !now.is_empty() && now.minus(&before).is_empty();
-        Ok(if now.contains(path) || adds_no_source { Step::Move } else { Step::Stop })
+        Ok(if adds_no_source { Step::Move } else { Step::Stop })
     }
 
     async fn follow_series(&self, guest: &PublicKey, series: SeriesId) -> Result<(), Failure> {

@@ -257,9 +257,8 @@ impl Parts {
             let mut request = RestoreRequest { snapshot: part.snapshot.clone(), ..first.clone() };
             request.options.selection.paths = self.folders_of(part, &start);
             request.options.selection.region = Some(part.region.clone());
-            if request.options.overwrite == Overwrite::Refuse {
-                request.options.overwrite = Overwrite::Never;
-            }
+            // Another job's live files may be newer than its snapshot, and nobody has chosen that one.
+            request.options.overwrite = Overwrite::Never;
             requests.push(request);
         }
         if !requests.is_empty() {

@@ -78,6 +78,10 @@ fn share_follows_the_policy_or_says_that_it_has_stopped(fleet: &Fleet) {
     assert!(outdated.code == 3 && outdated.stdout.contains("share_stopped"), "{outdated:?}");
     let resumed = back_up("source");
     assert_eq!(listed(), (resumed, false));
+
+    let named = fleet.client("a", &["backup", &fleet.file("source")]).well()["snapshot"].clone();
+    fleet.client("a", &["backup", &fleet.file("source"), &fleet.file("following")]).well();
+    assert_eq!(listed(), (named, true), "the line in cron has gained a path");
 }
 
 fn invalid_shares_and_share_requests_are_refused(fleet: &Fleet) {

@@ -76,7 +76,7 @@ impl Plan {
         let mut command = command_for(&item.snapshot.id, &paths, mode);
         for part in parts.supplied() {
             command = command.then(match other_jobs::exact_paths(part, &source) {
-                Some(paths) => command_for(&part.snapshot.id, &paths, mode),
+                Some(paths) => command_for(&part.snapshot.id, &paths, mode.and(Some("never"))),
                 None => command_for(&part.snapshot.id, &parts.folders_of(part, &source), Some("never")),
             });
         }
