@@ -68,7 +68,7 @@ pub const LOCK_RENEWAL: u8 = 10;
 pub const RUNS: u8 = 10;
 /// The level from which the ledger records which original a rewritten snapshot replaces.
 pub const REPLACEMENTS: u8 = 11;
-/// The level from which a release of holds or an exclusion can apply to one series or job alone.
+/// The level from which a release of holds can apply to one series alone.
 pub const SEPARATE_JOBS: u8 = 11;
 
 /// The inclusive range of cluster versions that a program supports.

@@ -9,7 +9,7 @@ use protocol::{
     record::{Payload, Task},
     replicated::{Condition, Enrollment, IssueKind},
     time::UnixMillis,
-    wire::Health,
+    wire::{Health, JobHealth},
 };
 
 use crate::{Ledger, RecordSet, health::is_of_storage, ledger::KeptOrder, policy::Selection};
@@ -78,6 +78,11 @@ pub fn is_paused_by_admin(
     now: UnixMillis,
 ) -> bool {
     if !health.issues.iter().any(|issue| is_missed_backup(&issue.kind)) {
+        return false;
+    }
+    // A pause does not stop the backups that cron starts.
+    let has_missed = |job: &JobHealth| job.issues.iter().any(|issue| is_missed_backup(&issue.kind));
+    if health.jobs().iter().any(|job| job.is_manual && has_missed(job)) {
         return false;
     }
     let Ok(selection) = Selection::of(records, enrollment) else { return false };

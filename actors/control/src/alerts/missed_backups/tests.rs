@@ -142,6 +142,28 @@ fn only_an_admins_pause_that_the_machine_follows_holds_back_its_alert() {
 }
 
 #[test]
+fn a_pause_does_not_excuse_a_job_that_cron_runs() {
+    for (is_manual, count) in [(false, 0), (true, 1)] {
+        let mut leader = Leader::new(1);
+        leader.order(ADMINS[0], Task::Pause(time(7 * DAY)), 1);
+        let report = ClientReport { paused: Some(time(7 * DAY)), ..ClientReport::default() };
+        let machine = Health { report: Some((time(0), report)), ..health(0, 3 * DAY) };
+        let job = JobHealth {
+            name: "shop".parse().unwrap(),
+            newest: machine.newest,
+            overdue_secs: machine.overdue_secs,
+            is_manual,
+            backup: None,
+            next_run: None,
+            waits: None,
+            issues: machine.issues.clone(),
+            earlier_good: None,
+        };
+        assert_eq!(leader.round(vec![machine.with_jobs(&[job])], &[], 3 * DAY), count);
+    }
+}
+
+#[test]
 fn resumed_machine_has_an_hour_to_catch_up() {
     let mut leader = Leader::new(1);
     leader.order(ADMINS[0], Task::Pause(time(7 * DAY)), 1);

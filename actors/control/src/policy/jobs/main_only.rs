@@ -48,7 +48,8 @@ pub(in crate::policy) fn update_main_only(settings: &mut Settings, added_for_all
 pub(super) fn inherited_by_jobs(layer: &Layer) -> Layer {
     let mut inherited = layer.clone();
     inherited.settings.remove(MAIN_ONLY);
-    if let Some(Value::List { add, .. }) = inherited.settings.get_mut(EXCLUDE).map(|setting| &mut setting.value) {
+    // A fixed list is an admin's rule for everything that the machine uploads.
+    if let Some(Setting { value: Value::List { add, .. }, fixed: false }) = inherited.settings.get_mut(EXCLUDE) {
         add.retain(|pattern| !added(&layer.settings, MAIN_ONLY).contains(pattern));
     }
     inherited

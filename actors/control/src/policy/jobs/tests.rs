@@ -55,6 +55,11 @@ fn exclusion_of_main_reaches_no_other_job() {
     assert_eq!(excluding_jobs(None, "exclude+=*.jpg", "*.jpg"), "main photos");
     assert_eq!(excluding_jobs(None, "exclude-=*.tmp", "*.tmp"), "");
     assert!(!own.settings.contains_key(MAIN_ONLY));
+
+    let mut fixed = layer(&["sources@photos=/photos", "exclude+=*.key"]);
+    keep_new_exclusions_to_main(&Default::default(), &mut fixed);
+    fixed.settings.get_mut("exclude").unwrap().fixed = true;
+    assert!(layers(layer(&[]), fixed).jobs().iter().all(|job| job.values.exclude.iter().any(|text| text == "*.key")));
 }
 
 #[test]
