@@ -256,8 +256,9 @@ mod tests {
         let client = ledger.enrollments().next().unwrap().client;
         let mut kept = 0;
         let mut purged = 0;
-        for (record, mark, extent) in ledger.extents(&client) {
-            assert!(extent.is_some() && ledger.comparison(record).is_some());
+        for (entry, extent) in ledger.extents(&client) {
+            assert!(extent.is_some() && ledger.comparison(entry.original).is_some());
+            let mark = entry.disposition;
             kept += u32::from(mark.is_none());
             purged += u32::from(mark.is_some_and(|mark| mark.is_purged()));
         }

@@ -375,6 +375,9 @@ pub const ALERTS_MAX: usize = 20_000;
 pub const ALERT_CHANGES_MAX: usize = 32;
 /// Snapshots, packs or clients in one command of retention or pruning: it stays far below `REQUEST_BYTES_MAX`.
 pub const MARKS_AT_ONCE: usize = 1024;
+/// The difference between the times of a rewritten snapshot and its original. Without its ledger record, a snapshot is
+/// dated by the client's clock.
+pub const REPLACEMENT_TIME_TOLERANCE_MS: u64 = 5 * 60_000;
 /// Time during which a forgotten snapshot can be undeleted, in seconds: a week covers a holiday weekend and a mistake
 /// that is only noticed at the next restore.
 pub const GRACE_SECS: u64 = 7 * 86_400;

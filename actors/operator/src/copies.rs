@@ -17,7 +17,7 @@ use protocol::{
     wire,
 };
 
-use super::{Expect, Operator, PAUSE, copy_checks, write_marker};
+use super::{Expect, Operator, PAUSE, UncopiedRewrite, copy_checks, write_marker};
 
 /// The first interval between two requests for a run's progress. It grows up to `PAUSE`.
 const POLL_FIRST: Duration = Duration::from_millis(5);
@@ -157,7 +157,8 @@ impl Operator {
     }
 
     /// Makes a copy the primary, and the primary a copy. It first waits up to `SWEEP_TIMEOUT` while a sweep is deleting
-    /// from the copy. The caller brings the copy up to date beforehand, if it can.
+    /// from the copy. The caller brings the copy up to date beforehand, if it can. Where the copy has only the original of
+    /// a rewritten snapshot, that is listed again.
     #[env::boxed]
     pub async fn promote_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
         let give_up = self.env.clock.monotonic() + SWEEP_TIMEOUT;
@@ -167,6 +168,11 @@ impl Operator {
         }
         let mut storage = self.storage(repository).await?;
         if storage.primary().slot != slot {
+            let state = self.location_state(repository, slot).await?;
+            for client in self.clients().await?.iter().map(|status| status.enrollment.client) {
+                let review = self.review_snapshots(client, None).await?;
+                self.list_originals(client, &UncopiedRewrite::find(&review, repository, &state)).await?;
+            }
             storage.promote(slot, self.env.clock.now())?;
         }
         self.submit(vec![Payload::Storage(storage)]).await

@@ -10,6 +10,7 @@ mod await_ledger_backup;
 mod copies;
 mod copy_checks;
 mod domains;
+mod fallbacks;
 mod fleet;
 mod names;
 mod offline;
@@ -34,6 +35,7 @@ pub use admins::{ChangedAdmins, Leaving};
 pub use adoption::{Candidate, init};
 pub use domains::Delivered;
 use env::Env;
+pub use fallbacks::UncopiedRewrite;
 pub use policies::{Amended, Revision};
 use protocol::{
     crypto::sign::Signer,

@@ -6,7 +6,7 @@ use protocol::{
     ids::{ClientId, LeaseId, RepositoryId, SeriesId, SnapshotId},
     limits,
     record::{AcceptedImports, Payload, Record, ReleasedHolds, Storage, Subject},
-    replicated::{DispositionAction, DispositionStatement, PruneAction, PruneStatement, cluster_version},
+    replicated::{Attest, DispositionAction, DispositionStatement, PruneAction, PruneStatement, cluster_version},
     wire,
 };
 
@@ -35,15 +35,81 @@ impl Operator {
         action: DispositionAction,
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
-        let cluster = self.cluster;
-        let incarnation = seen.incarnation;
-        for (number, some) in (seen.statements + 1..).zip(snapshots.chunks(limits::MARKS_AT_ONCE)) {
-            let snapshots = some.to_vec();
-            let more = Default::default();
-            let statement = DispositionStatement { cluster, incarnation, client, number, action, snapshots, more };
+        let batches = snapshots.chunks(limits::MARKS_AT_ONCE);
+        self.send_statements(batches.map(|batch| self.statement((client, seen), action, batch)).collect()).await
+    }
+
+    /// Forgets snapshots, and declares that all other backups of the client are given up too. The list may be empty.
+    #[env::boxed]
+    pub async fn give_up_backups(
+        &self,
+        (client, seen): (ClientId, &wire::SnapshotReview),
+        action: DispositionAction,
+        snapshots: &[SnapshotId],
+    ) -> Result<(), Failure> {
+        let batches = snapshots.chunks(limits::MARKS_AT_ONCE);
+        let mut statements: Vec<_> = batches.map(|batch| self.statement((client, seen), action, batch)).collect();
+        let mut last = statements.pop().unwrap_or_else(|| self.statement((client, seen), action, &[]));
+        last.set_gives_up_all(self.env.clock.now());
+        statements.push(last);
+        self.send_statements(statements).await
+    }
+
+    /// Forgets originals, and gives their places to their replacements. It needs an admin and cluster version 11.
+    #[env::boxed]
+    pub async fn link_replacements(
+        &self,
+        (client, seen): (ClientId, &wire::SnapshotReview),
+        pairs: &[(SnapshotId, SnapshotId)],
+    ) -> Result<(), Failure> {
+        let mut statements = Vec::new();
+        for batch in pairs.chunks(limits::MARKS_AT_ONCE) {
+            let mut statement = self.statement((client, seen), DispositionAction::Forget, &[]);
+            statement.set_replacements(batch);
+            statements.push(statement);
+        }
+        self.send_statements(statements).await
+    }
+
+    /// Whether every orchestrator knows the links of replacements.
+    #[env::boxed]
+    pub async fn supports_replacements(&self) -> Result<bool, Failure> {
+        Ok(self.call(wire::GetVersions {}).await?.active >= Some(cluster_version::REPLACEMENTS))
+    }
+
+    /// The statement that follows those in `seen`.
+    fn statement(
+        &self,
+        (client, seen): (ClientId, &wire::SnapshotReview),
+        action: DispositionAction,
+        snapshots: &[SnapshotId],
+    ) -> DispositionStatement {
+        DispositionStatement {
+            cluster: self.cluster,
+            incarnation: seen.incarnation,
+            client,
+            number: seen.statements + 1,
+            action,
+            snapshots: snapshots.to_vec(),
+            more: Default::default(),
+        }
+    }
+
+    /// Numbers the statements from that of the first, signs them and sends them in turn.
+    async fn send_statements(&self, statements: Vec<DispositionStatement>) -> Result<(), Failure> {
+        for (earlier, mut statement) in (0..).zip(statements) {
+            statement.number += earlier;
             self.call(wire::MarkSnapshots { statement: statement.sign(&self.signer) }).await?;
         }
         Ok(())
+    }
+
+    /// The attestation result of a client in a repository.
+    #[env::boxed]
+    pub async fn attest(&self, client: ClientId, repository: RepositoryId) -> Result<Attest, Failure> {
+        let all = actors_net::listings::attests(&self.link, false).await?;
+        let found = all.into_iter().find(|result| (result.client, result.repository) == (client, repository));
+        Ok(found.map(|result| result.attest).unwrap_or_default())
     }
 
     /// Lets retention apply to a client's imports up to the one under the lease `through`.

@@ -99,20 +99,23 @@ pub async fn signed_dates(
     forget_dropped_dates(context, client);
     let mut dates = SignedDates::new();
     let mut unread = Vec::new();
+    // A replacement is dated by the commit of its original, so the cache goes by commits.
+    let commit_id = |snapshot: &SnapshotRecord| SnapshotId(snapshot.commit.object.hash.0);
     for snapshot in snapshots {
-        let cached = context.signed_dates.read().get(client).and_then(|dates| dates.get(&snapshot.id)).copied();
+        let cached =
+            context.signed_dates.read().get(client).and_then(|dates| dates.get(&commit_id(&snapshot))).copied();
         match cached {
             Some(at) => _ = dates.insert(snapshot.id, at),
             None => unread.push(snapshot),
         }
     }
     let commits =
-        stream::iter(unread).map(|snapshot| async move { (snapshot.id, read_commit(context, &snapshot, reads).await) });
+        stream::iter(unread).map(|snapshot| async move { (read_commit(context, &snapshot, reads).await, snapshot) });
     let mut commits = commits.buffer_unordered(READS_IN_FLIGHT);
-    while let Some((id, commit)) = commits.next().await {
+    while let Some((commit, snapshot)) = commits.next().await {
         let Some(at) = commit?.map(|body| body.taken_at()) else { continue };
-        dates.insert(id, at);
-        context.signed_dates.write(|cache| cache.entry(*client).or_default().insert(id, at));
+        dates.insert(snapshot.id, at);
+        context.signed_dates.write(|cache| cache.entry(*client).or_default().insert(commit_id(&snapshot), at));
     }
     Ok(dates)
 }

@@ -83,6 +83,8 @@ impl LocationSettings {
     const REMOTE: u32 = 10;
     /// The extension that marks a directory on a mount with a write cache.
     const WRITE_CACHE: u32 = 12;
+    /// The extension with the time of the last purge whose data an admin has erased from the location.
+    const ERASED_THROUGH: u32 = 14;
     /// The extension with the time from which the leader renews the locks of the location's objects.
     const LOCK_RENEWAL: u32 = 40;
 
@@ -137,6 +139,17 @@ impl LocationSettings {
             Some(since) => self.more.set(Self::LOCK_RENEWAL, &since),
             None => self.more.remove(Self::LOCK_RENEWAL),
         }
+        self
+    }
+
+    /// The time up to which the data of purged snapshots has left the location and its trash.
+    pub fn erased_through(&self) -> Option<UnixMillis> {
+        self.more.read("location", Self::ERASED_THROUGH).ok().flatten()
+    }
+
+    /// The same settings after an erasure of all that was purged up to this time.
+    pub fn with_erased_through(mut self, purged_at: UnixMillis) -> Self {
+        self.more.set(Self::ERASED_THROUGH, &purged_at);
         self
     }
 

@@ -107,6 +107,40 @@ pub struct DispositionStatement {
 
 impl DispositionStatement {
     const WHAT: &str = "statement about snapshots";
+    /// The critical extension with the replacements of the first snapshots. Cluster version 11.
+    const REPLACEMENTS: u32 = 1;
+    /// The extension with the time at which the signer gave up all backups of the client.
+    const GIVES_UP_ALL: u32 = 2;
+
+    /// Whether it declares replacements, even an empty or unreadable list of them.
+    pub fn has_replacements(&self) -> bool {
+        self.more.get(Self::REPLACEMENTS).is_some()
+    }
+
+    /// The originals with the snapshots that take their places.
+    pub fn replacements(&self) -> Vec<(SnapshotId, SnapshotId)> {
+        let replacements: Vec<SnapshotId> =
+            self.more.read(Self::WHAT, Self::REPLACEMENTS).ok().flatten().unwrap_or_default();
+        self.snapshots.iter().copied().zip(replacements).collect()
+    }
+
+    /// Makes it a statement that forgets these originals, and gives their places to their replacements.
+    pub fn set_replacements(&mut self, pairs: &[(SnapshotId, SnapshotId)]) {
+        let (originals, replacements): (Vec<SnapshotId>, Vec<SnapshotId>) = pairs.iter().copied().unzip();
+        self.action = DispositionAction::Forget;
+        self.snapshots = originals;
+        self.more.set(Self::REPLACEMENTS, &replacements);
+    }
+
+    /// The signer's time, if the statement belongs to a command that gave up all backups of the client.
+    pub fn gives_up_all_at(&self) -> Option<UnixMillis> {
+        self.more.read(Self::WHAT, Self::GIVES_UP_ALL).ok().flatten()
+    }
+
+    /// Records that the signer gives up all backups of the client, including those that are not listed.
+    pub fn set_gives_up_all(&mut self, at: UnixMillis) {
+        self.more.set(Self::GIVES_UP_ALL, &at);
+    }
 
     /// Signs it.
     pub fn sign(&self, person: &Signer) -> Signed {
@@ -116,7 +150,7 @@ impl DispositionStatement {
     /// Checks the signature and decodes it. The caller checks the author's role.
     pub fn open(signed: &Signed) -> Result<Self, DecodeError> {
         let statement: Self = signed.open(Self::WHAT, sign::DISPOSITIONS)?;
-        statement.more.understood(Self::WHAT, &[]).map(|()| statement)
+        statement.more.understood(Self::WHAT, &[Self::REPLACEMENTS]).map(|()| statement)
     }
 }
 
@@ -159,6 +193,11 @@ impl TreeSize {
     /// The difference by each measure, which is at least zero.
     pub fn minus(self, other: Self) -> Self {
         Self { chunks: self.chunks.saturating_sub(other.chunks), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+
+    /// The sum by each measure.
+    pub fn plus(self, other: Self) -> Self {
+        Self { chunks: self.chunks.saturating_add(other.chunks), bytes: self.bytes.saturating_add(other.bytes) }
     }
 
     /// The smaller value by each measure.

@@ -7,6 +7,7 @@ use crate::{
     codec::extensions::Extensions,
     format::commit::CommitFacts,
     ids::{ClientId, LeaseId, RepositoryId, SnapshotId},
+    limits,
     time::UnixMillis,
 };
 
@@ -43,6 +44,37 @@ impl SnapshotRecord {
     pub const LOSS_CONFIRMED: u32 = 62;
     /// The extension that holds the `Findings`, unless there are none. Cluster version 10.
     const FINDINGS: u32 = 64;
+    /// The extension that holds the sequence number of the snapshot that this one replaces. Cluster version 11.
+    const REPLACES: u32 = 66;
+
+    /// The sequence number of the snapshot that an admin has declared this one to replace.
+    pub fn replaces(&self) -> Option<u64> {
+        self.more.read("snapshot", Self::REPLACES).ok().flatten()
+    }
+
+    /// Records that this snapshot replaces the one with that sequence number.
+    pub fn set_replaces(&mut self, sequence: u64) {
+        self.more.set(Self::REPLACES, &sequence);
+    }
+
+    /// Gives a listed replacement the findings of its listed original, and the confirmation of its losses.
+    pub fn inherit_verdicts(&mut self, original: &Self) {
+        self.set_findings(&original.findings());
+        if original.is_loss_confirmed() {
+            self.more.set(Self::LOSS_CONFIRMED, &());
+        }
+    }
+
+    /// Whether this can be the result of rewriting `original`: a later import with its series and its time.
+    pub fn may_replace(&self, original: &Self) -> bool {
+        let series = |record: &Self| (record.client, record.repository, record.commit.series);
+        series(self) == series(original)
+            && self.commit.sequence > original.commit.sequence
+            && self.commit.complete
+            && original.commit.complete
+            && self.imported().is_some()
+            && self.taken_at().0.abs_diff(original.taken_at().0) <= limits::REPLACEMENT_TIME_TOLERANCE_MS
+    }
 
     /// The facts that an orchestrator established when it measured the snapshot.
     pub fn findings(&self) -> Findings {

@@ -159,7 +159,8 @@ impl Summaries {
         self.held.get(ledger, client, inputs, || {
             let holds = Holds::of_jobs((records, ledger), client, jobs);
             let reasons = &holds.held;
-            let history = if reasons.is_empty() { Vec::new() } else { ledger.history(client) };
+            let entries = if reasons.is_empty() { Vec::new() } else { ledger.entries(client) };
+            let history: Vec<_> = entries.iter().map(|entry| entry.record()).collect();
             let damaged = ledger.incomplete_snapshots(client);
             let held = history.iter().enumerate().filter_map(|(index, snapshot)| {
                 Some(Held {
@@ -198,7 +199,11 @@ impl Summaries {
 }
 
 /// The time of the next complete snapshot in the series of `history[index]`, unless it has files that look encrypted.
-fn plain_successor(ledger: &Ledger, history: &[&SnapshotRecord], index: usize) -> Option<UnixMillis> {
+fn plain_successor(
+    ledger: &Ledger,
+    history: &[std::borrow::Cow<'_, SnapshotRecord>],
+    index: usize,
+) -> Option<UnixMillis> {
     let series = history[index].commit.series;
     let next = history[index + 1..].iter().find(|it| it.commit.series == series && it.commit.complete)?;
     let encrypted = ledger.comparison(next).map_or(0, |comparison| comparison.amount(Measure::EncryptedFiles).unusual);

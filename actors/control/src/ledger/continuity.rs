@@ -17,11 +17,15 @@ use protocol::{
 
 use super::{Client, Ledger};
 
-/// Whether a record differs from its earlier state only by a corrected time, and by the findings of its measurement.
+/// Whether a record differs from its earlier state only by a corrected time, the findings of its measurement, and a new
+/// link to its original. `disposition_contradiction` checks that the link is signed.
 fn is_later_state(now: &SnapshotRecord, then: &SnapshotRecord) -> bool {
     let mut expected = SnapshotRecord { at: now.at.min(then.at), ..then.clone() };
     if then.findings() == Findings::default() && now.findings() != Findings::default() {
         expected.set_findings(&now.findings());
+    }
+    if let (None, Some(original)) = (then.replaces(), now.replaces()) {
+        expected.set_replaces(original);
     }
     *now == expected
 }

@@ -5,7 +5,7 @@
 //! Invariant: a voter accepts a forgotten snapshot only if a signed statement or an expiry can explain it, and a missing
 //! record only if the snapshot can have been purged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::{
     crypto::sign::Signed,
@@ -21,13 +21,17 @@ use super::{
     lease::Chain,
 };
 
-/// The actions that new signed statements have taken on each snapshot.
+/// The contents of new signed statements.
 #[derive(Default)]
-struct SignedActions(BTreeMap<SnapshotId, Vec<DispositionAction>>);
+struct SignedActions {
+    by_snapshot: BTreeMap<SnapshotId, Vec<DispositionAction>>,
+    /// The originals with their replacements.
+    links: BTreeSet<(SnapshotId, SnapshotId)>,
+}
 
 impl SignedActions {
     fn on(&self, snapshot: &SnapshotId) -> &[DispositionAction] {
-        self.0.get(snapshot).map_or(&[][..], Vec::as_slice)
+        self.by_snapshot.get(snapshot).map_or(&[][..], Vec::as_slice)
     }
 }
 
@@ -42,6 +46,9 @@ impl Ledger {
         };
 
         for (repository, chain) in &now.chains {
+            if !chain.are_links_signed(was.chains.get(repository), &actions) {
+                return Some("has a snapshot that replaces another without a signed statement");
+            }
             if !chain.are_dispositions_explained(was.chains.get(repository), &actions) {
                 return Some("has a snapshot that was forgotten without a signed statement");
             }
@@ -68,7 +75,11 @@ impl Ledger {
                 return None;
             }
             for snapshot in &statement.snapshots {
-                actions.0.entry(*snapshot).or_default().push(statement.action);
+                actions.by_snapshot.entry(*snapshot).or_default().push(statement.action);
+            }
+            for (original, replacement) in statement.replacements() {
+                actions.by_snapshot.entry(original).or_default().push(DispositionAction::Unpin);
+                actions.links.insert((original, replacement));
             }
         }
         Some(actions)
@@ -87,7 +98,8 @@ impl Ledger {
         let Payload::Person(person) = record.payload() else { return false };
 
         let is_owner = person.key == signed.author && person.role == Some(Role::Owner(statement.client));
-        let needs_admin = matches!(statement.action, DispositionAction::ForgetNow | DispositionAction::Unpin);
+        let needs_admin = statement.has_replacements()
+            || matches!(statement.action, DispositionAction::ForgetNow | DispositionAction::Unpin);
         is_owner && !needs_admin && self.may_have_been_admin(earlier, record.author())
     }
 }
@@ -99,6 +111,33 @@ impl Chain {
         complete.map(|snapshot| (series_of(snapshot), snapshot.commit.sequence)).collect()
     }
 
+    /// Whether a statement names each link that `before` lacks.
+    fn are_links_signed(&self, before: Option<&Self>, actions: &SignedActions) -> bool {
+        self.snapshots.iter().all(|(sequence, snapshot)| {
+            let Some(linked) = snapshot.replaces() else { return true };
+            let earlier = before.and_then(|before| before.snapshots.get(sequence));
+            if earlier.is_some_and(|earlier| earlier.replaces().is_some()) {
+                return true;
+            }
+            match self.snapshots.get(&linked) {
+                Some(original) => snapshot.may_replace(original) && actions.links.contains(&(original.id, snapshot.id)),
+                // The original's record was dropped since.
+                None => actions.links.iter().any(|(_, replacement)| *replacement == snapshot.id),
+            }
+        })
+    }
+
+    /// Whether a later complete snapshot follows this one, or an original in whose place it can have expired.
+    fn may_have_expired(&self, mut sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
+        while !self.is_followed(sequence, newest) {
+            // Only the record of a followed snapshot is dropped.
+            let Some(snapshot) = self.snapshots.get(&sequence) else { return true };
+            let Some(original) = snapshot.replaces().filter(|original| *original < sequence) else { return false };
+            sequence = original;
+        }
+        true
+    }
+
     /// Whether the signed actions, expiry and purging explain each disposition that differs from `before`.
     fn are_dispositions_explained(&self, before: Option<&Self>, actions: &SignedActions) -> bool {
         if before.is_some_and(|before| before.dispositions == self.dispositions) {
@@ -108,7 +147,7 @@ impl Chain {
         self.snapshots.iter().all(|(sequence, snapshot)| {
             let was = before.and_then(|before| before.dispositions.get(sequence));
             let now = self.dispositions.get(sequence);
-            may_change(was, now, actions.on(&snapshot.id), self.is_followed(*sequence, &newest))
+            may_change(was, now, actions.on(&snapshot.id), self.may_have_expired(*sequence, &newest))
         })
     }
 

@@ -13,7 +13,7 @@ use protocol::{
     record::{Payload, Record, Role, SignedRecord},
     replicated::{
         Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy, SnapshotRecord,
-        audit::Act,
+        audit::Act, cluster_version,
     },
     time::UnixMillis,
 };
@@ -52,10 +52,13 @@ impl Chain {
         self.snapshots.values().filter(|snapshot| self.forgotten(snapshot.commit.sequence).is_none())
     }
 
-    /// The sequence number of each series' newest complete snapshot that is not forgotten.
+    /// The sequence number of each series' newest complete snapshot that is listed, itself or through a replacement.
     fn newest_complete(&self) -> BTreeMap<Series, u64> {
-        let complete = self.visible().filter(|snapshot| snapshot.commit.complete);
-        complete.map(|snapshot| (series_of(snapshot), snapshot.commit.sequence)).collect()
+        let mut newest = BTreeMap::new();
+        for snapshot in self.listed_originals().filter(|snapshot| snapshot.commit.complete) {
+            newest.entry(series_of(snapshot)).or_insert(snapshot.commit.sequence);
+        }
+        newest
     }
 
     /// Whether a later complete snapshot of the same series follows this one.
@@ -94,6 +97,8 @@ impl Client {
             return BTreeSet::new();
         };
         let newest = chain.newest_complete();
+        let originals: BTreeMap<u64, u64> =
+            chain.replacements().into_iter().map(|(original, current)| (current, original)).collect();
         let is_due = |snapshot: &&SnapshotRecord| {
             let sequence = snapshot.commit.sequence;
             let Some(forgotten) = chain.forgotten(sequence) else { return false };
@@ -104,7 +109,8 @@ impl Client {
             match forgotten.by {
                 ForgottenBy::AdminNow => true,
                 ForgottenBy::Policy(_) => {
-                    is_grace_over && chain.is_followed(sequence, &newest) && !self.may_share(&snapshot.id, now)
+                    let original = originals.get(&sequence).copied().unwrap_or(sequence);
+                    is_grace_over && chain.is_followed(original, &newest) && !self.may_share(&snapshot.id, now)
                 }
                 ForgottenBy::Admin | ForgottenBy::Owner | ForgottenBy::Rebuild => is_grace_over,
             }
@@ -157,8 +163,8 @@ fn disposition_after(
 impl Ledger {
     /// Applies a person's statement to all of its snapshots, or to none.
     pub(super) fn change_disposition(&mut self, signed: &Signed, person: Option<&SignedRecord>) -> Result<(), Failure> {
-        let DispositionStatement { cluster, incarnation, client, number, action, snapshots, .. } =
-            DispositionStatement::open(signed).map_err(refused)?;
+        let statement = DispositionStatement::open(signed).map_err(refused)?;
+        let DispositionStatement { cluster, incarnation, client, number, action, .. } = statement;
         if (cluster, incarnation) != (self.cluster, self.incarnation) {
             return Err(Failure::denied("this statement was signed for another cluster, or before a rebuild"));
         }
@@ -169,6 +175,9 @@ impl Ledger {
         let by = by.ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
         if !is_admin && matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin) {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
+        }
+        if statement.has_replacements() {
+            self.check_may_replace(action, is_admin)?;
         }
 
         let at = self.cluster_time();
@@ -182,14 +191,20 @@ impl Ledger {
             ));
         }
 
-        let mut wanted: BTreeSet<SnapshotId> = snapshots.into_iter().collect();
+        let links = holder.check_links(&statement.replacements())?;
+        let mut wanted: BTreeSet<SnapshotId> = statement.snapshots.into_iter().collect();
         let mut changes = Vec::new();
         for (repository, chain) in &holder.chains {
             for (sequence, snapshot) in &chain.snapshots {
                 if !wanted.remove(&snapshot.id) {
                     continue;
                 }
-                let current = chain.dispositions.get(sequence).copied();
+                let mut current = chain.dispositions.get(sequence).copied();
+                let is_replaced = links.iter().any(|link| (link.repository, link.original) == (*repository, *sequence));
+                if is_replaced && current == Some(Disposition::Pinned) {
+                    // The replacement gets the pin.
+                    current = None;
+                }
                 let disposition = disposition_after(&snapshot.id, current, action, is_admin, at)?;
                 changes.push((*repository, *sequence, disposition));
             }
@@ -198,6 +213,9 @@ impl Ledger {
             return Err(Failure::not_found(format!("this client has no snapshot {}", unknown.short())));
         }
 
+        for link in &links {
+            holder.add_link(link);
+        }
         for (repository, sequence, disposition) in &changes {
             holder.set_disposition(repository, *sequence, *disposition);
         }
@@ -208,6 +226,27 @@ impl Ledger {
         self.key_changes += 1;
         self.record_act(Act::DispositionChanged { by, client, name, action, snapshots: changes.len() as u64 });
         Ok(())
+    }
+
+    /// Refuses a statement with replacements that an older orchestrator would refuse, or that is not an admin's.
+    fn check_may_replace(&self, action: DispositionAction, is_admin: bool) -> Result<(), Failure> {
+        if self.cluster_version() < cluster_version::REPLACEMENTS {
+            Err(Failure::invalid("replacing snapshots needs nuthatch 0.7.0 on every orchestrator"))
+        } else if !is_admin {
+            Err(Failure::denied("only an admin may let one snapshot take the place of another"))
+        } else if action != DispositionAction::Forget {
+            Err(Failure::invalid("only a statement that forgets snapshots can name their replacements"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether an admin has given up all backups of a client since this time.
+    pub fn is_given_up_since(&self, client: &ClientId, since: UnixMillis) -> bool {
+        let statements = self.clients.get(client).into_iter().flat_map(|holder| holder.statements.values().rev());
+        let of_admins = statements.filter(|(_, owner_record)| owner_record.is_none());
+        let mut opened = of_admins.filter_map(|(signed, _)| DispositionStatement::open(signed).ok());
+        opened.any(|statement| statement.gives_up_all_at() >= Some(since))
     }
 
     /// The name of the admin who has this key.
@@ -239,14 +278,20 @@ impl Ledger {
         let is_expired =
             |forgotten: &Forgotten| matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none();
 
+        // Retention names each snapshot by its original.
+        let replacements = chain.replacements();
+        let current = |original: &u64| replacements.get(original).copied().unwrap_or(*original);
+        let standing_in: BTreeSet<u64> = replacements.values().copied().collect();
+
         let mut changes = Vec::new();
-        for &sequence in restore {
+        for sequence in restore.iter().map(current) {
             if chain.forgotten(sequence).is_some_and(is_expired) {
                 changes.push((sequence, None));
             }
         }
-        for &sequence in expire {
-            if !chain.dispositions.contains_key(&sequence) && chain.is_followed(sequence, &newest) {
+        for original in expire.iter().filter(|sequence| !standing_in.contains(sequence)) {
+            let sequence = current(original);
+            if !chain.dispositions.contains_key(&sequence) && chain.is_followed(*original, &newest) {
                 changes.push((sequence, Some(disposition)));
             }
         }

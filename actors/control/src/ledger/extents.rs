@@ -8,7 +8,7 @@ use protocol::{
     replicated::{Comparison, Disposition, Extent, Findings, SnapshotRecord},
 };
 
-use super::{Ledger, is_complete_backup, lease::Chain};
+use super::{HistoryEntry, Ledger, is_complete_backup, lease::Chain};
 
 /// The extension in which the record of a forgotten snapshot carries its extent through a rebuild. The extent stays in
 /// the record, so that orchestrators which do not know the extension have the same ledger.
@@ -59,7 +59,9 @@ impl Ledger {
         let chain = self.enrolled_mut(client)?.chains.get_mut(repository);
         let chain = chain.filter(|chain| chain.snapshots.contains_key(&sequence));
         let chain = chain.ok_or_else(|| Failure::invalid("the measured snapshot does not exist"))?;
-        let is_purged = chain.dispositions.get(&sequence).is_some_and(Disposition::is_purged);
+        let entry = chain.entries().find(|entry| entry.original.commit.sequence == sequence);
+        let current = entry.map_or(sequence, |entry| entry.current.commit.sequence);
+        let is_purged = chain.dispositions.get(&current).is_some_and(Disposition::is_purged);
         if is_purged || chain.extents.contains_key(&sequence) {
             return Ok(());
         }
@@ -82,16 +84,16 @@ impl Ledger {
         self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?.comparison(snapshot)
     }
 
-    /// A client's complete backups with their dispositions and extents, in the order of each chain. Imports are left out.
-    pub fn extents(
-        &self,
-        client: &ClientId,
-    ) -> impl Iterator<Item = (&SnapshotRecord, Option<Disposition>, Option<Cow<'_, Extent>>)> {
+    /// The extent of a snapshot, if it was measured.
+    pub fn extent(&self, snapshot: &SnapshotRecord) -> Option<Cow<'_, Extent>> {
+        self.chain(&snapshot.client, &snapshot.repository)?.extent(snapshot)
+    }
+
+    /// A client's complete backups with the extents of their originals, in the order of each chain. Imports are left out.
+    pub fn extents(&self, client: &ClientId) -> impl Iterator<Item = (HistoryEntry<'_>, Option<Cow<'_, Extent>>)> {
         self.chains(client).flat_map(|chain| {
-            let backups = chain.snapshots.iter().filter(|(_, snapshot)| is_complete_backup(snapshot));
-            backups.map(|(sequence, snapshot)| {
-                (snapshot, chain.dispositions.get(sequence).copied(), chain.extent(snapshot))
-            })
+            let backups: Vec<_> = chain.entries().filter(|entry| is_complete_backup(entry.original)).collect();
+            backups.into_iter().rev().map(|entry| (entry, chain.extent(entry.original)))
         })
     }
 }

@@ -152,7 +152,7 @@ impl Ledger {
             let is_of_job = has_jobs && snapshot.commit.series.job().is_some();
             is_complete_backup(snapshot) && !is_of_job
         };
-        let newest = self.chains(client).filter_map(|chain| chain.visible().rev().find(is_of_main));
+        let newest = self.chains(client).filter_map(|chain| chain.listed_originals().find(is_of_main));
         newest.max_by_key(|snapshot| (snapshot.at, snapshot.commit.lease))
     }
 

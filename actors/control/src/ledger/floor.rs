@@ -184,9 +184,16 @@ impl Ledger {
         let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
         let Some(chain) = holder.chains.get(repository) else { return BTreeSet::new() };
         let newest = chain.newest().map(|newest| newest.commit.lease);
-        let is_due = |snapshot: &&SnapshotRecord| {
-            let purge = chain.forgotten(snapshot.commit.sequence).filter(|forgotten| forgotten.purged.is_some());
+        let is_purged_long_ago = |sequence: u64| {
+            let purge = chain.forgotten(sequence).filter(|forgotten| forgotten.purged.is_some());
             purge.is_some_and(|purge| self.corrected(purge.at) < times.purged)
+        };
+        // Retention judges a replacement by the record of its original.
+        let replacements = chain.replacements();
+        let is_due = |snapshot: &&SnapshotRecord| {
+            let sequence = snapshot.commit.sequence;
+            is_purged_long_ago(sequence)
+                && replacements.get(&sequence).copied().is_none_or(is_purged_long_ago)
                 && self.corrected(snapshot.at) < times.committed
         };
         let due: BTreeSet<u64> =

@@ -21,7 +21,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Ledger, LogPosition, is_complete_backup, publish::Reuse};
+use super::{HistoryEntry, Ledger, LogPosition, is_complete_backup, publish::Reuse};
 
 /// Bits of a lease id's `index` that number the commands within one entry.
 const POSITION_BITS: u32 = 16;
@@ -125,9 +125,9 @@ impl Chain {
         self.snapshots.values().next_back()
     }
 
-    /// The newest complete snapshot that is not an import.
+    /// The newest complete snapshot that is not an import, and that is listed itself or through a replacement.
     pub fn newest_complete_backup(&self) -> Option<&SnapshotRecord> {
-        self.visible().rev().find(|snapshot| is_complete_backup(snapshot))
+        self.listed_originals().find(|snapshot| is_complete_backup(snapshot))
     }
 
     /// The time at which the newest complete snapshot was taken. An import counts with its original time.
@@ -179,25 +179,26 @@ impl Chain {
         has_rewrites: bool,
         is_usable: impl Fn(&SnapshotRecord) -> bool,
     ) -> (Option<ParentSnapshot>, Option<ParentSnapshot>) {
-        let newest_first = || self.visible().rev().filter(|snapshot| is_usable(snapshot));
-        let members = || newest_first().filter(|snapshot| snapshot.commit.series == *series);
-        // A rewritten snapshot is committed after the backups that followed its original, so an import counts only if it
-        // was taken after the series' last backup.
-        let last_backup = if has_rewrites { members().find(|member| member.imported().is_none()) } else { None };
-        let backup_at = last_backup.map(|backup| backup.at);
-        let of_series =
-            || members().filter(|member| member.imported().is_none() || Some(member.taken_at()) > backup_at);
+        let newest_first = || self.entries().filter(|entry| entry.is_listed() && is_usable(entry.current));
+        let members = || newest_first().filter(|entry| entry.original.commit.series == *series);
+        let is_backup = |entry: &HistoryEntry<'_>| entry.original.imported().is_none();
+        // A rewritten snapshot without a link is committed after the backups that followed its original, so an import
+        // counts only if it was taken after the series' last backup.
+        let last_backup = if has_rewrites { members().find(is_backup) } else { None };
+        let backup_at = last_backup.map(|backup| backup.original.at);
+        let of_series = || members().filter(|member| is_backup(member) || Some(member.original.taken_at()) > backup_at);
         // A new series builds on the machine's own backups if it can: only they have its inode numbers.
-        let own = || newest_first().find(|snapshot| snapshot.imported().is_none());
+        let own = || newest_first().find(is_backup);
         let latest_import = || {
-            let complete = newest_first().filter(|snapshot| snapshot.commit.complete);
-            complete.max_by_key(|snapshot| (snapshot.taken_at(), snapshot.commit.sequence))
+            let complete = newest_first().filter(|entry| entry.original.commit.complete);
+            complete.max_by_key(|entry| (entry.original.taken_at(), entry.original.commit.sequence))
         };
-        let base = of_series().next().or_else(|| own().or_else(latest_import));
+        let base = of_series().next().or_else(|| own().or_else(latest_import)).map(|entry| entry.current);
 
         let partial = base.filter(|base| !base.commit.complete);
         let last_complete = partial.and_then(|partial| {
-            newest_first().find(|snapshot| snapshot.commit.complete && snapshot.commit.series == partial.commit.series)
+            let mut snapshots = newest_first().map(|entry| entry.current);
+            snapshots.find(|snapshot| snapshot.commit.complete && snapshot.commit.series == partial.commit.series)
         });
         (base.map(parent), last_complete.map(parent))
     }

@@ -54,7 +54,7 @@ fn unneeded_in(
     series: &[Measured<'_>],
     mut snapshots: BTreeSet<u64>,
 ) -> Option<Unneeded> {
-    for sequence in recoveries(ledger, series).into_iter().chain(correction(ledger, series)) {
+    for sequence in recoveries(series).into_iter().chain(correction(ledger, series)) {
         snapshots.remove(&sequence);
     }
 
@@ -62,7 +62,7 @@ fn unneeded_in(
     let last =
         series.iter().rposition(|snapshot| snapshot.comparison.is_some() && snapshots.contains(&snapshot.sequence()));
     let summary = last.filter(|last| series[*last].sequence() > stored).map(|last| {
-        let SnapshotRecord { client, at, commit, .. } = series[last].record;
+        let SnapshotRecord { client, at, commit, .. } = &*series[last].record;
         let changes = Changes::of(ledger, &series[..=last], records.released_holds(client).of(&commit.series)).encode();
         SeriesSummary { series: commit.series, through: commit.sequence, lease: commit.lease, at: *at, changes }
     });
@@ -81,33 +81,30 @@ fn unneeded_in(
 
 /// For each loss after an unpurged snapshot, the first later one that shows that the data came back. Also those with an
 /// exclusion since then, because they explain why later snapshots are smaller.
-fn recoveries(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
-    let is_purged = |snapshot: &Measured<'_>| {
-        ledger.disposition_of(snapshot.record).is_some_and(|disposition| disposition.is_purged())
-    };
+fn recoveries(series: &[Measured<'_>]) -> Vec<u64> {
     let before_exclusions: BTreeSet<u64> =
         series.iter().filter_map(|snapshot| Some(snapshot.excluded.as_ref()?.base)).collect();
 
     let mut needed = Vec::new();
-    for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| !is_purged(snapshot)) {
+    for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| !snapshot.is_purged) {
         if let Some(cause) = cause_of_shrinking(series, index) {
             let after_loss = with_expected_sizes(series, index).skip(cause);
             let regrown = after_loss.filter(|(later, expected)| is_about_as_large(*expected, later.extent.size));
-            needed.extend(witnesses(regrown.map(|(later, _)| later), is_purged));
+            needed.extend(witnesses(regrown.map(|(later, _)| later)));
         }
         if let Some(bytes) = bytes_with_disk_back(series, index) {
             // The snapshot at `index + 1` is the one that has lost the disk.
             let with_disk = series[index + 2..].iter().filter(|later| later.extent.size.bytes >= bytes);
-            needed.extend(witnesses(with_disk, is_purged));
+            needed.extend(witnesses(with_disk));
         }
         if before_exclusions.contains(&before.sequence()) {
             let regrown =
                 series[index + 1..].iter().filter(|later| is_about_as_large(before.extent.size, later.extent.size));
-            needed.extend(witnesses(regrown, is_purged));
+            needed.extend(witnesses(regrown));
         }
     }
 
-    let since_unpurged = series.iter().skip_while(|snapshot| is_purged(snapshot));
+    let since_unpurged = series.iter().skip_while(|snapshot| snapshot.is_purged);
     needed.extend(since_unpurged.filter(|snapshot| snapshot.excluded.is_some()).map(Measured::sequence));
     needed
 }
@@ -115,13 +112,10 @@ fn recoveries(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
 /// Of the snapshots in which lost data is `back`, selects those whose records must stay. One is the first, because it
 /// has ended a hold. The other is the first that stayed good until it was purged: an unpurged one would not do, because
 /// the earlier snapshot must stay if a person forgets it.
-fn witnesses<'s, 'a: 's>(
-    back: impl Iterator<Item = &'s Measured<'a>>,
-    is_purged: impl Fn(&Measured<'a>) -> bool,
-) -> Vec<u64> {
+fn witnesses<'s, 'a: 's>(back: impl Iterator<Item = &'s Measured<'a>>) -> Vec<u64> {
     let mut back = back.filter(|snapshot| !snapshot.is_skipped).peekable();
     let first = back.peek().copied();
-    let lasting = back.find(|snapshot| snapshot.is_good && is_purged(snapshot));
+    let lasting = back.find(|snapshot| snapshot.is_good && snapshot.is_purged);
     first.into_iter().chain(lasting).map(Measured::sequence).collect()
 }
 
@@ -129,7 +123,7 @@ fn witnesses<'s, 'a: 's>(
 /// count as the correction, which excuses its losses.
 fn correction(ledger: &Ledger, series: &[Measured<'_>]) -> Vec<u64> {
     let Some(first) = series.iter().find(|snapshot| snapshot.has_corrected_defaults()) else { return Vec::new() };
-    let SnapshotRecord { client, repository, commit, .. } = first.record;
+    let SnapshotRecord { client, repository, commit, .. } = &*first.record;
     let predecessor = ledger.history_in(client, repository).find(|earlier| {
         let is_backup = earlier.commit.complete && earlier.imported().is_none();
         is_backup && earlier.commit.series == commit.series && earlier.commit.sequence < commit.sequence

@@ -21,7 +21,8 @@ use crate::{Ledger, RecordSet};
 
 /// A snapshot whose extent is known.
 pub(super) struct Measured<'a> {
-    pub record: &'a SnapshotRecord,
+    /// See `HistoryEntry::record`.
+    pub record: Cow<'a, SnapshotRecord>,
     pub extent: Cow<'a, Extent>,
     pub comparison: Option<Cow<'a, Comparison>>,
     /// The part of its predecessor that the policy has excluded.
@@ -30,6 +31,7 @@ pub(super) struct Measured<'a> {
     pub looks_attacked: bool,
     /// False if a person has forgotten it, or it was purged.
     pub is_judged: bool,
+    pub is_purged: bool,
     /// False if a person has forgotten it, or it is damaged.
     pub is_good: bool,
     /// Whether it was forgotten before the next backup, which was therefore compared with an earlier one.
@@ -93,7 +95,9 @@ impl<'a> Measurements<'a> {
         let mut all = Self::default();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
         let mut is_measured = BTreeMap::new();
-        for (record, disposition, extent) in ledger.extents(client) {
+        for (entry, extent) in ledger.extents(client) {
+            let record = entry.record();
+            let disposition = entry.disposition;
             let key = (record.repository, record.commit.series);
             let series = all.series.entry(key).or_default();
             let follows_measured = is_measured.insert(key, extent.is_some()) == Some(true);
@@ -110,12 +114,13 @@ impl<'a> Measurements<'a> {
             let by = disposition.as_ref().and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
             let Findings { excluded, looks_attacked } = record.findings();
             let mut snapshot = Measured {
-                record,
+                record: entry.record(),
                 extent,
-                comparison: ledger.comparison(record),
+                comparison: ledger.comparison(entry.original),
                 excluded,
                 looks_attacked: looks_attacked && Some(record.commit.lease) > released.of(&record.commit.series),
                 is_judged,
+                is_purged: disposition.is_some_and(|disposition| disposition.is_purged()),
                 is_good: !is_incomplete && matches!(by, None | Some(ForgottenBy::Policy(_))),
                 is_skipped: false,
                 is_correction: false,

@@ -5,7 +5,7 @@
 //!
 //! The client alone states the original time of an import. So an import neither expires nor displaces anything until an
 //! admin has accepted it, and it never displaces an ordinary snapshot. Those displace the accepted imports of their own
-//! series, which are rewritten snapshots.
+//! series, which are rewritten snapshots without a link. One with a link is judged by the record of its original.
 
 mod changes;
 mod evidence;
@@ -108,7 +108,7 @@ pub struct History {
     pub policy: u64,
     /// The reason why nothing expires at present, for a person.
     pub pause: Option<String>,
-    /// All snapshots with their marks, oldest first. Dates are corrected for wrong clocks.
+    /// The `HistoryEntry::record` of all snapshots with their marks, oldest first. Dates are corrected for wrong clocks.
     pub snapshots: Vec<(SnapshotRecord, Option<Disposition>)>,
     holds: Holds,
     missing_data: BTreeSet<SnapshotId>,
@@ -149,19 +149,22 @@ impl History {
             )));
         }
         let keep = JobRules::overridden(&layers, &overrides).map_err(Failure::invalid)?;
-        let dated =
-            |snapshot: &SnapshotRecord| SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
 
         // The commits in a removed storage cannot be read, and its snapshots must not come back.
-        let present =
-            ledger.history(client).into_iter().filter(|snapshot| !records.is_storage_removed(&snapshot.repository));
+        let mut snapshots = Vec::new();
+        for entry in ledger.entries(client) {
+            if !records.is_storage_removed(&entry.original.repository) {
+                let at = ledger.corrected(entry.original.at);
+                snapshots.push((SnapshotRecord { at, ..entry.record().into_owned() }, entry.disposition));
+            }
+        }
         Ok(Self {
             client: *client,
             policy: ledger.policy_entry(),
             pause: pause(ledger, client, now),
             holds: Holds::of_jobs((records, ledger), client, &keep.with_holds()),
             keep,
-            snapshots: present.map(|snapshot| (dated(snapshot), ledger.disposition_of(snapshot))).collect(),
+            snapshots,
             missing_data: ledger.incomplete_snapshots(client),
             shared: ledger.shared_snapshots(client, now),
             recovering: ledger.reported(client).and_then(|it| it.report.unfinished_recovery()).unwrap_or_default(),
@@ -337,7 +340,9 @@ impl History {
             let is_checked = is_expired(forgotten) || forgotten.by == ForgottenBy::Policy(self.policy);
             let must_be_kept =
                 kept.get(&snapshot.id).is_some_and(|reasons| reasons.iter().any(|reason| reason.is_binding()));
-            if is_checked && must_be_kept {
+            // It may have expired in the place of an original that was undeleted since.
+            let was_replacement = snapshot.replaces().is_some();
+            if is_checked && must_be_kept && !was_replacement {
                 unjustified.push(snapshot.id);
             }
         }

@@ -5,6 +5,7 @@
 
 mod address;
 mod caution;
+mod fallbacks;
 mod filter;
 mod forget;
 mod hold_flags;
@@ -20,6 +21,7 @@ mod unlisted;
 pub use self::{
     address::{SnapshotAddress, SnapshotRef},
     caution::{Caution, Loss, LossKind, OlderForPath},
+    fallbacks::{Fallback, fallbacks, originals_of_rewrites},
     filter::{SnapshotFilter, in_time_order},
     forget::{ForgetSelection, leaves_no_complete_snapshot},
     hold_flags::HoldFlags,

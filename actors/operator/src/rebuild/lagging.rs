@@ -3,9 +3,10 @@
 //! Invariant: the new ledger lists no snapshot whose commit is absent, and offers no absent index segment. Otherwise
 //! `restore latest` would fail, pruning would stop, and clients would deduplicate against packs that never arrived.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors_net::listings::purged;
+use control::snapshots::{Fallback, fallbacks, originals_of_rewrites};
 use env::ObjectStore;
 use protocol::{
     failure::Failure,
@@ -33,6 +34,7 @@ pub async fn adjust(
     for domain in domains {
         recorded.extend(purged(store, domain).await.map_err(unusable)?.unwrap_or_default());
     }
+    list_fallbacks(repository, &commits, &recorded, items);
     let absent = change_dispositions(repository, &commits, &recorded, items);
     for domain in domains.iter().copied() {
         let segments = names(store, &format!("domain/{domain}/index")).await?;
@@ -51,22 +53,88 @@ pub(super) async fn names(store: &dyn ObjectStore, directory: &str) -> Result<BT
     Ok(store.list(directory).await.map_err(unusable)?.iter().filter_map(|(path, _)| named(path)).collect())
 }
 
+/// The client, the repository and the sequence number by which a disposition names its snapshot.
+type Position = (ClientId, RepositoryId, u64);
+
+fn position_of(snapshot: &SnapshotRecord) -> Position {
+    (snapshot.client, snapshot.repository, snapshot.commit.sequence)
+}
+
+/// The snapshots among some items, with their dispositions.
+struct Snapshots<'a> {
+    records: Vec<&'a SnapshotRecord>,
+    dispositions: BTreeMap<Position, Disposition>,
+}
+
+impl<'a> Snapshots<'a> {
+    fn of(items: &'a [Item]) -> Self {
+        let mut snapshots = Self { records: Vec::new(), dispositions: BTreeMap::new() };
+        for item in items {
+            match item {
+                Item::Snapshot(snapshot) => snapshots.records.push(snapshot),
+                Item::Disposition { client, repository, sequence, disposition } => {
+                    snapshots.dispositions.insert((*client, *repository, *sequence), *disposition);
+                }
+                _ => {}
+            }
+        }
+        snapshots
+    }
+
+    fn is_listed(&self, snapshot: &SnapshotRecord) -> bool {
+        self.dispositions.get(&position_of(snapshot)).and_then(Disposition::forgotten).is_none()
+    }
+}
+
 /// The number of snapshots that the new ledger will list. Absent and purged snapshots are forgotten, and do not count.
 pub(super) fn count_listed(items: &[Item]) -> usize {
-    let mut listed = BTreeSet::new();
-    let mut forgotten = BTreeSet::new();
-    for item in items {
-        match item {
-            Item::Snapshot(snapshot) => {
-                listed.insert((snapshot.client, snapshot.repository, snapshot.commit.sequence));
-            }
-            Item::Disposition { client, repository, sequence, disposition } if disposition.forgotten().is_some() => {
-                forgotten.insert((*client, *repository, *sequence));
-            }
-            _ => {}
-        }
+    let snapshots = Snapshots::of(items);
+    snapshots.records.iter().filter(|snapshot| snapshots.is_listed(snapshot)).count()
+}
+
+/// The snapshots that the new ledger will list although a rewrite has removed files from them.
+pub(super) fn listed_originals(items: &[Item]) -> Vec<SnapshotRecord> {
+    let snapshots = Snapshots::of(items);
+    let originals = originals_of_rewrites(&snapshots.records);
+    let original_of = |replacement: &&SnapshotRecord| {
+        let original = *originals.get(&replacement.id)?;
+        // Two listed imports with one time may both come from another program.
+        let is_rewrite =
+            original.imported().is_none() || replacement.replaces().is_some() || !snapshots.is_listed(replacement);
+        is_rewrite.then_some(original)
+    };
+    let listed = snapshots.records.iter().filter_map(original_of).filter(|original| snapshots.is_listed(original));
+    let by_position: BTreeMap<Position, &SnapshotRecord> = listed.map(|it| (position_of(it), it)).collect();
+    by_position.into_values().cloned().collect()
+}
+
+/// Lists the originals again whose replacements the location lacks, even if they were purged (I27). Each gets the pin of
+/// its replacement.
+fn list_fallbacks(
+    repository: RepositoryId,
+    commits: &BTreeSet<ObjectName>,
+    recorded: &BTreeSet<SnapshotId>,
+    items: &mut Vec<Item>,
+) {
+    let mut snapshots = Snapshots::of(items);
+    snapshots.records.retain(|snapshot| snapshot.repository == repository);
+    let is_listed = |snapshot: &SnapshotRecord| snapshots.is_listed(snapshot);
+    let is_stored =
+        |snapshot: &SnapshotRecord| commits.contains(&snapshot.commit.object) && !recorded.contains(&snapshot.id);
+    let mut revived = BTreeMap::new();
+    for Fallback { original, replacement } in fallbacks(&snapshots.records, &is_listed, &is_stored) {
+        revived.insert(position_of(original), snapshots.dispositions.get(&position_of(replacement)).copied());
     }
-    listed.difference(&forgotten).count()
+
+    items.retain_mut(|item| {
+        let Item::Disposition { client, repository, sequence, disposition } = item else { return true };
+        match revived.get(&(*client, *repository, *sequence)) {
+            Some(Some(pin)) => *disposition = *pin,
+            Some(None) => return false,
+            None => {}
+        }
+        true
+    });
 }
 
 /// The index segments that the items name for a domain in a repository.
@@ -161,6 +229,39 @@ mod tests {
         let id = SnapshotId([number; 32]);
         let (at, adopted, more) = Default::default();
         SnapshotRecord { id, client: CLIENT, repository: REPOSITORY, at, epoch: 0, commit, adopted, more }
+    }
+
+    #[test]
+    fn a_purged_original_stands_in_for_a_replacement_that_the_location_lacks() {
+        let day = |day: u64| UnixMillis(day * 86_400_000);
+        let backup = |number: u8| SnapshotRecord { at: day(number.into()), ..snapshot(number) };
+        let rewrite = |number: u8, of: u64| backup(number).with_imported(Some(day(of)));
+        let mark =
+            |sequence, disposition| Item::Disposition { client: CLIENT, repository: REPOSITORY, sequence, disposition };
+        let purged = Disposition::Forgotten(Forgotten { at: day(9), by: ForgottenBy::AdminNow, purged: Some(LEASE) });
+        // An admin has forgotten the third for good. The fifth was rewritten once more.
+        let records = [backup(1), backup(2), backup(3), rewrite(4, 1), rewrite(5, 2), rewrite(6, 2)];
+        let mut all: Vec<Item> = records.iter().cloned().map(Item::Snapshot).collect();
+        all.extend([1, 2, 3, 5].map(|sequence| mark(sequence, purged)));
+        all.push(mark(6, Disposition::Pinned));
+
+        for (copied, listed, with_erased_file) in
+            [(3, [1, 2], vec![1, 2]), (4, [2, 4], vec![2]), (5, [4, 5], vec![5]), (6, [4, 6], vec![])]
+        {
+            let commits = records[..copied].iter().map(|record| record.commit.object).collect();
+            let mut items = all.clone();
+            list_fallbacks(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
+            change_dispositions(REPOSITORY, &commits, &BTreeSet::new(), &mut items);
+
+            let sequence = |record: &SnapshotRecord| record.commit.sequence;
+            let snapshots = Snapshots::of(&items);
+            let found: Vec<u64> = records.iter().filter(|it| snapshots.is_listed(it)).map(sequence).collect();
+            assert_eq!(found, listed, "the copy has {copied} commits");
+            let pins = snapshots.dispositions.iter().filter(|(_, it)| **it == Disposition::Pinned);
+            let pinned_days: Vec<_> = pins.map(|((.., number), _)| records[*number as usize - 1].taken_at()).collect();
+            assert_eq!(pinned_days, [day(2)]);
+            assert_eq!(listed_originals(&items).iter().map(sequence).collect::<Vec<_>>(), with_erased_file);
+        }
     }
 
     #[test]

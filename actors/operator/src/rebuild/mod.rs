@@ -383,6 +383,11 @@ impl Remains {
     pub fn snapshots(&self) -> usize {
         lagging::count_listed(&self.items)
     }
+
+    /// The listed snapshots that still have the files which a rewrite has removed from them.
+    pub fn unerased(&self) -> Vec<SnapshotRecord> {
+        lagging::listed_originals(&self.items)
+    }
 }
 
 /// Reads a storage's marker, and retries after a temporary failure. The inner result is that of the last attempt.

@@ -36,6 +36,17 @@ pub struct Tree {
     pub counts_across_rotations: bool,
     /// The part of its predecessor that the policy has excluded, by the client's word.
     pub excluded: Option<Excluded>,
+    /// The effect of a rewrite, if the roots are those of a replacement and the original was measured.
+    pub erasure: Option<Erasure>,
+}
+
+/// The difference between a measured snapshot and its replacement.
+#[derive(Debug, Clone, Copy)]
+pub struct Erasure {
+    /// The size of the replacement.
+    pub remaining: TreeSize,
+    /// The part of the original that it lacks.
+    pub erased: TreeSize,
 }
 
 /// The trees of one client's snapshots in one repository.

@@ -16,12 +16,13 @@ use protocol::{
     ids::{ChunkId, ClientId},
     limits,
     replicated::{
-        Command, Comparison, Excluded, Extent, Findings, Loss, Measure, SnapshotRecord, TreeSize, cluster_version,
+        Command, Comparison, Coverage, Excluded, Extent, Findings, Loss, Measure, SnapshotRecord, TreeSize,
+        cluster_version,
     },
     time::UnixMillis,
 };
 
-use self::difference::{Identity, Tree, Trees, compare};
+use self::difference::{Compared, Erasure, Identity, Tree, Trees, compare};
 use super::{context::Context, index::store::DomainStore, retention::read_commit};
 use crate::{
     damage::{
@@ -50,8 +51,17 @@ struct StoredTrees<'a> {
     context: &'a Context,
     reads: &'a Reads,
     finder: MissingChunkFinder<'a>,
-    /// The snapshots that retention judges, with their sizes if they are known.
-    chain: &'a [(SnapshotRecord, Option<TreeSize>)],
+    /// The snapshots that retention judges.
+    chain: &'a [JudgedSnapshot],
+}
+
+/// A complete backup that retention judges.
+struct JudgedSnapshot {
+    original: SnapshotRecord,
+    /// The snapshot that has taken its place. The original's tree may be pruned then.
+    replacement: Option<SnapshotRecord>,
+    /// The size of the original, if it is known.
+    size: Option<TreeSize>,
 }
 
 fn tree_of(commit: &CommitBody) -> Tree {
@@ -60,15 +70,53 @@ fn tree_of(commit: &CommitBody) -> Tree {
         files: commit.file_counts(),
         counts_across_rotations: commit.counts_across_rotations(),
         excluded: commit.excluded(),
+        erasure: None,
+    }
+}
+
+impl StoredTrees<'_> {
+    /// Reads a snapshot's tree and coverage. A replacement gives only the roots, because its commit has no counts.
+    async fn read(&self, snapshot: &JudgedSnapshot) -> Result<Option<(Tree, Coverage)>, Failure> {
+        let mut commit = read_commit(self.context, &snapshot.original, self.reads).await?;
+        let mut replaced_roots = None;
+        if let Some(replacement) = &snapshot.replacement {
+            let Some(rewritten) = read_commit(self.context, replacement, self.reads).await? else { return Ok(None) };
+            replaced_roots = Some(rewritten.nodes.clone());
+            commit = commit.or(Some(rewritten));
+        }
+        let Some(commit) = commit else { return Ok(None) };
+        let mut tree = tree_of(&commit);
+        tree.roots = replaced_roots.unwrap_or(tree.roots);
+        Ok(Some((tree, commit.coverage())))
+    }
+
+    /// The size of a replacement with these roots. That reads its whole tree, so the ledger keeps the result.
+    async fn size_of(&self, replacement: &SnapshotRecord, roots: &[ChunkId]) -> Result<Option<TreeSize>, Failure> {
+        let recorded = self.context.log.ledger().read().extent(replacement).map(|extent| extent.size);
+        if recorded.is_some() {
+            return Ok(recorded);
+        }
+        let Some(whole) = compare(self, roots, &[], TreeSize::default(), Identity::Id).await? else { return Ok(None) };
+        let SnapshotRecord { client, repository, .. } = *replacement;
+        let sequence = replacement.commit.sequence;
+        let extent = Extent { size: whole.size, ..Extent::default() };
+        self.context.log.propose(Command::RecordExtent { client, repository, sequence, extent }).await?;
+        Ok(Some(whole.size))
     }
 }
 
 #[env::boxed]
 impl Trees for StoredTrees<'_> {
     async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
-        let found = self.chain.binary_search_by_key(&sequence, |(snapshot, _)| snapshot.commit.sequence);
+        let found = self.chain.binary_search_by_key(&sequence, |snapshot| snapshot.original.commit.sequence);
         let Ok(index) = found else { return Ok(None) };
-        Ok(read_commit(self.context, &self.chain[index].0, self.reads).await?.map(|commit| tree_of(&commit)))
+        let snapshot = &self.chain[index];
+        let Some((mut tree, _)) = self.read(snapshot).await? else { return Ok(None) };
+        if let (Some(replacement), Some(size)) = (&snapshot.replacement, snapshot.size) {
+            let Some(remaining) = self.size_of(replacement, &tree.roots).await? else { return Ok(None) };
+            tree.erasure = Some(Erasure { remaining, erased: size.minus(remaining) });
+        }
+        Ok(Some(tree))
     }
 
     async fn locate(&self, nodes: &[ChunkId], reach: Reach) -> Result<Option<Vec<NodeBatch>>, Failure> {
@@ -99,9 +147,13 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
         let ledger = context.log.ledger().read();
         let Some(enrollment) = ledger.enrollment(client) else { return Ok(()) };
         let mut snapshots = Vec::new();
-        for (snapshot, disposition, extent) in ledger.extents(client) {
-            if is_judged(disposition) && !records.is_storage_removed(&snapshot.repository) {
-                snapshots.push((snapshot.clone(), extent.map(|extent| extent.size)));
+        for (entry, extent) in ledger.extents(client) {
+            if is_judged(entry.disposition) && !records.is_storage_removed(&entry.original.repository) {
+                snapshots.push(JudgedSnapshot {
+                    original: entry.original.clone(),
+                    replacement: entry.is_replaced().then(|| entry.current.clone()),
+                    size: extent.map(|extent| extent.size),
+                });
             }
         }
         (enrollment.domain, ledger.keepers(client).to_vec(), snapshots)
@@ -109,17 +161,17 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
     let generation = context.records.set().read().domain(&domain).map_or(0, |domain| domain.generation);
 
     // A chain is a run of snapshots in the same storage.
-    for chain in snapshots.chunk_by(|(one, _), (next, _)| one.repository == next.repository) {
-        let (first, _) = &chain[0];
-        let store = DomainStore::open(context, first.repository, domain)?;
+    for chain in snapshots.chunk_by(|one, next| one.original.repository == next.original.repository) {
+        let store = DomainStore::open(context, chain[0].original.repository, domain)?;
         let finder = MissingChunkFinder::with_own_segments(&store, *client, keepers.clone(), reads);
         let trees = StoredTrees { context, reads, finder, chain };
         let mut predecessors = BTreeMap::new();
-        for (snapshot, recorded_size) in chain {
-            let mut size = *recorded_size;
+        for judged in chain {
+            let snapshot = &judged.original;
+            let mut size = judged.size;
             if size.is_none() {
                 let predecessor = predecessors.get(&snapshot.commit.series).copied();
-                size = record(&trees, snapshot, predecessor, generation).await?;
+                size = record(&trees, judged, predecessor, generation).await?;
             }
             if let Some(size) = size {
                 predecessors.insert(snapshot.commit.series, Predecessor { sequence: snapshot.commit.sequence, size });
@@ -132,22 +184,24 @@ pub async fn measure_new(context: &Context, client: &ClientId, reads: &Reads) ->
 /// Measures one snapshot, records the result and returns its size. None if it has lost data.
 async fn record(
     trees: &StoredTrees<'_>,
-    snapshot: &SnapshotRecord,
+    judged: &JudgedSnapshot,
     predecessor: Option<Predecessor>,
     generation: u32,
 ) -> Result<Option<TreeSize>, Failure> {
     let context = trees.context;
+    let snapshot = &judged.original;
     trees.reads.begin_snapshot();
-    let Some(commit) = read_commit(context, snapshot, trees.reads).await.or_else(skip_if_permanent)? else {
-        return Ok(None);
-    };
-    let mut tree = tree_of(&commit);
+    let Some((mut tree, coverage)) = trees.read(judged).await.or_else(skip_if_permanent)? else { return Ok(None) };
     let version = context.log.ledger().read().cluster_version();
     // The ledger has the comparison of the predecessor, because a proposal returns only after this node has applied it.
     let (changes, released) = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
-        let stated = tree.excluded.take().filter(|_| version >= cluster_version::FINDINGS);
+        let mut stated = tree.excluded.take().filter(|_| version >= cluster_version::FINDINGS);
+        // The client names its parent, which may be a replacement.
+        if let Some(stated) = &mut stated {
+            stated.base = ledger.original_sequence(&snapshot.client, &snapshot.repository, stated.base);
+        }
         tree.excluded = stated.and_then(|stated| confirm_exclusion((&records, &ledger), snapshot, stated));
         (Changes::before((&records, &ledger), snapshot), records.released_holds(&snapshot.client))
     };
@@ -158,7 +212,7 @@ async fn record(
 
     let SnapshotRecord { client, repository, at, .. } = *snapshot;
     let sequence = snapshot.commit.sequence;
-    let extent = Extent { size, coverage: commit.coverage() };
+    let extent = Extent { size, coverage };
     let step = Step {
         sequence,
         at,
@@ -194,6 +248,21 @@ fn skip_if_permanent<T>(failure: Failure) -> Result<Option<T>, Failure> {
     Ok(None)
 }
 
+/// Compares a tree with a base that was recorded with `base_size`. Erased data counts as lost, as it would without the
+/// erasure. Otherwise it would seem to have come back, which could excuse a real loss.
+async fn compare_with_base(
+    trees: &dyn Trees,
+    roots: &[ChunkId],
+    base: &Tree,
+    base_size: TreeSize,
+    identity: Identity,
+) -> Result<Option<Compared>, Failure> {
+    let Erasure { remaining, erased } =
+        base.erasure.unwrap_or(Erasure { remaining: base_size, erased: TreeSize::default() });
+    let compared = compare(trees, roots, &base.roots, remaining, identity).await?;
+    Ok(compared.map(|compared| Compared { lost: compared.lost.plus(erased), ..compared }))
+}
+
 /// Measures a tree. None if it has lost data. If only its predecessor has, the whole tree is read.
 async fn measure(
     trees: &dyn Trees,
@@ -209,7 +278,7 @@ async fn measure(
     let mut excluded = None;
     if let Some(Predecessor { sequence, size }) = predecessor
         && let Some(base) = trees.tree(sequence).await?
-        && let Some(compared) = compare(trees, roots, &base.roots, size, identity(sequence)).await?
+        && let Some(compared) = compare_with_base(trees, roots, &base, size, identity(sequence)).await?
     {
         excluded = tree.excluded.clone().filter(|stated| stated.base == sequence).map(|stated| Excluded {
             data: stated.data.at_most(compared.lost),
@@ -239,7 +308,7 @@ async fn measure(
             break;
         }
         let Some(base) = trees.tree(sequence).await? else { continue };
-        match compare(trees, roots, &base.roots, TreeSize::default(), identity(sequence)).await {
+        match compare_with_base(trees, roots, &base, TreeSize::default(), identity(sequence)).await {
             Ok(compared) => losses.extend(compared.map(|compared| Loss { base: sequence, size: compared.lost })),
             // The two differ in too many nodes, which must not leave the snapshot unmeasured.
             Err(failure) if failure.code == Code::Invalid => {}

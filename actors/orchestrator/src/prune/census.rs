@@ -12,7 +12,7 @@ use control::{
     advice::Cure,
     damage::Rescue,
     ledger::{MarkInput, MemberRoots, Root},
-    prune::{Indexed, Plan, Repacking},
+    prune::{DuePurges, Indexed, Plan, Repacking},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{
@@ -251,7 +251,7 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
     }
     let mut usage = Usage { at: now, committed: input.committed, ..Usage::default() };
     for member in input.members.iter_mut().filter(|_| preview.is_some()) {
-        let due = ledger.purgeable(&member.client, &store.repository, now);
+        let due = DuePurges::of((&records, &ledger), &member.client, &store.repository, now).snapshots;
         member.roots.retain(|root| !due.contains(&root.sequence));
         usage.snapshots_due += due.len() as u64;
     }

@@ -8,6 +8,7 @@ mod archive;
 pub mod census;
 mod delete;
 mod drop_records;
+mod last_snapshots;
 mod lost_rows;
 pub mod mark;
 mod merging;
@@ -20,7 +21,7 @@ mod strays;
 use control::ledger::Reuse;
 use env::store::Deletion;
 use protocol::{
-    failure::Failure,
+    failure::{Code, Failure},
     ids::{DomainId, LeaseId, RepositoryId},
     names::ObjectName,
     record::Slot,
@@ -104,6 +105,7 @@ impl<'a> Run<'a> {
     }
 
     async fn finish(&self, Ending { objects, bytes, is_recorded, more, problem }: Ending) -> Result<(), Failure> {
+        let problem = problem.or_else(|| self.awaited_copy());
         tracing::info!(domain = self.store.domain.short(), objects, bytes, more, problem, "prune run finished");
         self.step(PruneStep::Finish { objects, bytes, is_recorded, more, problem }).await
     }
@@ -167,11 +169,19 @@ pub async fn measure(
 ) -> Result<(), Failure> {
     let store = DomainStore::open(context, repository, domain)?;
     let strays = strays::find(context, &store).await?;
+    let last_snapshots = match last_snapshots::check_kept(context, &store).await {
+        Err(failure) if failure.code != Code::Invalid => return Err(failure),
+        checked => checked,
+    };
     let mut census = census::take(context, &store, Some(options), &Activity::default()).await?;
     census.usage.blocked = if is_archive(context, &repository) {
         Some(archive::CANNOT_PRUNE.into())
     } else {
-        strays::check_known(context, &strays, options).err().map(|it| it.message).or(census.usage.blocked)
+        strays::check_known(context, &strays, options)
+            .and(last_snapshots)
+            .err()
+            .map(|it| it.message)
+            .or(census.usage.blocked)
     };
     let plan = census.plan(&store, options).await?;
     census.record(context, &store, request, &plan).await

@@ -1,15 +1,15 @@
 //! The first half of a run: purge, drop old records, mark, repack and retire.
 
-use control::retention::is_expired;
+use control::{advice::Cure, prune::DuePurges, retention::is_expired};
 use protocol::{
     failure::Failure,
     ids::{ClientId, LeaseId},
     limits,
     names::ObjectName,
-    replicated::{PruneOptions, PruneStep},
+    replicated::{ForgottenBy, PruneOptions, PruneStep},
 };
 
-use super::{Ending, Run, census, check_deletion, mark::Selection, repack::Copies, strays};
+use super::{Ending, Run, census, check_deletion, last_snapshots, mark::Selection, repack::Copies, strays};
 use crate::{damage::inventory, reads::Reads, retention};
 
 /// The problem of a run that frees nothing because the storage refuses its copies.
@@ -27,6 +27,7 @@ impl Run<'_> {
         let drop_times = self.drop_times();
         let strays = strays::find(context, store).await?;
         strays::check_known(context, &strays, options)?;
+        last_snapshots::check_kept(context, store).await?;
 
         self.purge().await?;
         self.write_records(&strays, false).await?;
@@ -98,8 +99,9 @@ impl Run<'_> {
             let confirmed_policy = evaluated.ok().and_then(|evaluation| evaluation.history.purge_policy());
 
             let (policy, due): (u64, Vec<u64>) = {
+                let records = context.records.set().read();
                 let ledger = context.log.ledger().read();
-                let mut due = ledger.purgeable(&client, repository, now);
+                let mut due = DuePurges::of((&records, &ledger), &client, repository, now).snapshots;
                 for snapshot in ledger.history(&client).into_iter().filter(|it| it.repository == *repository) {
                     let forgotten =
                         ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
@@ -116,6 +118,35 @@ impl Run<'_> {
             self.activity.advance(1);
         }
         Ok(())
+    }
+
+    /// The problem of a run that has left a snapshot which an admin wants purged at once. Other purges wait silently,
+    /// because a disk in a drawer is no fault.
+    pub(super) fn awaited_copy(&self) -> Option<String> {
+        let repository = &self.store.repository;
+        let now = self.context.now();
+        let records = self.context.records.set().read();
+        let ledger = self.context.log.ledger().read();
+        for member in ledger.enrollments().filter(|enrollment| enrollment.domain == self.store.domain) {
+            let waiting = DuePurges::of((&records, &ledger), &member.client, repository, now).awaiting_copy;
+            if waiting.is_empty() {
+                continue;
+            }
+            for snapshot in ledger.history_in(&member.client, repository) {
+                let Some(copy) = waiting.get(&snapshot.commit.sequence) else { continue };
+                let forgotten =
+                    ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
+                if forgotten.is_some_and(|forgotten| forgotten.by == ForgottenBy::AdminNow) {
+                    return Some(format!(
+                        "snapshot {} of {:?} stays until the copy {copy:?} has its replacement. Run {}, and prune again",
+                        snapshot.id.short(),
+                        records.client_name(member),
+                        Cure::RunCopy(copy)
+                    ));
+                }
+            }
+        }
+        None
     }
 
     /// Gives up interrupted backups. Their commit objects are noted first, or they would count as unknown afterwards.

@@ -1,8 +1,11 @@
 //! Handlers that list snapshots and their missing chunks.
 
-use control::{Ledger, snapshots::HoldFlags};
+use std::collections::BTreeMap;
+
+use control::{Ledger, ledger::HistoryEntry, snapshots::HoldFlags};
 use protocol::{
     failure::Failure,
+    ids::SnapshotId,
     replicated::{Applied, ClientAttest, Command, Disposition, SnapshotRecord},
     wire,
 };
@@ -49,7 +52,15 @@ pub fn replica_snapshots(
     };
     // The last snapshot of the previous page may have been forgotten since, so they are left out only now.
     let visible = snapshots.into_iter().skip(start).filter(|snapshot| !ledger.is_forgotten(snapshot));
-    Ok(wire::Page::of(visible.map(|snapshot| holds.flag(as_listed(&ledger, snapshot)))))
+    let replaced = ledger.entries(&client).into_iter().filter(HistoryEntry::is_replaced);
+    let replaced: BTreeMap<SnapshotId, HistoryEntry<'_>> = replaced.map(|entry| (entry.current.id, entry)).collect();
+    Ok(wire::Page::of(visible.map(|snapshot| {
+        let mut listed = holds.flag(as_listed(&ledger, snapshot));
+        if let Some(entry) = replaced.get(&snapshot.id) {
+            listed.inherit_verdicts(&holds.flag(entry.record().into_owned()));
+        }
+        listed
+    })))
 }
 
 /// A snapshot with its pin, and without possibly pruned segments, which a reader would mistake for damage.

@@ -82,7 +82,13 @@ impl Choice {
     pub async fn apply(&self, session: &OperatorSession, request: &Request<'_>) -> Result<(), CliError> {
         let action = if request.now { DispositionAction::ForgetNow } else { DispositionAction::Forget };
         let ids: Vec<SnapshotId> = self.chosen.iter().map(|snapshot| snapshot.id).collect();
-        Ok(session.operator.change_dispositions((self.client.client, &self.review), action, &ids).await?)
+        let seen = (self.client.client, &self.review);
+        if request.all && request.job.is_none() {
+            session.operator.give_up_backups(seen, action, &ids).await?;
+        } else {
+            session.operator.change_dispositions(seen, action, &ids).await?;
+        }
+        Ok(())
     }
 
     /// The consequences that a person may not expect.

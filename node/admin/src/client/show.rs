@@ -259,7 +259,9 @@ fn snapshot_table(snapshots: &[SnapshotRecord], damaged: &BTreeSet<SnapshotId>, 
 
 fn snapshot_row(snapshot: &SnapshotRecord, is_damaged: bool) -> Vec<String> {
     let mut notes = Vec::new();
-    if snapshot.imported().is_some() {
+    if snapshot.replaces().is_some() {
+        notes.push("rewritten");
+    } else if snapshot.imported().is_some() {
         notes.push("imported");
     }
     if !snapshot.commit.complete {

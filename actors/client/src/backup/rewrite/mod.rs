@@ -68,8 +68,7 @@ impl Client {
     }
 
     /// The storage of new snapshots, with its copies.
-    #[env::boxed]
-    pub async fn current_storage(&mut self) -> Result<Storage, Failure> {
+    async fn current_storage(&mut self) -> Result<Storage, Failure> {
         Ok(self.configure_for(Need::Storage).await?.storage)
     }
 

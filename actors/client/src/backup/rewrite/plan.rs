@@ -28,7 +28,7 @@ pub struct RewritePlan {
     pub unlisted_pairs: Vec<(SnapshotRecord, SnapshotRecord)>,
     /// The other forgotten or expired snapshots that are not yet purged, and have or may have a removed path. They need
     /// no replacement.
-    pub unlisted_originals: Vec<SnapshotId>,
+    pub unlisted_originals: Vec<SnapshotRecord>,
     /// The paths that no snapshot has, and that no rewrite has removed.
     pub unknown: Vec<PathBuf>,
     /// The paths that the newest backup of their location has. Unless they are deleted, the next one has them too.

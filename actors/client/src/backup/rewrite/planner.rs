@@ -20,9 +20,6 @@ use crate::Reader;
 
 /// The manifests that are in memory at once. One can list megabytes of sources.
 pub(super) const MANIFESTS_AT_ONCE: usize = 32;
-/// The tolerated difference between the times of an original and its replacement. Without its ledger record, a snapshot
-/// is dated by the client's clock.
-const TIME_TOLERANCE_MS: u64 = 5 * 60_000;
 /// The matches of patterns that a plan names.
 const MATCHED_MAX: usize = 1000;
 
@@ -71,7 +68,7 @@ pub(super) async fn make_plan<R: Reader + ?Sized>(
                 rewriters.push(rewriter);
             }
             // A former storage may be gone for good, and must not block the rewrite of the present one.
-            Err(_) if is_abandoned => planner.plan.unlisted_originals.extend(chain.unlisted.iter().map(|it| it.id)),
+            Err(_) if is_abandoned => planner.plan.unlisted_originals.extend(chain.unlisted),
             Err(error) => return Err(error),
         }
     }
@@ -212,7 +209,7 @@ impl Planner {
                 };
                 // Nothing shows that it lacks the paths.
                 if added.is_none() {
-                    self.plan.unlisted_originals.push(record.id);
+                    self.plan.unlisted_originals.push(record.clone());
                 }
             }
         }
@@ -310,7 +307,7 @@ impl Planner {
         match self.compare(context, rewriter, (record, snapshot), &removal).await? {
             RewriteState::Replaced(replacement) => self.plan.unlisted_pairs.push((record.clone(), *replacement)),
             // A replacement from a rewrite of other paths is examined like any other snapshot.
-            _ => self.plan.unlisted_originals.push(record.id),
+            _ => self.plan.unlisted_originals.push(record.clone()),
         }
         Ok(())
     }
@@ -370,8 +367,7 @@ impl Planner {
                 continue;
             }
             state = RewriteState::Mismatched(candidate.id);
-            let is_in_place = candidate.taken_at().0.abs_diff(record.taken_at().0) <= TIME_TOLERANCE_MS;
-            if !is_in_place || self.incomplete.contains(&candidate.id) {
+            if !candidate.may_replace(record) || self.incomplete.contains(&candidate.id) {
                 continue;
             }
             let Some(shown) = show_all(context, std::slice::from_ref(&candidate)).await.pop() else { continue };
@@ -391,12 +387,12 @@ impl Planner {
             if listed.contains(&record.id) {
                 plan.affected.push(Affected { record, files: 0, bytes: 0, state: RewriteState::Dispensable });
             } else {
-                plan.unlisted_originals.push(record.id);
+                plan.unlisted_originals.push(record);
             }
         }
         // A chain that failed midway has added some snapshots twice.
         let mut named: BTreeSet<SnapshotId> = plan.unlisted_pairs.iter().map(|(original, _)| original.id).collect();
-        plan.unlisted_originals.retain(|id| named.insert(*id));
+        plan.unlisted_originals.retain(|original| named.insert(original.id));
         plan.unknown = plan.paths.iter().filter(|path| !known_paths.contains(*path)).cloned().collect();
         plan.affected.sort_by_key(|it| it.record.taken_at());
         plan

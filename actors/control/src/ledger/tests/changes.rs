@@ -101,8 +101,8 @@ impl Series {
         let changes = Changes::before((records, ledger), newest);
         let mut losses = Vec::new();
         if sequence > 1 {
-            let mut earlier = ledger.history(&client(0)).into_iter().rev().skip(1);
-            let predecessor = earlier.find(|it| is_judged(ledger.disposition_of(it))).unwrap();
+            let mut earlier = ledger.entries(&client(0)).into_iter().rev().skip(1);
+            let predecessor = earlier.find(|it| is_judged(it.disposition)).unwrap().original;
             losses.push(loss(predecessor.commit.sequence));
             let further = changes.further_bases(extent.size, &losses[0], excluded.is_some());
             losses.extend(further.into_iter().map(loss));

@@ -76,7 +76,7 @@ impl Machine {
         self.retain().iter().map(|it| it.commit.sequence).collect()
     }
 
-    fn history(&self) -> History {
+    pub fn history(&self) -> History {
         History::of((&self.records, &self.ledger), &client(0), &[], self.ledger.cluster_time()).unwrap()
     }
 

@@ -17,6 +17,7 @@ mod pack_sources;
 mod readers;
 mod rebuild;
 mod recovery_tokens;
+mod replacements;
 mod results;
 mod retention;
 mod runs;

@@ -6,6 +6,7 @@ use node_host::{human, text};
 use node_session::{command, terminal::output::Output};
 
 use super::{location, other_locations};
+use crate::erase::erased_files_are_back;
 
 /// Prints what the location lacks or has damaged, and which other locations may have more.
 pub fn findings(remains: &Remains, output: Output) {
@@ -26,6 +27,10 @@ pub fn findings(remains: &Remains, output: Output) {
             human::counted(remains.absent.len() as u64, "snapshot"),
             human::time(oldest)
         ));
+    }
+    let unerased = remains.unerased();
+    if !unerased.is_empty() {
+        output.note(&format!("Warning: {}", erased_files_are_back(&unerased)));
     }
     for skipped in &remains.skipped {
         note(&format!("A newer ledger backup cannot be used: {skipped}"));

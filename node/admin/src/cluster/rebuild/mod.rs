@@ -104,6 +104,8 @@ pub struct Plan<'a> {
     moved: Option<String>,
     promoted: Option<String>,
     absent: Vec<String>,
+    /// The listed snapshots that have files which a rewrite had removed.
+    unerased: Vec<String>,
     clients: usize,
     snapshots: usize,
     later: usize,
@@ -127,6 +129,7 @@ impl<'a> Plan<'a> {
             moved: remains.moved.as_ref().map(location),
             promoted: remains.promoted.as_ref().map(|storage| storage.primary().storage.name),
             absent: remains.absent.iter().map(|snapshot| snapshot.id.to_string()).collect(),
+            unerased: remains.unerased().iter().map(|snapshot| snapshot.id.to_string()).collect(),
             clients: remains.clients(),
             snapshots: remains.snapshots(),
             later: remains.later,

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use actors_operator::UncopiedRewrite;
 use control::copies::{Holdings, Restorable};
 use node_host::human;
 use node_session::{
@@ -22,6 +23,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{local_disk::LocalDisk, run::follow};
+use crate::erase::erased_files_are_back;
 
 /// The most snapshots that the text names. JSON has all of them.
 const NAMED_MAX: usize = 10;
@@ -57,6 +59,8 @@ struct Report {
     url: String,
     old_primary: String,
     not_copied: Vec<NotCopied>,
+    /// The originals that are listed again, because the copy lacks their replacements.
+    unerased: Vec<String>,
 }
 
 /// A snapshot that the copy cannot restore.
@@ -88,10 +92,31 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     }
 
     let old = &primary.storage.name;
-    let not_copied = not_copied(session, &storage, &state).await?;
-    let would = describe_steps(&not_copied, runs_round, &url, old);
+    let mut not_copied = not_copied(session, &storage, &state).await?;
+    let mut unerased = Vec::new();
+    if !runs_round {
+        for rewrite in uncopied_rewrites(session, &storage, &state).await? {
+            let replacement = rewrite.replacement.to_string();
+            not_copied.retain(|snapshot| snapshot.snapshot != replacement);
+            unerased.push(rewrite.original);
+        }
+    }
+    let mut would = describe_steps(&not_copied, runs_round, &url, old);
+    if !unerased.is_empty() {
+        let originals = human::counted(unerased.len() as u64, "snapshot");
+        would.push(format!(
+            "list {originals} with erased files again, in place of the replacements that the copy lacks"
+        ));
+    }
     warn_of_drawbacks(name, &copy, output);
-    let mut report = Report { acted: true, name: name.clone(), url: url.clone(), old_primary: old.clone(), not_copied };
+    let mut report = Report {
+        acted: true,
+        name: name.clone(),
+        url: url.clone(),
+        old_primary: old.clone(),
+        not_copied,
+        unerased: unerased.iter().map(|snapshot| snapshot.id.to_string()).collect(),
+    };
     if !choose::decided(output, args.yes, &would, &report) {
         return Ok(());
     }
@@ -113,6 +138,9 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     });
     if !report.not_copied.is_empty() {
         output.note(&missing_snapshots_warning(&report.not_copied, &storage, &copy));
+    }
+    if !unerased.is_empty() {
+        output.note(&format!("Warning: {}", erased_files_are_back(&unerased)));
     }
     output.note(super::SHEETS_OUTDATED);
     Ok(())
@@ -223,6 +251,20 @@ async fn not_copied(
                 });
             }
         }
+    }
+    Ok(found)
+}
+
+/// The rewritten snapshots in this storage of which the copy with this state has only the originals.
+async fn uncopied_rewrites(
+    session: &OperatorSession,
+    storage: &Storage,
+    state: &LocationState,
+) -> Result<Vec<UncopiedRewrite>, CliError> {
+    let mut found = Vec::new();
+    for client in session.operator.clients().await? {
+        let review = session.operator.review_snapshots(client.enrollment.client, None).await?;
+        found.extend(UncopiedRewrite::find(&review, storage.repository, state));
     }
     Ok(found)
 }

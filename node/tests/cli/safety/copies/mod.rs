@@ -8,6 +8,7 @@ mod promotion;
 mod rebuilds;
 mod recovery;
 mod retired_keys;
+mod takeovers;
 mod upkeep;
 
 use std::fs;
@@ -52,7 +53,7 @@ impl Sites {
     }
 
     /// Does the work of `storage copy add far` and `storage copy run far`, without the costly probe of the location.
-    fn fill_copy(&self) {
+    pub fn fill_copy(&self) {
         let address = format!("{}/nuthatch/copy", self.far.said[0]);
         let mut options = BucketArgs { region: Some("us-east-1".into()), ..BucketArgs::default() };
         options.credential.credentials_file = Some(self.fleet.path("far/objects/access/credentials"));

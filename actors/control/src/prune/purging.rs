@@ -1,0 +1,129 @@
+//! The limits that a storage's locations put on purging, beyond those of the ledger.
+//!
+//! A takeover is a rebuild of the cluster or the promotion of a copy. The primary may then lack the listed snapshots, and
+//! have only those that were given up in their favour.
+//!
+//! Invariant: no prune takes a copy's last version of a rewritten snapshot (I27), or a machine's only restorable
+//! snapshots after a takeover (I28).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    ids::{ClientId, RepositoryId},
+    record::Storage,
+    replicated::{Forgotten, ForgottenBy, SnapshotRecord},
+    time::UnixMillis,
+};
+
+use crate::{
+    Ledger, RecordSet,
+    copies::{Holdings, Restorable},
+    snapshots::{Fallback, fallbacks},
+};
+
+/// The forgotten snapshots of one client whose grace period is over, by their sequence numbers.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct DuePurges {
+    /// Those that a prune purges now.
+    pub snapshots: BTreeSet<u64>,
+    /// Those that stay, each with the name of a copy that has it and lacks its replacement.
+    pub awaiting_copy: BTreeMap<u64, String>,
+}
+
+impl DuePurges {
+    /// Finds them. A copy with a waiver is not waited for.
+    pub fn of(
+        (records, ledger): (&RecordSet, &Ledger),
+        client: &ClientId,
+        repository: &RepositoryId,
+        now: UnixMillis,
+    ) -> Self {
+        let mut due = Self { snapshots: ledger.purgeable(client, repository, now), ..Self::default() };
+        if due.snapshots.is_empty() {
+            return due;
+        }
+        let history: Vec<&SnapshotRecord> = ledger.history_in(client, repository).collect();
+        let copies = records.storage(repository).map(Storage::copies).unwrap_or_default();
+        for copy in copies.iter().filter(|copy| !copy.settings.has_waiver(now)) {
+            let holdings = Holdings::of(&ledger.location_state(repository, copy.slot));
+            let is_listed = |snapshot: &SnapshotRecord| !ledger.is_forgotten(snapshot);
+            let is_stored = |snapshot: &SnapshotRecord| holdings.restorable_in(ledger, snapshot).is_possible();
+            for Fallback { original, .. } in fallbacks(&history, &is_listed, &is_stored) {
+                if due.snapshots.remove(&original.commit.sequence) {
+                    due.awaiting_copy.insert(original.commit.sequence, copy.storage.name.clone());
+                }
+            }
+        }
+        due
+    }
+}
+
+impl Restorable {
+    /// Whether the copy has the snapshot, as far as anybody knows.
+    pub fn is_possible(self) -> bool {
+        matches!(self, Self::Yes | Self::Unknown)
+    }
+}
+
+/// The complete snapshots of a machine that has not backed up since a takeover. Only the storage can tell which of them
+/// it has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InheritedSnapshots {
+    /// The listed ones without known damage, newest first.
+    pub listed: Vec<SnapshotRecord>,
+    /// Those that were given up before the takeover and whose data a prune would delete now, newest first.
+    pub given_up: Vec<(SnapshotRecord, ForgottenBy)>,
+}
+
+impl InheritedSnapshots {
+    /// Returns `None` if a prune cannot take the last snapshots of this client against an admin's will.
+    pub fn of(
+        (records, ledger): (&RecordSet, &Ledger),
+        client: &ClientId,
+        repository: &RepositoryId,
+        now: UnixMillis,
+    ) -> Option<Self> {
+        let promoted_at = records.storage(repository)?.primary().since;
+        if !ledger.is_rebuilt() && promoted_at == UnixMillis(0) {
+            return None;
+        }
+        let predates_rebuild = |incarnation: u32| incarnation < ledger.incarnation();
+        let is_inherited = |snapshot: &SnapshotRecord, forgotten: &Forgotten| {
+            // A rebuild dates its dispositions anew, and leaves none of `AdminNow` unpurged.
+            let is_from_lost_ledger = match forgotten.purged {
+                Some(purge) => predates_rebuild(purge.incarnation),
+                None => forgotten.by != ForgottenBy::AdminNow && predates_rebuild(snapshot.commit.lease.incarnation),
+            };
+            is_from_lost_ledger || ledger.corrected(forgotten.at) < promoted_at
+        };
+
+        let damaged = ledger.incomplete_snapshots(client);
+        let due = ledger.purgeable(client, repository, now);
+        let mut found = Self { listed: Vec::new(), given_up: Vec::new() };
+        let mut was_any_listed = false;
+        for snapshot in ledger.history_in(client, repository).filter(|snapshot| snapshot.commit.complete) {
+            let disposition = ledger.disposition_of(snapshot);
+            match disposition.as_ref().and_then(|disposition| disposition.forgotten()) {
+                Some(forgotten) if is_inherited(snapshot, forgotten) => {
+                    was_any_listed |= forgotten.by == ForgottenBy::Rebuild;
+                    if forgotten.purged.is_some() || due.contains(&snapshot.commit.sequence) {
+                        found.given_up.push((snapshot.clone(), forgotten.by));
+                    }
+                }
+                None if !damaged.contains(&snapshot.id) => {
+                    let is_new = !predates_rebuild(snapshot.commit.lease.incarnation)
+                        && ledger.corrected(snapshot.at) > promoted_at;
+                    if is_new {
+                        return None;
+                    }
+                    was_any_listed = true;
+                    found.listed.push(snapshot.clone());
+                }
+                _ => was_any_listed = true,
+            }
+        }
+        // If none was listed at the takeover, an admin had forgotten them all.
+        let is_at_risk = was_any_listed && !found.given_up.is_empty();
+        (is_at_risk && !ledger.is_given_up_since(client, promoted_at)).then_some(found)
+    }
+}

@@ -1,0 +1,64 @@
+//! Stops a run that would delete a machine's only restorable snapshots after a rebuild or a promotion (I28).
+
+use control::{copies::commit_key, prune::InheritedSnapshots};
+use protocol::{
+    failure::Failure,
+    replicated::{ForgottenBy, SnapshotRecord},
+};
+
+use super::records;
+use crate::{
+    context::Context,
+    index::store::{DomainStore, Read, with_retries},
+};
+
+/// Fails if the storage has none of a member's listed snapshots, and still has one that was given up before the takeover.
+pub async fn check_kept(context: &Context, store: &DomainStore) -> Result<(), Failure> {
+    let now = context.now();
+    let mut at_risk = Vec::new();
+    {
+        let records = context.records.set().read();
+        let ledger = context.log.ledger().read();
+        for member in ledger.enrollments().filter(|enrollment| enrollment.domain == store.domain) {
+            if let Some(snapshots) = InheritedSnapshots::of((&records, &ledger), &member.client, &store.repository, now)
+            {
+                at_risk.push((records.client_name(member).to_owned(), snapshots));
+            }
+        }
+    }
+    if at_risk.is_empty() {
+        return Ok(());
+    }
+
+    let given_up = at_risk.iter().flat_map(|(_, snapshots)| &snapshots.given_up);
+    let unrecorded = records::unrecorded(store, given_up.map(|(snapshot, _)| snapshot.id).collect()).await?;
+    for (name, InheritedSnapshots { listed, mut given_up }) in at_risk {
+        // A prune record says that the data is gone. One that only a rebuild has seen may be false.
+        given_up.retain(|(snapshot, by)| unrecorded.contains(&snapshot.id) || *by == ForgottenBy::Rebuild);
+        if given_up.is_empty() || first_stored(store, listed).await?.is_some() {
+            continue;
+        }
+        let given_up = given_up.into_iter().map(|(snapshot, _)| snapshot).collect();
+        if let Some(snapshot) = first_stored(store, given_up).await? {
+            return Err(Failure::invalid(format!(
+                "since the rebuild or promotion, {name:?} has only forgotten snapshots in this storage, such as {}. \
+                 --from-storage restores them. Pruning continues when that machine has backed up again, or after \
+                 `nuthatch snapshot forget --client {} --all --yes` has given them up",
+                snapshot.id.short(),
+                snapshot.client.short()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The first of these snapshots whose commit is in the storage.
+async fn first_stored(store: &DomainStore, snapshots: Vec<SnapshotRecord>) -> Result<Option<SnapshotRecord>, Failure> {
+    for snapshot in snapshots {
+        let key = commit_key(&snapshot);
+        if let Read::Sound(_) = with_retries(&store.env, || store.read(key)).await? {
+            return Ok(Some(snapshot));
+        }
+    }
+    Ok(None)
+}

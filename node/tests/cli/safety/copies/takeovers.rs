@@ -1,0 +1,69 @@
+//! A copy that is promoted after it has missed a rewrite or a prune.
+
+use std::fs;
+
+use super::Sites;
+use crate::{
+    safety::retention::admin,
+    support::{
+        fleet::{nuthatch, put, run},
+        host::split_line,
+        trees::put_small_files,
+    },
+};
+
+#[test]
+#[ignore = "variation"]
+fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
+    let mut sites = Sites::new();
+    let secret = sites.fleet.file("source/secret");
+    put_small_files(&sites.fleet.path("source"), 1);
+    put(secret.as_ref(), "hunter2");
+    let original = sites.fleet.back_up("a").well()["snapshot"].clone();
+    sites.fill_copy();
+
+    // These are the steps that release 0.6.0 printed.
+    let fleet = &sites.fleet;
+    fs::remove_file(&secret).unwrap();
+    fleet.client("a", &["snapshot", "rewrite", "--remove", &secret, "--yes"]).well();
+    admin(fleet, &format!("snapshot forget --client a {} --now --yes", original.as_str().unwrap())).well();
+    admin(fleet, "storage prune --now --max-unused 0").fails(1, "invalid", &["has its replacement", "copy run far"]);
+
+    sites.fleet.storage.kill();
+    let promoted = sites.copy("promote far --force --yes");
+    assert_eq!((&promoted.well()["unerased"][0], &promoted.json()["not_copied"][0]), (&original, &().into()));
+    assert!(format!("{promoted:?}").contains("are back"), "{promoted:?}");
+    let listed = sites.fleet.client("a", &["snapshot", "list"]).well()["snapshots"].clone();
+    assert!(listed[0]["id"] == original && listed[0]["pinned"] == false && listed[1].is_null(), "{listed}");
+    assert_eq!(
+        sites.fleet.client_command("a", &["dump", &format!("latest:{secret}")]).output().unwrap().stdout,
+        b"hunter2"
+    );
+}
+
+#[test]
+#[ignore = "variation"]
+fn no_prune_takes_the_only_snapshots_of_a_promoted_copy_until_an_admin_gives_them_up() {
+    let mut sites = Sites::new();
+    let copied = sites.back_up(1);
+    sites.fill_copy();
+    let lost = sites.back_up(2);
+    let forget = |sites: &Sites, id: &serde_json::Value| {
+        admin(&sites.fleet, &format!("snapshot forget --client a {} --now --yes", id.as_str().unwrap())).well();
+    };
+    forget(&sites, &copied);
+    admin(&sites.fleet, "storage prune --now").well();
+    sites.fleet.storage.kill();
+    sites.copy("promote far --force --yes").well();
+    forget(&sites, &lost);
+
+    let fleet = &sites.fleet;
+    let stopped = admin(fleet, "storage prune --now");
+    stopped.fails(1, "invalid", &["only forgotten snapshots", &copied.as_str().unwrap()[..8]]);
+    sites.assert_restores(1, &format!("--from-storage {}", fleet.file("far/objects/buckets/nuthatch/copy")));
+
+    let message = stopped.json()["message"].as_str().unwrap().to_owned();
+    let advice = message.split('`').nth(1).unwrap().strip_prefix("nuthatch ").unwrap();
+    run(nuthatch().args(split_line(advice)).arg("--json")).well();
+    assert!(admin(fleet, "storage prune --now").well()["bytes_deleted"].as_u64() > Some(0));
+}
