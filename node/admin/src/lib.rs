@@ -7,6 +7,7 @@ mod audit_wording;
 pub mod client;
 pub mod cluster;
 pub mod domain;
+pub mod erase;
 pub mod escrow;
 pub mod missing;
 pub mod orchestrator;

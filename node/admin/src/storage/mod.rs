@@ -4,6 +4,7 @@ mod add;
 mod check;
 pub mod copy;
 mod damage;
+pub(crate) mod erase;
 pub(crate) mod free;
 mod list;
 mod locks;

@@ -2,6 +2,7 @@
 
 pub mod advice;
 mod at_a_terminal;
+mod erasing;
 mod jobs;
 mod links;
 mod policy_reference;

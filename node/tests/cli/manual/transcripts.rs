@@ -250,7 +250,14 @@ fn every_page_with_a_transcript_is_run() {
     for file in markdown_files() {
         let is_listed = PAGES
             .iter()
-            .chain(&[super::recipes::PAGE, super::recipes::REBUILDS, super::jobs::PAGE, QUICK_START, DRILL])
+            .chain(&[
+                super::recipes::PAGE,
+                super::recipes::REBUILDS,
+                super::jobs::PAGE,
+                super::erasing::PAGE,
+                QUICK_START,
+                DRILL,
+            ])
             .any(|page| root().join(page) == file);
         let has_transcript = read(&file).lines().any(is_prompt);
         assert_eq!(is_listed, has_transcript, "PAGES must list {} exactly if it has a transcript", file.display());

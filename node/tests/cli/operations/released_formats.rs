@@ -295,13 +295,28 @@ fn release_0_5_0_is_recovered_and_pruned_with_its_dropped_records() {
 }
 
 #[test]
-fn release_0_6_0_is_recovered_and_pruned_in_the_middle_of_an_erasure() {
-    assert_recovered_and_pruned("release-0.6.0", HOST_0_6_0);
+fn release_0_6_0_is_recovered_and_pruned_and_finishes_its_erasure() {
+    let (sample, _nodes) = assert_recovered_and_pruned("release-0.6.0", HOST_0_6_0);
+    let ids: Value = serde_json::from_slice(&fs::read(sample.file("rewritten.json")).unwrap()).unwrap();
+    let id = |kind: &str, number: usize| ids[kind][number].as_str().unwrap();
+
+    let repeated = sample.run("snapshot rewrite --remove /srv/docs/secret --yes --data-dir new").well();
+    assert_eq!(repeated["rewritten"], 0, "{repeated}");
+    let erase = repeated["erase_command"].as_str().unwrap().strip_prefix("nuthatch ").unwrap();
+    assert!(erase.contains(&format!("{:.8}={:.8}", id("originals", 1), id("replacements", 1))), "{erase}");
+    sample.run(&format!("{erase} --now --yes --config storage.toml --config copy.toml --home home")).well();
+
+    for (number, storage) in ["storage", "copy"].into_iter().enumerate() {
+        let options = format!("--from-storage {storage} --kit-file kit");
+        sample.run(&format!("restore {} erased-{number} {options}", id("replacements", number))).well();
+        assert_ne!(sample.run(&format!("restore {} secret-{number} {options}", id("originals", number))).code, 0);
+    }
 }
 
-fn assert_recovered_and_pruned(release: &str, host: &str) {
+/// Returns the sample with its running nodes.
+fn assert_recovered_and_pruned(release: &str, host: &str) -> (Sample, [Node; 3]) {
     let sample = Sample::named(release);
-    let _nodes = sample.start_release(host);
+    let nodes = sample.start_release(host);
     assert_hold_copy_and_recovery(&sample, host);
 
     // The commits of the dropped records are still in the storage, and must not stop a prune as unknown.
@@ -315,6 +330,7 @@ fn assert_recovered_and_pruned(release: &str, host: &str) {
     }
     let verified = sample.run("verify --read-data --data-dir new").well();
     assert_eq!(verified["damages"], 0, "{verified}");
+    (sample, nodes)
 }
 
 /// Fails unless a release's running cluster has its hold, recovers its client into `new`, and copies a new backup.

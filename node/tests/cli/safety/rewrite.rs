@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::{
     safety::{copies::Sites, retention::admin},
     support::{
-        fleet::{Done, Fleet, nuthatch, put, run},
+        fleet::{Done, Fleet, put},
         host::split_line,
         trees::{assert_same_content_except, files_below, put_noise, restored_path},
         waits::await_published,
@@ -143,8 +143,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
         client(fleet, "backup --job docs --tag daily").well();
     }
     await_published(&fleet.path("home"));
-    sites.copy(&format!("add far --delay 0 --endpoint {}", sites.far_location())).well();
-    sites.copy("run far").well();
+    sites.fill_copy();
     let originals = listed(fleet);
     admin(fleet, &format!("snapshot pin --client a {}", id(&originals[0]))).well();
     client(fleet, &format!("share create {} --output {}", id(&originals[1]), fleet.file("share"))).well();
@@ -181,8 +180,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
     let with_kit = format!("--check --kit-file {} --orchestrator {}", fleet.file("kit"), fleet.orchestrator.said[0]);
     let forgotten = admin(fleet, &format!("{rewrite} {with_kit} --forget --yes")).well();
     assert_eq!((&forgotten["forgotten"], &forgotten["commands"]), (&3.into(), &Value::Array(Vec::new())));
-    assert!(forgotten["remains"].to_string().contains(r#"copy \"far\""#), "{forgotten}");
-    assert!(forgotten["remains"].to_string().contains("docs/erasing.md"), "{forgotten}");
+    let erase = forgotten["erase_command"].as_str().unwrap().strip_prefix("nuthatch ").unwrap();
     assert_eq!(states(&client(fleet, &format!("{rewrite} --yes")).well()), [""; 0]);
 
     let replacements = listed(fleet);
@@ -196,15 +194,25 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
 
     let unneeded = needed_by_none_of(fleet, &replacements);
     assert!(unneeded.iter().any(|sealed| sealed.len() > 30_000) && unneeded.len() > 3);
-    admin(fleet, "snapshot forget --client a --forgotten --now --yes").well();
-    admin(fleet, "storage prune main --max-unused 0 --now").well();
-    sites.copy("run far --prune").well();
+    let preview = admin(fleet, &format!("{erase} --now")).well();
+    assert!(preview["would"].to_string().contains("cannot be undone"), "{preview}");
+    let remains = |options: &str| {
+        let done = admin(fleet, &format!("{erase} --yes {options}"));
+        assert_eq!((done.code, &done.json()["erased"]), (3, &false.into()), "{done:?}");
+        done.json()["remains"].as_array().unwrap().clone()
+    };
+    let waiting = remains("");
+    assert!(waiting.len() == 2 && waiting.iter().all(|place| place["until_ms"].is_u64()), "{waiting:?}");
+    assert!(!files_with(&fleet.path("storage/objects/buckets"), &unneeded).is_empty());
+
+    // Only the primary's trash is within reach.
+    let in_trash = remains(&format!("--now --config {}", fleet.file("storage.toml")));
+    assert!(in_trash.len() == 1 && in_trash[0]["location"] == "far", "{in_trash:?}");
+    assert!(!files_with(&fleet.path("far/objects"), &unneeded).is_empty(), "the copy's trash has it");
+    let configs = format!("--config {} --config {}", fleet.file("storage.toml"), fleet.file("far.toml"));
+    assert_eq!(admin(fleet, &format!("{erase} --yes {configs}")).well()["erased"], true);
     for name in ["storage", "far"] {
-        let directory = fleet.path(name).join("objects");
-        assert!(!files_with(&directory, &unneeded).is_empty(), "the trash of {name} has it");
-        let config = fleet.path(&format!("{name}.toml"));
-        run(nuthatch().args(["node", "empty-trash", "--yes", "--json", "--config"]).arg(config)).well();
-        assert_eq!(files_with(&directory, &unneeded), [""; 0].map(PathBuf::from), "{name}");
+        assert_eq!(files_with(&fleet.path(name).join("objects"), &unneeded), [""; 0].map(PathBuf::from), "{name}");
     }
     fs::remove_dir_all(fleet.path("a/cache")).unwrap();
     assert_eq!(files_with(&fleet.path("a"), &unneeded), [""; 0].map(PathBuf::from));
@@ -226,7 +234,7 @@ fn secret_is_erased_from_all_snapshots_the_primary_and_a_copy() {
         let mut rows = retention["snapshots"].as_array().unwrap().iter();
         rows.find(|row| row["id"] == replacement["id"]).unwrap()["reasons"].to_string()
     };
-    assert_eq!(replacements.iter().map(reasons).collect::<Vec<_>>(), [r#"["pinned"]"#, r#"["imported last"]"#, "[]"]);
+    assert_eq!(replacements.iter().map(reasons).collect::<Vec<_>>(), [r#"["pinned"]"#, "[]", "[]"]);
 }
 
 #[test]
@@ -247,8 +255,44 @@ fn forgetting_the_originals_brings_no_expired_snapshot_back() {
     fs::remove_file(source.join("password")).unwrap();
     let rewrite = format!("snapshot rewrite --remove {}", fleet.file("source/password"));
     let commands = client(fleet, &format!("{rewrite} --yes")).well()["commands"].clone();
-    admin(fleet, commands[0].as_str().unwrap().strip_prefix("nuthatch ").unwrap()).well();
+    let waiting = admin(fleet, commands[0].as_str().unwrap().strip_prefix("nuthatch ").unwrap());
+    assert_eq!(waiting.code, 3, "{waiting:?}");
     admin(fleet, "snapshot forget --client a --expired --yes").well();
     assert_eq!(states(&client(fleet, &rewrite).well()), [""; 0]);
     assert_eq!(listed(fleet).len(), 1);
+}
+
+#[test]
+#[ignore = "variation"]
+fn ransomware_in_the_backup_after_an_erasure_is_held() {
+    let fleet = &Fleet::ready();
+    fleet.enroll("a", &fleet.token(&[])).well();
+    admin(fleet, "policy set cluster keep_last=1").well();
+    // The letters are few beside the other files, so only the count of encrypted files shows the attack.
+    let source = fleet.path("source");
+    let letter = |number: u8| source.join(format!("letters/{number}"));
+    for number in 0..60 {
+        put(&letter(number), &format!("{}", Sha256::of(&[number])).repeat(40));
+    }
+    for number in 0..100_u8 {
+        put(&source.join(format!("notes/{number}")), &format!("{}", Sha256::of(&[number, 1])).repeat(40));
+    }
+    put_noise(&source.join("photo"), "photo", 600_000);
+    put(&source.join("password"), "secret");
+    for _ in 0..2 {
+        fleet.back_up("a").well();
+    }
+    fs::remove_file(source.join("password")).unwrap();
+    let rewrite = format!("snapshot rewrite --remove {} --yes", fleet.file("source/password"));
+    let erase = client(fleet, &rewrite).well()["erase_command"].as_str().unwrap().replacen("nuthatch ", "", 1);
+    admin(fleet, &format!("{erase} --now --yes --config {}", fleet.file("storage.toml"))).well();
+    let replacement = listed(fleet).pop().unwrap();
+
+    for number in 0..60 {
+        put_noise(&letter(number), [number], 2600);
+    }
+    fleet.back_up("a").well();
+    admin(fleet, "snapshot forget --client a --expired").well();
+    let held: Vec<Value> = listed(fleet).into_iter().filter(|snapshot| snapshot["held"] == true).collect();
+    assert_eq!(held.iter().map(id).collect::<Vec<_>>(), [id(&replacement)]);
 }

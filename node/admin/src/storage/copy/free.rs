@@ -19,19 +19,18 @@ use node_session::{
 use protocol::{
     record::Location,
     replicated::{CopyRequest, LocationState, PruneOptions},
-    time::UnixMillis,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    change_settings,
     local_disk::LocalDisk,
     run::{follow, round_text},
+    waive_delay,
 };
 use crate::storage::free::{RUNS_MAX, measure_safely, total, trash::Trash};
 
-/// The time after which the waiver of an interrupted command ends. Each run renews it.
-const WAIVER_SECS: u64 = 86_400;
 const TRASH_ELSEWHERE: &str = "Deleted objects may still take their space. For a built-in storage, add --config FILE, \
     or run `nuthatch node empty-trash --config FILE` on its machine. For a versioned bucket, remove the old versions at \
     the provider.";
@@ -201,7 +200,7 @@ impl Freeing<'_> {
 
         // The waiver is withdrawn even if the sweeps fail.
         let state = self.sweep_until_complete(Delay::Waived).await;
-        let withdrawn = self.set_waiver(None).await;
+        let withdrawn = change_settings(self.session, self.copy, |settings| settings.with_waiver(None)).await;
         let state = state?;
         withdrawn?;
         Ok(state)
@@ -212,8 +211,7 @@ impl Freeing<'_> {
     async fn sweep_until_complete(&mut self, delay: Delay) -> Result<Option<LocationState>, CliError> {
         for _ in 0..RUNS_MAX {
             if delay == Delay::Waived {
-                let until = self.session.env().clock.now().plus_secs(WAIVER_SECS);
-                self.set_waiver(Some(until)).await?;
+                waive_delay(self.session, self.copy).await?;
             }
             let previous_sweep = self.state().await?.sweep;
             let round = follow(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
@@ -236,12 +234,5 @@ impl Freeing<'_> {
 
     async fn state(&self) -> Result<LocationState, CliError> {
         Ok(self.session.operator.location_state(self.copy.storage.repository, self.copy.slot).await?)
-    }
-
-    async fn set_waiver(&self, until: Option<UnixMillis>) -> Result<(), CliError> {
-        let _guard = self.session.home.lock()?;
-        let (storage, current) = super::named(self.session, &self.copy.storage.name).await?;
-        let settings = current.settings.with_waiver(until);
-        Ok(self.session.operator.set_copy(storage.repository, self.copy.slot, settings).await?)
     }
 }

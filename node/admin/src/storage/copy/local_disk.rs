@@ -20,7 +20,7 @@ use super::{disk_identity, disk_service::DiskService};
 const WATCH_PAUSE: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The disk or remote of a location. Its functions do nothing for a bucket, or for the disk of another machine.
-pub(super) struct LocalDisk {
+pub(in crate::storage) struct LocalDisk {
     #[cfg(target_os = "linux")]
     service: Option<DiskService>,
     /// The location, with the write cache that its mount has now.

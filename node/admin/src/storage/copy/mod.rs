@@ -16,14 +16,14 @@ mod disk_service;
 mod disk_unit;
 mod free;
 mod list;
-mod local_disk;
+pub(super) mod local_disk;
 mod promote;
 #[cfg(target_os = "linux")]
 mod reattach;
 #[cfg(target_os = "linux")]
 mod remote;
 mod remove;
-mod run;
+pub(super) mod run;
 mod set;
 
 use clap::Subcommand;
@@ -31,7 +31,7 @@ use node_session::{
     command, error::CliError, remote::adopt_command, session::OperatorSession, storage::storages,
     terminal::output::Output,
 };
-use protocol::record::{Location, Storage};
+use protocol::record::{Location, LocationSettings, Storage};
 
 pub use self::add::{DiskArgs, NewCopy, Target};
 #[cfg(target_os = "linux")]
@@ -40,6 +40,8 @@ pub use self::{
     reattach::{NewServer, reattach},
 };
 
+/// The time after which the waiver of an interrupted command ends. Each run renews it.
+const WAIVER_SECS: u64 = 86_400;
 /// The note that follows each change of a storage's locations.
 const SHEETS_OUTDATED: &str = "Note: Printed recovery kits and sheets do not show this change; the kits' words stay \
     valid. Print them again with `nuthatch sheet` here, and `nuthatch key export` on each machine.";
@@ -85,6 +87,23 @@ pub(super) fn among(storages: &[Storage], name: &str) -> Option<(Storage, Locati
 /// Fetches the cluster's storages, and returns the copy or the primary with this name, with its storage.
 async fn named(session: &OperatorSession, name: &str) -> Result<(Storage, Location), CliError> {
     among(&storages(session).await?, name).ok_or_else(|| unknown(name))
+}
+
+/// Signs a change of a copy's settings.
+pub(super) async fn change_settings(
+    session: &OperatorSession,
+    copy: &Location,
+    change: impl FnOnce(LocationSettings) -> LocationSettings,
+) -> Result<(), CliError> {
+    let _guard = session.home.lock()?;
+    let (storage, current) = named(session, &copy.storage.name).await?;
+    Ok(session.operator.set_copy(storage.repository, copy.slot, change(current.settings)).await?)
+}
+
+/// Lets a copy give up at once what the primary has pruned. The caller withdraws the waiver.
+pub(super) async fn waive_delay(session: &OperatorSession, copy: &Location) -> Result<(), CliError> {
+    let until = session.env().clock.now().plus_secs(WAIVER_SECS);
+    change_settings(session, copy, |settings| settings.with_waiver(Some(until))).await
 }
 
 /// The advice for a disk or a remote whose server has been replaced.

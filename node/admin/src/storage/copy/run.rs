@@ -172,7 +172,7 @@ fn advise_adoption(error: CliError, copy: &Location) -> CliError {
 }
 
 /// Runs a round and prints its progress. It is an error if the copy cannot restore a snapshot afterwards.
-pub(super) async fn follow(
+pub(in crate::storage) async fn follow(
     session: &OperatorSession,
     location: &Location,
     request: CopyRequest,

@@ -6,6 +6,7 @@ pub mod create;
 pub(crate) mod describe;
 pub mod diff;
 mod dispositions;
+mod erase;
 pub mod forget;
 pub mod list;
 pub mod ls;
@@ -45,6 +46,7 @@ pub enum Command {
     Unpin(dispositions::Args),
     Retention(retention::Args),
     Rewrite(rewrite::Args),
+    Erase(erase::Args),
     ReleaseHolds(release_holds::Args),
 }
 
@@ -62,6 +64,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Unpin(args) => Box::pin(dispositions::run(args, DispositionAction::Unpin, output)).await,
         Command::ReleaseHolds(args) => Box::pin(retention::run(args.into(), output)).await,
         Command::Retention(args) => Box::pin(retention::run(args, output)).await,
+        Command::Erase(args) => Box::pin(erase::run(args, output)).await,
         Command::Rewrite(args) => Box::pin(rewrite::run(args, output)).await,
     }
 }

@@ -199,7 +199,7 @@ fn tables(review: &SnapshotReview, names: &JobNames) -> String {
         if by_series.len() > 1 || has_jobs {
             let first = &snapshots[0].record;
             let job = if has_jobs { format!(", job {}", names.label(first)) } else { String::new() };
-            let kind = if first.imported().is_some() { " (imported)" } else { "" };
+            let kind = if first.imported().is_some() && first.replaces().is_none() { " (imported)" } else { "" };
             text += &format!("Set of paths {number} of {}{job}{kind}:\n", by_series.len());
         }
         let mut rows = vec![["ID", "TIME", "ADDED", "STATE", "REASON"].map(String::from).to_vec()];
@@ -226,8 +226,8 @@ fn group_by_series(review: &SnapshotReview) -> Vec<Vec<&ReviewedSnapshot>> {
 
     let mut groups: Vec<Vec<&ReviewedSnapshot>> = by_series.into_values().collect();
     for snapshots in &mut groups {
-        // Imports may have been committed in any order.
-        if snapshots[0].record.imported().is_some() {
+        // Imports and replacements may have been committed in any order.
+        if snapshots.iter().any(|snapshot| snapshot.record.imported().is_some()) {
             snapshots.sort_by_key(|snapshot| snapshot.record.taken_at());
         }
     }

@@ -1,11 +1,9 @@
 //! The `snapshot rewrite` command.
 
-mod originals;
-mod remains;
 mod report;
 mod targets;
 
-use actors_client::{Reader as _, RetryPolicy, RewritePlan, RewriteState};
+use actors_client::{RetryPolicy, RewritePlan, RewriteState};
 use node_host::human;
 use node_session::{
     command,
@@ -22,7 +20,6 @@ use node_session::{
 use protocol::path::PathBuf;
 
 use self::{
-    remains::Remains,
     report::{Outcome, Report, Stage},
     targets::Targets,
 };
@@ -33,7 +30,8 @@ const PROGRESS_EVERY: u64 = 100;
 /// Remove files from all snapshots of this machine.
 ///
 /// Each snapshot that has one of the paths gets a replacement without them, which keeps its time, tags and job. No file
-/// data is downloaded. A machine's key can only add snapshots, so the originals stay until an admin forgets them. Without
+/// data is downloaded. A machine's key can only add snapshots, so the originals stay until an admin runs the
+/// `nuthatch snapshot erase` that this prints. Without
 /// --yes, this only shows what would change. An interrupted run continues when it is repeated. The exit code is 3 if
 /// some snapshots still need a replacement.
 #[derive(Debug, clap::Args)]
@@ -116,8 +114,7 @@ async fn check_with_kit(
 
     let mut outcome = Outcome::new(plan, Stage::Checked);
     if let Some(admin) = admin {
-        outcome.forgotten = Some(originals::forget(admin, &outcome.plan).await?);
-        outcome.remains = Remains::for_admin(admin, &outcome.plan).await?;
+        outcome.forget(admin).await?;
     }
     Ok(outcome.show(output))
 }
@@ -151,16 +148,9 @@ async fn on_machine(
     };
 
     if let Some(admin) = admin {
-        outcome.forgotten = Some(originals::forget(admin, &outcome.plan).await?);
+        outcome.forget(admin).await?;
     }
-    let forgotten = session.client.forgotten().await?;
-    outcome.expired = originals::expired_among(forgotten.iter().map(|(record, mark)| (record, *mark)));
-    if args.yes {
-        let storage = session.client.current_storage().await?;
-        let forgotten = forgotten.into_iter().filter_map(|(_, details)| details).collect();
-        let client = session.client.enrollment().client;
-        outcome.remains = Some(Remains { client, storage, forgotten, data_dir: Some(args.data.path()?) });
-    }
+    outcome.data_dir = Some(args.data.path()?);
     Ok(outcome.show(output))
 }
 

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use actors_client::{Affected, Refusal, RewritePlan, RewriteState};
+use actors_client::{Affected, Refusal, RewritePlan, RewriteState, state};
+use node_admin::erase::{ForgottenOriginals, Originals};
 use node_host::{human, text::safe_path};
-use node_session::{advice, command, error::Exit, terminal::output::Output};
-use protocol::{path::PathBuf, replicated::SnapshotRecord};
+use node_session::{
+    advice, command,
+    error::{CliError, Exit},
+    session::OperatorSession,
+    terminal::output::Output,
+};
+use protocol::{limits, path::PathBuf, replicated::SnapshotRecord};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use super::{
-    originals::{self, ForgottenOriginals},
-    remains::Remains,
-};
 
 /// The snapshots and paths that the text lists. The rest are counted.
 const LISTED_MAX: usize = 20;
@@ -31,6 +32,8 @@ pub struct Report {
     other_links: Vec<String>,
     warnings: Vec<String>,
     commands: Vec<String>,
+    /// The admin's command that previews the erasure.
+    erase_command: Option<String>,
     remains: Vec<String>,
 }
 
@@ -70,10 +73,9 @@ pub enum Stage {
 pub struct Outcome {
     pub plan: RewritePlan,
     stage: Stage,
-    pub forgotten: Option<ForgottenOriginals>,
-    pub remains: Option<Remains>,
-    /// The snapshots that the policy has forgotten, as far as they are known.
-    pub expired: Vec<SnapshotRecord>,
+    forgotten: Option<ForgottenOriginals>,
+    /// The client's data directory, if it is on this machine.
+    pub data_dir: Option<std::path::PathBuf>,
 }
 
 /// Whether a snapshot is too damaged to tell which of the paths it has.
@@ -83,18 +85,66 @@ pub fn has_unreadable(plan: &RewritePlan) -> bool {
 
 impl Outcome {
     pub fn new(plan: RewritePlan, stage: Stage) -> Self {
-        Self { plan, stage, forgotten: None, remains: None, expired: Vec::new() }
+        Self { plan, stage, forgotten: None, data_dir: None }
+    }
+
+    /// Forgets the snapshots that have a checked replacement or need none.
+    pub async fn forget(&mut self, admin: &OperatorSession) -> Result<(), CliError> {
+        self.forgotten = Some(match self.originals() {
+            Some(originals) => originals.forget(admin).await?,
+            None => ForgottenOriginals::default(),
+        });
+        Ok(())
+    }
+
+    /// The unpurged snapshots that an admin can erase now, if there are any.
+    fn originals(&self) -> Option<Originals> {
+        let plan = &self.plan;
+        let dispensable = plan.in_state(&RewriteState::Dispensable);
+        let pairs = plan.unpurged_pairs();
+        let newest =
+            pairs.iter().map(|(original, _)| *original).chain(dispensable.iter().copied()).max_by_key(|it| it.at);
+        let newest = newest.or(plan.unlisted_originals.iter().max_by_key(|it| it.at))?;
+        let client = newest.client;
+
+        // One command erases in one storage, and a kit also reads the identity from which its machine has separated.
+        let is_own = |original: &SnapshotRecord| (original.client, original.repository) == (client, newest.repository);
+        let own_pairs = pairs.into_iter().filter(|(original, _)| is_own(original));
+        let unreplaced = dispensable.into_iter().chain(&plan.unlisted_originals).filter(|original| is_own(original));
+        Some(Originals {
+            client,
+            pairs: own_pairs.map(|(original, replacement)| (original.id, replacement.id)).collect(),
+            unreplaced: unreplaced.map(|original| original.id).collect(),
+        })
     }
 
     /// Prints the result, and returns the exit code.
     pub fn show(&self, output: Output) -> Exit {
         let warnings = self.warnings();
-        let commands = self.commands();
-        let awaits_forgetting = self.forgotten.is_none() && !self.plan.affected.is_empty();
-        let has_listed_originals = !self.is_complete() || awaits_forgetting;
-        let remains = self.remains.as_ref().map(|it| it.places(has_listed_originals)).unwrap_or_default();
+        let is_preview = matches!(self.stage, Stage::Preview { .. });
+        // An erasure would report success although other snapshots still have the files.
+        let can_erase = !is_preview && self.is_complete();
+        let erase = self.originals().filter(|_| can_erase).map(|originals| originals.erase_command().as_written());
+        let acceptance = self.forgotten.as_ref().and_then(|forgotten| forgotten.acceptance.clone());
+        let acceptance = acceptance.map(|command| command.as_written().line());
+        let commands = match (&self.forgotten, &erase) {
+            (None, Some(erase)) => vec![erase.clone().words("--yes").line()],
+            _ => Vec::from_iter(acceptance.clone()),
+        };
+        let erase_command = erase.map(|command| command.line());
 
-        let advice = self.advice_text(&warnings, &commands, &remains);
+        let mut lines: Vec<String> = warnings.iter().map(|warning| format!("Warning: {warning}")).collect();
+        lines.push(self.summary());
+        lines.extend(
+            acceptance.map(|command| format!("The replacements expire only after an admin has run: {command}")),
+        );
+        let mut remains = Vec::new();
+        if let Some(command) = &erase_command {
+            let stored = format!("The data is still stored. An admin erases it on the server with:\n  {command}");
+            remains = vec![stored, self.cache_advice()];
+            lines.extend(remains.iter().cloned());
+        }
+        let advice = lines.join("\n");
 
         let rewritten = if let Stage::Rewritten { count, .. } = self.stage { count } else { 0 };
         let report = Report {
@@ -108,29 +158,25 @@ impl Outcome {
             other_links: path_texts(&self.plan.other_links),
             warnings,
             commands,
+            erase_command,
             remains,
         };
         // The users' paths stay out of the rendering, because a name may look like a command.
         output.result(report, || format!("{}{}{}", self.table(), self.paths(), advice::render(&advice)));
-        if self.is_complete() || matches!(self.stage, Stage::Preview { .. }) { Exit::Success } else { Exit::FileErrors }
+        if self.is_complete() || is_preview { Exit::Success } else { Exit::FileErrors }
     }
 
-    fn advice_text(&self, warnings: &[String], commands: &[String], remains: &[String]) -> String {
-        let mut lines: Vec<String> = warnings.iter().map(|warning| format!("Warning: {warning}")).collect();
-        lines.push(self.summary());
-        if !commands.is_empty() {
-            lines.push("An admin completes the rewrite with:".into());
-            for (step, command) in (1..).zip(commands) {
-                lines.push(format!("  Step {step}: {command}"));
-            }
-        }
-        if !remains.is_empty() {
-            lines.push("\nThe removed data is still in these places:".into());
-            for place in remains {
-                lines.push(format!("  - {place}"));
-            }
-        }
-        lines.join("\n")
+    /// The caches have the names of files, and the contents of the smallest.
+    fn cache_advice(&self) -> String {
+        let names = [state::CACHE.name, state::AGENT_CACHE.name];
+        let caches = match &self.data_dir {
+            Some(data_dir) => names.map(|name| safe_path(&data_dir.join(name))).join(" and "),
+            None => format!("{} in its data directory", names.join(" and ")),
+        };
+        format!(
+            "The machine's caches have names and files of up to {} bytes. Afterwards, delete {caches}.",
+            limits::INLINE_BYTES_MAX
+        )
     }
 
     /// Whether every affected snapshot can be forgotten.
@@ -258,19 +304,6 @@ impl Outcome {
         warnings
     }
 
-    /// The commands that an admin must still run: all steps if the originals were not forgotten, or else at most the
-    /// acceptance of the replacements. A preview has none.
-    fn commands(&self) -> Vec<String> {
-        match (&self.stage, &self.forgotten) {
-            (Stage::Preview { .. }, _) => Vec::new(),
-            (_, None) => originals::commands(&self.plan, &self.expired),
-            (_, Some(forgotten)) => {
-                let client = self.plan.pairs().last().map(|(original, _)| original.client);
-                Vec::from_iter(client.filter(|_| forgotten.needs_acceptance).map(originals::acceptance_command))
-            }
-        }
-    }
-
     fn summary(&self) -> String {
         let plan = &self.plan;
         if plan.affected.is_empty() {
@@ -350,8 +383,8 @@ fn unlisted_items(plan: &RewritePlan) -> Vec<UnlistedItem> {
     for (original, replacement) in &plan.unlisted_pairs {
         items.push(UnlistedItem { id: original.id.to_string(), replacement: Some(replacement.id.to_string()) });
     }
-    for id in &plan.unlisted_originals {
-        items.push(UnlistedItem { id: id.to_string(), replacement: None });
+    for original in &plan.unlisted_originals {
+        items.push(UnlistedItem { id: original.id.to_string(), replacement: None });
     }
     items
 }

@@ -1,0 +1,366 @@
+//! The admin's part of an erasure: forgets the originals of a rewrite, and deletes their data from every location.
+//!
+//! Every step can be repeated, and the ledger shows which are left, so there is no state file.
+//!
+//! Invariant: no original is purged before its replacement is whole in the primary and in each copy that has the
+//! original, unless the admin goes on without that copy (I27).
+
+mod originals;
+
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+
+use actors_operator::UncopiedRewrite;
+use control::retention::is_expired;
+use node_host::human;
+use node_session::{command, error::CliError, session::OperatorSession, terminal::output::Output};
+use protocol::{
+    ids::SnapshotId,
+    limits,
+    record::{Location, Storage, StorageFlag},
+    replicated::{DispositionAction, Forgotten, ForgottenBy, SnapshotRecord},
+    time::UnixMillis,
+    wire::{ClientStatus, ReviewedSnapshot, SnapshotReview},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub use self::originals::{ForgottenOriginals, Originals};
+use self::originals::{is_listed, is_pinned};
+use crate::{
+    client::comparisons::await_review,
+    storage::erase::{Pruned, StorageEraser},
+};
+
+/// The time for which the command waits until the leader has checked the replacements.
+const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(900);
+/// The first and the longest interval between two requests for that result.
+const POLL_FIRST: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_secs(2);
+/// The snapshots that a sentence names. The rest are counted.
+const NAMED_MAX: usize = 10;
+
+/// The choices of the admin.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct ErasureOptions {
+    /// Skip the seven days in which the originals can be undeleted.
+    #[arg(long)]
+    pub now: bool,
+    /// Do not wait for this copy, which is absent or full. It keeps the data until you run the command again without
+    /// this option. May be given several times.
+    #[arg(long, value_name = "NAME")]
+    pub without_copy: Vec<String>,
+    /// The configuration file of a built-in storage on this machine that `nuthatch setup` or `nuthatch storage copy add`
+    /// did not write. May be given several times.
+    #[arg(long, value_name = "FILE")]
+    pub config: Vec<PathBuf>,
+    /// Go on although objects are missing that a trash or a copy's pruned data may hold.
+    #[arg(long)]
+    pub irreversible: bool,
+}
+
+/// A location that may still have the data.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub struct Remainder {
+    /// The name of the location.
+    pub location: String,
+    /// The cause and the next step, in sentences.
+    pub reason: String,
+    /// The time before which the data cannot be deleted, if it is known.
+    pub until_ms: Option<u64>,
+}
+
+impl Remainder {
+    pub(crate) fn new(location: &Location, reason: impl Into<String>) -> Self {
+        Self { location: location.storage.name.clone(), reason: reason.into(), until_ms: None }
+    }
+
+    /// The remainder in a copy whose run has failed.
+    pub(crate) fn after_failure(copy: &Location, error: &CliError) -> Self {
+        let next = error.hint.as_deref().unwrap_or("Fix that, and run this command again.");
+        Self::new(copy, format!("It could not be updated: {}. {next}", error.message.trim_end_matches('.')))
+    }
+}
+
+/// An erasure that has passed its checks.
+pub struct Erasure<'a> {
+    session: &'a OperatorSession,
+    client: &'a ClientStatus,
+    originals: &'a Originals,
+    options: &'a ErasureOptions,
+    storage: Storage,
+    review: SnapshotReview,
+    output: Output,
+}
+
+impl<'a> Erasure<'a> {
+    /// Checks the request. Nothing is changed.
+    pub async fn plan(
+        session: &'a OperatorSession,
+        client: &'a ClientStatus,
+        originals: &'a Originals,
+        options: &'a ErasureOptions,
+        output: Output,
+    ) -> Result<Self, CliError> {
+        let review = await_review(session, originals.client).await?;
+        let steps = originals.open_steps(&review)?;
+        if let Some(pinned) = steps.unreplaced.iter().find(|original| is_pinned(original)) {
+            let id = pinned.record.id.short();
+            let unpin = command!("nuthatch snapshot unpin --client {} {}", originals.client.short(), id);
+            return Err(CliError::invalid(format!("snapshot {id} is pinned, and has no replacement"))
+                .hint(format!("To give it up, remove the pin first: {}", unpin.line())));
+        }
+
+        let named = among(&review, originals);
+        let Some(repository) = named.first().map(|original| original.record.repository) else {
+            return Err(CliError::usage("no snapshot is named"));
+        };
+        if named.iter().any(|original| original.record.repository != repository) {
+            return Err(CliError::invalid("these snapshots are in different storages")
+                .hint("Run this command once for the snapshots of each storage."));
+        }
+        let storage = session.operator.storage(repository).await?;
+        if storage.has(StorageFlag::Archive) {
+            return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so nothing can be erased"));
+        }
+        let copies = storage.copies();
+        if let Some(name) = options.without_copy.iter().find(|name| copies.iter().all(|it| it.storage.name != **name)) {
+            return Err(CliError::not_found(format!("the storage {:?} has no copy {name:?}", storage.name))
+                .hint(format!("{} shows the copies.", command!("nuthatch storage copy list"))));
+        }
+        Ok(Self { session, client, originals, options, storage, review, output })
+    }
+
+    /// The names of the storage's locations.
+    pub fn location_names(&self) -> Vec<String> {
+        self.storage.locations().into_iter().map(|location| location.storage.name).collect()
+    }
+
+    /// The steps that are left, as the lines of a preview.
+    pub fn describe(&self) -> Result<Vec<String>, CliError> {
+        let name = &self.client.enrollment.name;
+        let steps = self.originals.open_steps(&self.review)?;
+        let mut would = Vec::new();
+        if !steps.pairs.is_empty() {
+            let count = human::counted(steps.pairs.len() as u64, "snapshot");
+            would.push(format!("replace {count} of {name:?} by the rewritten versions, with the same dates and pins"));
+        }
+        let (listed, expired): (Vec<&ReviewedSnapshot>, Vec<&ReviewedSnapshot>) =
+            steps.unreplaced.iter().partition(|original| is_listed(original));
+        if !listed.is_empty() {
+            would.push(format!("forget {} without a replacement", dated(&listed)));
+        }
+        if !expired.is_empty() {
+            would.push(format!(
+                "forget {}, which retention could bring back",
+                human::counted(expired.len() as u64, "expired snapshot")
+            ));
+        }
+        let copies = self.storage.copies();
+        let (skipped, included): (Vec<&Location>, Vec<&Location>) = copies.iter().partition(|it| self.skips(it));
+        if !included.is_empty() {
+            would.push(format!("bring {} up to date", quoted(&included)));
+        }
+
+        let grace_ends = self.grace_ends(&self.review);
+        if let Some(until) = grace_ends.filter(|_| !self.options.now) {
+            would.push(format!(
+                "keep the originals until {}, so that they can be undeleted; this command deletes their data after \
+                 that, or at once with --now",
+                human::time(until)
+            ));
+            return Ok(would);
+        }
+        let primary = self.storage.primary();
+        let locations: Vec<&Location> = std::iter::once(&primary).chain(included).collect();
+        would.push(format!("delete the originals' data from {} for good, which cannot be undone", quoted(&locations)));
+        would.push(
+            "make all earlier prunes final there, for every machine, and give up the uploads of interrupted backups"
+                .into(),
+        );
+        if !skipped.is_empty() {
+            would.push(format!("leave the data in {}, even if it lacks the replacements", quoted(&skipped)));
+        }
+        Ok(would)
+    }
+
+    /// Takes the steps, as far as they can be taken now. Returns the locations that may still have the data.
+    /// `home` is the operator's directory.
+    #[env::boxed]
+    pub async fn run(&self, home: PathBuf) -> Result<Vec<Remainder>, CliError> {
+        let session = self.session;
+        let eraser = StorageEraser::new(session, &self.storage, self.options, home, self.output).await?;
+        self.await_attestation().await?;
+        if let Some(acceptance) = self.originals.forget(session).await?.acceptance {
+            self.output.note(&format!("Note: The replacements do not expire before you have run {acceptance}."));
+        }
+
+        let mut review = self.review_again().await?;
+        let lagging = self.update_copies(&eraser, &review).await?;
+        if let Some(until) = self.grace_ends(&review).filter(|_| !self.options.now) {
+            let reason = format!(
+                "The originals can be undeleted until {}. Run this command again after that, or add --now.",
+                human::time(until)
+            );
+            return Ok(self.everywhere(lagging, &reason, Some(until)));
+        }
+        if !lagging.is_empty() {
+            return Ok(self.everywhere(lagging, "The originals stay until every copy has the replacements.", None));
+        }
+
+        let measured = eraser.measure().await?;
+        if self.options.now {
+            self.originals.change(session, DispositionAction::ForgetNow, &self.unpurged(&review)).await?;
+        }
+        let skipped: Vec<Location> = self.storage.copies().into_iter().filter(|copy| self.skips(copy)).collect();
+        let pruned = eraser.prune(measured, &self.client.enrollment, &skipped).await?;
+        review = self.review_again().await?;
+        if let Some(id) = self.unpurged(&review).first() {
+            let reason =
+                format!("The prune has not purged snapshot {} yet. Run this command again with --now.", id.short());
+            return Ok(self.everywhere(Vec::new(), &reason, None));
+        }
+        if let Pruned::Partly(reason) = pruned {
+            return Ok(self.everywhere(Vec::new(), reason, None));
+        }
+
+        let purged_at = among(&review, self.originals).into_iter().filter_map(forgotten).map(|it| it.at).max();
+        eraser.erase_pruned(pruned, purged_at.unwrap_or_default(), &skipped).await
+    }
+
+    fn skips(&self, copy: &Location) -> bool {
+        self.options.without_copy.contains(&copy.storage.name)
+    }
+
+    async fn review_again(&self) -> Result<SnapshotReview, CliError> {
+        Ok(self.session.operator.review_snapshots(self.originals.client, None).await?)
+    }
+
+    fn unpurged(&self, review: &SnapshotReview) -> Vec<SnapshotId> {
+        let mut originals = among(review, self.originals);
+        originals.retain(|original| forgotten(original).is_none_or(|forgotten| forgotten.purged.is_none()));
+        originals.into_iter().map(|original| original.record.id).collect()
+    }
+
+    /// The time until which an original can be undeleted, if that is still to come. It counts from now for one that no
+    /// person has forgotten yet.
+    fn grace_ends(&self, review: &SnapshotReview) -> Option<UnixMillis> {
+        let now = self.session.env().clock.now();
+        let end_of = |original: &ReviewedSnapshot| match forgotten(original) {
+            Some(forgotten) if forgotten.purged.is_some() || forgotten.by == ForgottenBy::AdminNow => None,
+            Some(forgotten) if !is_expired(&forgotten) => Some(forgotten.grace_ends()),
+            _ => Some(now.plus_secs(limits::GRACE_SECS)),
+        };
+        among(review, self.originals).into_iter().filter_map(end_of).max().filter(|end| *end > now)
+    }
+
+    /// Waits until the leader has found all data of the listed replacements whose originals are not purged.
+    async fn await_attestation(&self) -> Result<(), CliError> {
+        let unpurged: BTreeSet<SnapshotId> = self.unpurged(&self.review).into_iter().collect();
+        let open_pairs = self.originals.pairs.iter().filter(|(original, _)| unpurged.contains(original));
+        let replacements: BTreeSet<SnapshotId> = open_pairs.map(|(_, replacement)| *replacement).collect();
+        let listed =
+            self.review.snapshots.items.iter().filter(|it| is_listed(it) && replacements.contains(&it.record.id));
+        let Some(last) = listed.map(|it| it.record.commit.sequence).max() else { return Ok(()) };
+
+        let clock = &self.session.env().clock;
+        let give_up = clock.monotonic() + ATTESTATION_TIMEOUT;
+        let mut pause = POLL_FIRST;
+        loop {
+            let attest = self.session.operator.attest(self.originals.client, self.storage.repository).await?;
+            if let Some(damaged) = attest.lacking.iter().find(|found| replacements.contains(&found.snapshot)) {
+                return Err(CliError::corrupt(format!(
+                    "the replacement {} lacks data, so its original stays",
+                    damaged.snapshot.short()
+                ))
+                .hint(format!("{} on its machine shows what is missing.", command!("nuthatch verify").as_written())));
+            }
+            if attest.through >= last {
+                return Ok(());
+            }
+            if clock.monotonic() >= give_up {
+                return Err(CliError::retry("the leader has not yet checked that the replacements are whole")
+                    .hint("Nothing was changed. Run this command again later."));
+            }
+            if pause == POLL_FIRST {
+                self.output.status("waiting until the leader has checked the replacements");
+            }
+            clock.sleep(pause).await;
+            pause = POLL_MAX.min(pause * 5 / 4);
+        }
+    }
+
+    /// Runs a round of each copy that has an original and lacks its replacement. Returns those whose round has failed.
+    async fn update_copies(
+        &self,
+        eraser: &StorageEraser<'_>,
+        review: &SnapshotReview,
+    ) -> Result<Vec<Remainder>, CliError> {
+        let repository = self.storage.repository;
+        let named = self.originals.ids();
+        let mut lagging = Vec::new();
+        for copy in self.storage.copies().iter().filter(|copy| !self.skips(copy)) {
+            let state = self.session.operator.location_state(repository, copy.slot).await?;
+            let uncopied = UncopiedRewrite::find(review, repository, &state);
+            if uncopied.iter().any(|rewrite| named.contains(&rewrite.original.id))
+                && let Err(error) = eraser.update_copy(copy).await
+            {
+                let mut remainder = Remainder::after_failure(copy, &error);
+                let option = node_host::text::word(&copy.storage.name);
+                remainder.reason += &format!(" To go on without it, add --without-copy {option}.");
+                lagging.push(remainder);
+            }
+        }
+        Ok(lagging)
+    }
+
+    /// One remainder for each location: its own if it has one, and otherwise one with this reason.
+    fn everywhere(&self, own: Vec<Remainder>, reason: &str, until: Option<UnixMillis>) -> Vec<Remainder> {
+        let until_ms = until.map(|until| until.0);
+        let mut locations = self.storage.locations();
+        locations.retain(|location| own.iter().all(|remainder| remainder.location != location.storage.name));
+        let shared = locations.iter().map(|location| Remainder::new(location, reason));
+        shared.chain(own).map(|remainder| Remainder { until_ms, ..remainder }).collect()
+    }
+}
+
+/// The originals in a review.
+fn among<'r>(review: &'r SnapshotReview, originals: &Originals) -> Vec<&'r ReviewedSnapshot> {
+    let ids = originals.ids();
+    review.snapshots.items.iter().filter(|snapshot| ids.contains(&snapshot.record.id)).collect()
+}
+
+fn forgotten(snapshot: &ReviewedSnapshot) -> Option<Forgotten> {
+    snapshot.disposition?.forgotten().copied()
+}
+
+fn quoted(locations: &[&Location]) -> String {
+    let names: Vec<String> = locations.iter().map(|location| format!("{:?}", location.storage.name)).collect();
+    names.join(", ")
+}
+
+/// Counts snapshots, and names the newest with their times.
+fn dated(snapshots: &[&ReviewedSnapshot]) -> String {
+    let mut records: Vec<&SnapshotRecord> = snapshots.iter().map(|snapshot| &snapshot.record).collect();
+    records.sort_by_key(|record| (!record.commit.complete, std::cmp::Reverse(record.taken_at())));
+    let name = |record: &&SnapshotRecord| {
+        let kind = if record.commit.complete { "" } else { ", partial" };
+        format!("{} of {}{kind}", record.id.short(), human::time(record.taken_at()))
+    };
+    let mut named: Vec<String> = records.iter().take(NAMED_MAX).map(name).collect();
+    if records.len() > NAMED_MAX {
+        named.push("and more".into());
+    }
+    format!("{} ({})", human::counted(records.len() as u64, "snapshot"), named.join("; "))
+}
+
+/// The warning of a rebuild or a promotion that lists the originals of rewritten snapshots.
+pub(crate) fn erased_files_are_back(originals: &[SnapshotRecord]) -> String {
+    let clients: BTreeSet<String> = originals.iter().map(|original| original.client.short()).collect();
+    let machines = if clients.len() == 1 { "machine" } else { "machines" };
+    format!(
+        "Files that a rewrite had removed are back in {}. To erase them, run {} again on the {machines} {}.",
+        human::counted(originals.len() as u64, "listed snapshot"),
+        command!("nuthatch snapshot rewrite").as_written(),
+        Vec::from_iter(clients).join(", ")
+    )
+}

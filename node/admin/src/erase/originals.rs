@@ -1,0 +1,280 @@
+//! Forgets the originals of a rewrite, and lets their replacements take their places.
+//!
+//! An admin signs a link for each pair. An owner cannot, and neither can anybody below cluster version 11. The
+//! replacements then stay imports, which get the pins and are accepted for retention.
+//!
+//! Invariant: an interruption only ever keeps more.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control::retention::{Reason, is_expired, is_judged};
+use node_session::{advice::Command, command, error::CliError, session::OperatorSession};
+use protocol::{
+    failure::Code,
+    ids::{ClientId, LeaseId, SnapshotId},
+    replicated::{Disposition, DispositionAction, SnapshotRecord},
+    wire::{ReviewedSnapshot, SnapshotReview},
+};
+
+use crate::client::{comparisons::await_review, holds::is_held};
+
+/// The snapshots of one client that have the files which a rewrite removes.
+#[derive(Debug, Clone)]
+pub struct Originals {
+    /// The client.
+    pub client: ClientId,
+    /// The originals that have replacements, with those.
+    pub pairs: Vec<(SnapshotId, SnapshotId)>,
+    /// The originals that need no replacement.
+    pub unreplaced: Vec<SnapshotId>,
+}
+
+/// The result of forgetting them.
+#[derive(Default)]
+pub struct ForgottenOriginals {
+    /// The number of listed snapshots that were forgotten.
+    pub count: u64,
+    /// The number of expired snapshots that were forgotten with them.
+    pub expired: u64,
+    /// The command with which an admin must still accept the replacements for retention.
+    pub acceptance: Option<Command>,
+}
+
+/// The part of the work that a review shows to be left.
+pub(super) struct OpenSteps<'a> {
+    /// The pairs without a link that is in force.
+    pub pairs: Vec<(&'a ReviewedSnapshot, &'a ReviewedSnapshot)>,
+    /// The originals without a replacement that no person has forgotten yet.
+    pub unreplaced: Vec<&'a ReviewedSnapshot>,
+}
+
+/// Whether a snapshot is not forgotten.
+pub(super) fn is_listed(snapshot: &ReviewedSnapshot) -> bool {
+    snapshot.disposition.is_none_or(|disposition| disposition.forgotten().is_none())
+}
+
+pub(super) fn is_pinned(snapshot: &ReviewedSnapshot) -> bool {
+    snapshot.disposition == Some(Disposition::Pinned)
+}
+
+fn ids<'a>(snapshots: impl Iterator<Item = &'a ReviewedSnapshot>) -> Vec<SnapshotId> {
+    snapshots.map(|snapshot| snapshot.record.id).collect()
+}
+
+impl Originals {
+    /// The ids of all originals.
+    pub fn ids(&self) -> BTreeSet<SnapshotId> {
+        self.pairs.iter().map(|(original, _)| *original).chain(self.unreplaced.iter().copied()).collect()
+    }
+
+    /// The command that previews their erasure.
+    pub fn erase_command(&self) -> Command {
+        let pairs =
+            self.pairs.iter().map(|(original, replacement)| format!("{}={}", original.short(), replacement.short()));
+        let unreplaced = self.unreplaced.iter().map(|original| original.short());
+        command!("nuthatch snapshot erase --client {}", self.client.short()).args(pairs).args(unreplaced)
+    }
+
+    /// Forgets them. Each can be undeleted for seven days.
+    #[env::boxed]
+    pub async fn forget(&self, session: &OperatorSession) -> Result<ForgottenOriginals, CliError> {
+        // The originals are measured first, because their trees still show what each backup has lost.
+        let review = await_review(session, self.client).await?;
+        let steps = self.open_steps(&review)?;
+        let originals = || steps.pairs.iter().map(|(original, _)| *original).chain(steps.unreplaced.iter().copied());
+        let mut result = ForgottenOriginals {
+            count: originals().filter(|original| is_listed(original)).count() as u64,
+            expired: originals().filter(|original| !is_listed(original) && is_judged(original.disposition)).count()
+                as u64,
+            acceptance: None,
+        };
+
+        if !steps.pairs.is_empty() && !self.link(session, &review, &steps).await? {
+            self.forget_as_imports(session, &review, &steps, &mut result).await?;
+        }
+        let pinned = ids(steps.unreplaced.iter().copied().filter(|original| is_pinned(original)));
+        self.change(session, DispositionAction::Unpin, &pinned).await?;
+        self.change(session, DispositionAction::Forget, &ids(steps.unreplaced.iter().copied())).await?;
+        Ok(result)
+    }
+
+    /// Finds what is left to do. Fails if an original must not be forgotten now.
+    pub(super) fn open_steps<'a>(&self, review: &'a SnapshotReview) -> Result<OpenSteps<'a>, CliError> {
+        let by_id: BTreeMap<SnapshotId, &ReviewedSnapshot> =
+            review.snapshots.items.iter().map(|snapshot| (snapshot.record.id, snapshot)).collect();
+        let find = |id: &SnapshotId| {
+            let found = by_id.get(id).copied();
+            found.ok_or_else(|| CliError::not_found(format!("this client has no snapshot {}", id.short())))
+        };
+
+        let mut steps = OpenSteps { pairs: Vec::new(), unreplaced: Vec::new() };
+        for (original, replacement) in &self.pairs {
+            let original = find(original)?;
+            let replacement = find(replacement)?;
+            let is_linked = replacement.record.replaces() == Some(original.record.commit.sequence);
+            if !is_judged(original.disposition) && (is_linked || !is_listed(replacement)) {
+                continue;
+            }
+            require_unused(original)?;
+            if !is_listed(original) && !is_listed(replacement) {
+                steps.unreplaced.push(original);
+                continue;
+            }
+            require_replacement(original, replacement)?;
+            steps.pairs.push((original, replacement));
+        }
+        for original in &self.unreplaced {
+            let original = find(original)?;
+            if is_judged(original.disposition) {
+                require_unused(original)?;
+                steps.unreplaced.push(original);
+            }
+        }
+        Ok(steps)
+    }
+
+    /// Signs the links. Returns false if this cluster or this person cannot.
+    async fn link(
+        &self,
+        session: &OperatorSession,
+        review: &SnapshotReview,
+        steps: &OpenSteps<'_>,
+    ) -> Result<bool, CliError> {
+        if !session.operator.supports_replacements().await? {
+            return Ok(false);
+        }
+        let pairs: Vec<_> =
+            steps.pairs.iter().map(|(original, replacement)| (original.record.id, replacement.record.id)).collect();
+        match session.operator.link_replacements((self.client, review), &pairs).await {
+            Ok(()) => Ok(true),
+            Err(failure) if failure.code == Code::Denied => Ok(false),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    /// Moves the pins, forgets the originals of the pairs, and accepts the replacements for retention if that is safe.
+    async fn forget_as_imports(
+        &self,
+        session: &OperatorSession,
+        review: &SnapshotReview,
+        steps: &OpenSteps<'_>,
+        result: &mut ForgottenOriginals,
+    ) -> Result<(), CliError> {
+        let pinned_pairs = || steps.pairs.iter().filter(|(original, _)| is_pinned(original));
+        self.change(session, DispositionAction::Pin, &ids(pinned_pairs().map(|(_, replacement)| *replacement))).await?;
+        self.change(session, DispositionAction::Unpin, &ids(pinned_pairs().map(|(original, _)| *original))).await?;
+
+        // Retention would bring the expired snapshots of these series back once the originals are gone.
+        let series = |record: &SnapshotRecord| (record.repository, record.commit.series);
+        let rewritten: BTreeSet<_> = steps
+            .pairs
+            .iter()
+            .filter(|(original, _)| is_judged(original.disposition))
+            .map(|(original, _)| series(&original.record))
+            .collect();
+        let named = self.ids();
+        let would_return = |snapshot: &&ReviewedSnapshot| {
+            let has_expired = snapshot.disposition.is_some_and(|it| it.forgotten().is_some_and(is_expired));
+            has_expired && rewritten.contains(&series(&snapshot.record)) && !named.contains(&snapshot.record.id)
+        };
+        let mut forgotten = ids(review.snapshots.items.iter().filter(would_return));
+        result.expired += forgotten.len() as u64;
+        forgotten.extend(steps.pairs.iter().map(|(original, _)| original.record.id));
+        self.change(session, DispositionAction::Forget, &forgotten).await?;
+
+        let needs_preview = match acceptance(review, steps) {
+            Acceptance::Unneeded => false,
+            Acceptance::NeedsPreview => true,
+            Acceptance::Through(lease) => match session.operator.accept_imports(self.client, lease).await {
+                Ok(()) => false,
+                // A machine's owner may forget its snapshots, and may not change its retention.
+                Err(failure) if failure.code == Code::Denied => true,
+                Err(failure) => return Err(failure.into()),
+            },
+        };
+        if needs_preview {
+            result.acceptance = Some(command!("nuthatch snapshot retention {} --accept-imports", self.client.short()));
+        }
+        Ok(())
+    }
+
+    /// Signs a statement about these snapshots, unless there are none.
+    pub(super) async fn change(
+        &self,
+        session: &OperatorSession,
+        action: DispositionAction,
+        snapshots: &[SnapshotId],
+    ) -> Result<(), CliError> {
+        if !snapshots.is_empty() {
+            let seen = session.operator.review_snapshots(self.client, None).await?;
+            session.operator.change_dispositions((self.client, &seen), action, snapshots).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Refuses a pair that cannot come from a rewrite, or whose replacement is gone.
+fn require_replacement(original: &ReviewedSnapshot, replacement: &ReviewedSnapshot) -> Result<(), CliError> {
+    let problem = if !replacement.record.may_replace(&original.record) {
+        "it is not a rewrite of that snapshot"
+    } else if !is_listed(replacement) {
+        "it is forgotten"
+    } else {
+        return Ok(());
+    };
+    let original = original.record.id.short();
+    let replacement = replacement.record.id.short();
+    let rewrite = command!("nuthatch snapshot rewrite").as_written();
+    Err(CliError::invalid(format!("snapshot {replacement} cannot replace {original}, because {problem}"))
+        .hint(format!("Run {rewrite} on its machine again, and use the command that it prints.")))
+}
+
+/// Refuses to forget a snapshot that is held or being read. A rewrite knows neither the shares if it was checked with a
+/// kit, nor the holds that the review has only just measured.
+fn require_unused(original: &ReviewedSnapshot) -> Result<(), CliError> {
+    let id = original.record.id.short();
+    if is_held(original) {
+        let release =
+            command!("nuthatch snapshot release-holds {} --snapshot {} --yes", original.record.client.short(), id);
+        return Err(CliError::invalid(format!("snapshot {id} is held, so no snapshot was forgotten"))
+            .hint(format!("If the later backups are right, run {release}, and then this command again.")));
+    }
+    if Reason::Shared.keeps(original) {
+        let end = command!("nuthatch share end");
+        return Err(CliError::invalid(format!("snapshot {id} is shared, so no snapshot was forgotten"))
+            .hint(format!("End the share on its machine with {end}, and run this command again.")));
+    }
+    if Reason::Recovering.keeps(original) {
+        return Err(CliError::invalid(format!(
+            "an unfinished recovery reads snapshot {id}, so no snapshot was forgotten"
+        ))
+        .hint("Finish the recovery, and run this command again."));
+    }
+    Ok(())
+}
+
+enum Acceptance {
+    Unneeded,
+    Through(LeaseId),
+    /// It would cover earlier imports that nobody has checked, or let a replacement expire whose original would stay.
+    NeedsPreview,
+}
+
+/// Decides whether retention can apply to replacements without links, and without an admin's preview. An acceptance covers
+/// all imports up to a lease, so no unrelated import may lie before the last replacement.
+fn acceptance(review: &SnapshotReview, steps: &OpenSteps<'_>) -> Acceptance {
+    // These reasons come from measurements, which imports do not get.
+    let measured = [Reason::AtRisk, Reason::BeforeExclusion, Reason::HasMissingSource];
+    let loses_protection = steps.pairs.iter().any(|(original, _)| measured.iter().any(|reason| reason.keeps(original)));
+
+    let replacements: BTreeSet<SnapshotId> = steps.pairs.iter().map(|(_, replacement)| replacement.record.id).collect();
+    let waiting = review.snapshots.items.iter().filter(|it| Reason::Imported.keeps(it)).map(|it| &it.record);
+    let (waiting_replacements, other_imports): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
+        waiting.partition(|record| replacements.contains(&record.id));
+    match waiting_replacements.iter().map(|record| record.commit.lease).max() {
+        None => Acceptance::Unneeded,
+        Some(_) if loses_protection => Acceptance::NeedsPreview,
+        Some(through) if other_imports.iter().any(|other| other.commit.lease < through) => Acceptance::NeedsPreview,
+        Some(through) => Acceptance::Through(through),
+    }
+}

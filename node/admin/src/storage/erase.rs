@@ -1,0 +1,264 @@
+//! Deletes the data of purged snapshots from a storage's locations and their trash, for `snapshot erase`.
+
+use std::path::PathBuf;
+
+use control::prune::max_unused_option;
+use node_host::human;
+use node_session::{error::CliError, session::OperatorSession, settings::Settings, terminal::output::Output};
+use protocol::{
+    ids::ClientId,
+    record::{Location, Storage},
+    replicated::{CopyRequest, Enrollment, PruneOptions, Usage},
+    time::UnixMillis,
+    wire::StoragePruning,
+};
+
+use super::{
+    copy::{change_settings, local_disk::LocalDisk, run::follow, waive_delay},
+    free::{RUNS_MAX, measure_safely, trash::Trash},
+    locks, prune,
+};
+use crate::erase::{ErasureOptions, Remainder};
+
+const SWEEP: CopyRequest = CopyRequest { prune: true, read: false };
+
+/// The work on one storage and its copies.
+pub(crate) struct StorageEraser<'a> {
+    session: &'a OperatorSession,
+    storage: &'a Storage,
+    options: &'a ErasureOptions,
+    home: PathBuf,
+    /// The primary's trash, if it is on this machine.
+    trash: Option<Trash>,
+    output: Output,
+}
+
+/// Repacks every pack with unused data at once. The preview has said that this is final.
+fn prune_options() -> PruneOptions {
+    PruneOptions { now: true, irreversible: true, ignore_unknown: false, max_unused: max_unused_option(Some(0)) }
+}
+
+/// How much of the unneeded data has left the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pruned {
+    /// The client's data may remain, for this reason.
+    Partly(&'static str),
+    /// The client's data is gone, but that of another erasure may remain.
+    ForClient,
+    Everything,
+}
+
+fn usage_of(state: &StoragePruning, client: &Enrollment) -> Usage {
+    let domain = state.domains.iter().find(|domain| domain.domain == client.domain);
+    domain.and_then(|domain| domain.usage.clone()).unwrap_or_default()
+}
+
+/// The reason why a domain with this usage may still have a client's purged data. A fleet is never idle, so the uploads
+/// of other machines' running backups do not count.
+fn obstacle(usage: &Usage, only_others_run: bool) -> Option<&'static str> {
+    if usage.unreadable > 0 {
+        Some("A damaged pack cannot be read, and may hold the data. See docs/damage.md.")
+    } else if usage.unused > 0 || usage.freeable > 0 {
+        Some("Some unused data could not be deleted yet. Run this command again.")
+    } else if usage.pending > 0 && !only_others_run {
+        Some("A running or recent backup keeps some unused data. Run this command again when it has finished.")
+    } else {
+        None
+    }
+}
+
+impl<'a> StorageEraser<'a> {
+    /// Finds the primary's trash, so that a lack of rights fails the command before it changes anything.
+    pub async fn new(
+        session: &'a OperatorSession,
+        storage: &'a Storage,
+        options: &'a ErasureOptions,
+        home: PathBuf,
+        output: Output,
+    ) -> Result<Self, CliError> {
+        for config in &options.config {
+            Settings::load(config)?;
+        }
+        let mut eraser = Self { session, storage, options, home, trash: None, output };
+        let primary = storage.primary();
+        let disk = LocalDisk::find(session, &eraser.home, &primary).await?;
+        eraser.trash = eraser.find_trash(&primary, &disk)?;
+        Ok(eraser)
+    }
+
+    fn find_trash(&self, location: &Location, disk: &LocalDisk) -> Result<Option<Trash>, CliError> {
+        let mut configs = self.options.config.iter();
+        match configs.find_map(|config| Trash::find(location, Some(config), &self.home).ok().flatten()) {
+            Some(trash) => Ok(Some(trash)),
+            None => Trash::find(location, disk.config(), &self.home),
+        }
+    }
+
+    /// Runs a round of a copy.
+    pub async fn update_copy(&self, copy: &Location) -> Result<(), CliError> {
+        let mut disk = LocalDisk::find(self.session, &self.home, copy).await?;
+        let round = follow(self.session, copy, CopyRequest::default(), self.output);
+        disk.serve(self.session, Box::pin(round)).await.map(drop)
+    }
+
+    /// Measures the storage. Fails if a prune would stop, or deleted data may be needed again.
+    pub async fn measure(&self) -> Result<StoragePruning, CliError> {
+        let stops_at_damage = !self.options.irreversible;
+        measure_safely(self.session, self.storage.repository, prune_options(), stops_at_damage, self.output).await
+    }
+
+    /// Prunes until the client's domain has no unused data, without waiting for the `skipped` copies.
+    pub async fn prune(
+        &self,
+        measured: StoragePruning,
+        client: &Enrollment,
+        skipped: &[Location],
+    ) -> Result<Pruned, CliError> {
+        for copy in skipped {
+            waive_delay(self.session, copy).await?;
+        }
+        let pruned = self.prune_until_done(measured, client).await;
+        for copy in skipped {
+            change_settings(self.session, copy, |settings| settings.with_waiver(None)).await?;
+        }
+        let state = pruned?;
+
+        let clients = self.session.operator.clients().await?;
+        let running = clients.iter().filter(|it| it.lease.is_some() && it.enrollment.domain == client.domain);
+        let running: Vec<ClientId> = running.map(|it| it.enrollment.client).collect();
+        let only_others_run = !running.is_empty() && !running.contains(&client.client);
+        if let Some(reason) = obstacle(&usage_of(&state, client), only_others_run) {
+            return Ok(Pruned::Partly(reason));
+        }
+        let mut all_domains = state.domains.iter().filter_map(|domain| domain.usage.as_ref());
+        Ok(if all_domains.all(|usage| obstacle(usage, false).is_none()) {
+            Pruned::Everything
+        } else {
+            Pruned::ForClient
+        })
+    }
+
+    /// Prunes and empties the trash in turn, because a full disk can repack only into the space that it has freed.
+    async fn prune_until_done(
+        &self,
+        mut state: StoragePruning,
+        client: &Enrollment,
+    ) -> Result<StoragePruning, CliError> {
+        for _ in 0..RUNS_MAX {
+            let after = prune::run_once(self.session, state.repository, prune_options(), self.output).await?;
+            let has_deleted = prune::work_between(&state, &after).objects > 0;
+            state = after;
+            let finished = prune::check_finished(&state, 0);
+            if let Some(trash) = self.trash.as_ref().filter(|_| has_deleted || finished.is_ok()) {
+                trash.empty().await?;
+            }
+
+            let usage = usage_of(&state, client);
+            let is_done = finished.is_ok() && usage.unused == 0 && usage.freeable == 0;
+            if is_done || !has_deleted {
+                return finished.map(|()| state);
+            }
+        }
+        Err(CliError::retry(format!("unused data remains after {RUNS_MAX} prunes")).hint("Run this command again."))
+    }
+
+    /// Deletes from each copy what the primary has pruned. Returns the locations that may still have data of the
+    /// snapshots that were purged up to `purged_at`.
+    pub async fn erase_pruned(
+        &self,
+        pruned: Pruned,
+        purged_at: UnixMillis,
+        skipped: &[Location],
+    ) -> Result<Vec<Remainder>, CliError> {
+        // The mark in a copy's settings vouches for all earlier purges.
+        let mark = (pruned == Pruned::Everything).then_some(purged_at);
+        let mut remainders = Vec::new();
+        if self.trash.is_none() {
+            remainders.push(self.in_deleted_objects(&self.storage.primary()).await?);
+        }
+        for copy in &self.storage.copies() {
+            // Of two disks in rotation, one is always away.
+            let was_erased = copy.settings.erased_through() >= Some(purged_at);
+            let erased = if skipped.contains(copy) {
+                Err(Remainder::new(copy, "It was left out. Run this command again when it is available."))
+            } else {
+                Box::pin(self.erase_from_copy(copy, mark)).await.map_err(|error| Remainder::after_failure(copy, &error))
+            };
+            match erased {
+                Ok(remainder) => remainders.extend(remainder),
+                Err(_) if was_erased => {}
+                Err(remainder) => remainders.push(remainder),
+            }
+        }
+        Ok(remainders)
+    }
+
+    async fn erase_from_copy(&self, copy: &Location, mark: Option<UnixMillis>) -> Result<Option<Remainder>, CliError> {
+        let session = self.session;
+        let mut disk = LocalDisk::find(session, &self.home, copy).await?;
+        let trash = self.find_trash(copy, &disk)?;
+        let work = async {
+            waive_delay(session, copy).await?;
+            // A sweep also runs after a failed round, and must not take an original whose replacement has not arrived.
+            follow(session, copy, CopyRequest::default(), self.output).await?;
+            let state = follow(session, copy, SWEEP, self.output).await?;
+            if let Some(trash) = &trash {
+                trash.empty().await?;
+            }
+            Ok(state.sweep.map_or(0, |sweep| sweep.kept))
+        };
+        let kept_packs = disk.serve(session, Box::pin(work)).await;
+
+        let is_erased = trash.is_some() && matches!(kept_packs, Ok(0));
+        change_settings(session, copy, |settings| match mark {
+            Some(mark) if is_erased && settings.erased_through() < Some(mark) => {
+                settings.with_waiver(None).with_erased_through(mark)
+            }
+            _ => settings.with_waiver(None),
+        })
+        .await?;
+        disk.warn(self.output);
+        if kept_packs? > 0 {
+            let reason = "It keeps pruned packs that its snapshots need because of damage. See docs/damage.md.";
+            return Ok(Some(Remainder::new(copy, reason)));
+        }
+        if is_erased { Ok(None) } else { self.in_deleted_objects(copy).await.map(Some) }
+    }
+
+    /// The remainder in a location whose deleted objects are out of this machine's reach.
+    async fn in_deleted_objects(&self, location: &Location) -> Result<Remainder, CliError> {
+        let Some(status) = locks::status(self.session, self.storage.repository, Some(location.slot)).await? else {
+            return Ok(Remainder::new(
+                location,
+                "The data is deleted, but may stay in its trash or old versions. For a bucket, remove those at the \
+                 provider. For a built-in storage, add --config FILE, or empty its trash on its machine.",
+            ));
+        };
+        let until = locks::unlocked_by(&status, self.session.env().clock.now());
+        let reason = format!(
+            "The data is deleted, but Object Lock keeps its old versions until {} at the latest. Remove them at the \
+             provider after that.",
+            human::time(until)
+        );
+        Ok(Remainder { until_ms: Some(until.0), ..Remainder::new(location, reason) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_uploads_of_other_machines_may_stay_unused() {
+        let pending = Usage { pending: 1, ..Usage::default() };
+        assert_eq!([obstacle(&Usage::default(), false), obstacle(&pending, true)], [None, None]);
+        assert!(obstacle(&pending, false).is_some());
+        for usage in [
+            Usage { unused: 1, ..Usage::default() },
+            Usage { freeable: 1, ..Usage::default() },
+            Usage { unreadable: 1, ..Usage::default() },
+        ] {
+            assert!(obstacle(&usage, true).is_some(), "{usage:?}");
+        }
+    }
+}
