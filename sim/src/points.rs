@@ -28,6 +28,8 @@ pub const POINTS: &[&str] = &[
     "copies: a sweep deletes an object",
     "copy-disks: a snapshot is restored from a damaged primary and a disk",
     "copy-rounds: a full disk is swept without a complete round",
+    "erasure: a prune waits for a copy",
+    "erasure: both twins have a hold",
     "drops: a cluster is rebuilt from a ledger that has dropped records",
     "drops: a snapshot is held because its data was replaced",
     "fleet: a change of the policies is refused for want of a majority",

@@ -89,6 +89,7 @@ pub const ALL: &[&Scenario] = &[
     &drops::SCENARIO,
     &quorum::SCENARIO,
     &directed::rewrites::SCENARIO,
+    &copies::erasure::SCENARIO,
 ];
 
 /// Negative controls, which must fail to show that the checks work.

@@ -67,6 +67,12 @@ fn every_episode_of_rewrite_races_passes() {
 
 #[test]
 #[ignore = "variation"]
+fn every_episode_of_erasure_passes() {
+    assert!(play_every_episode("erasure") >= 4);
+}
+
+#[test]
+#[ignore = "variation"]
 fn every_episode_of_repack_passes() {
     assert!(play_every_episode("repack") >= 4);
 }

@@ -6,6 +6,7 @@
 mod checks;
 mod commands;
 pub mod disks;
+pub mod erasure;
 mod faults;
 pub mod lag;
 pub mod random;

@@ -3,7 +3,11 @@
 //! Invariant: each listed replacement restores as its original without the removed file (I13, I15), and a repeated
 //! rewrite gives each listed original exactly one.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use actors_client::{JobLimits, Reader as _, RestoreRequest, RetryPolicy};
 use anyhow::{Context, ensure};
@@ -60,16 +64,19 @@ fn play(world: &mut World) -> anyhow::Result<()> {
 }
 
 /// Three snapshots that have the same secret, and each a file of its own.
-struct Originals {
+pub(in crate::scenario) struct Originals {
     member: Member,
-    secret: u64,
+    pub secret: u64,
     /// The file that stays in each.
     files: BTreeMap<SnapshotId, u64>,
 }
 
+/// Originals with their replacements.
+type Pairs = Vec<(SnapshotId, SnapshotId)>;
+
 /// A rewrite whose upload is delayed.
 struct HeldRewrite {
-    job: Job<()>,
+    job: Job<Pairs>,
     hold: Hold,
     lease: LeaseId,
 }
@@ -146,11 +153,11 @@ fn rewrite_is_killed_beside_a_prune(director: &mut Director<'_>, member: Member)
 
 fn resume(director: &mut Director<'_>, rewrite: HeldRewrite) -> anyhow::Result<()> {
     director.release(rewrite.hold);
-    director.finish(rewrite.job)
+    director.finish(rewrite.job).map(drop)
 }
 
 impl Originals {
-    fn back_up(director: &mut Director<'_>, member: Member) -> anyhow::Result<Self> {
+    pub fn back_up(director: &mut Director<'_>, member: Member) -> anyhow::Result<Self> {
         let [secret, own @ ..] = director.fresh::<4>();
         let mut files = BTreeMap::new();
         for file in own {
@@ -159,20 +166,13 @@ impl Originals {
         Ok(Self { member, secret, files })
     }
 
-    fn start(&self, director: &mut Director<'_>) -> Job<()> {
-        let secret = self.secret;
-        director.start(self.member.node, "snapshot rewrite", move |me| async move {
-            tokio::select! {
-                biased;
-                done = Box::pin(rewrite(&me, secret)) => done,
-                failed = Box::pin(close_leases(&me)) => failed.map(|never| match never {}),
-            }
-        })
+    fn start(&self, director: &mut Director<'_>) -> Job<Pairs> {
+        start_rewrite(director, self.member, self.secret)
     }
 
     fn repeat(&self, director: &mut Director<'_>) -> anyhow::Result<()> {
         let job = self.start(director);
-        director.finish(job)
+        director.finish(job).map(drop)
     }
 
     /// Starts a rewrite, lets so many uploads with this part in their address pass, and delays the next one.
@@ -213,26 +213,57 @@ impl Originals {
         director.restore(self.member, made.id)
     }
 
-    /// Restores every listed snapshot, and returns the sorted ids of their originals.
+    /// Restores every listed snapshot, which must be a replacement. Returns the sorted ids of their originals.
     fn check_replacements(&self, director: &mut Director<'_>) -> anyhow::Result<Vec<SnapshotId>> {
-        let job = director.start(self.member.node, "I15: restore", restore_replacements);
+        let listed = director.listed(self.member)?.into_iter().collect();
+        let originals = self.check_versions(director, &listed)?;
+        ensure!(!originals.is_empty(), "no replacement is listed");
+        ensure!(originals.iter().all(|id| !listed.contains(id)), "an original is listed");
+        Ok(originals)
+    }
+
+    /// Restores these originals or replacements. Only the originals may have the secret. Returns their sorted ids.
+    pub fn check_versions(
+        &self,
+        director: &mut Director<'_>,
+        ids: &BTreeSet<SnapshotId>,
+    ) -> anyhow::Result<Vec<SnapshotId>> {
+        let wanted = ids.clone();
+        let mut recorded = BTreeSet::new();
+        for event in director.stage.world.history() {
+            if let What::Backup { snapshot: Some(snapshot), .. } = event.what {
+                recorded.insert(snapshot);
+            }
+        }
+        let job = director.start(self.member.node, "I15: restore", move |me| restore_versions(me, wanted, recorded));
         let mut restored = director.finish(job)?;
         restored.sort();
-        ensure!(!restored.is_empty(), "no replacement is listed");
+        ensure!(restored.len() == ids.len(), "some of these snapshots are not listed: {ids:?}");
 
         let machine = director.stage.world.files(self.member.node).context("a client has files")?;
         for (original, directory) in &restored {
             let file = self.files.get(original).context("a replacement names its original")?;
             let found = machine.read(format!("{directory}/f{file}"))?;
-            ensure!(found == content(*file), "I15: the replacement of {original} has other contents");
+            ensure!(found == content(*file), "I15: the version of {original} has other contents");
             let has_secret = machine.read(format!("{directory}/f{}", self.secret)).is_ok();
-            ensure!(!has_secret, "the replacement of {original} still has the secret");
+            ensure!(has_secret == ids.contains(original), "only the original {original} itself must have the secret");
         }
         Ok(restored.into_iter().map(|(original, _)| original).collect())
     }
 }
 
-async fn rewrite(me: &Player<Script>, secret: u64) -> anyhow::Result<()> {
+/// Starts `snapshot rewrite` for the file with this content.
+pub(in crate::scenario) fn start_rewrite(director: &mut Director<'_>, member: Member, secret: u64) -> Job<Pairs> {
+    director.start(member.node, "snapshot rewrite", move |me| async move {
+        tokio::select! {
+            biased;
+            done = Box::pin(rewrite(&me, secret)) => done,
+            failed = Box::pin(close_leases(&me)) => failed.map(|never| match never {}),
+        }
+    })
+}
+
+async fn rewrite(me: &Player<Script>, secret: u64) -> anyhow::Result<Pairs> {
     let mut client = person::open(me).await?;
     let paths = [format!("{}/f{secret}", tree::SOURCE).into()];
     let retry_policy = RetryPolicy::default();
@@ -248,14 +279,20 @@ async fn rewrite(me: &Player<Script>, secret: u64) -> anyhow::Result<()> {
     };
     let plan = rewritten.plan;
     ensure!(plan.pairs().len() == plan.affected.len(), "a rewrite has left work: {:?}", plan.affected);
-    Ok(client.close().await?)
+    client.close().await?;
+    Ok(plan.unpurged_pairs().iter().map(|(original, replacement)| (original.id, replacement.id)).collect())
 }
 
-/// Returns the original of each listed snapshot, and the directory that has its restored files.
-async fn restore_replacements(me: Player<Script>) -> anyhow::Result<Vec<(SnapshotId, String)>> {
+/// Returns the original of each of these listed snapshots, and the directory that has its restored files.
+/// The history has the `recorded` snapshots already.
+async fn restore_versions(
+    me: Player<Script>,
+    ids: BTreeSet<SnapshotId>,
+    recorded: BTreeSet<String>,
+) -> anyhow::Result<Vec<(SnapshotId, String)>> {
     let mut client = open_without_cache(&me)?;
     let mut restored = Vec::new();
-    for snapshot in me.retry(|| client.snapshots()).await? {
+    for snapshot in me.retry(|| client.snapshots()).await?.into_iter().filter(|snapshot| ids.contains(&snapshot.id)) {
         let target = format!("/{}/{}", me.info.life, snapshot.id);
         let request = RestoreRequest {
             snapshot: snapshot.clone(),
@@ -271,7 +308,7 @@ async fn restore_replacements(me: Player<Script>) -> anyhow::Result<Vec<(Snapsho
             match outcome.and_then(|outcome| Ok((outcome.problems, shown?))) {
                 Ok((problems, shown)) => {
                     ensure!(problems.count == 0, "I15: {problems:?}");
-                    break shown.manifest.original().context("only replacements are listed")?;
+                    break shown.manifest.original().map_or(snapshot.id, |original| original.id);
                 }
                 Err(error) if error.may_retry() => me.pause().await,
                 Err(error) => return Err(error.into()),
@@ -279,13 +316,15 @@ async fn restore_replacements(me: Player<Script>) -> anyhow::Result<Vec<(Snapsho
         };
         let directory = format!("{target}{}", tree::SOURCE);
         // The shared checks then treat it as any backup, which must also restore from the storage alone.
-        me.info.recorder.note(What::Backup {
-            client: snapshot.client.to_string(),
-            outcome: Outcome::Done,
-            snapshot: Some(snapshot.id.to_string()),
-            digest: me.info.recorder.digest(&*me.env.files, directory.as_ref())?,
-        });
-        restored.push((original.id, directory));
+        if !recorded.contains(&snapshot.id.to_string()) {
+            me.info.recorder.note(What::Backup {
+                client: snapshot.client.to_string(),
+                outcome: Outcome::Done,
+                snapshot: Some(snapshot.id.to_string()),
+                digest: me.info.recorder.digest(&*me.env.files, directory.as_ref())?,
+            });
+        }
+        restored.push((original, directory));
     }
     client.close().await?;
     Ok(restored)
