@@ -137,7 +137,7 @@ impl Chooser {
     }
 
     /// After the walk: whether an exclusion has matched and no exception has. With an exception such as `!*/`, the user
-    /// may want nothing but directories.
+    /// may want nothing but directories. Ask before `conclude`, whose review tries the patterns on further paths.
     pub fn has_excluded(&self) -> bool {
         self.exclude.used().next().is_some() && self.exclude.used().all(|pattern| !pattern.is_negated)
     }
@@ -362,11 +362,11 @@ mod tests {
     fn exclusions_get_the_review_of_a_backup() {
         let chooser = chooser(&[], &[], &["/video", "!/video/family"]);
         assert_eq!(dir(&chooser, "video"), Verdict::Out);
+        assert!(chooser.has_excluded());
         let progress = Progress::default();
         chooser.conclude(&progress).unwrap();
         let [exception] = &progress.warnings()[..] else { panic!("{:?}", progress.warnings()) };
         assert!(exception.ends_with("'/video/*', '!/video/family'."), "{exception}");
-        assert!(chooser.has_excluded());
 
         let only_directories = self::chooser(&[], &[], &["*", "!*/"]);
         assert_eq!([dir(&only_directories, "a"), file(&only_directories, "a/b")], [Verdict::In, Verdict::Out]);

@@ -79,9 +79,13 @@ fn share_follows_the_policy_or_says_that_it_has_stopped(fleet: &Fleet) {
     let resumed = back_up("source");
     assert_eq!(listed(), (resumed, false));
 
-    let named = fleet.client("a", &["backup", &fleet.file("source")]).well()["snapshot"].clone();
-    fleet.client("a", &["backup", &fleet.file("source"), &fleet.file("following")]).well();
-    assert_eq!(listed(), (named, true), "the line in cron has gained a path");
+    put(&fleet.path("dumps/shop"), "rows");
+    fleet.client("a", &["backup", &fleet.file("dumps")]).well();
+    let of_cron = share(fleet, "dumps", "of-cron", &["--follow"]);
+    fleet.client("a", &["backup", &fleet.file("dumps"), &fleet.file("of-cron")]).well();
+    let outdated = guest(fleet, "of-cron", &["snapshot", "show", "latest"]);
+    assert!(outdated.code == 3 && outdated.stdout.contains("share_stopped"), "cron has gained a path: {outdated:?}");
+    fleet.client("a", &["share", "end", &of_cron[..8]]).well();
 }
 
 fn invalid_shares_and_share_requests_are_refused(fleet: &Fleet) {
