@@ -59,7 +59,8 @@ impl Operator {
         let steps: [(DispositionAction, Vec<SnapshotId>); 3] = [
             (DispositionAction::Undelete, originals),
             (DispositionAction::Unpin, rewrites.iter().map(surplus_pin).collect()),
-            (DispositionAction::Forget, replacements),
+            // The new primary lacks them, so they would stop every prune for as long as they can be undeleted.
+            (DispositionAction::ForgetNow, replacements),
         ];
         for (action, snapshots) in steps.iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
             let seen = self.review_snapshots(client, None).await?;

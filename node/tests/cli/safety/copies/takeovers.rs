@@ -39,6 +39,8 @@ fn an_original_waits_for_the_copy_and_stands_in_after_a_promotion() {
         sites.fleet.client_command("a", &["dump", &format!("latest:{secret}")]).output().unwrap().stdout,
         b"hunter2"
     );
+    // The replacement that the copy lacks stops no prune, so the erasure can be repeated.
+    admin(&sites.fleet, "storage prune --now").well();
 }
 
 #[test]
